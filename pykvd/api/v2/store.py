@@ -248,7 +248,8 @@ class V2Store:
         """Make a change for the client at `peer` and return its event. Raises V2Error."""
         audited = peer and self.local.config.audit_writes
         try:
-            self._quota.check(len(request.value))
+            if not self._quota.admit(len(request.value)):
+                await self._quota.make_room(len(request.value))
             if audited:
                 check_log()
         except RpcError as error:

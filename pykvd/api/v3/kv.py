@@ -11,6 +11,7 @@ from pykvd.api.v3.access import Access, Caller
 from pykvd.api.v3.decode import decode, malformed
 from pykvd.api.v3.long_reads import LongReads
 from pykvd.api.v3.read_scheduler import ReadScheduler, check_connected
+from pykvd.api.v3.room import write_with_room
 from pykvd.api.v3.tasks import CallTasks
 from pykvd.cluster.node.feature_level import FeatureLevel
 from pykvd.cluster.node.observation.request_timings import RequestTimings
@@ -134,17 +135,23 @@ class KVService:
         self._timings.ranged(call, request, perf_counter() - started, len(response), waited)
         return response
 
-    def put(self, call: Call, payload: bytes) -> None:
-        """Propose a Put."""
+    def put(self, call: Call, payload: bytes, fits: bool = False) -> None:
+        """Propose a Put; it `fits` if it has waited for room."""
         try:
             request = decode_put(payload)
         except DecodeError as error:
             raise malformed(error) from None
-        self._quota.check(PUT_OVERHEAD + len(request.key) + len(request.value))
+        cost = PUT_OVERHEAD + len(request.key) + len(request.value)
+        if not (fits or self._quota.has_room(cost) or self._quota.admit(cost)):
+            self._with_room(call, cost, partial(self.put, call, payload, True))
+            return
         check_put(request)
         caller = self._access.permit(call, "put") if self._auth.enabled else None
         self._admission.check_size(payload, caller)
         self._proposals.propose(_PUT, payload, request, call, caller)
+
+    def _with_room(self, call: Call, cost: int, write: Callable[[], object]) -> None:
+        self._tasks.run(call, write_with_room(self._quota, call, cost, write))
 
     def delete_range(self, call: Call, payload: bytes) -> None:
         """Propose a DeleteRange."""
@@ -213,11 +220,22 @@ class KVService:
             call.reply(reply)
 
     def _run_txn(
-        self, call: Call, request: TxnOp, payload: bytes, caller: Caller, valid: bool
+        self,
+        call: Call,
+        request: TxnOp,
+        payload: bytes,
+        caller: Caller,
+        valid: bool,
+        fits: bool = False,
     ) -> bytes | None:
         """Run a transaction whose permissions were checked just now."""
-        if not self._quota.has_room(len(payload) * COST_FACTOR):
-            self._quota.check(max(_put_cost(request.success), _put_cost(request.failure)))
+        if not (fits or self._quota.has_room(len(payload) * COST_FACTOR)):
+            cost = max(_put_cost(request.success), _put_cost(request.failure))
+            if not self._quota.admit(cost):
+                # It writes, so its permissions are checked again when it is applied.
+                again = partial(self._run_txn, call, request, payload, caller, valid, True)
+                self._with_room(call, cost, again)
+                return None
         if not valid:
             check_txn(request, self._max_txn_ops)
         if is_read_only(request):

@@ -3,11 +3,13 @@
 import asyncio
 from collections import deque
 from collections.abc import Generator, Iterator, Sequence
+from functools import partial
 from itertools import chain
 
 from pykvd.api.v3.access import Access, Caller
 from pykvd.api.v3.decode import decode
 from pykvd.api.v3.read_scheduler import ReadScheduler, ResponseBuilder, check_still_wanted
+from pykvd.api.v3.room import write_with_room
 from pykvd.api.v3.tasks import CallTasks
 from pykvd.cluster.node.local_member import LocalMember
 from pykvd.cluster.node.peers import Peers
@@ -95,10 +97,13 @@ class LeaseService:
         """The service's streaming methods by path."""
         return {methods.LEASE_KEEP_ALIVE.path: self.keep_alive}
 
-    def grant(self, call: Call, payload: bytes) -> None:
-        """Propose a lease; id 0 is replaced with a new one."""
+    def grant(self, call: Call, payload: bytes, fits: bool = False) -> None:
+        """Propose a lease; id 0 is replaced with a new one. It `fits` if it has waited."""
         request = decode(rpc.LeaseGrantRequest, payload)
-        self._quota.check(LEASE_COST)
+        if not (fits or self._quota.has_room(LEASE_COST) or self._quota.admit(LEASE_COST)):
+            again = partial(self.grant, call, payload, True)
+            self._tasks.run(call, write_with_room(self._quota, call, LEASE_COST, again))
+            return
         caller = self._access.require_user(call, "lease_grant")
         while request.ID == 0 or (not payload and request.ID in self._lessor.leases):
             request.ID, payload = self._new_id(), b""

@@ -44,6 +44,8 @@ class Sweeper:
         self._removed = -1
         #: The number of callers waiting in `swept`, such as a physical compaction.
         self.waiting = 0
+        #: A compaction at this revision takes no hash, which heavy writes would outrun.
+        self.urgent = -1
         self._batch = batch
         self._pause = pause
         self._task: asyncio.Task[None] | None = None
@@ -84,7 +86,7 @@ class Sweeper:
     async def _sweep(self, previous: int | None) -> None:
         started = clocks.monotonic()
         revision = self._store.compact_revision
-        if previous is not None:
+        if previous is not None and revision != self.urgent:
             with self._store.backend.environment.scanning:
                 await self._hashes.take(revision, previous)
         while self._store.held_before(revision):

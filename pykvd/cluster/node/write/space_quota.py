@@ -1,5 +1,7 @@
 """The space quota: refuses requests that would exceed it, and raises the NOSPACE alarm."""
 
+from typing import Protocol
+
 from pykvd.cluster.node.responder import IGNORED
 from pykvd.cluster.node.write.proposals import Proposals
 from pykvd.common.errors import Failure
@@ -31,6 +33,21 @@ def _report(limit: int) -> None:
         _log.info(f"enabled backend quota{usual}", quota_size_bytes=limit)
 
 
+class Room(Protocol):
+    """Looks after the space of a member without an operator."""
+
+    drops_history: bool
+
+    def fits(self, cost: int) -> bool:
+        """Whether a write fits into the quota without `make`."""
+
+    def take(self, cost: int) -> None:
+        """Take disk space for a write, or raise NO_SPACE."""
+
+    async def make(self, cost: int) -> bool:
+        """Drop history for a write; returns whether it fits. Raises RpcError."""
+
+
 class SpaceQuota:
     """Limits the store's file to `limit` bytes; 0 or less means no limit."""
 
@@ -42,18 +59,39 @@ class SpaceQuota:
         self.limit = limit
         #: Size of the file when this member last raised the alarm; 0 if it never did.
         self.alarmed_at = 0.0
+        self.room: Room | None = None
         _report(limit)
 
     def has_room(self, cost: int) -> bool:
-        """Whether a request of this cost fits."""
-        return self._backend.size + cost < self.limit or self.limit <= 0
+        """Whether a request of this cost fits without `admit`."""
+        return self.room is None and (self._backend.size + cost < self.limit or self.limit <= 0)
+
+    def admit(self, cost: int) -> bool:
+        """As `check`, but returns False if the request has to wait for `make_room` instead."""
+        room = self.room
+        if room is None or not room.drops_history or not cost:
+            self.check(cost)
+        elif room.fits(cost):
+            room.take(cost)
+        else:
+            return False
+        return True
+
+    async def make_room(self, cost: int) -> None:
+        """Wait while history is dropped; raises NO_SPACE if that is not enough."""
+        assert self.room is not None
+        if not await self.room.make(cost):
+            self._raise_alarm()
+            raise Failure.NO_SPACE.error()
+        self.room.take(cost)
 
     def check(self, cost: int) -> None:
         """Raise NO_SPACE if a request of this cost does not fit; cost 0 always fits."""
-        if self._backend.size + cost < self.limit or self.limit <= 0 or not cost:
-            return
-        self._raise_alarm()
-        raise Failure.NO_SPACE.error()
+        if cost and 0 < self.limit <= self._backend.size + cost:
+            self._raise_alarm()
+            raise Failure.NO_SPACE.error()
+        if self.room is not None:
+            self.room.take(cost)
 
     def _raise_alarm(self) -> None:
         member = self._member_id
