@@ -121,6 +121,11 @@ def deadline(timeout: float | None) -> float | None:
     return None if timeout is None else clocks.monotonic() + seconds("timeout", timeout)
 
 
+def request_limit(of_server: int) -> int:
+    """`max_request_bytes` for a client that knows the limit of its server."""
+    return max(MAX_REQUEST_BYTES, of_server)
+
+
 def message(request: Message, limit: int) -> bytes:
     """The request as bytes; raises ValueError that names its largest field."""
     size = request.ByteSize()

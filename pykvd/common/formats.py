@@ -17,6 +17,8 @@ BACKUP = 2
 """In the name and the head of every object of an archive."""
 DAEMON_HOLDINGS = 1
 """In the names `daemon/holdings-*`; a daemon leaves those with another number alone."""
+DAEMON_LEASES = 1
+"""In `daemon/leases`, which is ignored if it has another number."""
 DAEMON_SETTINGS = 1
 """In `daemon/settings.json` of a directory of `pykvd.open`; it does not depend on the level."""
 

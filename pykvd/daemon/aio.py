@@ -12,7 +12,7 @@ from pykvd.client.wire.endpoint import Endpoint
 from pykvd.common import clocks
 from pykvd.daemon.attachment import START_TIMEOUT_S, Attachment
 from pykvd.daemon.protocol import LINGER_S
-from pykvd.daemon.sync import ClientOptions, client_options
+from pykvd.daemon.sync import ClientOptions, adopt_limit, client_options
 
 if TYPE_CHECKING:
     import os
@@ -64,7 +64,7 @@ def open_async(
 ) -> AwaitableContext[AsyncDatabase]:
     """`pykvd.open` for asyncio: await the result, or enter it with `async with`."""
     attachment = Attachment.of(path, config)
-    database = AsyncDatabase(attachment, **client_options(options, config))
+    database = AsyncDatabase(attachment, **client_options(options))
     timeout = arguments.seconds("start_timeout", start_timeout)
 
     async def start() -> AsyncDatabase:
@@ -73,6 +73,7 @@ def open_async(
         except asyncio.CancelledError:
             attachment.close()
             raise
+        adopt_limit(database._engine, attachment, options)
         return database
 
     return AwaitableContext(start)

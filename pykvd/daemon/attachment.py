@@ -24,7 +24,7 @@ from pykvd.common.version import VERSION
 from pykvd.daemon import spawning
 from pykvd.daemon.holdings import Holdings
 from pykvd.daemon.location import check_owner, directory_named, make_home
-from pykvd.daemon.protocol import LINGER_S, Files, Hello, OpenError, send
+from pykvd.daemon.protocol import LINGER_S, Files, Hello, OpenError, send, stored_settings
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -92,10 +92,8 @@ class Attachment:
 
     def _check_store(self) -> None:
         """Keys, revisions and leases that the client knows mean nothing in another store."""
-        if self._store.loss():
-            with suppress(OSError, ValueError, LookupError, TypeError):
-                if json.loads(Path(self.files.settings).read_bytes())["settings"]["join"]:
-                    self._store.close()  # it gets the keys from the others
+        if self._store.loss() and stored_settings(self.files).get("join"):
+            self._store.close()  # it gets the keys from the others
         if loss := self._holder.loss() or self._store.loss():
             raise OpenError(f"{loss}: open the directory again")
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import errno
 import gc
 import os
 import signal
@@ -25,7 +26,7 @@ from pykvd.daemon import handover
 from pykvd.daemon.changes import in_cluster, is_older
 from pykvd.daemon.control import Control
 from pykvd.daemon.preloading import preload
-from pykvd.daemon.protocol import OpenError, send
+from pykvd.daemon.protocol import OpenError, send, stored_settings
 from pykvd.daemon.settings import remember, remembered, server_config
 
 if TYPE_CHECKING:
@@ -124,13 +125,14 @@ class _Daemon:
         self._config = config
         self._control = control
         self._is_public = len(config.listen_urls) > 1
-        #: The Raft term and the time of the last stop for want of users.
+        #: The Raft term and the time of the last stop for want of users, by which 0.5 counts.
         self._stopped = holder.path(files.stopped)
         self._term = 0
         self._ready = asyncio.Event()
 
     def serve(self) -> int:
         from pykvd.server import process  # noqa: PLC0415 - callers are answered meanwhile
+        from pykvd.server.unattended import Unattended  # noqa: PLC0415
 
         holds = self._holds_level and Path(self._files.directory, "member").exists()
         try:
@@ -139,9 +141,14 @@ class _Daemon:
                 beside=self._follow,
                 on_failure=lambda reason: self._control.announce(failed=reason),
                 holder=self._holder,
+                unattended=Unattended(
+                    self._holder.path(self._files.leases),
+                    self._downtime,
+                    drops_history="auto_compaction_retention" not in self._settings,
+                ),
             )
             if self._term and self._control.was_idle and not code:
-                with suppress(OSError):  # a full disk: leases then last longer
+                with suppress(OSError):  # a full disk
                     durable.write_file(self._stopped, f"{self._term} {time.time()}\n".encode())
         except Exception:
             _log.exception("the daemon has failed")
@@ -191,9 +198,8 @@ class _Daemon:
             reporting.cancel()
         running = server._running
         if running and running.node and running.maintenance and not self._fails_if_separate(server):
-            term = running.node.applier.header.term
-            await running.maintenance.catch_up(self._downtime(term))
-            self._term = term
+            await running.maintenance.catch_up()
+            self._term = running.node.applier.header.term
             home = self._holder.path(self._files.home)
             await reaper.reap(server, home)
             self._finish_start()
@@ -204,10 +210,13 @@ class _Daemon:
             # Only now, so that a Config that fails does not fail the callers without one.
             remember(self._files, self._settings, self._holder)
         except OSError as error:
-            self._control.announce(failed=str(error))
-        else:
-            self._control.announce(ready=self._is_public)
-            self._ready.set()
+            # On a full disk reads go on, if only the release or the mount is another.
+            is_full = error.errno in {errno.ENOSPC, errno.EDQUOT}
+            if not (is_full and stored_settings(self._files) == self._settings):
+                self._control.announce(failed=str(error))
+                return
+        self._control.announce(ready=self._is_public)
+        self._ready.set()
 
     async def _report(self, server: Server) -> None:
         while not self._fails_if_separate(server):

@@ -45,6 +45,7 @@ class Files:
         self.control = os.path.join(self.home, "control")
         self.socket = os.path.join(self.home, "socket")
         self.settings = os.path.join(self.home, "settings.json")
+        self.leases = os.path.join(self.home, "leases")
         self.stopped = os.path.join(self.home, "stopped")
         self.log = os.path.join(self.home, "server.log")
         self.stderr = os.path.join(self.home, "stderr")
@@ -74,6 +75,13 @@ class Hello(NamedTuple):
                 process, directory = (str(message.get(key, "")) for key in ("process", "directory"))
                 return cls(role, release, settings, message.get("step", ""), process, directory)
         raise ValueError("malformed hello")
+
+
+def stored_settings(files: Files) -> Settings:
+    """The settings of the last start, unchecked; empty if they cannot be read."""
+    with suppress(OSError, ValueError, LookupError, TypeError), open(files.settings, "rb") as file:
+        return dict(json.load(file)["settings"])
+    return {}
 
 
 def compatible(one: str, other: str) -> bool:

@@ -8,10 +8,12 @@ from pykvd.client import Client, arguments
 from pykvd.client.wire.blocking import BlockingTransport
 from pykvd.client.wire.endpoint import Endpoint
 from pykvd.daemon.attachment import START_TIMEOUT_S, Attachment
+from pykvd.daemon.protocol import stored_settings
 
 if TYPE_CHECKING:
     import os
 
+    from pykvd.client.engine import Engine
     from pykvd.client.wire.shared import Connection
     from pykvd.config import Config
 
@@ -25,12 +27,18 @@ class ClientOptions(TypedDict, total=False):
     max_request_bytes: int
 
 
-def client_options(options: ClientOptions, config: Config | None) -> dict[str, Any]:
+def client_options(options: ClientOptions) -> dict[str, Any]:
     """The client's arguments; raises TypeError for an unknown one."""
     if unknown := options.keys() - ClientOptions.__optional_keys__:
         raise TypeError(f"unexpected argument {min(unknown)!r}: server options go into a Config")
-    largest = max(arguments.MAX_REQUEST_BYTES, config.max_request_bytes if config else 0)
-    return {"max_request_bytes": largest, **options, "wait_for_server": True}
+    return {**options, "wait_for_server": True}
+
+
+def adopt_limit(engine: Engine, attachment: Attachment, options: ClientOptions) -> None:
+    """Give a client without a limit of its own that of the server which it has just opened."""
+    limit = stored_settings(attachment.files).get("max_request_bytes")
+    if limit and "max_request_bytes" not in options:
+        engine._max_request_bytes = arguments.request_limit(limit)
 
 
 class Database(Client):
@@ -102,6 +110,7 @@ def open(  # noqa: A001 - as in shelve and dbm
 
     """
     attachment = Attachment.of(path, config)
-    database = Database(attachment, **client_options(options, config))
+    database = Database(attachment, **client_options(options))
     attachment.open(arguments.seconds("start_timeout", start_timeout))
+    adopt_limit(database._engine, attachment, options)
     return database

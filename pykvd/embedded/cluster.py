@@ -180,9 +180,10 @@ class BackgroundCluster:
 
     def client(self) -> Client:
         """A client of all members, over sockets; `cluster[0].client()` reaches just one."""
-        from pykvd.client import Client  # noqa: PLC0415 - servers run without it
+        from pykvd.client import Client, arguments  # noqa: PLC0415 - servers run without it
 
-        return Client(self.endpoints)
+        limit = arguments.request_limit(self.members[0].config.max_request_bytes)
+        return Client(self.endpoints, max_request_bytes=limit)
 
     def start(self) -> None:
         """Start all members that are not running, and wait until they serve.

@@ -60,7 +60,8 @@ def application_stopped(data_dir: Path) -> Iterator[Path | None]:
         except (OpenError, NewerFormatError) as error:
             raise RestoreError(f"cannot restore into {data_dir}: {error}") from None
         yield Path(wal_dir) if wal_dir else None
-        Path(files.stopped).unlink(missing_ok=True)  # it counts for the old store's leases
+        for name in (files.stopped, files.leases):  # they count for the old store's leases
+            Path(name).unlink(missing_ok=True)
 
 
 def _lock(descriptor: int, deadline: float) -> None:

@@ -14,12 +14,19 @@ from pykvd.common.corruption import DamagedError
 from pykvd.common.errors import RpcError
 from pykvd.common.logs import get_logger
 from pykvd.common.logs.repeats import Repeats
+from pykvd.common.oserrors import opening
 from pykvd.common.shield import shield
 from pykvd.raft import InvariantError
 from pykvd.server.bootstrap import directory_of
 from pykvd.server.rejoining import may_rejoin, set_aside, stay_out
-from pykvd.server.running import FORCE_ONCE, OthersLostError, RemovedError, RunningMember
-from pykvd.store.datadir.directory import LEFT, Directory
+from pykvd.server.running import (
+    FORCE_ONCE,
+    OthersLostError,
+    RemovedError,
+    RemovedWhileConnectedError,
+    RunningMember,
+)
+from pykvd.store.datadir.directory import LEFT, Directory, record_leaving
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine
@@ -75,7 +82,7 @@ class Lifecycle:
     def _renew(self) -> None:
         failed: asyncio.Future[BaseException] = asyncio.Future()
         self._failed = failed
-        self.serving = False
+        self.serving = self._is_leaving = False
         self.member = self._make(
             self._config,
             directory_of(self._config).held_by(self._holder),
@@ -105,6 +112,8 @@ class Lifecycle:
             error = raised
         if isinstance(error, OSError) and error.filename:
             error.filename = format(error.filename)  # the name of a held path
+        if isinstance(error, RemovedWhileConnectedError) and not self._is_leaving:
+            _record_removal(self.member.directory.member)
         self.serving, self._is_lost = False, isinstance(error, held.LostError)
         if self.up.done() or self._failed.done():
             self._on_failure(error)
@@ -193,9 +202,14 @@ class Lifecycle:
             await asyncio.sleep(CORRUPTION_INTERVAL)
 
     async def leave(self) -> None:
-        """Have the member removed from its cluster. Raises RpcError."""
+        """Have the member removed from its cluster; a later start may join. Raises RpcError."""
         if self.member.maintenance:
-            await self.member.maintenance.autopilot.leave()
+            self._is_leaving = True
+            try:
+                await self.member.maintenance.autopilot.leave()
+            except RpcError:
+                self._is_leaving = False
+                raise
 
     def end(self, grace: float | None, *, kill: bool = False) -> asyncio.Task[None]:
         """Stop or kill the member in whatever state it is; later calls return the same task."""
@@ -214,6 +228,14 @@ class Lifecycle:
                     _log.warn("stopping without leaving the cluster", error=error.message)
         with self._holding:
             await (self.member.kill() if kill or self._is_lost else self.member.stop(grace))
+
+
+def _record_removal(member: Path) -> None:
+    """Keep a removed member from joining again at its next start."""
+    try:
+        record_leaving(member)
+    except OSError as error:
+        _log.warn("with --join this member joins again at its next start", error=opening(error))
 
 
 def _forces_new_cluster(config: Config) -> bool:

@@ -150,10 +150,8 @@ class MaintenanceTasks:
             self.archiver.start()
         self.metrics.start()
 
-    async def catch_up(self, downtime_s: float) -> None:
-        """Expire the leases and compact the history that fell due while the member was stopped."""
-        if downtime_s:
-            await self._node.lease_keeper.advance(downtime_s)
+    async def catch_up(self) -> None:
+        """Compact the history that fell due while the member was stopped."""
         await self._compactor.catch_up()
 
     def stop(self) -> None:

@@ -30,6 +30,7 @@ if TYPE_CHECKING:
     from pykvd.common.corruption import DamagedError
     from pykvd.common.held import Holder
     from pykvd.config import Config
+    from pykvd.server.unattended import Unattended
     from pykvd.server.workers.processes import Workers
     from pykvd.store.datadir.directory import Directory
 
@@ -50,6 +51,7 @@ class Server:
 
     _embedded = True
     _holder: Holder | None = None
+    _unattended: Unattended | None = None
 
     def __init__(
         self,
@@ -182,10 +184,11 @@ class Server:
 
     def client(self) -> AsyncClient:
         """A client in this process and on this loop: no socket, the same checks."""
-        from pykvd.client import AsyncClient  # noqa: PLC0415 - servers run without it
+        from pykvd.client import AsyncClient, arguments  # noqa: PLC0415 - servers run without it
         from pykvd.server.loop_transport import LoopTransport  # noqa: PLC0415
 
-        return AsyncClient(transport=LoopTransport(self))
+        limit = arguments.request_limit(self.config.max_request_bytes)
+        return AsyncClient(transport=LoopTransport(self), max_request_bytes=limit)
 
     async def start(self, *, as_learner: bool = False) -> None:
         """Open the data directory, catch up, listen, and unless `as_learner` also `wait_ready`.
@@ -243,7 +246,9 @@ class Server:
     def _make_member(
         self, config: Config, directory: Directory, on_failure: OnFailure
     ) -> RunningMember:
-        return RunningMember(config, directory, on_failure, self.network_type, self.workers_type)
+        return RunningMember(
+            config, directory, on_failure, self.network_type, self.workers_type, self._unattended
+        )
 
     def _failed(self, error: BaseException) -> None:
         self.failure = error

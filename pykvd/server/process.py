@@ -24,8 +24,8 @@ from pykvd.config import Config, ConfigError
 from pykvd.server.bootstrap import BootstrapError, FullClusterError
 from pykvd.server.descriptors import raise_limit
 from pykvd.server.member import Server
-from pykvd.server.running import RemovedError, RemovedWhileConnectedError
-from pykvd.store.datadir.directory import record_leaving
+from pykvd.server.running import RemovedError
+from pykvd.server.unattended import Unattended
 from pykvd.store.wal import WalError
 
 Beside = Callable[[Server], Coroutine[None, None, None]]
@@ -57,9 +57,12 @@ _log = get_logger()
 class _ProcessServer(Server):
     _embedded = False
 
-    def __init__(self, config: Config, holder: Holder | None) -> None:
+    def __init__(
+        self, config: Config, holder: Holder | None, unattended: Unattended | None
+    ) -> None:
         super().__init__(config)
         self._holder = holder
+        self._unattended = unattended
 
 
 def run(
@@ -69,12 +72,13 @@ def run(
     beside: Beside | None = None,
     on_failure: Callable[[str], object] = lambda _: None,
     holder: Holder | None = None,
+    unattended: Unattended | None = None,
 ) -> int:
     """Serve until SIGTERM or SIGINT; returns the exit code.
 
     These run on the loop: `on_hangup` at SIGHUP; `beside` from the server's start on; `on_failure`
     with the reason that ends the member or keeps it from starting. `holder` has what the process
-    already uses of the data directory.
+    already uses of the data directory. `unattended` is for a member without an operator.
     """
     if sys.__stderr__:
         # Reading a part of the store that its disk no longer has ends the process with SIGBUS.
@@ -91,7 +95,7 @@ def run(
     with asyncio.Runner(loop_factory=new_event_loop) as runner:
         if on_hangup:
             runner.get_loop().add_signal_handler(signal.SIGHUP, on_hangup)
-        return runner.run(_serve(_ProcessServer(config, holder), beside, on_failure))
+        return runner.run(_serve(_ProcessServer(config, holder, unattended), beside, on_failure))
 
 
 async def _serve(server: Server, beside: Beside | None, on_failure: Callable[[str], object]) -> int:
@@ -110,8 +114,6 @@ async def _serve(server: Server, beside: Beside | None, on_failure: Callable[[st
         notify(STOPPING)
     except Exception as error:
         on_failure(_describe(error))
-        if isinstance(error, RemovedWhileConnectedError) and server._running:
-            _stay_out(server._running.directory.member)
         if isinstance(error, RemovedError):
             _log.warn(GONE, error=str(error))
             return 0
@@ -124,14 +126,6 @@ async def _serve(server: Server, beside: Beside | None, on_failure: Callable[[st
         companion.cancel()
         await server.stop()
     return 0
-
-
-def _stay_out(member: Path) -> None:
-    """Keep a removed member from joining again when its machine boots."""
-    try:
-        record_leaving(member)
-    except OSError as error:
-        _log.warn("with --join this member joins again at its next start", error=opening(error))
 
 
 async def _live(server: Server) -> None:

@@ -34,6 +34,7 @@ from pykvd.server.listeners import client_limits, listen
 from pykvd.server.machine_memory import usable_memory
 from pykvd.server.maintenance import MaintenanceTasks, open_archive
 from pykvd.server.storage_report import report_opened
+from pykvd.server.unattended import Unattended, UnattendedTasks
 from pykvd.server.wiring import make_split_brain_guard
 from pykvd.store.auth.options import InvalidAuthOptionsError, make_tokens
 from pykvd.store.datadir.storage import Storage, open_storage, reading
@@ -97,6 +98,7 @@ class RunningMember:
         on_failure: Callable[[BaseException], None],
         network_type: Callable[..., PeerNetwork] | None,
         workers_type: type[Workers] | None,
+        unattended: Unattended | None = None,
     ) -> None:
         self._config = config
         #: Held paths (`common.held`): the member reaches its files only through these.
@@ -106,6 +108,7 @@ class RunningMember:
         self.fail = on_failure
         self._network_type = network_type
         self._workers_type = workers_type
+        self._unattended = unattended
         self._budget = MemoryBudget(
             config.connection_memory_bytes or usable_memory() // MEMORY_SHARE
         )
@@ -145,6 +148,10 @@ class RunningMember:
         self.maintenance = maintenance = MaintenanceTasks(
             node, config, self._tls and self._tls.dialler, archive
         )
+        unattended = None
+        if self._unattended:
+            unattended = UnattendedTasks(self._unattended, node, storage.wal, maintenance.quota)
+            self._refusing.callback(unattended.stop)
         self._make_services(node, maintenance)
         guard = make_split_brain_guard(
             node, config, self._tls and self._tls.dialler, is_fresh=storage.fresh
@@ -161,6 +168,8 @@ class RunningMember:
                 file=self.directory.member.parent / FORCE_ONCE,
             )
         await self._join(node, maintenance, guard)
+        if unattended:
+            await unattended.start()
         await self._listen_to_clients(node, maintenance)
         _log.info("enabled capabilities for version", cluster_version=API_VERSION[:3])
         _log.info("ready to serve client requests")

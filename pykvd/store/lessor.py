@@ -9,7 +9,7 @@ Once the log has a lease's remaining time, its next renewal goes through the log
 member knows for how long such a lease has gone without one, and a new leader deducts that.
 """
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from heapq import heapify, heappop, heappush, merge
 from itertools import islice
 from math import ceil, inf
@@ -107,6 +107,8 @@ class Lessor:
         self._led_since = inf
         #: When renewals were last being read. After a stall they count as of that time.
         self.awake_at = inf
+        #: Called when a lease's clock starts or restarts.
+        self.on_started: Callable[[Lease], None] | None = None
         self.granted = self.revoked = self.renewed = 0
         self.ttls = Histogram(TTL_BOUNDS)
         """The TTLs granted since the start, in seconds."""
@@ -146,6 +148,8 @@ class Lessor:
         lease.expiry = expiry
         if lease.expiry < lease.due:
             self._enqueue(lease, lease.expiry)
+        if self.on_started is not None:
+            self.on_started(lease)
 
     def _enqueue(self, lease: Lease, due: float) -> None:
         lease.due = due
@@ -236,10 +240,13 @@ class Lessor:
         del self._unstarted[-STEP:]
         return bool(self._unstarted)
 
-    def backdate(self, since: float) -> None:
-        """Run the clocks of a new leader from `since`, the time of the last checkpoint."""
-        for lease in self.leases.values() if self.primary else ():
-            self._start(lease, since)
+    def resume(self, left: Mapping[int, float], now: float) -> None:
+        """Start all clocks of a new leader, which knows the seconds `left` of some leases."""
+        while self.start_clocks():
+            pass
+        self.awake_at = now
+        for lease_id, seconds in left.items():
+            self._run_until(self.leases[lease_id], now + seconds)
 
     def demote(self) -> None:
         """Stop expiring leases."""

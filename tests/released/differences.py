@@ -23,6 +23,12 @@ ACCEPTED = {
 #: For a difference in one step of a test whose other steps should run: a file, a text in it, and
 #: what to put behind that text.
 INSERTED = [
+    # It fakes a downtime in a private file, which now counts only without the newer one.
+    (
+        "tests/integration/daemon/test_settings.py",
+        'record = path / "daemon" / "stopped"',
+        '; record.with_name("leases").unlink()',
+    ),
     (
         "tests/integration/pykvctl/test_golden.py",
         "NOT_OURS = {",

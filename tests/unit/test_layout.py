@@ -119,6 +119,7 @@ def test_only_what_assembles_a_member_knows_the_node() -> None:
         "server/maintenance.py",
         "server/member.py",
         "server/running.py",
+        "server/unattended.py",
         "server/wiring.py",
     }
 

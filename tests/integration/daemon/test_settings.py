@@ -226,6 +226,7 @@ def test_leases_run_while_no_server_does(path, used_since):
         db.auth.enable()
     db.wait_stopped()
     record = path / "daemon" / "stopped"
+    record.with_name("leases").unlink()  # as 0.5 leaves it
     term, when = record.read_text().split()
     record.write_text(f"{term} {float(when) - 3600}")
     if used_since:  # and may have renewed them

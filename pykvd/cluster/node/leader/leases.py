@@ -121,9 +121,8 @@ class LeaseKeeper:
         if lessor.has_due(now) or (self._overdue and self._revoking < EXPIRY_BATCH):
             self._continue_soon()
 
-    async def advance(self, seconds: float) -> None:
-        """Count time that has passed before the start, and wait for the revokes that are due."""
-        self._lessor.backdate(self._now() - seconds)
+    async def expire_all(self) -> None:
+        """Wait for the revokes that are due."""
         self.expire()
         while self._revoking or self._continuing:  # noqa: ASYNC110 - once, at a start
             await asyncio.sleep(0.001)

@@ -1,0 +1,82 @@
+"""Takes disk space before a write is accepted, so that a full disk does not end the member.
+
+The blocks lie behind the ends of the log and the store, where no other program can take them, also
+between two starts. Starts, deletions and expiries live on a spare part that writes must leave.
+"""
+
+import errno
+import os
+import shutil
+from collections.abc import Callable
+from contextlib import suppress
+from functools import cache
+from pathlib import Path
+
+from pykvd.store.mvcc.backend.backend import Backend
+from pykvd.store.wal import Wal
+
+#: Bytes that stay free behind each file.
+SPARE_BYTES = 4 << 20
+#: A compaction copies pages before it frees any: the store gets a quarter more, up to this.
+COPIED_BYTES_MAX = 128 << 20
+#: A record takes at most this many times its size in pages.
+PAGE_FACTOR = 2
+_KEEP_SIZE = 1
+
+
+class Reserve:
+    """The space behind a member's files."""
+
+    def __init__(self, wal: Wal, backend: Backend) -> None:
+        self._wal = wal
+        self._backend = backend
+        #: What `wal.written_bytes` will be when the accepted writes are in the log.
+        self._promised = 0
+        wal.may_cut = lambda: free_bytes(wal.directory) >= 2 * SPARE_BYTES
+
+    def take(self, size: int) -> bool:
+        """Reserve room for `size` more bytes of writes; returns whether the disk has it."""
+        backend, written = self._backend, self._wal.written_bytes
+        coming = max(0, self._promised - written) + size
+        pages = PAGE_FACTOR * (coming + backend.uncommitted_bytes)
+        pages += min(backend.size_in_use // 4, COPIED_BYTES_MAX)
+        store = backend.environment.contents.file
+        # Writes leave some of the disk, for the copy that makes an emptied store smaller.
+        if size and free_bytes(store) < 2 * SPARE_BYTES:
+            return False
+        if not (_allocate(self._wal.last_segment, coming) and _allocate(store, pages)):
+            return False
+        self._promised = written + coming
+        return True
+
+    def settle(self) -> None:
+        """Forget accepted writes that never came, as some are refused for other reasons."""
+        self._promised = 0
+
+
+def free_bytes(path: Path) -> int:
+    """The room on the disk of a path; plenty if that is unknown."""
+    with suppress(OSError):
+        if (usage := shutil.disk_usage(path)).total:
+            return usage.free
+    return 1 << 62
+
+
+def _allocate(path: Path, size: int) -> bool:
+    size += SPARE_BYTES
+    # The file may have been replaced just now, and not every system can allocate.
+    with suppress(OSError, ImportError, AttributeError), path.open("r+b", buffering=0) as file:
+        error = _fallocate()(file.fileno(), os.fstat(file.fileno()).st_size, size)
+        if error in {0, errno.ENOSPC, errno.EDQUOT}:
+            return not error
+    return free_bytes(path) >= 2 * size
+
+
+@cache
+def _fallocate() -> Callable[[int, int, int], int]:
+    """Linux's call, which returns errno here. That of `os` would make the file longer."""
+    import ctypes  # noqa: PLC0415 - a Python may lack it
+
+    call = ctypes.CDLL(None, use_errno=True).fallocate
+    call.argtypes = (ctypes.c_int, ctypes.c_int, ctypes.c_int64, ctypes.c_int64)
+    return lambda file, start, size: call(file, _KEEP_SIZE, start, size) and ctypes.get_errno()

@@ -1,0 +1,120 @@
+"""History gives way to writes, and a full disk stops only writes."""
+
+import shutil
+import subprocess
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+import pykvd
+from pykvd.client.errors import NoSpace
+from tests.harness import wait_until
+from tests.integration.daemon.processes import EXAMPLES, log_of, output, python
+from tests.integration.store.test_disk_full import ON_A_SMALL_DISK, in_namespace
+
+QUOTA = 4 << 20
+VALUE = bytes(100_000)
+ON_DISK = """
+import contextlib, pathlib, pytest
+from pykvd.client.errors import NoSpace
+from tests.harness import wait_until
+from tests.integration.daemon.processes import kill, starts
+path = pathlib.Path(path)
+other = path.with_name("other")
+
+def fill():
+    with contextlib.suppress(OSError), other.open("ab", buffering=0) as file:
+        while True:
+            file.write(bytes(1 << 16))
+"""
+
+
+def on_disk(path, size, code):
+    command = in_namespace(ON_A_SMALL_DISK, size, str(path.parent))
+    if not shutil.which("unshare") or subprocess.run([*command, "true"], check=False).returncode:
+        pytest.skip("no disk can be mounted here")
+    output(*command, *python(ON_DISK + code, path), cwd=EXAMPLES.parent)
+
+
+def overwrite(db, times):
+    for _ in range(times):
+        db.put("state", VALUE)
+
+
+def test_history_gives_way_to_any_rate_of_writes(path):
+    with pykvd.open(path, pykvd.Config(quota_backend_bytes=QUOTA), timeout=60) as db:
+        with ThreadPoolExecutor(4) as pool:
+            writers = [pool.submit(overwrite, db, 150) for _ in range(4)]
+            while not all(each.done() for each in writers):
+                with db.lock("job"):
+                    db.put("token", "", ttl=60)
+        assert [each.result() for each in writers]
+        assert not db.maintenance.alarms()
+    assert "storing new hash" not in log_of(path)  # writers would wait for it
+
+
+def test_a_chosen_retention_is_kept_until_the_default_returns(path):
+    config = pykvd.Config(quota_backend_bytes=QUOTA, auto_compaction_retention="1h")
+    with pykvd.open(path, config) as db:
+        with pytest.raises(NoSpace):
+            overwrite(db, 5000)
+        assert db.get("state", revision=2)
+    db.wait_stopped()
+    with pykvd.open(path, pykvd.Config(quota_backend_bytes=QUOTA)) as db:
+        wait_until(lambda: not db.maintenance.alarms(), "the alarm's end", pause=0.05)
+        overwrite(db, 1)
+
+
+def test_reads_go_on_while_another_program_keeps_the_disk_full(path):
+    code = """
+db = pykvd.open(path, timeout=60)
+db.put("kept", "v"), db.put("deleted", "v"), db.put("token", "v", ttl=2)
+fill()
+with pytest.raises(NoSpace):
+    for written in range(1000):
+        db.put(f"k/{written}", bytes(100_000))
+assert db.get_text("kept") == "v" and starts(path) == 1
+with (path / "daemon" / "settings.json").open("a") as file:
+    file.write(" ")  # a start would write it anew, as on another mount
+for stop in (lambda: kill(path), lambda: db.wait_stopped()):
+    stop(), db.close(), fill()
+    db = pykvd.open(path, timeout=60)
+    assert db.get_text("kept") == "v" and all(db.get(f"k/{n}") for n in range(written))
+    with pytest.raises(NoSpace):
+        for _ in range(100):
+            db.put("more", bytes(1 << 20))
+assert db.delete("deleted")
+wait_until(lambda: not db.get("token"), "the token's end", pause=0.05)
+other.unlink()
+db.put("more", bytes(1 << 20))
+db.wait_stopped()
+"""
+    on_disk(path, "32m", code)
+
+
+def test_a_store_that_has_filled_the_disk_can_be_emptied(path):
+    code = """
+db = pykvd.open(path, timeout=60)
+with pytest.raises(NoSpace):
+    for number in range(1000):
+        db.put(f"k/{number}", bytes(500_000))
+        db.maintenance.hash()  # commits, so that the disk is used up, not only promised
+db.delete("k/", prefix=True)
+wait_until(lambda: db.maintenance.status().db_size < 1 << 20, "a small file", 30, 0.05)
+db.put("more", bytes(1 << 20))
+assert starts(path) == 1
+db.wait_stopped()
+"""
+    on_disk(path, "80m", code)
+
+
+@pytest.mark.long
+def test_history_does_not_fill_a_disk_that_is_smaller_than_the_quota(path):
+    code = """
+db = pykvd.open(path, timeout=60)
+for _ in range(3000):
+    db.put("state", bytes(300_000))
+assert starts(path) == 1
+db.wait_stopped()
+"""
+    on_disk(path, "400m", code)

@@ -1,0 +1,106 @@
+"""The ends of leases across kills, reboots, power cuts and clocks that were set."""
+
+import pytest
+
+from pykvd.store.datadir import lease_file
+from pykvd.store.datadir.lease_file import LeaseFile, Time
+from pykvd.store.lessor import Lessor
+
+DAY = 86400
+TOKEN, LOCK = 1, -2
+
+
+class Host:
+    def __init__(self, path):
+        self.path, self.term, self.time = path, 1, Time("first", 500.0, 1e9)
+        self.lessor = Lessor()
+        self.lessor.promote(0, 0)
+        self.start()
+        self.lessor.grant(TOKEN, DAY, 0)
+        self.lessor.grant(LOCK, 60, 0)
+
+    def start(self, store="store"):
+        self.term += 1
+        self.file = LeaseFile(self.path, self.lessor, store, self.term, lambda: self.time)
+        left = self.file.read()
+        self.file.follow(left)
+        return left
+
+    def wait(self, seconds, step=0):
+        boot, uptime, wall = self.time
+        self.time = Time(boot, uptime + seconds, wall + seconds + step)
+
+    def reboot(self, seconds):
+        self.time = Time(f"after {self.time.boot}", 9e6, self.time.wall + seconds)
+
+
+@pytest.fixture
+def host(tmp_path):
+    return Host(tmp_path / "leases")
+
+
+@pytest.mark.parametrize("step", [0, DAY, -DAY])
+def test_short_lives_add_up_whatever_the_clock_says(host, step):
+    host.wait(10)
+    host.lessor.renew(LOCK, 10)
+    for _ in range(20):
+        host.wait(0.25, step)
+        left = host.start()
+    assert left == {TOKEN: DAY - 15, LOCK: 55}
+
+
+@pytest.mark.parametrize(("seconds", "counted"), [(100, 100), (-DAY, 0)])
+def test_a_reboot_counts_by_the_wall_clock(host, seconds, counted):
+    host.lessor.renew(LOCK, 0)
+    host.wait(10, DAY)
+    host.file.save()
+    host.reboot(seconds)
+    assert host.start() == {TOKEN: DAY - 10 - counted, LOCK: 50 - counted}
+
+
+def test_a_clock_that_was_set_before_a_power_cut_ends_nothing(host):
+    host.wait(10, DAY)
+    host.file.check()
+    host.reboot(5)
+    assert host.start() == {TOKEN: DAY - 15, LOCK: 45}
+
+
+@pytest.mark.parametrize("is_granted_again", [False, True])
+def test_a_renewal_that_a_power_cut_loses_ends_nothing(host, monkeypatch, is_granted_again):
+    host.file.save()
+    monkeypatch.setattr(LeaseFile, "_append", lambda *_: True)
+    for ttl in (2, 60):
+        host.wait(50)
+        if is_granted_again:
+            host.lessor.revoke(LOCK)
+            host.lessor.grant(LOCK, ttl, 0)
+        else:
+            host.lessor.renew(LOCK, 0)
+    host.reboot(20)
+    assert host.start() == {TOKEN: DAY - 120}
+
+
+@pytest.mark.parametrize("case", ["served since", "restored", "damaged", "newer"])
+def test_a_file_that_may_be_wrong_is_ignored(host, case):
+    host.term += case == "served since"
+    old, new = {"damaged": (b"{", b"\xff"), "newer": (b": 1,", b": 2,")}.get(case, (b"", b""))
+    host.path.write_bytes(host.path.read_bytes().replace(old, new, 1))
+    assert host.start("other" if case == "restored" else "store") == {}
+
+
+def test_a_file_that_cannot_be_written_is_removed_and_written_later(host):
+    (obstacle := host.path.with_name("leases.tmp")).mkdir()
+    host.wait(10)
+    host.lessor.renew(LOCK, 10)
+    assert not host.path.exists()
+    obstacle.rmdir()
+    host.file.check()
+    assert host.start() == {TOKEN: DAY - 10, LOCK: 60}
+
+
+def test_the_file_is_bounded(host, monkeypatch):
+    monkeypatch.setattr(lease_file, "SPARE_RECORDS", 50)
+    for number in range(10, 500):
+        host.lessor.grant(number, 60, 0)
+        host.lessor.revoke(number)
+    assert host.path.stat().st_size < 2000
