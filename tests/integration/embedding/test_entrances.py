@@ -1,0 +1,101 @@
+"""The rules of a member's life hold at every entrance. A new rule gets a test here."""
+
+import shutil
+
+import pytest
+
+import pykvd
+from pykvd.client import EtcdError
+from pykvd.client.errors import NoSpace
+from tests.harness import free_port, wait_until
+from tests.integration.daemon.conftest import path  # noqa: F401
+from tests.integration.daemon.processes import BIN, output
+from tests.integration.embedding.entrances import ENTRANCES, serve
+
+# ruff: noqa: F811
+
+
+def at_every_entrance(long=()):
+    cases = [
+        pytest.param(run, id=name, marks=pytest.mark.long if name in long else ())
+        for name, run in ENTRANCES.items()
+    ]
+    return pytest.mark.parametrize("run", cases)
+
+
+def refusal(run, *arguments):
+    with pytest.raises(Exception) as caught, run(*arguments):  # noqa: PT011 - each has its own
+        pass
+    return str(caught.value)
+
+
+@at_every_entrance(long={"command", "Server", "open"})
+def test_a_removed_member_stays_out_until_it_is_let_in(run, path):
+    urls = {name: f"http://127.0.0.1:{free_port()}" for name in "ab"}
+    first, second = (
+        {
+            "name": name,
+            "listen_peer_urls": url,
+            "initial_advertise_peer_urls": url,
+            "join": urls["a"],
+            "stabilization_time": "50ms",
+            "strict_reconfig_check": False,
+        }
+        for name, url in urls.items()
+    )
+    with serve(path.with_name("a"), first | {"bootstrap_expect": 1}) as (admin, _):
+
+        def members():
+            return {each.name: each.id for each in admin.cluster.members()}
+
+        with run(path, second) as (_, has_ended):
+            admin.cluster.remove(members()["b"])
+            wait_until(has_ended, "the member's end")
+        assert (path / "member" / "left").exists()
+        wait_until(lambda: f"{path}/member/left" in refusal(run, path, second, 1), "the reason")
+        assert list(members()) == ["a"]
+        (path / "member" / "left").unlink()
+        with run(path, second):
+            assert "b" in members()
+
+
+@at_every_entrance()
+def test_damage_is_refused_and_a_restore_mends_it(run, path):
+    backup = path.with_name("backup.db")
+    with run(path, {}) as (db, _):
+        db.put("k", "a value to find", ttl=3600)
+        backup.write_bytes(b"".join(db.maintenance.snapshot()))
+        db.put("later", "")
+    (file,) = path.glob("member/db/*/data.mdb")
+    file.write_bytes(damaged := file.read_bytes().replace(b"to find", b"to lose"))
+    reason = refusal(run, path, {})
+    assert str(file) in reason
+    assert "restore" in reason
+    assert file.read_bytes() == damaged
+    shutil.move(path / "member", path.with_name("damaged"))
+    output(BIN / "pykvctl", "snapshot", "restore", backup, f"--data-dir={path}")
+    with run(path, {}) as (db, _):
+        assert (db.get_text("k"), db.get("later")) == ("a value to find", None)
+
+
+@at_every_entrance()
+def test_the_limit_of_requests_is_the_servers(run, path):
+    with run(path, {"max_request_bytes": 4 << 20}) as (db, _):
+        db.put("k", bytes(3 << 20))
+        with pytest.raises((ValueError, EtcdError), match=r"above the limit|too large"):
+            db.put("k", bytes(4 << 20))
+
+
+@at_every_entrance()
+def test_a_full_store_is_read_and_takes_writes_when_it_has_room_again(run, path):
+    with run(path, {"quota_backend_bytes": 1 << 20}) as (db, _):
+        with pytest.raises(NoSpace):
+            [db.put(f"k/{number}", bytes(50_000)) for number in range(5000)]
+        wait_until(db.maintenance.alarms, "the alarm")
+        assert db.get("k/0")
+        db.delete("k/", prefix=True)
+        if not isinstance(db, pykvd.Database):  # only that has no operator
+            db.compact(db.maintenance.status().revision, physical=True)
+            db.maintenance.defragment()
+        wait_until(lambda: not db.maintenance.alarms(), "the alarm's end", 20, pause=0.05)
+        db.put("k", "v")
