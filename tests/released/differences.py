@@ -23,6 +23,12 @@ ACCEPTED = {
 #: For a difference in one step of a test whose other steps should run: a file, a text in it, and
 #: what to put behind that text.
 INSERTED = [
+    # A removed member stays out until this file is deleted.
+    (
+        "tests/integration/embedding/test_lifecycle.py",
+        "alone = replace(removed.config, join=(), bootstrap_expect=0)",
+        '; __import__("os").unlink(f"{alone.data_dir}/member/left")',
+    ),
     # It fakes a downtime in a private file, which now counts only without the newer one.
     (
         "tests/integration/daemon/test_settings.py",

@@ -112,7 +112,7 @@ def spoil(directory):
     file.write_bytes(b"x" * file.stat().st_size)
 
 
-def test_a_removed_member_says_so_and_rejoins_at_its_next_start(three):
+def test_a_removed_member_says_so_and_rejoins_once_it_is_let_in(three):
     client, removed = three
     removed.restart()  # so that it does not lead
     before = voters(client)["c"]
@@ -122,6 +122,7 @@ def test_a_removed_member_says_so_and_rejoins_at_its_next_start(three):
     alone = replace(removed.config, join=(), bootstrap_expect=0)
     with pytest.raises(RemovedError), pykvd.serve(alone):
         pass
+    Path(removed.config.data_dir, "member", "left").unlink()
     removed.start()
     assert removed.failure is None
     assert voters(client)["c"] != before
