@@ -438,6 +438,15 @@ groups:
           summary: "{{ $labels.instance }} cannot write the archive, or does not find the leader's backups in it."
           description: /health?verbose has the error. All members need the same --backup-to, a bucket or a directory that all mount.
 
+      - alert: PykvdBackupKeyMissing
+        expr: pykvd_backup_key_missing > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          check: backups
+          summary: "The backup key of {{ $labels.instance }} cannot read older backups."
+          description: Add the earlier key as a further line of --backup-key-file, and restart the members.
+
       - alert: PykvdBackupNotOnAll
         expr: count by (job) (pykvd_backup_failures_total) < count by (job) (etcd_server_id)
         for: 1h

@@ -20,6 +20,11 @@ def families(state: ArchiveState, interval: float) -> Iterator[Family]:
             state.snapshot_age,
         )
         yield gauge("pykvd_backup_lag_seconds", "Time since every change was archived.", state.lag)
+        yield gauge(
+            "pykvd_backup_key_missing",
+            "Whether the key file cannot read older backups of this cluster.",
+            int(state.lacks_key),
+        )
     yield gauge("pykvd_backup_interval_seconds", "What --backup-every asks for.", interval)
     yield gauge(
         "pykvd_backup_allowed_age_seconds",

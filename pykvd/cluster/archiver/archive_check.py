@@ -2,6 +2,7 @@
 
 Each check lists the objects from the newest snapshot on, and reads some of them back, in turn.
 Of an object that is too large for that it reads the beginning once, and compares the size.
+It also tries the keys on one older snapshot, because a new snapshot hides that a key was lost.
 """
 
 from typing import NamedTuple
@@ -37,6 +38,26 @@ class Inspector:
         self._read_at: dict[Name, int] = {}
         self._checks = 0
         self._bad: dict[Name, str] = {}
+        #: The objects on which the keys are still to be tried; None until they are listed.
+        self._untried: list[Name] | None = None
+
+    def start_over(self) -> None:
+        """Note that other members, with their own keys, may have written since the last check."""
+        self._untried = None
+
+    def find_unreadable(self, base: Name) -> Name | None:
+        """An object of this cluster that no key fits, while it is there. Raises StoreError."""
+        if (untried := self._untried) is None:
+            catalog = self._archive.catalog()
+            own = catalog.history(base.history)
+            lineage = catalog.lineage(own) if own else []
+            untried = [x.name for each in lineage for x in each.snapshots if x.name != base]
+            self._untried = untried
+        untried[:0] = [name for name in self._bad if name not in untried]
+        if untried and self._archive.lacks_key(untried[0]):
+            return untried[0]
+        del untried[:1]
+        return None
 
     def check(self, base: Name, reached: int) -> Verdict:
         """Whether a snapshot and the logs after it lead to a position. Raises StoreError."""

@@ -29,6 +29,8 @@ class ArchiveState:
     """All changes up to this time were written."""
     restorable_until: float | None = None
     """The newest moment that can be restored."""
+    lacks_key: bool = False
+    """Whether no key fits an older object."""
     bytes: int = 0
     objects: int = 0
     failures: int = 0

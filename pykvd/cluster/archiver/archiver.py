@@ -179,6 +179,7 @@ class Archiver:
             self._writer = self._make_writer()
             self._log_due = self._rest_until = self._round_s = 0.0
             self.state.leads()
+            self._inspector.start_over()
         writer, now = self._writer, self._clock()
         if self._snapshots.is_due and self._needs_snapshot(writer):
             self._spawn(Job.SNAPSHOT, partial(self._take_snapshot, writer))
@@ -297,11 +298,14 @@ class Archiver:
             reached = max(reached, writer.format.position(tip))
         self._check_due = self._clock() + self._check_s
         try:
-            verdict: Verdict = await self._run(partial(self._inspector.check, base, reached))
+            verdict, unreadable = await self._run(partial(self._inspect, base, reached))
         except Exception as error:  # noqa: BLE001 - as above
             self._checks.failed(error)
             return
         self._checks.succeeded()
+        if unreadable and not self.state.lacks_key:
+            _log.warn("--backup-key-file cannot read older backups", object=str(unreadable))
+        self.state.lacks_key = bool(unreadable)
         if verdict.history:
             writer.format.seen(verdict.history)
         if verdict.problem and base is self._base:
@@ -309,6 +313,9 @@ class Archiver:
                 _log.warn("the newest backup cannot be restored", error=verdict.problem)
                 self.state.failures += 1
             self.state.restorable_until = self._moment(verdict.until_ns)
+
+    def _inspect(self, base: "Name", reached: int) -> tuple[Verdict, "Name | None"]:
+        return self._inspector.check(base, reached), self._inspector.find_unreadable(base)
 
     async def _prune(self, writer: Writer) -> None:
         """Remove this cluster's backups that the retention does not keep."""

@@ -202,6 +202,13 @@ def backups(facts: Facts) -> Iterator[Finding]:
         if _backup_age(each) is None and (error := _backup_error(each)):
             text = f"{each.name} could not continue the backups: {error}"
             yield Finding(Severity.WARNING, text, shared)
+    if keyless := [each for each in able if each.metrics.value("pykvd_backup_key_missing")]:
+        yield Finding(
+            Severity.WARNING,
+            f"the backup key of {names(keyless)} cannot read older backups",
+            "add the earlier key as a further line of `--backup-key-file` (`none` if there was "
+            "none), and restart the members; `pykvctl hosts` keeps old keys in /etc/pykvd/replaced",
+        )
     if ages:
         yield _newest_backup(*min(ages, key=lambda pair: pair[0]))
     elif len(able) == len(facts.members):

@@ -42,5 +42,9 @@ class StoreError(ArchiveError):
     """An operation on the archive's directory or object store failed, perhaps temporarily."""
 
 
+class WrongKeyError(ArchiveError):
+    """None of the keys fits an object."""
+
+
 class MissingError(ArchiveError):
     """An object that was listed is no longer there."""

@@ -31,7 +31,7 @@ from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 
 from pykvd.common.oserrors import reason
-from pykvd.store.archive import FORMAT, ArchiveError, NewerArchiveError
+from pykvd.store.archive import FORMAT, ArchiveError, NewerArchiveError, WrongKeyError
 from pykvd.store.archive.stores import Data
 
 MAGIC = b"pykvd archive "
@@ -174,9 +174,9 @@ def unpack(pieces: Iterable[bytes], name: str, keys: Sequence[bytes] = ()) -> It
     head = b"%b%b\n%b%b" % (magic, number, length, content)
     salt = _check_head(content, name)
     if salt and not any(keys):
-        raise ArchiveError(f"{name} is encrypted: a key file is needed (--key-file)")
+        raise WrongKeyError(f"{name} is encrypted: a key file is needed (--key-file)")
     if keys and not salt and PLAIN not in keys:
-        raise ArchiveError(
+        raise WrongKeyError(
             f"{name} is not encrypted, although a key is given: leave it out, or add the line "
             "`none` to the key file"
         )
@@ -232,7 +232,7 @@ def _decrypted(
             decrypted = cipher.decrypt(content, number, marks)
             ciphers[:] = [cipher]
             return decrypted
-    raise ArchiveError(
+    raise WrongKeyError(
         f"{name} cannot be decrypted: the key is another one, or the object was altered"
     )
 

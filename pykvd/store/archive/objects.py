@@ -6,7 +6,7 @@ from pathlib import Path
 from urllib.parse import unquote
 
 from pykvd.config.backup import check_place
-from pykvd.store.archive import ArchiveError, NewerArchiveError, StoreError
+from pykvd.store.archive import ArchiveError, NewerArchiveError, StoreError, WrongKeyError
 from pykvd.store.archive.catalog import Catalog
 from pykvd.store.archive.container import pack, read_keys, unpack
 from pykvd.store.archive.history import Archived
@@ -55,6 +55,16 @@ class Archive:
             raise
         except ArchiveError as error:
             raise BadObjectError(name, str(error)) from None
+
+    def lacks_key(self, name: Name) -> bool:
+        """Whether no key fits an object's first block. Raises StoreError."""
+        try:
+            next(unpack(self._store.read(str(name)), str(name), self._keys), None)
+        except StoreError:
+            raise
+        except ArchiveError as error:
+            return isinstance(error, WrongKeyError)
+        return False
 
     def write(self, name: Name, content: Iterable[bytes], *, compress: bool = True) -> int:
         """Write an object; returns its size. Raises StoreError."""

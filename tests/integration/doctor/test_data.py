@@ -145,3 +145,21 @@ def test_backups_that_are_not_shared(text):
         cluster.start()
         doctor.is_content("backups")
         assert "the newest restorable backup is" in str(doctor.last)
+
+
+def test_backups_that_the_key_cannot_read(tmp_path):
+    key, old, new = tmp_path / "key", "aa" * 32, "bb" * 32
+    with clustered(["n1"]) as cluster:
+        (member,) = cluster
+        flags = f"--backup-to={tmp_path / 'b'}", f"--backup-key-file={key}", "--backup-lag=300ms"
+        member.flags = (*cluster.flags, *flags)
+        # The second start with the new key finds a snapshot that it can read.
+        for keys in (old, new, new, f"{new}\n{old}"):
+            key.write_text(keys)
+            cluster.start()
+            if keys == new:
+                Doctor(member).finds("backups", "cannot read older backups")
+                wait_until(lambda: len(list(tmp_path.glob("b/*/0*snapshot*"))) > 1, "a snapshot")
+            else:
+                Doctor(member).is_content("backups")
+            member.kill()

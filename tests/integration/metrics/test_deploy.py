@@ -69,6 +69,7 @@ CONSTANT = {
 }
 #: What tests/integration/doctor moves, with other clusters, other members and a busy machine.
 BY_DOCTOR = {
+    "pykvd_backup_key_missing",
     "pykvd_cluster_info",
     "pykvd_cluster_voters",
     "pykvd_log_delay_seconds",
