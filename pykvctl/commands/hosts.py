@@ -4,29 +4,36 @@ import fcntl
 import os
 import time
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, closing, contextmanager
 from datetime import UTC, datetime
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from pykvctl.commands.init import DIRECTORY, cluster_folder
+from pykvctl.commands.init import DIRECTORY, cluster_folder, no_folder
 from pykvctl.errors import BadArgumentsError, CommandError
 from pykvctl.options.command import Group, flag
-from pykvctl.provisioning.hosts import parse_hosts
+from pykvctl.provisioning.hosts import SSH_USER, parse_hosts
 from pykvctl.provisioning.release import read_release
 from pykvctl.session import Session
 from pykvctl.tasks.timeline import parse_time
 from pykvctl.terminal.prompt import read_line, read_password
+from pykvd.common import durable
 from pykvd.common.flags.values import BOOL, DURATION, STRING, UINT
 from pykvd.common.gotext.durations import SECOND
 
 if TYPE_CHECKING:
+    from pykvctl.provisioning.remote import Remote
     from pykvctl.provisioning.rollout import Rollout
 
 hosts = Group("hosts", short_help="Changes the hosts of a cluster that init has set up")
 
-_OVERWRITE = flag("--overwrite", type=BOOL, default=False, help="Replace edits made on the hosts")
+_OVERWRITE = flag(
+    "--overwrite",
+    type=BOOL,
+    default=False,
+    help="Replace edits made on the hosts, and their backup key",
+)
 _DIR = flag("--dir", "directory", type=STRING, default=DIRECTORY, help="The cluster's folder")
 _WAIT = flag("--wait", type=DURATION, default=300 * SECOND, help="Time for a member to recover")
 
@@ -36,7 +43,8 @@ _WAIT = flag("--wait", type=DURATION, default=300 * SECOND, help="Time for a mem
     usage="apply [options] [<host>...]",
     short_help="Takes the folder's settings and certificates to the hosts",
     help="Checks the settings, shows what differs, and starts the members that are down. Those\n"
-    "that need a restart get it one at a time, the leader last, while a majority stays healthy.",
+    "that need a restart get it one at a time, the leader last, while a majority stays healthy.\n"
+    f"A host whose member fails, or brings an alarm, is put back.\n{SSH_USER}.",
 )
 @flag("--dry-run", type=BOOL, default=False, help="Only check, and show the settings that differ")
 @flag("--renew", type=BOOL, default=False, help="First renew the certificates of hosts and users")
@@ -57,7 +65,12 @@ def apply(
         if raise_level:
             folder.hold_level(is_held=False)
         rollout.apply(chosen, dry_run=dry_run)
-    session.streams.line("The settings are valid." if dry_run else "The members are healthy.")
+    if dry_run:
+        session.streams.line("The settings are valid.")
+    elif alarms := rollout.members.health().alarms:
+        session.warn(f"the members run, but have the alarm {min(alarms)[0]}: see `pykvctl doctor`")
+    else:
+        session.streams.line("The members are healthy.")
 
 
 @hosts.command(
@@ -99,6 +112,9 @@ def install(session: Session, args: list[str], is_compiled: bool, **common: Any)
 )
 @flag("--later-auth", type=BOOL, default=False, help="Accept later users, roles and leases")
 @flag("--snapshot", type=STRING, default="", help="A snapshot file on this machine instead")
+@flag(
+    "--abort", type=BOOL, default=False, help="Give up an unfinished restore: back to the old data"
+)
 @flag("--yes", type=BOOL, default=False, help="Do not ask")
 @_OVERWRITE
 @_DIR
@@ -112,13 +128,16 @@ def restore(
     history: str,
     later_auth: bool,
     snapshot: str,
+    abort: bool,
     yes: bool,
     **common: Any,
 ) -> None:
     """Restore the whole cluster."""
     from pykvctl.provisioning import restoring  # noqa: PLC0415  # slow to import
 
-    if latest + bool(at) + bool(revision) + bool(snapshot) != 1:
+    if abort and any((args, latest, at, revision, history, later_auth, snapshot)):
+        raise BadArgumentsError("--abort takes no backup")
+    if abort + latest + bool(at) + bool(revision) + bool(snapshot) != 1:
         raise BadArgumentsError("give one of --latest, --at, --revision and --snapshot")
     if len(args) > 1 or (snapshot and (args or history or later_auth)):
         raise BadArgumentsError("hosts restore takes one archive with its flags, or --snapshot")
@@ -133,9 +152,13 @@ def restore(
         if not yes:
             session.streams.write(f"{question} Type yes: ".encode())
             if read_line(session.streams).strip() != "yes":
-                raise CommandError("nothing was restored")
+                raise CommandError("nothing was changed" if abort else "nothing was restored")
 
     with _rollout(session, **common, restores=True) as rollout:
+        if abort:
+            restoring.abort(rollout, confirm)
+            rollout.say("The cluster has its old data. Check it with `pykvctl doctor`.")
+            return
         settings = rollout.folder.settings(rollout.folder.hosts[0])
         archive = args[0] if args else settings.get("ETCD_BACKUP_TO", "")
         if not (archive or snapshot):
@@ -166,6 +189,30 @@ def remove(session: Session, args: list[str], **common: Any) -> None:
         rollout.say(f"Take {host} out of the endpoints of clients.")
 
 
+@hosts.command(
+    "recover",
+    usage="recover [options] [<host>...]",
+    short_help="Rebuilds a lost or stale folder from the hosts",
+    help="One host names the others. It changes no host, and says what they cannot give back.",
+)
+@_DIR
+def recover(session: Session, args: list[str], directory: str) -> None:
+    """Make the folder equal to the hosts."""
+    from pykvctl.provisioning import recovering  # noqa: PLC0415  # slow to import
+
+    with cluster_folder(session, Path(directory)) as folder:
+        if not (named := parse_hosts(args) or folder.hosts):
+            raise BadArgumentsError("hosts recover needs a host of the cluster")
+        durable.make_directory(folder.path.absolute(), 0o700)
+        with _remote(session, directory) as remote:
+            skipped = recovering.recover(folder, remote, named, session.streams.line)
+    if skipped:
+        raise CommandError(
+            f"skipped {', '.join(skipped)}, whose own settings and certificate may differ: if that "
+            "can be mended, repeat the command before you go on"
+        )
+
+
 def _chosen(rollout: "Rollout", words: list[str]) -> list[str]:
     named = parse_hosts(words)
     if unknown := set(named) - set(rollout.folder.hosts):
@@ -179,27 +226,37 @@ def _rollout(
 ) -> Iterator["Rollout"]:
     """Lock and refresh the folder; fails after the block if a host was left out."""
     from pykvctl.provisioning.health import Members  # noqa: PLC0415  # slow to import
-    from pykvctl.provisioning.remote import Remote  # noqa: PLC0415
+    from pykvctl.provisioning.restoring import ABORT  # noqa: PLC0415
     from pykvctl.provisioning.rollout import Rollout  # noqa: PLC0415
 
     with cluster_folder(session, Path(directory)) as folder, ExitStack() as stack:
         if not folder.hosts:
-            raise CommandError(f"{directory} is not a folder that init has written: see --dir")
-        lock = os.open(directory, os.O_RDONLY)
-        stack.callback(os.close, lock)
-        try:
-            fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        except BlockingIOError:
-            raise CommandError(f"another command is using {directory}") from None
+            raise no_folder(directory)
+        remote = stack.enter_context(_remote(session, directory))
         if folder.restoring.exists() and not restores:
-            raise CommandError(
-                f"a restore is unfinished: repeat it, or delete {folder.restoring} to give it up"
-            )
+            raise CommandError(f"a restore is unfinished: repeat it, or give it up with {ABORT}")
         folder.refresh()
-        remote = Remote(partial(read_password, session.streams), session.warn)
+        for warning in folder.warnings():
+            session.warn(warning)
         members = Members(folder, session.router, session.flags.proxy)
         rollout = Rollout(folder, remote, members, session.streams.line, wait / SECOND, overwrite)
         yield rollout
     if rollout.skipped:
         then = "run `pykvctl hosts apply`" if restores else "repeat the command"
         raise CommandError(f"skipped {', '.join(rollout.skipped)}: once that is mended, {then}")
+
+
+@contextmanager
+def _remote(session: Session, directory: str) -> Iterator["Remote"]:
+    """The hosts, for the one command that has locked the folder."""
+    from pykvctl.provisioning.remote import Remote  # noqa: PLC0415  # slow to import
+
+    with ExitStack() as stack:
+        lock = os.open(directory, os.O_RDONLY)
+        stack.callback(os.close, lock)
+        try:
+            fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError:
+            raise CommandError(f"another command is using {directory}") from None
+        with closing(Remote(partial(read_password, session.streams), session.warn)) as remote:
+            yield remote

@@ -86,7 +86,7 @@ def init(
             folder.create(hosts, shared, _authority(session, ca_cert, ca_key))
             text = _created(folder)
         elif not (folder.admin / "ca.crt").exists():
-            raise CommandError(f"{directory} is not a folder that init has written: see --dir")
+            raise no_folder(directory)
         elif add:
             folder.add_hosts(hosts)
             text = _added(folder, hosts)
@@ -94,6 +94,8 @@ def init(
             text = _certify(folder, user_cert)
         elif refresh:
             folder.refresh()
+            for warning in folder.warnings():
+                session.warn(warning)
             text = "The folders of the hosts have the settings of shared.conf."
         elif renew:
             text = _changed(folder, f"Renewed {len(folder.renew())} certificates.")
@@ -108,6 +110,14 @@ def init(
             session.warn(f"{size} members tolerate no more failures than {size - 1}")
     if is_new and not backup_to:
         session.warn("no backups are made until ETCD_BACKUP_TO is set in shared.conf")
+
+
+def no_folder(directory: str) -> CommandError:
+    """The error for a missing folder."""
+    return CommandError(
+        f"{directory} is not a folder that init has written: see --dir. "
+        "If it is lost, `pykvctl hosts recover HOST` rebuilds it"
+    )
 
 
 @contextmanager

@@ -56,6 +56,7 @@ CATALOG: dict[str, CatalogEntry] = {
     "hosts install": CatalogEntry(CLUSTER, "pykvctl hosts install ./pykvd --compile"),
     "hosts apply": CatalogEntry(CLUSTER, "pykvctl hosts apply --dry-run"),
     "hosts restore": CatalogEntry(CLUSTER, "pykvctl hosts restore --latest"),
+    "hosts recover": CatalogEntry(CLUSTER, "pykvctl hosts recover n1.example.com"),
     "hosts remove": CatalogEntry(CLUSTER, "pykvctl hosts remove n4.example.com"),
     "member list": CatalogEntry(CLUSTER, "pykvctl member list -w table"),
     "member add": CatalogEntry(

@@ -2,11 +2,11 @@
 
     shared.conf   the settings of all hosts
     deploy.sh     installs each host's folder over ssh
-    admin/        the CA, root's certificate and password, env
+    admin/        the CA, root's certificate and password, backup key, history, env
     hosts/HOST/   certificate, backup key, pykvd.conf, the unit, install.sh
     users/USER/   certificate, env
     removed/HOST/ the folder of a host that was removed
-    replaced/N/   the files that a renewal or a step of a rotation has replaced
+    replaced/N/   the files that a renewal, a step of a rotation or a recovery has replaced
     replaced/0.4/ the hosts' settings, if 0.4.0 wrote the folder
 
 Errors are CommandError, and OSError with the name of the file.
@@ -25,7 +25,7 @@ from itertools import count
 from pathlib import Path
 
 from pykvctl.errors import CommandError
-from pykvctl.provisioning import settings
+from pykvctl.provisioning import checks, history, settings
 from pykvctl.provisioning.authority import Authority, read_certificates
 from pykvctl.provisioning.hosts import MEMBER, REQUIRE_AUTH, own_settings, url
 from pykvctl.provisioning.settings import Settings
@@ -37,6 +37,7 @@ _MODES = {".crt": 0o644, ".service": 0o644, ".sh": 0o755}
 #: Members' certificates also serve clients on the same machine.
 _LOCAL = ("localhost", "127.0.0.1", "::1")
 _SETTINGS = ("pykvd.conf", *settings.FILES)
+HOST_FILES = (*_SETTINGS, "ca.crt", "tls.crt", "tls.key")
 
 
 class ClusterFolder:
@@ -68,6 +69,11 @@ class ClusterFolder:
         """Whether an old CA is still trusted."""
         return len(read_certificates(self.admin / "ca.crt")) > 1
 
+    @property
+    def history(self) -> list[history.State]:
+        """The states that it has had."""
+        return history.parse(_content(self.admin / "history"), self.admin / "history")
+
     def create(self, hosts: Sequence[str], shared: str, authority: Authority) -> None:
         """Write the files of a new cluster, all or none. `shared` are the settings of all hosts."""
         made = [self.admin, self.path / "hosts", self.path / "deploy.sh", self.shared]
@@ -90,12 +96,48 @@ class ClusterFolder:
                 self._write_host(host, own_settings(host, len(hosts)))
             _write(self.shared, shared.encode())
             self.refresh()
-            _write(self.path / "deploy.sh", packaged("deploy.sh"))
         except BaseException:
             for each in made:
                 shutil.rmtree(each, ignore_errors=True)
                 each.unlink(missing_ok=True)
             raise
+
+    def rebuild(
+        self, homes: Mapping[str, Mapping[str, bytes]], shared: str, admin: Mapping[str, bytes]
+    ) -> bool:
+        """Take the hosts' files, by host and name; returns whether that needed a new CA.
+
+        `admin` has ca.crt, backup.key and history. Without `shared` the files are those of 0.4.0.
+        """
+        bundle, known = admin["ca.crt"], self.hosts
+        has_new_ca = not (
+            (self.admin / "ca.key").exists()
+            and bundle.endswith(certificate_pem(self.authority.certificate))
+        )
+        if has_new_ca:
+            self.authority = Authority.new()
+            bundle += certificate_pem(self.authority.certificate)
+        common = {"ca.crt": bundle, "backup.key": admin["backup.key"]}
+        own = {"ca.key": self.authority.key_file, "env": _environment(self.admin, sorted(homes))}
+        folders = {self.admin: common | own | self._issue(self.admin)}
+        for user in self._folders("users"):
+            is_valid = self.authority.has_issued(read_certificates(user / "tls.crt")[0])
+            folders[user] = {"ca.crt": bundle} | ({} if is_valid else self._issue(user))
+        for host, given in homes.items():
+            first = {} if host in known else self._first_files(host, own_settings(host))
+            folders[self.path / "hosts" / host] = {**first, **given, **common}
+        if shared:
+            folders[self.path] = {"shared.conf": os.fsencode(shared)}
+        for each in folders:
+            durable.make_directory(each.absolute(), 0o700, 0o700)
+        self._replace({at / name: data for at in folders for name, data in folders[at].items()})
+        self._change_endpoints(known, self.hosts)
+        for host in set(known) - homes.keys():
+            self.remove_host(host)
+        # Last, so that the hosts refuse a folder that is half rebuilt.
+        _write(self.admin / "history", admin["history"])
+        self.refresh()
+        return has_new_ca
 
     def add_hosts(self, new: Sequence[str]) -> None:
         """Write the folders of further hosts."""
@@ -136,14 +178,38 @@ class ClusterFolder:
         """A file that exists while a host has data from before a restore."""
         return self.home(host) / "missed-restore"
 
+    def missed_abort(self, host: str) -> Path:
+        """A file that exists while a host may have the data of a restore that was given up."""
+        return self.home(host) / "missed-abort"
+
     def files(self, host: str) -> dict[str, bytes]:
         """What goes to a host, by name."""
-        home = self.home(host)
-        return {x: (home / x).read_bytes() for x in (*_SETTINGS, "ca.crt", "tls.crt", "tls.key")}
+        own = {name: (self.home(host) / name).read_bytes() for name in HOST_FILES}
+        return own | {"history": _content(self.admin / "history")}
 
     def settings(self, host: str) -> Settings:
         """What a host should run with."""
         return settings.of_files(self.files(host), self.home(host))
+
+    def place(self, host: str, name: str) -> str:
+        """The file and line that give a host a variable."""
+        lines = _typed(self.shared) | _typed(self.home(host) / "pykvd.conf")
+        return lines[name][1]
+
+    def warnings(self) -> list[str]:
+        """The lines that do not do what they seem to, each with its cause."""
+        shared = _typed(self.shared)
+        own = [_typed(each / "pykvd.conf") for each in self._folders("hosts")]
+        found = [
+            f"{place}: {fault}"
+            for lines in (shared, *own)
+            for name, (value, place) in lines.items()
+            if (fault := checks.fault(name, value))
+        ]
+        for name, (value, place) in shared.items():
+            if others := [x[name][1] for x in own if name in x and x[name][0] != value]:
+                found.append(f"{place}: {name} is overridden by {'; '.join(others)}")
+        return found
 
     def old_settings(self, host: str) -> Settings:
         """What 0.4.0 gave a host; for other hosts, the present settings."""
@@ -152,7 +218,8 @@ class ClusterFolder:
 
     def hold_level(self, *, is_held: bool) -> None:
         """Set or remove ETCD_HOLD_LEVEL in shared.conf."""
-        text = re.sub(r"(?m)^ETCD_HOLD_LEVEL=.*\n?", "", _read(self.shared)).removesuffix("\n")
+        text = settings.decode(self.shared.read_bytes())
+        text = re.sub(r"(?m)^[ \t]*ETCD_HOLD_LEVEL[ \t]*=.*\n?", "", text).removesuffix("\n")
         _write(self.shared, os.fsencode(f"{text}\n" + "ETCD_HOLD_LEVEL=true\n" * is_held))
         self.refresh()
 
@@ -160,15 +227,24 @@ class ClusterFolder:
         """Copy shared.conf, the list of hosts and the backup key into each host's folder."""
         if not self.shared.exists():
             self._convert()
-        shared = _read(self.shared)
-        settings.parse(shared, self.shared)
+        shared = settings.decode(self.shared.read_bytes())
+        settings.typed(shared, self.shared)
         shared = f"ETCD_JOIN={','.join(url(each, 2380) for each in self.hosts)}\n{shared}"
         homes, key = self._folders("hosts"), (self.admin / "backup.key").read_bytes()
         for file in (each / "pykvd.conf" for each in homes):
-            if (text := settings.with_shared(_read(file), shared, file)) != _read(file):
-                _write(file, os.fsencode(text))
-        keys = (each / "backup.key" for each in homes)
-        self._replace({each: key for each in keys if each.read_bytes() != key})
+            _update(file, settings.with_shared(file.read_bytes(), shared, file))
+        new = {each / "backup.key": key for each in homes}
+        new |= {each / "install.sh": packaged("install.sh") for each in homes}
+        new[self.path / "deploy.sh"] = packaged("deploy.sh")
+        self._replace({file: data for file, data in new.items() if _content(file) != data})
+
+    def _record(self) -> None:
+        """Add the present state to the history, if it is new."""
+        homes = self._folders("hosts")
+        content = b"".join(_content(home / name) for home in homes for name in HOST_FILES)
+        data = history.encode(history.extended(self.history, content, self.hosts))
+        for each in (self.admin, *homes) if homes else ():
+            _update(each / "history", data)
 
     def _convert(self) -> None:
         """Give a folder of 0.4.0 its shared.conf; last, so that this can be repeated."""
@@ -184,12 +260,11 @@ class ClusterFolder:
         shared, own = settings.split_old(
             {x: _read(self._old / x / "pykvd.conf") for x in self.hosts}
         )
-        new = {self.path / "deploy.sh": packaged("deploy.sh")}
+        new = {}
         for home in homes:
             unit = (home / "pykvd.service").read_bytes()
             new[home / "pykvd.service"] = unit.replace(b"RestrictSUIDSGID=yes\n", b"")
             new[home / "pykvd.conf"] = os.fsencode(own[home.name])
-            new[home / "install.sh"] = packaged("install.sh")
         if (self.admin / "root.password").exists():
             shared += f"\n{REQUIRE_AUTH}"
         self._replace(new | {self.shared: os.fsencode(shared)})
@@ -252,13 +327,15 @@ class ClusterFolder:
         return {name: (self.admin / name).read_bytes() for name in names}
 
     def _write_host(self, host: str, configuration: str) -> None:
-        folder = self.path / "hosts" / host
-        own = {"pykvd.conf": os.fsencode(configuration)} | self._issue(folder)
-        fixed = {name: packaged(name) for name in ("pykvd.service", "install.sh")}
-        _write_folder(folder, own | fixed | self._copies("ca.crt", "backup.key"))
+        content = self._first_files(host, configuration) | self._copies("ca.crt", "backup.key")
+        _write_folder(self.path / "hosts" / host, content)
+
+    def _first_files(self, host: str, configuration: str) -> dict[str, bytes]:
+        own = {"pykvd.conf": os.fsencode(configuration)} | self._issue(self.path / "hosts" / host)
+        return own | {name: packaged(name) for name in ("pykvd.service", "install.sh")}
 
     def _replace(self, new: Mapping[Path, bytes]) -> None:
-        """Replace files, in order, after all of them have been copied to `replaced`."""
+        """Replace files, in order, after copying all to `replaced`, and record the new state."""
         places = (self.path / "replaced" / str(number) for number in count(1))
         kept = next(each for each in places if not each.exists())
         for path in filter(Path.exists, new):
@@ -267,6 +344,7 @@ class ClusterFolder:
             _write(copy, path.read_bytes())
         for path, data in new.items():
             _write(path, data)
+        self._record()
 
 
 def _environment(folder: Path, hosts: Sequence[str]) -> bytes:
@@ -288,6 +366,19 @@ def packaged(name: str) -> bytes:
 
 def _read(path: Path) -> str:
     return os.fsdecode(path.read_bytes())
+
+
+def _typed(path: Path) -> dict[str, tuple[str, str]]:
+    return settings.typed(settings.decode(path.read_bytes()), path)
+
+
+def _content(path: Path) -> bytes:
+    return path.read_bytes() if path.exists() else b""
+
+
+def _update(path: Path, data: bytes) -> None:
+    if _content(path) != data:
+        _write(path, data)
 
 
 def _write(path: Path, data: bytes) -> None:

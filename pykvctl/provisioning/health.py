@@ -1,5 +1,6 @@
 """Asks the members of a folder's hosts, with root's certificate, whatever the environment says."""
 
+import re
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager
@@ -32,6 +33,10 @@ class Health(NamedTuple):
     voters: int = 0
     leader: str = ""
     revision: int = 0
+    size: int = 0
+    """Bytes of the largest store."""
+    alarms: frozenset[tuple[str, int]] = frozenset()
+    """Kinds and member IDs; also the NOSPACE that the next write would raise."""
 
     def can_spare(self, host: str) -> bool:
         """Whether a majority stays while a member restarts. One or two voters never have that."""
@@ -74,7 +79,10 @@ class Members:
         own = {each.header.member_id: host for host, (each, _) in ours.items()}
         ids |= {host: number for number, host in own.items()}
         voters, leader = sum(not each.isLearner for each in members), own.get(status.leader, "")
-        return Health(frozenset(own.values()), faults, ids, voters, leader, status.header.revision)
+        size = max(each.dbSize for each, _ in ours.values())
+        alarms = frozenset(alarm for each, _ in ours.values() for alarm in _alarms(each))
+        healthy = frozenset(own.values())
+        return Health(healthy, faults, ids, voters, leader, status.header.revision, size, alarms)
 
     def _ask(self, host: str) -> tuple[rpc.StatusResponse, list[rpc.Member]]:
         with self._client(host) as client:
@@ -95,6 +103,18 @@ class Members:
         with self._client(host) as client:
             return client.ask_once(methods.AUTH_STATUS, rpc.AuthStatusRequest(), TIMEOUT_S).enabled
 
+    def count_keys(self, host: str) -> int:
+        """The number of keys."""
+        request = rpc.RangeRequest(key=b"\0", range_end=b"\0", count_only=True)
+        with self._client(host) as client:
+            return client.ask_once(methods.RANGE, request, TIMEOUT_S).count
+
+    def disarm(self, host: str, member: int) -> None:
+        """Lift a member's NOSPACE."""
+        request = rpc.AlarmRequest(action="DEACTIVATE", memberID=member, alarm=rpc.NOSPACE)
+        with self._client(host) as client:
+            client.ask_once(methods.ALARM, request, TIMEOUT_S)
+
     def remove(self, host: str, member: int) -> None:
         """Have the member on `host` remove another."""
         with self._client(host) as client:
@@ -108,3 +128,10 @@ class Members:
         endpoints = parse_endpoints([url(host, 2379)])
         with closing(Client(endpoints, self._flags, self._router, None, ignore, ignore)) as client:
             yield client
+
+
+def _alarms(status: rpc.StatusResponse) -> Iterator[tuple[str, int]]:
+    for member, kind in re.findall(r"(?:memberID:(\d+) +)?alarm:(\w+)", "\n".join(status.errors)):
+        yield kind, int(member or 0)
+    if 0 < status.dbSizeQuota <= status.dbSize:
+        yield "NOSPACE", status.header.member_id

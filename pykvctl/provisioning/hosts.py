@@ -9,6 +9,7 @@ from pykvd.common.gotext.quoting import quote
 
 #: The Common Name of members' certificates; the peer port accepts no other.
 MEMBER = "pykvd-member"
+SSH_USER = "To choose the ssh user, give the host a line `User NAME` in ~/.ssh/config"
 
 _LABEL = r"(?!-)[a-z0-9-]{1,63}(?<!-)"
 # A last label of digits is a mistyped address.
@@ -72,6 +73,7 @@ def _parse_host(word: str) -> str:
             return str(getattr(address, "ipv4_mapped", None) or address)
     raise BadArgumentsError(
         f"{quote(word)} is not the name or IP address of one host (without scheme and port)"
+        + f". {SSH_USER}" * ("@" in word)
     )
 
 

@@ -14,13 +14,16 @@ from pathlib import Path
 from typing import IO, NamedTuple
 
 from pykvctl.errors import CommandError
-from pykvctl.provisioning import settings
+from pykvctl.provisioning import history, settings
 from pykvctl.provisioning.folder import packaged
+from pykvctl.provisioning.hosts import SSH_USER
 from pykvctl.provisioning.settings import Settings
 
 Files = Mapping[str, bytes | Path]
 
 _SSH = ("ssh", "-T", "-oConnectTimeout=10", "-oServerAliveInterval=10")
+#: A shared connection ends by itself after five idle minutes, in case this command is killed.
+_SHARING = ("-oControlMaster=auto", "-oControlPersist=300")
 _SSH_FAILED = 255
 #: If the connection breaks, a step that has all its files still runs to its end.
 _UNPACK = (
@@ -47,6 +50,15 @@ class HostState(NamedTuple):
     installed: Settings
     """What the folder gave it last; 0.4.0 did not record that."""
     needs_restart: bool
+    files: Mapping[str, bytes]
+    """By their names below /etc/pykvd."""
+    trial: str | None
+    """While its last change can be put back: the kinds of alarms from before that change."""
+
+    @property
+    def history(self) -> list[history.State]:
+        """The folder's states, up to the one that it has got last."""
+        return history.parse(self.files.get("history", b""), "a host's /etc/pykvd/history")
 
 
 class Remote:
@@ -58,10 +70,20 @@ class Remote:
         self._warned: set[tuple[str, str]] = set()
         #: The line that sudo reads on each host; empty if it asks for none.
         self._passwords: dict[str, bytes] = {}
+        self._commands: dict[str, list[str]] = {}
+        # Not in TMPDIR, which may be too long for the path of a socket.
+        self._sockets = tempfile.TemporaryDirectory(prefix="pykvctl-", dir="/tmp")
 
-    def inspect(self, host: str) -> HostState:
-        """Raises CommandError."""
-        pairs = (line.partition(" ") for line in self.run(host, {}, "inspect").splitlines())
+    def close(self) -> None:
+        """End the connections."""
+        with self._sockets as sockets:
+            for number, host in enumerate(self._commands):
+                if (socket := Path(sockets, str(number))).exists():
+                    _ask_ssh(f"-oControlPath={socket}", "-Oexit", host)
+
+    def inspect(self, host: str, *more: str) -> HostState:
+        """Reads `more` files of /etc/pykvd too. Raises CommandError."""
+        pairs = (line.partition(" ") for line in self.run(host, {}, "inspect", *more).splitlines())
         found = {name: b64decode(value) for name, _, value in pairs}
         installed = {Path(name).name: found[name] for name in found if "/" in name}
         return HostState(
@@ -70,6 +92,8 @@ class Remote:
             settings.of_files(found, f"{host}:/etc/pykvd") if "pykvd.conf" in found else {},
             settings.of_files(installed, f"{host}:/etc/pykvd/installed"),
             "needs-restart" in found,
+            found,
+            found["trial"].decode() if "trial" in found else None,
         )
 
     def run(self, host: str, files: Files, *step: str) -> str:
@@ -79,7 +103,9 @@ class Remote:
         # The script last, so that it does not run after half of the files.
         scripts = {name: packaged(name) for name in ("install.sh", "steps.sh")}
         words = ["sh", "-c", _UNPACK, "-", *step]
-        status, output, errors = _sudo(host, self._passwords[host], words, {**files, **scripts})
+        status, output, errors = self._sudo(
+            host, self._passwords[host], words, {**files, **scripts}
+        )
         if status:
             errors = re.sub(r'(?m)^(Error: |{"level":"info".*\n)', "", errors)
             raise HostError(f"{host}: {errors or f'the step {step[0]} has failed'}")
@@ -91,32 +117,48 @@ class Remote:
 
     def _find_password(self, host: str) -> bytes:
         for known in sorted({b"", *self._passwords.values()}):
-            if _sudo(host, known, ["true"], {})[0] == 0:
+            if self._sudo(host, known, ["true"], {})[0] == 0:
                 return known
         password = os.fsencode(self._ask(f"Password for sudo on {host}: ") + "\n")
-        status, _, errors = _sudo(host, password, ["true"], {})
+        status, _, errors = self._sudo(host, password, ["true"], {})
         if status:
             raise HostError(f"{host}: {errors}")
         return password
 
+    def _sudo(
+        self, host: str, password: bytes, words: list[str], files: Files
+    ) -> tuple[int, str, str]:
+        """Status, output and errors of a command. Raises HostError if ssh fails."""
+        options = ["-kS", "--prompt="] if password else ["-kn"]
+        command = [*self._ssh(host), shlex.join(["sudo", *options, *words])]
+        with tempfile.TemporaryFile() as out, tempfile.TemporaryFile() as err:
+            with (
+                suppress(BrokenPipeError),  # its status says why
+                subprocess.Popen(command, stdin=subprocess.PIPE, stdout=out, stderr=err) as ssh,
+            ):
+                assert ssh.stdin
+                ssh.stdin.write(password)
+                if files:
+                    _pack(files, ssh.stdin)
+            output, errors = _read(out), _read(err).strip()
+        if ssh.returncode == _SSH_FAILED:
+            hint = f" {SSH_USER}." * ("Permission denied" in errors)
+            raise HostError(f"{host}: {errors or 'the connection has ended'}{hint}")
+        return ssh.returncode, output, errors
 
-def _sudo(host: str, password: bytes, words: list[str], files: Files) -> tuple[int, str, str]:
-    """Status, output and errors of a command. Raises HostError if ssh fails."""
-    options = ["-kS", "--prompt="] if password else ["-kn"]
-    command = [*_SSH, host, shlex.join(["sudo", *options, *words])]
-    with tempfile.TemporaryFile() as out, tempfile.TemporaryFile() as err:
-        with (
-            suppress(BrokenPipeError),  # its status says why
-            subprocess.Popen(command, stdin=subprocess.PIPE, stdout=out, stderr=err) as ssh,
-        ):
-            assert ssh.stdin
-            ssh.stdin.write(password)
-            if files:
-                _pack(files, ssh.stdin)
-        output, errors = _read(out), _read(err).strip()
-    if ssh.returncode == _SSH_FAILED:
-        raise HostError(f"{host}: {errors or 'the connection has ended'}")
-    return ssh.returncode, output, errors
+    def _ssh(self, host: str) -> list[str]:
+        """All steps on a host share one login: each may cost a password, or meet a rate limit."""
+        if host not in self._commands:
+            socket = f"-oControlPath={self._sockets.name}/{len(self._commands)}"
+            own = _ask_ssh("-G", host)
+            is_shared = b"\ncontrolpath " in own and b"\ncontrolpersist no" not in own
+            self._commands[host] = [*_SSH, *(() if is_shared else (*_SHARING, socket)), host]
+        return self._commands[host]
+
+
+def _ask_ssh(*words: str) -> bytes:
+    """The output of a call that opens no connection."""
+    return subprocess.run([*_SSH, *words], input=b"", capture_output=True, check=False).stdout
 
 
 def _read(file: IO[bytes]) -> str:

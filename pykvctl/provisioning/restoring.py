@@ -2,6 +2,7 @@
 
 From the first stop to the last join the folder has the file `restoring`, so that a repetition
 continues. A second restore would drop what applications have written since the first.
+A restore that replaces an unfinished one extends its label by `+`, so that `abort` undoes both.
 """
 
 import json
@@ -9,15 +10,19 @@ import secrets
 import time
 from collections.abc import Callable
 from contextlib import suppress
+from itertools import accumulate
 from pathlib import Path
 from typing import NamedTuple
 
-from pykvctl.errors import CommandError
+from pykvctl.errors import CommandError, RequestError
+from pykvctl.provisioning.folder import ClusterFolder
+from pykvctl.provisioning.health import Health
 from pykvctl.provisioning.rollout import Rollout
 from pykvd.common import durable
 
 #: How far a snapshot's revision is raised beyond the cluster's, as an archive's is.
 BUMP = 1_000_000_000
+ABORT = "`pykvctl hosts restore --abort`"
 
 
 class Backup(NamedTuple):
@@ -32,20 +37,18 @@ class Backup(NamedTuple):
 def restore(rollout: Rollout, backup: Backup, confirm: Callable[[str], None]) -> None:
     """Restore a backup, unless `confirm` raises CommandError at its question."""
     folder, hosts = rollout.folder, rollout.states
-    rollout.inspect(folder.hosts)
-    if 2 * len(hosts) <= len(folder.hosts):
-        raise CommandError("a restore needs most hosts, or the others could go on as a cluster")
-    rollout.check()
-    rollout.refuse_edits()
+    _inspect(rollout)
     health = rollout.members.health()
     if begun := _begun(rollout, backup):
         first, label = begun
         rollout.say(f"Continuing the restore {label}")
     else:
-        first, label = min(hosts), time.strftime("%Y%m%d-%H%M%S-") + secrets.token_hex(2)
+        earlier = _unfinished(folder)
+        prefix = f"{earlier[2]}+" if earlier else time.strftime("%Y%m%d-%H%M%S-")
+        first, label = min(hosts), prefix + secrets.token_hex(2)
         try:
             _prepare(rollout, backup, first, label, health.revision)
-            confirm(f"Stop {', '.join(hosts)}, set their data aside, and start from this?")
+            confirm(_question(rollout, health, "the backup"))
         except (CommandError, KeyboardInterrupt):
             rollout.step(first, "discard", label)
             raise
@@ -59,12 +62,13 @@ def restore(rollout: Rollout, backup: Backup, confirm: Callable[[str], None]) ->
             rollout.step(host, "stop")
         if "--latest" in backup.words and (begun or health.healthy):
             _prepare(rollout, backup, first, label, health.revision)
-        for host in folder.hosts:
-            durable.write_file(folder.missed_restore(host), label.encode(), 0o600)
+        for note in map(folder.missed_restore, folder.hosts):
+            if not note.exists():
+                durable.write_file(note, label.encode(), 0o600)
     for host in hosts:
-        if folder.missed_restore(host).exists():
-            rollout.set_aside(host, label)
-            _delete(folder.missed_restore(host))
+        if (note := folder.missed_restore(host)).exists():
+            rollout.set_aside(host, note.read_text())
+            _delete(note)
     rollout.step(first, "use_prepared", label)
     for group in ([first], sorted(hosts.keys() - {first})):
         for host in group:
@@ -74,6 +78,45 @@ def restore(rollout: Rollout, backup: Backup, confirm: Callable[[str], None]) ->
     _delete(folder.restoring)
 
 
+def abort(rollout: Rollout, confirm: Callable[[str], None]) -> None:
+    """Give up an unfinished restore, and start the members on their old data."""
+    folder = rollout.folder
+    if unfinished := _unfinished(folder):
+        _inspect(rollout)
+        confirm(_question(rollout, rollout.members.health(), "the data before the restore"))
+        labels = list(accumulate(unfinished[2].split("+"), "{}+{}".format))[::-1]
+        for host in folder.hosts:
+            note, missed = folder.missed_abort(host), folder.missed_restore(host)
+            earlier = note.read_text().split() if note.exists() else []
+            durable.write_file(note, " ".join(labels + earlier).encode(), 0o600)
+            if missed.exists() and missed.read_text() in labels:
+                _delete(missed)
+        _delete(folder.restoring)
+    elif not any(folder.missed_abort(host).exists() for host in folder.hosts):
+        raise CommandError("no restore is unfinished")
+    rollout.apply([host for host in folder.hosts if host not in rollout.skipped])
+
+
+def _inspect(rollout: Rollout) -> None:
+    rollout.inspect(rollout.folder.hosts)
+    if 2 * len(rollout.states) <= len(rollout.folder.hosts):
+        raise CommandError("a restore needs most hosts, or the others could go on as a cluster")
+    rollout.check()
+    rollout.refuse_edits()
+
+
+def _question(rollout: Rollout, health: Health, source: str) -> str:
+    present = "data, which no member serves now"
+    if health.healthy:
+        present = f"keys at revision {health.revision}"
+        with suppress(RequestError):
+            present = f"{rollout.members.count_keys(min(health.healthy))} {present}"
+    return (
+        f"This replaces the cluster's {present}.\n"
+        f"Stop {', '.join(rollout.states)}, set their data aside, and start from {source}?"
+    )
+
+
 def _delete(file: Path) -> None:
     file.unlink()
     durable.sync(file.parent)
@@ -81,13 +124,25 @@ def _delete(file: Path) -> None:
 
 def _begun(rollout: Rollout, backup: Backup) -> tuple[str, str] | None:
     """The first host and the label of an unfinished restore of this backup."""
-    note = rollout.folder.restoring
+    unfinished = _unfinished(rollout.folder)
+    if not unfinished:
+        return None
+    name, first, label = unfinished
+    notes = filter(Path.exists, map(rollout.folder.missed_abort, rollout.folder.hosts))
+    if any(label in note.read_text().split() for note in notes):
+        raise CommandError(f"the last restore is half given up: first repeat {ABORT}")
+    if name != backup.name:
+        return None
+    if first not in rollout.states or not rollout.states[first].present:
+        raise CommandError(f"{first} had the restored data: to begin anew, first run {ABORT}")
+    return first, label
+
+
+def _unfinished(folder: ClusterFolder) -> tuple[str, str, str] | None:
+    """The name of the backup, the first host and the label."""
     with suppress(FileNotFoundError, ValueError, TypeError):
-        name, first, label = json.loads(note.read_bytes())
-        if name == backup.name:
-            if first not in rollout.states or not rollout.states[first].present:
-                raise CommandError(f"{first} had the restored data: to begin anew, delete {note}")
-            return first, label
+        name, first, label = json.loads(folder.restoring.read_bytes())
+        return name, first, label
     return None
 
 

@@ -8,23 +8,22 @@ import os
 import shlex
 import time
 from collections.abc import Callable, Collection, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
-from difflib import get_close_matches
 
 from pykvctl.errors import CommandError, RequestError
-from pykvctl.provisioning import settings
+from pykvctl.provisioning import checks, settings
 from pykvctl.provisioning.folder import ClusterFolder
 from pykvctl.provisioning.health import Health, Members
 from pykvctl.provisioning.release import Release
 from pykvctl.provisioning.remote import Files, HostError, HostState, Remote
-from pykvctl.provisioning.settings import WITHOUT_RESTART, differing
-from pykvd.config.catalog import FLAGS
-from pykvd.config.options import variable_of
+from pykvctl.provisioning.settings import WITHOUT_RESTART, Settings, differing
+from pykvctl.provisioning.trials import Trials
+from pykvd.common import durable
 
 #: Seconds between two looks at the members.
 PAUSE_S = 1.0
-_VARIABLES = frozenset(map(variable_of, FLAGS))
+_QUOTA = "ETCD_QUOTA_BACKEND_BYTES"
 _FORCE = "ETCD_FORCE_NEW_CLUSTER"
 
 
@@ -46,7 +45,7 @@ class Rollout:
     def apply(self, hosts: Sequence[str], *, dry_run: bool = False) -> None:
         """Give hosts what the folder has, and start or restart the members that need it."""
         self.inspect(hosts)
-        self.check()
+        self._refuse_quota(self.check())
         if dry_run:
             self.refuse_edits()
         else:
@@ -76,22 +75,30 @@ class Rollout:
             del self.states[host]
         if any(state.release != release.name for state in self.states.values()):
             self.folder.hold_level(is_held=True)
-        self.check(release.name)
+        self._refuse_quota(self.check(release.name))
         self._roll(release.name)
 
     def remove(self, host: str) -> None:
         """Take a host out of the cluster, of systemd and of the folder, in this order."""
         if self.folder.hosts == [host]:
             raise CommandError(f"{host} is the only host of the cluster")
+        self.inspect([each for each in self.folder.hosts if each != host])
         self._remove_member(host)
         with self._skipping(host):
+            self.states[host] = self.remote.inspect(host)
             self.step(host, "retire", time.strftime("%Y%m%d-%H%M%S"))
             self.say(f"{host}: the service is disabled, and the data are set aside")
+        self.say(
+            f"{host}: keeps secrets until you delete them: backup.key and any credentials of "
+            "pykvd.conf, with their copies, in /etc/pykvd; all keys and password hashes in "
+            + self.folder.settings(host).get("ETCD_DATA_DIR", "its data directory")
+            + "; and tls.key, which admits it as a member until you rotate the CA"
+            * (host in self.skipped)
+        )
         self.folder.remove_host(host)
-        self.inspect(self.folder.hosts)
-        for other in self.states:
-            if self._changes(other) <= WITHOUT_RESTART and not self._edits(other):
-                self.step(other, "configure")
+        for each in [each for each, state in self.states.items() if state.present]:
+            is_quiet = self._changes(each) <= WITHOUT_RESTART and not self._edits(each)
+            self.step(each, "configure" if is_quiet and each != host else "record")
 
     def _remove_member(self, host: str) -> None:
         for _ in self._attempts():
@@ -111,15 +118,31 @@ class Rollout:
         self.say(f"{host}: is no longer a member")
 
     def inspect(self, hosts: Sequence[str], *, needs_pykvd: bool = True) -> None:
-        """Find out what the hosts have."""
+        """Find out what the hosts have; raises if the folder has missed a change."""
         for host in hosts:
             with self._skipping(host):
                 self.states[host] = self.remote.inspect(host)
                 if needs_pykvd and not self.states[host].release:
                     raise HostError(f"{host}: it has no /opt/pykvd: see `pykvctl hosts install`")
+        witnesses = dict(self.states)
+        # A host without a running member may be one that was removed without learning of it.
+        if any(state.service != "running" for state in self.states.values()):
+            for other in sorted(set(self.folder.hosts) - {*hosts, *self.skipped}):
+                with suppress(CommandError):
+                    witnesses[other] = self.remote.inspect(other)
+        known = self.folder.history
+        for host, state in witnesses.items():
+            if state.history and state.history[-1] not in known:
+                raise CommandError(
+                    f"{host} has changes that {self.folder.path} has missed, so no host was "
+                    "changed. Use the folder that was applied last, or update this one: `pykvctl "
+                    f"hosts recover {host} --dir {shlex.quote(str(self.folder.path))}`. A host "
+                    "that comes from another cluster first needs its /etc/pykvd moved away"
+                )
 
-    def check(self, release: str = "") -> None:
-        """Have each host's release check the settings, and show what differs."""
+    def check(self, release: str = "") -> dict[str, int]:
+        """Have each host's release check the settings, and show what differs; returns quotas."""
+        quotas = {}
         for host, state in self.states.items():
             wanted, changes = self.folder.settings(host), sorted(self._changes(host))
             # Even if the host has it already: its next start would obey.
@@ -129,12 +152,40 @@ class Rollout:
                     f"{self.folder.path}, and give --overwrite if the host has it"
                 )
             for name in changes:
-                _check_change(host, name, state.present, wanted)
-            self.step(host, "check", release)
+                self._check_change(host, name, state.present, wanted)
+            quotas[host] = int(self.step(host, "check", release))
             if not state.present:
                 self.say(f"{host}: is a new host")
             for name in changes if state.present else ():
                 self.say(f"{host}: {settings.describe(name, state.present, wanted)}")
+        return quotas
+
+    def _check_change(self, host: str, name: str, old: Settings, new: Settings) -> None:
+        if name in new and (fault := checks.fault(name, new[name])):
+            raise CommandError(f"{self.folder.place(host, name)}: {fault}")
+        if old and name in {"ETCD_DATA_DIR", "ETCD_WAL_DIR"}:
+            raise CommandError(
+                f"{host} would lose its data with another {name}: first stop the member, move the "
+                "data, and make this change in its /etc/pykvd/pykvd.conf too"
+            )
+        if name == "backup.key" and checks.drops_backup_key(old, new) and not self.overwrite:
+            raise CommandError(
+                f"{self.folder.admin / name} lacks the key that encrypts the backups, the first in "
+                f"/etc/pykvd/backup.key on {host}: add it as a further line. With --overwrite the "
+                "present backups become unreadable"
+            )
+
+    def _refuse_quota(self, quotas: dict[str, int]) -> None:
+        changed = [host for host in quotas if _QUOTA in self._changes(host)]
+        size = self.members.health().size if changed else 0
+        for host in changed:
+            if 0 < quotas[host] <= size:
+                is_set = _QUOTA in self.folder.settings(host)
+                raise CommandError(
+                    f"{self.folder.place(host, _QUOTA) if is_set else host}: a quota of "
+                    f"{quotas[host]} bytes would stop all writes, because the store has {size}. "
+                    f"Write a larger one, as in {_QUOTA}=8GB"
+                )
 
     def refuse_edits(self) -> None:
         """Raise if an edit on a host would be lost."""
@@ -159,6 +210,8 @@ class Rollout:
     def _roll(self, release: str = "") -> None:
         self._certify()
         self.refuse_edits()
+        for host in self.states:
+            self._follow_abort(host)
         health = self.members.health()
         self._refuse_lockout(health)
         for host in self.states:
@@ -167,23 +220,43 @@ class Rollout:
         for host in sorted(self.states.keys() - due):
             self.step(host, "configure")
             self.say(f"{host}: is up to date")
+        trials = Trials(self.states, self.remote, self.members, self.wait_healthy)
+        try:
+            self._restart(due, release, health, trials)
+        except CommandError as error:
+            raise CommandError("\n".join([str(error), *trials.put_back(due)])) from None
+        trials.end()
+
+    def _restart(self, due: set[str], release: str, health: Health, trials: Trials) -> None:
+        """Take the hosts out of `due` as they are started."""
+
+        def start(host: str) -> None:
+            state = self.states[host]
+            changes = self._changes(host) - WITHOUT_RESTART or release not in {"", state.release}
+            was_sound = host in health.healthy or state.service == "dead"
+            if changes and was_sound and state.present and _FORCE not in state.present:
+                trials.begin(host, health)
+            due.remove(host)
+            self.start(host, release)
+
         # Together: they take nothing from the majority, and may need each other to start.
         for host in sorted(x for x in due - health.healthy if self.states[x].service != "running"):
-            self.start(host, release)
-            due.remove(host)
+            start(host)
         while True:
             # Also for members of an earlier run, so that a bad change spreads no further.
             health = self.wait_healthy(self.states.keys() - due)
+            if alarms := trials.new_alarms(health, due):
+                kind = min(alarms)[0]
+                raise CommandError(f"the alarm {kind} is new, so no further member was restarted")
             if not due:
                 return
-            host = min(due, key=lambda each: (each in health.healthy, each == health.leader, each))
+            host = min(due, key=lambda x: (x in health.healthy, x == health.leader, x))
             if not health.can_spare(host):
                 raise CommandError(
                     f"no majority would be left while {host} restarts. Repair, stop or remove "
                     f"these members, and repeat the command{_faults(health)}"
                 )
-            self.start(host, release)
-            due.remove(host)
+            start(host)
 
     def _certify(self) -> None:
         """First, because members may be unhealthy until they have new certificates."""
@@ -213,6 +286,16 @@ class Rollout:
                 self.set_aside(host, note.read_text())
             note.unlink()
 
+    def _follow_abort(self, host: str) -> None:
+        """Give a host the data that it had before a restore which was given up."""
+        if (note := self.folder.missed_abort(host)).exists():
+            for label in note.read_text().split():
+                if kept := self.step(host, "bring_back", label):
+                    self.say(f"{host}: the restored data are in {kept}")
+            self.states[host] = self.states[host]._replace(service="dead")
+            note.unlink()
+            durable.sync(note.parent)
+
     def _is_due(self, host: str, release: str) -> bool:
         state = self.states[host]
         return (
@@ -225,9 +308,10 @@ class Rollout:
 
     def set_aside(self, host: str, label: str) -> None:
         """Stop a member, and rename its data."""
+        self._follow_abort(host)
         if kept := self.step(host, "set_aside", label):
             self.say(f"{host}: the old data are in {kept}")
-        self.states[host] = self.states[host]._replace(service="dead")
+        self.states[host] = self.states[host]._replace(service="dead", trial=None)
 
     def start(self, host: str, release: str = "") -> None:
         """Start or restart a member with the folder's settings."""
@@ -270,18 +354,6 @@ class Rollout:
             self.say(f"Skipping {error}")
             self.skipped.append(host)
             self.states.pop(host, None)
-
-
-def _check_change(host: str, name: str, old: settings.Settings, new: settings.Settings) -> None:
-    """Refuse what a member would accept, with harm or without effect."""
-    if name in new and name.startswith("ETCD_") and name not in _VARIABLES:
-        similar = "".join(f": did you mean {x}?" for x in get_close_matches(name, _VARIABLES, 1))
-        raise CommandError(f"{name} is no setting that this release of pykvctl knows{similar}")
-    if old and name in {"ETCD_DATA_DIR", "ETCD_WAL_DIR"}:
-        raise CommandError(
-            f"{host} would lose its data with another {name}: first stop the member, move the "
-            "data, and make this change in its /etc/pykvd/pykvd.conf too"
-        )
 
 
 def _faults(health: Health) -> str:

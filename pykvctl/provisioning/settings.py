@@ -3,10 +3,11 @@
 A host's file begins with a generated copy of shared.conf. Its own lines follow, and override it.
 """
 
+import codecs
 import hashlib
 import os
 import re
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 
 from pykvctl.errors import CommandError
 
@@ -25,20 +26,48 @@ _COPY = re.compile(r"# BEGIN of a copy.*?\n(.*?)# END of the copy \((\w+)\).*?\n
 _LINE = re.compile(
     r"""([A-Za-z_]\w*)\s*=\s*+(?:'([^']*)'|"([^"\\]*)"|((?!["'])[^\\]*))""", re.ASCII
 )
+_EXPORT = re.compile(r"(?m)^[ \t]*export[ \t]+(?=\w)")
+_COMMENT = re.compile(
+    r"""(?m)^([ \t]*\w+[ \t]*=(?:[ \t]*(?:'[^'\n]*'|"[^"\n]*")|(?![ \t]*["']).*?))[ \t]+([#;].*)"""
+)
 _OLD_LINES = re.compile(
     r"(?m)^(ETCD_JOIN=(https://[^,\s]+:2380,?)+|# (/etc/pykvd/pykvd.conf of|Members find) .*)\n"
 )
+_CAUSES = {
+    "^\ufeff": ", without a byte order mark",
+    r"^export\s": ", without `export`",
+    r"^[\w-]*-": "; the flag --a-b is the variable ETCD_A_B",
+    r"\\": "; a backslash needs single quotes, and continues no line",
+    r"""=\s*["']""": "; the value must end with the quote that begins it",
+}
+
+
+def decode(data: bytes) -> str:
+    """The text of a file as an editor saves it, without byte order mark, CR and `export`."""
+    if data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
+        data = data.decode("utf-16", errors="replace").encode()
+    return _EXPORT.sub("", re.sub(r"\r+\n?", "\n", os.fsdecode(data.removeprefix(codecs.BOM_UTF8))))
+
+
+def typed(text: str, source: object) -> dict[str, tuple[str, str]]:
+    """The value and the place of each variable in a decoded file, but for the generated copy."""
+    own = _COPY.sub(lambda copy: "\n" * copy[0].count("\n"), text)
+    return {name: (value, at) for name, value, at in _lines(_COMMENT.sub(r"\1", own), source)}
 
 
 def parse(text: str, source: object) -> dict[str, str]:
-    """The variables of a file; the last line for a name counts. `source` is for errors."""
-    values = {}
+    """The variables as systemd reads them; a name's last line counts. `source` is for errors."""
+    return {name: value for name, value, _ in _lines(text, source)}
+
+
+def _lines(text: str, source: object) -> Iterator[tuple[str, str, str]]:
     for number, line in enumerate(map(str.strip, text.split("\n")), 1):
+        place = f"{source}, line {number}"
         if found := _LINE.fullmatch(line):
-            values[found[1]] = found[2] or found[3] or found[4] or ""
+            yield found[1], found[2] or found[3] or found[4] or "", place
         elif line and line[0] not in "#;":
-            raise CommandError(f"{source}, line {number}: expected NAME=VALUE or NAME='VALUE'")
-    return values
+            cause = next((why for sign, why in _CAUSES.items() if re.search(sign, line)), "")
+            raise CommandError(f"{place}: expected NAME=VALUE or NAME='VALUE'{cause}")
 
 
 def of_files(files: Mapping[str, bytes], source: object) -> Settings:
@@ -59,16 +88,27 @@ def describe(name: str, old: Settings, new: Settings) -> str:
     return f"{name}: {old.get(name, '(not set)')} -> {new.get(name, '(not set)')}"
 
 
-def with_shared(text: str, shared: str, source: object) -> str:
+def with_shared(data: bytes, shared: str, source: object) -> bytes:
     """A host's file with a new copy of the shared lines; refuses to drop an edit of the copy."""
-    found = _COPY.search(text)
-    if found and found[2] != _checksum(found[1]):
+    text = decode(data)
+    # In 0.5.0 the checksum covered the line ends of shared.conf.
+    copies = [found for each in (text, os.fsdecode(data)) if (found := _COPY.search(each))]
+    if copies and all(found[2] != _checksum(found[1]) for found in copies):
         raise CommandError(
             f"{source} was edited between BEGIN and END: make that change in shared.conf or "
             "below END, and delete the lines from BEGIN to END"
         )
+    typed(text, source)
+    # For systemd a comment needs a line of its own.
+    shared, own = (_COMMENT.sub(r"\2\n\1", each) for each in (shared, _COPY.sub("", text)))
     shared = shared.removesuffix("\n") + "\n"
-    return _BEGIN + shared + _END.format(_checksum(shared)) + _COPY.sub("", text)
+    return os.fsencode(_BEGIN + shared + _END.format(_checksum(shared)) + own)
+
+
+def shared_of(text: str) -> str:
+    """The shared.conf of which a host's file has a copy; empty for a file of 0.4.0."""
+    found = _COPY.search(text)
+    return found[1].partition("\n")[2] if found else ""
 
 
 def has_copy(text: str) -> bool:

@@ -19,6 +19,10 @@ RENEW, RESTORE = sample("certificates.md", "--renew"), sample("recovery.md", "--
 GREETING = ". pykvd-cluster/users/shop/env; pykvctl get /shop/greeting"
 METRICS, LOG = "curl -s http://127.0.0.1:2381/metrics", "sudo journalctl -u pykvd -o cat -b"
 SHARED = "pykvd-cluster/shared.conf"
+#: The connection breaks before the last step of a rollout.
+CUT_SSH = """mkdir cut; PATH=~/cut:$PATH
+printf '#!/bin/sh\ncase "$*" in *end_trial) exit 255; esac; exec /usr/bin/ssh "$@"' >cut/ssh
+chmod +x cut/ssh"""
 
 pytestmark = pytest.mark.timeout(3600)
 
@@ -71,7 +75,7 @@ def test_settings_and_hosts_change(site: Site) -> None:
             refusal = site.run(f"echo {line} >>{SHARED}; {APPLY}", status=1)
             assert (text in refusal, len(restarted(refusal))) == (True, count)
             site.run(f"sed -i '$d' {SHARED}")
-        assert len(restarted(site.run(APPLY))) == 1
+        assert not restarted(site.run(APPLY))
 
         site.run("echo ETCD_BACKUP_KEEP=2d | sudo tee -a /etc/pykvd/pykvd.conf", N2)
         assert "Kept /etc/pykvd/pykvd.conf" in site.run("sh pykvd-cluster/deploy.sh")
@@ -161,6 +165,70 @@ def test_backups_and_restores(site: Site) -> None:
     site.boot(N1)
     assert restarted(site.run(APPLY)) == [N1]
     assert "hello" in site.run(f"ETCDCTL_ENDPOINTS=https://{N1}:2379 pykvctl get /shop/greeting")
+
+
+def test_slips_are_undone(site: Site) -> None:
+    recover, logins = (
+        sample("recovery.md", "hosts recover"),
+        "sudo journalctl -u ssh | grep -c Accepted",
+    )
+    site.run(START.replace(APPLY, f"echo ETCD_WAL_DIR=/var/lib/pykvd/log >>{SHARED}; {APPLY}"))
+    site.run(f"{APPLICATION}cp -a pykvd-cluster stale")
+    site.run(f"ETCDCTL_ENDPOINTS=https://{N1}:2379 pykvctl snapshot save wrong.db")
+    with writing(site):
+        before = int(site.run(logins, N1))
+        site.run(f"echo 'export ETCD_BACKUP_KEEP=2d # enough' >>{SHARED}; {APPLY}")
+        assert int(site.run(logins, N1)) == before + 1
+        assert "pykvctl-" not in site.run("ls /tmp; cat /proc/net/unix")
+        for command in (f"{APPLY} --dir stale", "sh stale/deploy.sh"):
+            assert "has missed" in site.run(command, status=1)
+        assert not restarted(
+            site.run(f"rm -r pykvd-cluster; mv stale pykvd-cluster; {recover}{APPLY}")
+        )
+
+        for line, text in (
+            ("QUOTA_BACKEND_BYTES=8192", "stop all"),
+            ("LOG_OUTPUTS=/a/b", "put back"),
+        ):
+            assert text in site.run(f"echo ETCD_{line} >>{SHARED}; {APPLY}", status=1)
+            site.run(f"sed -i '$d' {SHARED}; pykvctl endpoint health")
+        assert not restarted(site.run(APPLY))
+
+    site.run("pykvctl put /shop/greeting newest")
+    for moment in (f"{N2}: the old data", f"{N3}: starting"):
+        site.interrupt("pykvctl hosts restore --yes --snapshot wrong.db", moment)
+        assert "--abort" in site.run(APPLY, status=1)
+        assert "newest" in site.run(f"echo yes | {sample('recovery.md', '--abort')}{GREETING}")
+
+    site.run("mv pykvd-cluster lost; sed -i s/pykvd-cluster/lost/ lost/users/shop/env")
+    assert "hosts recover" in site.run(START, status=1)
+    site.run("rm -r pykvd-cluster")
+    assert not restarted(site.run(recover + sample("recovery.md", "--user-cert")))
+    assert "newest" in site.run(GREETING.replace("pykvd-cluster", "lost"))
+    with writing(site):
+        site.run(RENEW + sample("certificates.md", "--drop-old-ca"))
+    site.run("cmp {lost,pykvd-cluster}/admin/backup.key")
+
+    new_key = f"echo {'ab' * 32} >pykvd-cluster/admin/backup.key; {APPLY}"
+    assert "lacks the key" in site.run(new_key, status=1)
+    assert "a backup key is dropped" in site.run(f"{new_key} --overwrite")
+    site.wait_for("pykvctl doctor", "cannot read older backups")
+
+
+def test_a_host_of_0_5_0_is_put_back_after_an_alarm_and_a_broken_release(site: Site) -> None:
+    released("0.5.0", site.path("laptop") / "old", paths=["."])
+    site.run(f"export PYTHONPATH=old; pykvctl init {N1}; pykvctl hosts install old; {APPLY}")
+    site.run(f"test ! -e pykvd-cluster/admin/history; pykvctl hosts recover {N1} --dir rebuilt")
+    site.run(f"cmp {SHARED} rebuilt/shared.conf")
+    site.run(f"{CUT_SSH}; echo ETCD_QUOTA_BACKEND_BYTES=1MB >>{SHARED}; {APPLY}", status=1)
+    large = "printf %01200000d 0 | pykvctl put large"
+    assert "space exceeded" in site.run(large, status=1)
+    assert re.search("NOSPACE is new.*\n.* was put back", site.run(APPLY, status=1))
+    site.run(f"sed -i '$d' {SHARED}; {large}")
+
+    fault = "import os; 'NOTIFY_SOCKET' in os.environ and os._exit(1)"
+    assert "put back" in site.run(f'echo "{fault}" >>pykvd/pykvd/__init__.py; {INSTALL}', status=1)
+    assert "0.5.0" in metric(site, "pykvd_build_info", [N1])
 
 
 def test_all_hosts_are_lost(site: Site) -> None:

@@ -41,6 +41,8 @@ INSERTED = [
         '"(endpoint|member|user|auth) bogus$": "fails", "\u2013peer-urls": "names the dash",',
     ),
     ("tests/integration/pykvctl/test_members.py", "LEFT_OUT = {", '"member bogus$": "fails",'),
+    # Each change of a cluster's folder adds a line to these new files.
+    ("tests/unit/pykvctl/test_init.py", "for each in files", ' if each.name != "history"'),
     # It counts the log's descriptors; the further ones only hold the files, and cannot write.
     (
         "tests/integration/store/descriptors.py",

@@ -5,11 +5,12 @@ set -eu
 cd "$(dirname "$0")/hosts"
 fail() { echo "deploy.sh: $*" >&2; exit 1; }
 [ $# -gt 0 ] || set -- *
-[ ! -e ../restoring ] || fail "a restore is unfinished: repeat pykvctl hosts restore"
+[ ! -e ../restoring ] || fail "a restore is unfinished: repeat pykvctl hosts restore, or give it --abort"
 
 for host; do
   [ -d "$host" ] || fail "there is no folder $PWD/$host"
   if ! sed '1,/^ETCD_JOIN=/d; /^# END of the copy/,$d' "$host/pykvd.conf" | cmp -s - ../shared.conf ||
+    sed '1,/^# END of the copy/d' "$host/pykvd.conf" | grep -qvE '^(#.*|[A-Z0-9_]+=[^[:space:]~]*|)$' ||
     ! cmp -s "$host/backup.key" ../admin/backup.key; then
     pykvctl init --refresh --dir ..
   fi

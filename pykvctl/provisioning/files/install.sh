@@ -1,7 +1,8 @@
 #!/bin/sh
 # Installs this folder on its host and starts the member: sudo sh install.sh
 # Run again, it replaces only the certificates, which the member reads without a restart.
-# `pykvctl hosts` gives a mode, which starts nothing: only `check`; `keep` or `replace` the settings.
+# `pykvctl hosts` gives a mode, which starts nothing: only `check`; `record` the folder's state;
+# `keep` or `replace` the settings.
 set -eu
 umask 022
 mode=${1:-start}
@@ -15,10 +16,20 @@ fail() { echo "install.sh: $*" >&2; exit 1; }
 # A certificate is recognised by its last full lines, which are its signature.
 if [ -e /etc/pykvd/ca.crt ]; then
   grep -B 2 -e -----END ca.crt | grep -Ex '.{64}' | grep -qFf - /etc/pykvd/ca.crt ||
-    fail "/etc/pykvd/ca.crt has no CA of this folder: it is another cluster's, or a step of a
-rotation was left out. Nothing was changed; to install all the same, remove that file."
+    fail "/etc/pykvd/ca.crt has no CA of this folder, so nothing was changed. If the cluster's own
+folder is lost, run pykvctl hosts recover. Remove that file only if this host has missed a step
+of a rotation. A host that comes from another cluster first needs its /etc/pykvd moved away."
+fi
+if [ -s /etc/pykvd/history ] && ! grep -qsF "$(tail -n 1 /etc/pykvd/history)" history; then
+  fail "this host has changes that the folder has missed, so nothing was changed. Use the folder
+that was applied last, or update this one with pykvctl hosts recover."
 fi
 [ "$mode" != check ] || exit 0
+
+# By renaming, so that a running member never reads half a file.
+put() { install -D -g "$3" -m "$4" "$1" "$2/.$1" && mv "$2/.$1" "$2/$1"; }
+put history /etc/pykvd root 600
+[ "$mode" != record ] || exit 0
 
 # The same ID on all hosts, if it is free, so that they can share a backup directory.
 if ! getent passwd pykvd >/dev/null; then
@@ -26,8 +37,6 @@ if ! getent passwd pykvd >/dev/null; then
   useradd --system --user-group --home-dir /var/lib/pykvd --shell /usr/sbin/nologin "$@" pykvd
 fi
 
-# By renaming, so that a running member never reads half a file.
-put() { install -D -g "$3" -m "$4" "$1" "$2/.$1" && mv "$2/.$1" "$2/$1"; }
 put_settings() {
   if cmp -s "$1" "$2/$1"; then return; fi
   if [ -e "$2/$1" ]; then
@@ -47,6 +56,11 @@ if [ -e /etc/pykvd/ca.crt ] && grep -qvxFf ca.crt /etc/pykvd/ca.crt; then needs_
 put ca.crt /etc/pykvd root 644
 put tls.key /etc/pykvd pykvd 640
 put tls.crt /etc/pykvd root 644
+keys() { sed 's/#.*//' "$1" | grep -aoE '[[:alnum:]+/]+'; }
+if [ "$mode" = replace ] && [ -e /etc/pykvd/backup.key ] &&
+  keys backup.key | { keys /etc/pykvd/backup.key | grep -qvxFf /dev/fd/3; } 3<&0; then
+  echo "Warning: a backup key is dropped. Backups made with it need its copy in /etc/pykvd/replaced." >&2
+fi
 kept=
 put_settings backup.key /etc/pykvd pykvd 640
 put_settings pykvd.service /etc/systemd/system root 644

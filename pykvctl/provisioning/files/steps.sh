@@ -5,6 +5,7 @@ set -eu
 umask 022
 fail() { echo "$*" >&2; exit 1; }
 releases=/opt/pykvd-releases
+trial=/etc/pykvd/trial
 unit=/etc/systemd/system/pykvd.service
 if [ -e env ]; then
   # shellcheck source=/dev/null # written for each host
@@ -13,20 +14,23 @@ if [ -e env ]; then
   case $data in /*) ;; *) fail "ETCD_DATA_DIR must be an absolute path" ;; esac
 fi
 
+# inspect [FILE...]
 inspect() {
   show() { echo "$1 $(base64 -w 0)"; }
   systemctl show --property SubState --value pykvd | show service
   [ ! -x /opt/pykvd/bin/pykvd ] || basename "$(readlink -f /opt/pykvd)" | show release
   [ ! -e /run/pykvd-needs-restart ] || echo needs-restart
   [ ! -e $unit ] || show pykvd.service <$unit
-  for file in /etc/pykvd/pykvd.conf /etc/pykvd/backup.key /etc/pykvd/installed/*; do
-    [ ! -e "$file" ] || show "${file#/etc/pykvd/}" <"$file"
+  [ ! -e $trial/alarms ] || show trial <$trial/alarms
+  cd /etc/pykvd 2>/dev/null || return 0
+  for file in pykvd.conf backup.key history installed/* "$@"; do
+    [ ! -e "$file" ] || show "$file" <"./$file"
   done
 }
 
 log() { journalctl --unit pykvd --lines 100 --output cat | grep -v '"level":"info"' | tail -n 6; }
 
-# check RELEASE: an empty name stands for the present release.
+# check RELEASE: an empty name stands for the present release. Prints the quota.
 check() {
   sh install.sh check
   home=${1:+$releases/$1}
@@ -35,7 +39,7 @@ import logging, os, sys
 from pykvd.config import Config, ConfigError
 logging.disable()
 try:
-    Config.from_args([])
+    print(Config.from_args([]).quota_backend_bytes)
 except ConfigError as error:
     sys.exit(str(error))
 for name, path in os.environ.items():
@@ -51,12 +55,41 @@ certify() {
 
 configure() { sh install.sh replace; }
 
+record() { sh install.sh record; }
+
+# begin_trial ALARMS: keeps what put_back needs.
+begin_trial() {
+  end_trial
+  install -d -m 700 $trial
+  cp /etc/pykvd/pykvd.conf /etc/pykvd/backup.key $unit $trial
+  [ ! -d /etc/pykvd/installed ] || cp -a /etc/pykvd/installed $trial
+  readlink /opt/pykvd >$trial/release || echo $releases/by-hand >$trial/release
+  sync -f $trial
+  echo "$1" >$trial/alarms
+}
+
+end_trial() { rm -rf $trial/alarms $trial; }
+
+put_back() {
+  cp $trial/pykvd.* $trial/backup.key /etc/pykvd/ca.crt /etc/pykvd/tls.crt /etc/pykvd/tls.key /etc/pykvd/history .
+  touch /run/pykvd-needs-restart
+  configure
+  [ ! -d $trial/installed ] || cp -a $trial/installed /etc/pykvd
+  systemctl stop pykvd
+  [ ! -L /opt/pykvd ] || ln -sfT "$(cat $trial/release)" /opt/pykvd
+  start
+}
+
 # restart RELEASE
 restart() {
   touch /run/pykvd-needs-restart
   configure
   systemctl stop pykvd
   [ -z "$1" ] || switch "$1"
+  start
+}
+
+start() {
   rm /run/pykvd-needs-restart
   systemctl enable --now --no-block pykvd
 }
@@ -87,12 +120,34 @@ switch() {
 
 # set_aside LABEL: a member that has such a directory only joins, and never bootstraps.
 set_aside() {
+  move_data "$1"
+  # Even without data, so that bring_back knows that later ones are the restore's.
+  sh install.sh keep >/dev/null
+  own_directory /var/lib/pykvd "$data" "$data/member.set-aside-$1"
+}
+
+# move_data LABEL
+move_data() {
   stop
+  end_trial
   move_log "${ETCD_WAL_DIR:-}" "${ETCD_WAL_DIR:-}/set-aside-$1"
   [ -e "$data/member" ] || return 0
   mv -T --backup=numbered "$data/member" "$data/member.set-aside-$1"
   sync -f "$data"
   echo "$data/member.set-aside-$1"
+}
+
+# bring_back LABEL: undoes set_aside, and keeps the restored data.
+bring_back() {
+  stop
+  discard "$1"
+  old=$data/member.set-aside-$1
+  if [ -d "$old" ]; then
+    move_data "$1-aborted"
+    rmdir "$old" 2>/dev/null || mv -T "$old" "$data/member"
+    sync -f "$data"
+  fi
+  move_log "${ETCD_WAL_DIR:-}/set-aside-$1" "${ETCD_WAL_DIR:-}"
 }
 
 # move_log FROM TO: only for a log in a directory of its own.
@@ -108,7 +163,7 @@ own_directory() { install -d -o pykvd -g pykvd -m 700 "$@"; }
 # retire LABEL
 retire() {
   sh install.sh check
-  set_aside "$1"
+  move_data "$1"
   rm -f /etc/pykvd/tls.key
 }
 
@@ -152,7 +207,7 @@ use_prepared() {
     move_log "$new/wal" "${ETCD_WAL_DIR:-}"
     mv -T "$new" "$data/member"
   fi
-  [ -d "$data/member" ] || fail "the restored data are gone: delete the folder's file restoring, and begin anew"
+  [ -d "$data/member" ] || fail "the restored data are gone: run pykvctl hosts restore --abort, and begin anew"
   discard "$1"
   sync -f "$data"
 }

@@ -57,6 +57,7 @@ init 127.0.0.1
 hosts apply 127.0.0.2 ! is not a host
 hosts install . ! neither a wheel
 hosts restore --latest ! name an archive
+hosts recover --dir lost ! needs a host
 hosts remove 127.0.0.1 ! the only host
 endpoint health
 endpoint status -w table

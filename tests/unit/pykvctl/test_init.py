@@ -134,7 +134,11 @@ def test_an_added_host_has_the_settings_of_the_others_and_never_bootstraps() -> 
         file.write("ETCD_BACKUP_KEEP=2d\n")
     before = tree()
     assert "4 members tolerate no more failures than 3" in init("--add", "d")
-    assert {Path(name).name for name, _ in before.items() - tree().items()} == {"env", "pykvd.conf"}
+    assert {Path(name).name for name, _ in before.items() - tree().items()} == {
+        "env",
+        "history",
+        "pykvd.conf",
+    }
     assert "https://d:2379" in (HOME / "admin/env").read_text()
     assert settings("d")["ETCD_BACKUP_KEEP"] == "2d"
     old, new = settings("a"), settings("d")
@@ -149,7 +153,7 @@ def test_an_added_host_has_the_settings_of_the_others_and_never_bootstraps() -> 
 def test_a_renewal_keeps_what_it_replaces() -> None:
     init(*HOSTS, "--days=1")
     init("--user-cert=alice")
-    before = tree(HOME)
+    before = {name: data for name, data in tree(HOME).items() if Path(name).name != "history"}
     init("--renew", "--days=30")
     replaced = {name: data for name, data in before.items() if tree(HOME)[name] != data}
     assert replaced.keys() == {name for name in before if Path(name).stem == "tls"}

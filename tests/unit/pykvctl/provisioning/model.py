@@ -28,6 +28,10 @@ class Host:
     data: str = ""
     prepared: str = ""
     is_reachable: bool = True
+    files: dict = field(default_factory=dict)
+    trial: str | None = None
+    previous: tuple = ()
+    aside: dict = field(default_factory=dict)
 
 
 class Model:
@@ -43,6 +47,7 @@ class Model:
         self.meanwhile = {}
         #: What pip got for each release.
         self.built = {}
+        self.alarms = set()
         self.apply()
         self.steps, self.fewest_healthy = [], len(names)
 
@@ -74,7 +79,7 @@ class Model:
             raise HostError(f"{name}: no route to host")
         return self.hosts[name]
 
-    def inspect(self, name: str) -> HostState:
+    def inspect(self, name: str, *_: str) -> HostState:
         return HostState(*(getattr(self._reach(name), each) for each in HostState._fields))
 
     def run(self, name: str, files, step: str, word: str = "", *more: str) -> str:
@@ -82,14 +87,11 @@ class Model:
         self.steps.append((name, step))
         if step in self.meanwhile:
             self.meanwhile[step]()
-        if step in {"certify", "configure", "restart"}:
-            host.certificate = files["tls.crt"]
-        if step in {"configure", "restart"}:
-            host.installed = settings.of_files(files, name)
-            host.present = dict(host.installed)
+        self._take_files(host, files, step)
+        self._change_trial(host, step, word)
         match step:
             case "check" | "log":
-                return ""
+                return settings.of_files(files, name).get("ETCD_QUOTA_BACKEND_BYTES", "0")
             case "build":
                 self.built[word] = more[0]
                 return f"{2 if word == 'ancient' else 3} {word}"
@@ -102,13 +104,34 @@ class Model:
             case "stop":
                 host.service = "dead"
             case "set_aside" | "retire":
+                host.aside.setdefault(word, host.data)
                 host.service, host.data = "dead", ""
+            case "bring_back":
+                host.service, host.data = "dead", host.aside.pop(word, host.data)
             case "prepare_archive":
                 host.prepared = word
             case "use_prepared":
                 host.data, host.prepared = host.data or host.prepared, ""
         self._may_be_killed()
         return ""
+
+    def _take_files(self, host: Host, files, step: str) -> None:
+        if step in {"certify", "configure", "restart"}:
+            host.certificate = files["tls.crt"]
+        if step in {"certify", "record"}:
+            host.files = host.files | {"history": files.get("history")}
+        if step in {"configure", "restart"}:
+            host.files, host.installed = files, settings.of_files(files, "")
+            host.present = dict(host.installed)
+
+    def _change_trial(self, host: Host, step: str, word: str) -> None:
+        if step == "begin_trial":
+            host.trial, host.previous = word, (host.present, host.installed, host.release)
+        elif step == "end_trial":
+            host.trial = None
+        elif step == "put_back":
+            host.present, host.installed, release = host.previous
+            self._restart(host, release)
 
     def _restart(self, host: Host, release: str) -> None:
         host.needs_restart = True
@@ -126,7 +149,14 @@ class Model:
         healthy = frozenset(x for x in up if not self.hosts[x].running_with.get("HANG"))
         faults = dict.fromkeys(self.voters - healthy, "no answer")
         ids = {name: ord(name) for name in self.voters}
-        return Health(healthy, faults, ids, len(ids), self.leader)
+        self.alarms |= {("NOSPACE", ord(x)) for x in up if "NOSPACE" in self.hosts[x].running_with}
+        return Health(healthy, faults, ids, len(ids), self.leader, 0, 20480, frozenset(self.alarms))
+
+    def count_keys(self, _: str) -> int:
+        return 7
+
+    def disarm(self, _: str, member: int) -> None:
+        self.alarms.discard(("NOSPACE", member))
 
     def level(self, _: str) -> int:
         return 3

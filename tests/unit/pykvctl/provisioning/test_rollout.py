@@ -7,21 +7,9 @@ import pytest
 from pykvctl.errors import CommandError
 from pykvctl.provisioning.release import Release
 from pykvctl.provisioning.restoring import Backup, restore
-from tests.harness.server import memory_directory
 from tests.unit.pykvctl.provisioning.model import Host, Killed, Model
 
 KEEP = "ETCD_BACKUP_KEEP"
-
-
-@pytest.fixture
-def home():
-    with memory_directory() as path:
-        yield path
-
-
-@pytest.fixture
-def three(home) -> Model:
-    return Model(home)
 
 
 def install(model: Model, name: str = "second") -> None:
@@ -69,7 +57,7 @@ def test_a_dry_run_only_checks(three):
     ("line", "text"),
     [
         ("ETCD_BACKUP_KEPP=2d", f"did you mean {KEEP}"),
-        ("export A=b", r"shared.conf, line \d+: expected NAME=VALUE"),
+        ("A: b", r"shared.conf, line \d+: expected NAME=VALUE"),
         ("ETCD_FORCE_NEW_CLUSTER=true", "would expel"),
         ("ETCD_DATA_DIR=/srv", "would lose its data"),
     ],
@@ -100,7 +88,7 @@ def test_a_harmful_setting_reaches_one_member_however_often_it_is_applied(home, 
     for _ in range(2):
         with pytest.raises(CommandError, match="b is not healthy"):
             five.apply(f"{fault}=1")
-    assert [name for name, host in five.hosts.items() if fault in host.present] == ["b"]
+    assert five.did("restart") == five.did("put_back") == "bb"
     five.apply(f"{fault}=")
     assert (five.fewest_healthy, len(five.health().healthy)) == (4, 5)
 

@@ -12,18 +12,25 @@ import pytest
 
 import pykvd
 from pykvctl.provisioning.folder import packaged
-from pykvctl.provisioning.restoring import Backup, restore
+from pykvctl.provisioning.restoring import Backup, abort, restore
 from pykvd.client import Compacted
 from tests.harness.server import memory_directory
 from tests.integration.pykvctl.runner import run_cli
-from tests.unit.pykvctl.provisioning.model import Model
+from tests.unit.pykvctl.provisioning.model import Killed, Model
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="hosts have GNU's tools")
 
 ARCHIVE = Path(__file__).parents[3] / "data" / "archive_1"
 #: That of a cluster that was restored before.
 REVISION = 5_000_000_000
-DATA_STEPS = {"prepare_snapshot", "prepare_archive", "is_prepared", "set_aside", "use_prepared"}
+DATA_STEPS = {
+    "prepare_snapshot",
+    "prepare_archive",
+    "is_prepared",
+    "set_aside",
+    "use_prepared",
+    "bring_back",
+}
 #: The host has no systemd and no user `pykvd`.
 PROGRAMS = {
     "pykvctl": f'exec "{sys.executable}" -m pykvctl "$@"',
@@ -101,3 +108,20 @@ def test_so_does_a_moment_of_an_archive(site):
         assert client.get_text("color") == "green"
         with pytest.raises(Compacted):
             client.get("color", revision=7)  # the archive's last
+
+
+@pytest.mark.parametrize("old", [["member/old"], []])
+def test_a_restore_that_is_given_up_leaves_what_was_there(site, old):
+    def kill():
+        site.meanwhile.clear()
+        raise Killed
+
+    for name in old:
+        (site.data / name).mkdir(parents=True)
+    shutil.copy(ARCHIVE / "key", site.root / "etc/pykvd/backup.key")
+    site.meanwhile["restart"] = kill
+    with pytest.raises(Killed):
+        restore(site.rollout(), Backup("", "", [str(ARCHIVE / "encrypted"), "--revision=3"]), str)
+    abort(site.rollout(), str)
+    assert list(site.data.glob("member/*")) == [site.data / name for name in old]
+    assert len(list(site.data.glob("member.*-aborted/wal"))) == 1

@@ -1,0 +1,48 @@
+"""The states that a cluster's folder has had, in the file `history`. Errors are CommandError.
+
+After the head, each line has a state's ID, a digest of the hosts' files, and the hosts. The ID
+covers the lines before it. Each host has a copy, and accepts a folder that has its last state.
+"""
+
+import hashlib
+from collections.abc import Iterable, Sequence
+from typing import NamedTuple
+
+from pykvctl.errors import CommandError
+
+_HEAD = "pykvd folder history 1"
+
+
+class State(NamedTuple):
+    """One line."""
+
+    id: str
+    digest: str
+    hosts: str
+    """Separated by commas."""
+
+
+def parse(data: bytes, source: object) -> list[State]:
+    """The states, oldest first; folders and hosts of 0.5.0 have none. `source` is for errors."""
+    head, *lines = data.decode(errors="replace").splitlines() or [_HEAD]
+    if head != _HEAD and head.startswith(_HEAD[:-1]):
+        raise CommandError(f"{source} has format {head.split()[-1]}: it needs a newer pykvctl")
+    if head != _HEAD or any(len(line.split()) != len(State._fields) for line in lines):
+        raise CommandError(f"{source} is damaged: delete it, and run `pykvctl hosts recover`")
+    return [State(*line.split()) for line in lines]
+
+
+def encode(states: Iterable[State]) -> bytes:
+    """The content of the file."""
+    return "\n".join([_HEAD, *map(" ".join, states), ""]).encode()
+
+
+def extended(states: list[State], content: bytes, hosts: Sequence[str]) -> list[State]:
+    """The states with that of `content` last."""
+    if states and states[-1].digest == _digest(content):
+        return states
+    return [*states, State(_digest(encode(states) + content), _digest(content), ",".join(hosts))]
+
+
+def _digest(data: bytes) -> str:
+    return hashlib.sha256(data).hexdigest()[:16]

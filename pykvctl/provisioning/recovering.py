@@ -1,0 +1,97 @@
+"""Rebuilds a lost or stale folder from what the hosts have. No host is changed."""
+
+import os
+import re
+from collections.abc import Callable, Mapping, Sequence
+from statistics import mode
+
+from pykvctl.errors import CommandError
+from pykvctl.provisioning import history, settings
+from pykvctl.provisioning.checks import backup_keys
+from pykvctl.provisioning.folder import HOST_FILES, ClusterFolder
+from pykvctl.provisioning.hosts import parse_hosts
+from pykvctl.provisioning.remote import HostError, HostState, Remote
+
+_NEW_CA = """\
+The hosts cannot give back the key of the CA, nor the folders of users. The folder has a new CA
+beside the old one, and applications go on with the files they have. To finish, in this order:
+  1. `pykvctl hosts apply` makes the members trust both. Then read admin/env again.
+  2. Give every application its folder in users/, and restart it; `pykvctl init --user-cert NAME`
+     writes a missing one. Until then, renew nothing and add no host: that would lock them out.
+  3. `pykvctl hosts apply --renew`
+  4. `pykvctl init --drop-old-ca` and `pykvctl hosts apply` shut out whoever has the lost folder."""
+_SAME_CA = """\
+The hosts cannot give back the folders of users: `pykvctl init --user-cert NAME` writes one.
+Next, `pykvctl hosts apply --dry-run` shows where the hosts differ."""
+
+
+def recover(
+    folder: ClusterFolder, remote: Remote, named: Sequence[str], say: Callable[[str], None]
+) -> list[str]:
+    """Read the named hosts and those they know; returns the skipped ones. Raises CommandError."""
+    found = _read_hosts(remote, named, say)
+    if not found:
+        raise CommandError("no host has given its files: name another host of the cluster")
+    newest = max(found.values(), key=lambda each: len(each.history))
+    hosts = _hosts_of(newest) or list(named)
+    if folder.hosts and set(hosts).isdisjoint(folder.hosts):
+        raise CommandError(f"{folder.path} is the folder of other hosts: see --dir")
+    ordered = sorted(found.keys() & hosts, key=lambda x: (-len(found[x].history), x))
+    homes = {host: _given(found[host]) for host in ordered}
+    if not homes:
+        raise CommandError(f"none of {', '.join(hosts)} has given its files")
+    # Those of all hosts, so that each accepts the folder even if two copies were in use.
+    states = dict.fromkeys(state for each in found.values() for state in each.history)
+    copies = {host: settings.shared_of(os.fsdecode(homes[host]["pykvd.conf"])) for host in homes}
+    recent = [x for x in homes if len(found[x].history) == len(found[ordered[0]].history)]
+    admin = {
+        "ca.crt": homes[ordered[0]]["ca.crt"],
+        "backup.key": _all_keys([found[host].present["backup.key"] for host in homes]),
+        "history": history.encode(states),
+    }
+    if folder.hosts:
+        say(f"The folder's present files are kept in {folder.path / 'replaced'}.")
+    shared = mode([copies[host] for host in recent if copies[host]] or [""])
+    has_new_ca = folder.rebuild({x: homes.get(x, {}) for x in hosts}, shared, admin)
+    say(f"{folder.path} has the settings, certificates and backup key of {', '.join(homes)}.")
+    say(_NEW_CA if has_new_ca else _SAME_CA)
+    if not (folder.admin / "root.password").exists():
+        say("The hosts do not have root's password: `pykvctl user passwd root` sets a new one.")
+    return [host for host in hosts if host not in homes]
+
+
+def _read_hosts(
+    remote: Remote, named: Sequence[str], say: Callable[[str], None]
+) -> dict[str, HostState]:
+    found, hosts = {}, list(named)
+    for host in hosts:
+        try:
+            state = remote.inspect(host, "ca.crt", "tls.crt", "tls.key")
+        except HostError as error:
+            say(f"Skipping {error}")
+            continue
+        hosts += [each for each in _hosts_of(state) if each not in hosts]
+        if missing := set(HOST_FILES) - state.files.keys():
+            say(f"Skipping {host}: it has no {min(missing)}")
+        else:
+            found[host] = state
+    return found
+
+
+def _hosts_of(state: HostState) -> list[str]:
+    if state.history:
+        return parse_hosts(state.history[-1].hosts.split(","))
+    return parse_hosts(re.findall(r"//([^,]+):2380", state.present.get("ETCD_JOIN", "")))
+
+
+def _given(state: HostState) -> Mapping[str, bytes]:
+    """A host's files without the edits made there, which `hosts apply` then names."""
+    return {name: state.files.get(f"installed/{name}", state.files[name]) for name in HOST_FILES}
+
+
+def _all_keys(files: list[str]) -> bytes:
+    text = files[0]
+    for key in backup_keys("\n".join(files)):
+        if key not in backup_keys(text):
+            text = f"{text.rstrip()}\n{key}\n"
+    return os.fsencode(text)

@@ -1,0 +1,261 @@
+"""An operator's slips: a stale or lost folder, the wrong restore, and a harmful setting."""
+
+import shutil
+import subprocess
+import sys
+from contextlib import suppress
+
+import pytest
+
+from pykvctl.errors import CommandError
+from pykvctl.provisioning import recovering, restoring
+from pykvctl.provisioning.authority import Authority, read_certificates
+from pykvctl.provisioning.folder import ClusterFolder
+from tests.harness.releases import released
+from tests.unit.pykvctl.provisioning.model import Host, Killed, Model
+from tests.unit.pykvctl.provisioning.test_rollout import (
+    KEEP,
+    install,
+    killed_at_each_step,
+    remove_first,
+    restore_latest,
+)
+
+KEY = "ab" * 32
+
+
+def copy_of(model: Model) -> ClusterFolder:
+    path = model.folder.path
+    return ClusterFolder(shutil.copytree(path, path.with_name("copy")), input, 1)
+
+
+def recover(model: Model, *, is_lost: bool = False) -> str:
+    if is_lost:
+        shutil.rmtree(model.folder.path)
+    model.folder = ClusterFolder(model.folder.path, input, 1)
+    recovering.recover(model.folder, model, ["a"], model.said.append)
+    return "\n".join(model.said)
+
+
+@pytest.mark.parametrize(
+    "change",
+    [lambda x: x.apply(f"{KEEP}=2d"), lambda x: (x.folder.renew(), x.apply()), remove_first],
+)
+def test_a_copy_that_missed_a_change_is_refused(three, change):
+    copy = copy_of(three)
+    change(three)
+    three.folder, three.steps = copy, []
+    for command in (
+        install,
+        restore_latest,
+        remove_first,
+        lambda x: x.apply("A=b", overwrite=True),
+    ):
+        with pytest.raises(CommandError, match="hosts recover"):
+            command(three)
+    assert three.steps == []
+
+
+def test_nor_does_it_start_a_host_that_was_down_at_its_removal(three):
+    copy = copy_of(three)
+    three.lose("a")
+    remove_first(three)
+    three.folder, three.hosts["a"].is_reachable = copy, True
+    with pytest.raises(CommandError, match="hosts recover"):
+        three.rollout().apply("a")
+
+
+def test_a_copy_that_missed_nothing_takes_over(three):
+    copy = copy_of(three)
+    three.apply()
+    three.folder = copy
+    assert not three.apply(f"{KEEP}=2d").skipped
+
+
+def test_a_stale_copy_catches_up_and_keeps_its_ca(three):
+    copy, ca = copy_of(three), three.folder.files("b")["ca.crt"]
+    remove_first(three)
+    three.apply(f"{KEEP}=2d")
+    three.folder, three.steps = copy, []
+    recover(three)
+    three.apply()
+    assert (copy.hosts, copy.files("b")["ca.crt"], three.did("restart")) == (["b", "c"], ca, "")
+
+
+def test_a_dropped_ca_does_not_come_back_with_a_stale_copy(three):
+    copy, dropped = copy_of(three), three.folder.authority.certificate
+    three.folder.begin_rotation(Authority.new())
+    del three.folder.authority
+    three.folder.renew()
+    three.folder.end_rotation()
+    three.apply()
+    three.folder = copy
+    recover(three)
+    assert dropped not in read_certificates(copy.admin / "ca.crt")
+
+
+@pytest.mark.parametrize("ran_init", [False, True])
+def test_a_lost_folder_is_rebuilt_and_the_old_ca_stays_trusted(three, ran_init):
+    with (three.folder.home("b") / "pykvd.conf").open("a") as own:
+        own.write(f"{KEEP}=3d\n")
+    three.apply(f"{KEEP}=2d")
+    before, three.steps = three.folder.files("b"), []
+    shutil.rmtree(three.folder.path)
+    if ran_init:
+        three.folder.create("abc", "", Authority.new())
+    said = recover(three)
+    assert all(each in said for each in ("key of the CA", "root's password", "users"))
+    three.apply()
+    after = three.folder.files("b")
+    assert {name for name in before if before[name] != after[name]} == {"ca.crt", "history"}
+    assert after["ca.crt"].startswith(before["ca.crt"])
+    assert three.did("restart") == ""
+    three.folder.renew()
+    three.folder.end_rotation()
+
+
+def test_a_dead_host_stays_in_a_rebuilt_folder(three):
+    three.lose("c")
+    assert "c: no route" in recover(three, is_lost=True)
+    assert three.folder.hosts == ["a", "b", "c"]
+
+
+@pytest.mark.parametrize("is_lost", [False, True])
+def test_a_folder_and_hosts_of_0_5_0_go_on(three, home, is_lost):
+    released("0.5.0", home)
+    old = three.folder = ClusterFolder(home / "pykvd-cluster", input, 1)
+    for words in ("abc", ["--refresh"]):
+        command = [sys.executable, "-m", "pykvctl", "init", *words]
+        subprocess.run(command, cwd=home, env={}, check=True, capture_output=True)
+        old.shared.write_bytes(old.shared.read_bytes() + b"etcd_name=x\r\nETCD_BACKUP_TO=b\r\n")
+    for name in "abc":
+        files = {each.name: each.read_bytes() for each in old.home(name).iterdir()}
+        assert "history" not in files
+        three.hosts[name] = Host("running", "first", *[old.settings(name)] * 2, files=files)
+    if is_lost:
+        recover(three, is_lost=True)
+    three.apply()
+    assert three.did("restart") == ""
+    assert "history" in three.hosts["a"].files
+
+
+def test_the_key_that_encrypts_is_dropped_only_on_request(three):
+    three.apply("ETCD_BACKUP_TO=/mnt/b")
+    file = three.folder.admin / "backup.key"
+    old = file.read_text()
+    file.write_text(f"{KEY}\n# {old}")
+    with pytest.raises(CommandError, match="lacks the key"):
+        three.apply()
+    for text, overwrite in ((f"{KEY}\n{old}", False), (KEY, False), (old, True)):
+        file.write_text(text)
+        three.apply(overwrite=overwrite)
+
+
+def abort(model: Model) -> None:
+    restoring.abort(model.rollout(), str)
+
+
+def assert_as_before(model: Model) -> None:
+    model.apply()
+    assert {(x.data, x.service) for x in model.hosts.values()} == {("old", "running")}
+    assert not model.folder.restoring.exists()
+
+
+def almost_restore(model: Model, name: str = "wrong") -> None:
+    def kill():
+        if model.steps[-1][0] == "c":
+            raise Killed
+
+    model.meanwhile["restart"] = kill
+    with pytest.raises(Killed):
+        restoring.restore(model.rollout(), restoring.Backup(name, "", []), str)
+    model.meanwhile.clear()
+
+
+def test_a_restore_is_given_up_wherever_it_was_killed(home):
+    for model in killed_at_each_step(home, restore_latest):
+        if model.folder.restoring.exists():
+            abort(model)
+        assert_as_before(model)
+
+
+def test_so_are_two_in_a_row_and_a_dead_host_follows(three):
+    almost_restore(three)
+    almost_restore(three, "wrong too")
+    three.lose("a")
+    three.steps_left = 3
+    with pytest.raises(Killed):
+        abort(three)
+    abort(three)
+    three.hosts["a"].is_reachable = True
+    assert_as_before(three)
+    with pytest.raises(CommandError, match="no restore is unfinished"):
+        abort(three)
+
+
+def test_the_question_shows_what_is_replaced(three):
+    asked = []
+    restore_latest(three, asked.append)
+    assert "7 keys at revision 0" in asked[0]
+
+
+@pytest.mark.parametrize("fault", ["CRASH", "HANG", "NOSPACE"])
+def test_a_harmed_host_is_put_back_even_after_a_kill(home, fault):
+    def harm(model):
+        with suppress(CommandError):
+            model.apply(f"{fault}=1")
+
+    for model in killed_at_each_step(home, harm):
+        with pytest.raises(CommandError, match="b was put back"):
+            model.apply()
+        assert not any(fault in host.running_with for host in model.hosts.values())
+        assert (len(model.health().healthy), model.fewest_healthy, model.alarms) == (3, 2, set())
+
+
+def test_an_alarm_from_before_stops_nothing(three):
+    three.alarms.add(("NOSPACE", ord("a")))
+    three.apply(f"{KEEP}=2d")
+    assert three.did("restart") == "bca"
+
+
+@pytest.mark.parametrize(
+    ("line", "cause"),
+    [
+        ("ETCD_QUOTA_BACKEND_BYTES=8192", "would stop all writes"),
+        ("ETCD_BACKUP_TO=~/b", "absolute path"),
+        ("ETCD_BACKUP_TO=nas:/b", "mount"),
+        ("ETCD_CLIENT_CRL_FILE=$HOME/b", "absolute path"),
+        ("etcd_backup_keep=2d", f"write {KEEP}"),
+        ("BACKUP_KEEP=2d", f"write {KEEP}"),
+        ("aws_region=x", "write AWS_REGION"),
+        ("A='b", "quote"),
+        ("A=b\\", "backslash"),
+    ],
+)
+def test_a_slip_is_named_with_its_line(three, line, cause):
+    number = three.folder.shared.read_text().count("\n") + 1
+    with pytest.raises(CommandError, match=f"shared.conf, line {number}: .*{cause}"):
+        three.apply(line)
+    assert three.did("restart") == ""
+
+
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
+@pytest.mark.parametrize("name", ["shared.conf", "hosts/a/pykvd.conf"])
+def test_settings_as_people_type_and_save_them(three, name, encoding):
+    file, before = three.folder.path / name, three.folder.settings("a")
+    typed = "export A=/b  # Bob's NAS\nB='x # y' # z\nC=x#y\nD= # none\nhttps_proxy=p"
+    file.write_text(file.read_text() + typed, encoding, newline="\r\n")
+    three.apply()
+    new = {"A": "/b", "B": "x # y", "C": "x#y", "D": "", "https_proxy": "p"}
+    assert three.hosts["a"].running_with == before | new
+
+
+def test_an_overridden_setting_is_named(three):
+    assert three.folder.warnings() == []
+    three.apply("ETCD_LISTEN_METRICS_URLS=http://0.0.0.0:1")
+    assert "a/pykvd.conf, line " in three.folder.warnings()[0]
+
+
+def test_a_removal_names_the_secrets_that_stay(three):
+    remove_first(three)
+    assert "backup.key" in "".join(three.said)
