@@ -159,7 +159,7 @@ groups:
         annotations:
           check: alarms
           summary: "Member {{ $labels.server_id }} has reached its quota."
-          description: Puts are refused everywhere. Compact and defragment every member, after deleting keys if live ones fill the store, or raise --quota-backend-bytes. The alarm then ends by itself, or, with --auto-disarm=false, by pykvctl alarm disarm.
+          description: Puts are refused everywhere. pykvctl doctor says whether to defragment, to compact or to delete keys; or raise --quota-backend-bytes. If the alarm then stays, run pykvctl alarm disarm.
 
       - alert: PykvdQuotaLow
         expr: etcd_mvcc_db_total_size_in_bytes / (etcd_server_quota_backend_bytes > 0) > 0.8

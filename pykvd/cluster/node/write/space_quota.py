@@ -102,7 +102,7 @@ class SpaceQuota:
         )
         self.alarmed_at = float(self._backend.size)
         _log.warn(
-            "database space exceeded: compact, then defragment",
+            "database space exceeded: `pykvctl doctor` says how to make room",
             size=self._backend.size,
             quota=self.limit,
         )
