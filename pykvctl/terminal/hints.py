@@ -5,9 +5,9 @@ from collections.abc import Iterable
 from pykvctl.terminal.streams import Streams
 
 _ALARMS = {
-    "NOSPACE": "the store is at its quota and refuses writes; drop history with "
-    "`pykvctl compaction REVISION` and give the space back with `pykvctl defrag --cluster`; if the "
-    "alarm stays, `pykvctl alarm disarm`",
+    "NOSPACE": "the store is at its quota and refuses writes; `pykvctl doctor` says whether "
+    "`pykvctl defrag --cluster` is enough, or history or keys must go first; if the alarm then "
+    "stays, `pykvctl alarm disarm`",
     "CORRUPT": "members hold different data and refuse to work; find out which with `pykvctl "
     "endpoint hashkv --cluster`, and replace it; if the alarm stays, `pykvctl alarm disarm`",
 }

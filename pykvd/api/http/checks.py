@@ -28,10 +28,9 @@ DISK: Final = "disk"
 #: Advice to the operator about each alarm.
 ADVICE: Final = {
     "NOSPACE": (
-        "The database of member {member:x} has reached its quota, and writes are refused. Compact "
-        "old revisions, then defragment each member: pykvctl compact REVISION; pykvctl defrag "
-        "--cluster. If live keys fill it, delete some first, or raise --quota-backend-bytes. The "
-        "alarm then ends by itself, or, with --auto-disarm=false, by pykvctl alarm disarm."
+        "The database of member {member:x} has reached its quota, and writes are refused. "
+        "pykvctl doctor says whether pykvctl defrag --cluster is enough, or history or keys must "
+        "go first; or raise --quota-backend-bytes. If the alarm then stays: pykvctl alarm disarm."
     ),
     "CORRUPT": (
         "The data of member {member:x} differs from that of the others, and writes are refused. "

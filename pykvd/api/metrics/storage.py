@@ -146,6 +146,11 @@ def _keys(applier: Applier, timings: RequestTimings) -> Iterator[Family]:
 
 def _compactions(store: Store, sweeper: Sweeper) -> Iterator[Family]:
     yield gauge(
+        "pykvd_store_compacting",
+        "1 while a compaction has records left to remove.",
+        int(sweeper.sweeping or store.backend.removing),
+    )
+    yield gauge(
         "etcd_debugging_mvcc_compact_revision",
         "Revision of the latest compaction.",
         max(0, store.compact_revision),

@@ -23,6 +23,7 @@ FOR_TEXTS = {
     "pykvd_backup_lag_seconds",  # stands in for the restorable age of 0.2.0
     "pykvd_peer_unreachable_seconds",
     "pykvd_peer_unresolved",
+    "pykvd_store_compacting",
     "pykvd_store_keys_with_history",
 }
 #: A difference raises the alarm CORRUPT, which is what the doctor looks at.

@@ -217,3 +217,24 @@ def test_a_backup_that_does_not_exist_has_no_age(fails, text):
 def test_metrics_that_cannot_be_read_are_mentioned():
     (finding,) = verdict(replace(member(1), scraped=(NOW, NOW)))["findings"]
     assert (finding["severity"], "no /metrics" in finding["text"]) == ("note", True)
+
+
+@pytest.mark.parametrize(
+    ("size", "in_use", "is_compacting", "advice"),
+    [
+        (2048, 1700, 0, "free the unused space"),
+        (2048, 2000, 0, "free the unused space"),
+        (1700, 1700, 0, "there is room now"),
+        (2000, 2000, 0, "there is room now"),
+        (2048, 2047, 1, "a compaction is still freeing space"),
+        (2048, 2047, 0, "live keys fill"),
+    ],
+)
+def test_keys_are_deleted_only_if_nothing_else_ends_nospace(size, in_use, is_compacting, advice):
+    metrics = f"pykvd_store_keys_with_history 0\npykvd_store_compacting {is_compacting}\n"
+    sizes = {"dbSize": size << 20, "dbSizeInUse": in_use << 20, "dbSizeQuota": 2 << 30}
+    found = verdict(member(1, metrics, errors=["alarm:NOSPACE"], **sizes))["findings"]
+    given = {each["check"]: each["advice"] for each in found}
+    assert given["alarms"].startswith(advice)
+    assert ("delete" in given["alarms"]) == advice.startswith("live")
+    assert size < 2048 or given["quota"].startswith(advice)

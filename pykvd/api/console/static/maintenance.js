@@ -78,7 +78,7 @@ export function add(again) {
   const learner = h("input", { type: "checkbox", checked: true });
   return confirm(
     "Add a member",
-    ["The cluster expects the new member from now on; start it then with the flags that will be shown."],
+    ["The cluster expects the new member from now on; start it then with the flags that will be shown.", "A lone member that adds a voter takes no writes until that one runs. A learner stops nothing."],
     "Add",
     async () => {
       const reply = await call("cluster/member/add", { peerURLs: [url.value.trim()], isLearner: learner.checked });
@@ -201,7 +201,7 @@ export function advice(alarm, name, admin, again) {
       "div",
       { class: "alarm", role: "alert" },
       h("h2", {}, `${name} is full, and the cluster refuses writes`),
-      h("p", {}, "Its store has reached the quota (--quota-backend-bytes). Free space by these steps, or delete keys first; deleting works all the time. Or start the members with a higher quota."),
+      h("p", {}, "Its store has reached the quota (--quota-backend-bytes). Free space by these steps; if much of the file is unused, the last two are enough. Only if they free too little, delete keys and repeat them, or start the members with a higher quota."),
       admin &&
         h("div", { class: "actions" }, button("1. Compact …", () => compact(again)), button("2. Defragment …", () => defragment(name, again)), disarm),
     );
