@@ -1,5 +1,6 @@
 """compaction: forget old revisions."""
 
+from pykvctl.connection.patience import store_timeout_s
 from pykvctl.errors import BadArgumentsError, CommandError
 from pykvctl.options.command import command, flag
 from pykvctl.session import Session
@@ -26,5 +27,8 @@ def compaction(session: Session, args: list[str], physical: bool) -> None:
     client = session.client
 
     request = rpc.CompactionRequest(revision=revision, physical=physical)
-    client.unary(COMPACT, request, session.full_timeout_s)
+    timeout_s = session.full_timeout_s
+    if physical:
+        timeout_s = store_timeout_s(session, client.endpoints, needs_leader=True)
+    client.unary(COMPACT, request, timeout_s)
     session.streams.line(f"compacted revision {revision}")

@@ -4,6 +4,7 @@ import time
 
 from pykvctl.commands.data_dir import defragment_directory
 from pykvctl.connection.cluster import CLUSTER, addressed_endpoints
+from pykvctl.connection.patience import store_timeout_s
 from pykvctl.connection.remote import ask
 from pykvctl.errors import ReportedError, RequestError
 from pykvctl.options.command import command, flag, lock_timeout
@@ -34,8 +35,9 @@ def defrag(session: Session, args: list[str], cluster: bool, data_dir: str) -> N
     for endpoint in endpoints:
         started = time.monotonic_ns()
         client = session.client
+        timeout_s = store_timeout_s(session, [endpoint])
         try:
-            ask(client, endpoint, DEFRAGMENT, rpc.DefragmentRequest(), session.full_timeout_s)
+            ask(client, endpoint, DEFRAGMENT, rpc.DefragmentRequest(), timeout_s)
         except RequestError as error:
             took = format_duration(time.monotonic_ns() - started)
             session.streams.error_line(

@@ -6,6 +6,7 @@ from concurrent.futures import ThreadPoolExecutor, as_completed
 from pykvctl.connection.client import Client
 from pykvctl.connection.cluster import CLUSTER, addressed_endpoints
 from pykvctl.connection.endpoints import Endpoint
+from pykvctl.connection.patience import store_timeout_s
 from pykvctl.connection.remote import ask, check_remote
 from pykvctl.errors import CommandError, ReportedError, RequestError
 from pykvctl.options.command import Group, flag
@@ -113,7 +114,7 @@ def hashkv(session: Session, args: list[str], rev: int, cluster: bool) -> None: 
     for item in endpoints:
         request = rpc.HashKVRequest(revision=rev)
         try:
-            answer = ask(session.client, item, HASH_KV, request, session.full_timeout_s)
+            answer = ask(session.client, item, HASH_KV, request, store_timeout_s(session, [item]))
         except RequestError as error:
             session.streams.error_line(f"Failed to get the hash of endpoint {item.text} ({error})")
             failure = failure or error

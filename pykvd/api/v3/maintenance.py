@@ -42,8 +42,8 @@ SNAPSHOT_READ = 1 << 20
 #: Timeout in seconds for a snapshot client that reads nothing: meanwhile the store keeps its pages.
 SNAPSHOT_IDLE_TIMEOUT_S = 60.0
 _SNAPSHOT_VERSION = rpc.SnapshotResponse(version=STORAGE_VERSION).SerializeToString()
-#: Seconds that a defragmentation waits for a running compaction; tools allow five seconds for both
-#: together.
+#: Seconds that a defragmentation waits for a running compaction, or half of its caller's time if
+#: that is more; etcd's tools allow five seconds for both together.
 SWEEP_TIMEOUT_S = 3.0
 
 _VERSION = re.compile(r"v?([0-9]{1,9})\.([0-9]{1,9})(?:\.[0-9]+)?(?:[-+].*)?")
@@ -158,8 +158,9 @@ class MaintenanceService:
         async def work() -> None:
             size = self._backend.size
             # Let a running compaction finish first: its dead records would be copied too.
+            left = call.deadline - asyncio.get_running_loop().time() if call.deadline else 0.0
             with suppress(TimeoutError):
-                async with asyncio.timeout(SWEEP_TIMEOUT_S):
+                async with asyncio.timeout(max(SWEEP_TIMEOUT_S, left / 2)):
                     await self._sweeper.swept()
             await self._committer.flush()
             with self._telling("defragment"):

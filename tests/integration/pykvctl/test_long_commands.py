@@ -1,0 +1,51 @@
+"""Commands whose work grows with the store get a deadline that grows with it."""
+
+import pytest
+
+import pykvd
+from pykvctl.connection.client import Client
+from tests.harness import PYKVD, running
+from tests.harness.ports import free_port
+from tests.integration.doctor.visits import Doctor
+from tests.integration.pykvctl.runner import run_cli
+
+
+def fill(client):
+    for number in range(20):
+        client.put(f"k{number}", bytes(1_000_000))
+    client.maintenance.hash_kv()  # forces a commit
+
+
+@pytest.fixture(scope="module")
+def large():
+    with running(PYKVD) as server, pykvd.Client(server.endpoint, timeout=60) as client:
+        fill(client)
+        yield server
+
+
+@pytest.mark.parametrize("command", ["compaction --physical 2", "defrag", "endpoint hashkv"])
+def test_the_deadline_grows_unless_one_is_given(large, command, monkeypatch):
+    deadlines = []
+
+    def unary(_client, method, _request, timeout_s, **_):
+        deadlines.append(timeout_s)
+        return method.response()
+
+    monkeypatch.setattr(Client, "unary", unary)
+    words, environ = command.split(), {"ETCDCTL_ENDPOINTS": large.endpoint}
+    run_cli(words, environ)
+    run_cli([*words, "--command-timeout=5s"], environ)
+    run_cli(words, environ | {"ETCDCTL_COMMAND_TIMEOUT": "5s"})
+    run_cli(words, {"ETCDCTL_ENDPOINTS": f"127.0.0.1:{free_port()}"})
+    assert deadlines[0] > 10
+    assert deadlines[1:] == [5, 5, 5]
+
+
+def test_defrag_waits_for_a_slow_compaction():
+    slowly = ["--compaction-batch-limit=1", "--compaction-sleep-interval=250ms"]
+    with running(PYKVD, slowly) as server, pykvd.Client(server.endpoint, timeout=60) as client:
+        fill(client)
+        client.delete("k", prefix=True)
+        client.compact(client.put("last", "").revision)
+        Doctor(server).run("defrag")
+        assert sum(file.stat().st_size for file in server.data.rglob("data.mdb")) < 1_000_000
