@@ -4,6 +4,7 @@ from pykvctl.connection.members import find_member
 from pykvctl.errors import BadArgumentsError, CommandError
 from pykvctl.options.command import command, flag
 from pykvctl.session import Session
+from pykvd.common.corruption import FORCE_ADVICE
 from pykvd.common.flags.values import BOOL, STRING
 from pykvd.common.methods import (
     MEMBER_ADD,
@@ -32,6 +33,14 @@ def add(session: Session, args: list[str], peer_urls: str, learner: bool) -> Non
     request = rpc.MemberAddRequest(peerURLs=_checked(urls), isLearner=learner)
     answer = client.unary(MEMBER_ADD, request, session.full_timeout_s)
     session.printer.member_add(args[0], peer_urls, answer)
+    voters = [each for each in answer.members if not each.isLearner]
+    # A member has no name until its first start.
+    if not learner and 2 * sum(bool(each.name) for each in voters) <= len(voters):
+        session.warn(
+            f"the cluster has no majority now, and takes no writes until {args[0]} runs; "
+            "--learner avoids that. If it cannot start, `member remove` will not work: choose a "
+            f"running member, {FORCE_ADVICE} (etcd: --force-new-cluster)"
+        )
 
 
 @command("remove", usage="remove <memberID>", short_help="Removes a member from the cluster")

@@ -11,11 +11,13 @@ from datetime import UTC, datetime
 from threading import Thread
 from typing import TYPE_CHECKING
 
+from pykvd.cluster.autopilot.startup_policy import Cause
 from pykvd.common.corruption import FORCE_ADVICE
 from pykvd.common.formats import NewerFormatError
 from pykvd.server.bootstrap import ForgottenError, directory_of
 from pykvd.store.archive import ArchiveError
 from pykvd.store.archive.objects import Archive
+from pykvd.store.datadir.known_cluster import KnownCluster
 from pykvd.store.datadir.storage import Identity
 from pykvd.store.membership import Member
 from pykvd.store.mvcc.backend.environment import latest
@@ -50,10 +52,17 @@ def advise(config: Config, error: DamagedError, members: Sequence[Member] = ()) 
     store = _store_file(directory)
     if isinstance(error, ForgottenError):
         # A member with data has just answered, so a restore here would make a second cluster.
-        error.way_out = (
-            f"{_replacing(config, error.members, f'{error.member.id:x}')}; if the majority is lost "
-            f"for good, first choose one of the running members, {FORCE_ADVICE}"
+        otherwise = (
+            "if the majority is lost for good, first choose one of the running members, "
+            f"{FORCE_ADVICE}"
         )
+        if error.cause is Cause.RESTORED:
+            forget = _typed("rm", str(KnownCluster(directory.member).path))
+            otherwise = (
+                "only to take all members back to the backup, and lose all later writes: stop the "
+                f"others, `{forget}`, start this member, and add them to it without data"
+            )
+        error.way_out = f"{_replacing(config, error.members, f'{error.member.id:x}')}; {otherwise}"
         return
     is_sound = bool(store and not isinstance(error, StoreDamagedError))
     if not members and store:

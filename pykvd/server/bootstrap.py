@@ -66,6 +66,7 @@ class ForgottenError(BootstrapError, DamagedError):
 
     def __init__(self, stop: startup_policy.Stop) -> None:
         super().__init__(f"member {stop.member.id:x} {stop.cause.value}")
+        self.cause = stop.cause
         self.member = stop.member
         #: All members of the cluster.
         self.members = list(stop.witness.members)

@@ -121,7 +121,7 @@ class SplitBrainGuard:
         """Wait until the member may vote. Raises ForgottenError, BootstrapError, RpcError."""
         self._begun, silence = self._now(), 1.0
         while self._is_blank or self._remembered:
-            await self._ask()
+            await self._ask(self._initial_urls())
             decision = self._decide()
             if isinstance(decision, startup_policy.Stop):
                 raise self._end(decision) or Failure.STOPPED.error()
@@ -189,8 +189,15 @@ class SplitBrainGuard:
         )
         return [url for each in others for url in each.peer_urls]
 
-    async def _ask(self, logged_urls: Sequence[str] = ()) -> None:
-        further = [] if self._local.leader else [*self._recorded_urls(), *logged_urls]
+    def _initial_urls(self) -> list[str]:
+        """Those of the others in --initial-cluster, which a restored store may not list."""
+        named = self._config.initial_members
+        if self._is_fresh or len(named) < 2:
+            return []
+        return [str(url) for name in named.keys() - {self._config.name} for url in named[name]]
+
+    async def _ask(self, more_urls: Sequence[str] = ()) -> None:
+        further = [] if self._local.leader else [*self._recorded_urls(), *more_urls]
         if not (self._config.join or further):
             self._heard = startup_policy.PeerReports({})
             return
@@ -279,6 +286,7 @@ class SplitBrainGuard:
             joins=bool(self._config.join),
             is_fresh=self._is_fresh,
             remembered=self._remembered,
+            name=self._config.name,
         )
         known = {f"{each:x}": other for each, other in self._known.items()}
         answers = self._heard.answers if self._heard else {}

@@ -31,8 +31,10 @@ def report_opened(storage: "Storage", config: "Config") -> None:
     others = sorted(set(config.initial_members or ()) - {config.name})
     if alone and others and not storage.backend.table(REMOVED_TABLE):
         _log.error(
-            "this member is a cluster of its own, though --initial-cluster names others: to have "
-            "one cluster, restore the same snapshot for each member with that --initial-cluster",
+            "this member is a cluster of its own, though --initial-cluster names others. If most "
+            "of them have their data, stop this member and replace it there: `pykvctl member "
+            "remove`, `pykvctl member add`, and start it without data. Only if their data are "
+            "lost, add them here, or restore one snapshot for all with that --initial-cluster",
             others=others,
             cluster_id=f"{storage.identity.cluster_id:x}",
         )

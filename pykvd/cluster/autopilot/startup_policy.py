@@ -19,6 +19,11 @@ if TYPE_CHECKING:
 LISTEN = 3.0
 
 HAS_SEEN = "it has seen a cluster with data, and bootstraps no other"
+BESIDE_MAJORITY = (
+    "this member was restored, but its old cluster still has a majority. To keep that cluster's "
+    "data, replace this member: `pykvctl member remove`, `pykvctl member add`, and start it "
+    "without data. Restore the others only to give up all writes since the backup"
+)
 
 
 class Newcomer(NamedTuple):
@@ -82,6 +87,7 @@ class Data(NamedTuple):
     """Whether it had no data when this process began."""
     remembered: str = ""
     """Why it must not run, from what it has heard before this start."""
+    name: str = ""
 
 
 class PeerReports(NamedTuple):
@@ -138,6 +144,7 @@ class Cause(Enum):
     REMOVED = "was removed from its cluster"
     FORGOTTEN = "has already been bootstrapped, and its data are gone"
     DUPLICATE = "already runs at another address: both were restored as the same member"
+    RESTORED = "was restored alone, but its cluster still has a majority"
     OLD_COPY = "has an old copy of its data, from when it was the only voter"
     REMEMBERED = "has been refused before"
 
@@ -240,6 +247,9 @@ def _blank(disk: Data, heard: PeerReports, same_id: list[MemberState]) -> Decisi
     own = _itself(disk.standing)
     if disk.joins and (decision := _among_duplicates(disk.standing, same_id)):
         return decision
+    predecessor = None if disk.is_fresh else _in_working_cluster(disk, heard)
+    if predecessor and len(disk.standing.members) == 1:
+        return Stop(Cause.RESTORED, *predecessor)
     for other in same_id:
         for each in other.members:
             # Without --join its successor has its URLs, and would be started with these flags.
@@ -252,10 +262,28 @@ def _blank(disk: Data, heard: PeerReports, same_id: list[MemberState]) -> Decisi
     ids = {own.id, *(each.member_id for each in same_id)}
     urls = {url for url, _ in heard.standings}
     members = disk.standing.members
+    if predecessor and 2 * len(ids) <= len(members):
+        return Wait(BESIDE_MAJORITY)
     answered = sum(each.id in ids or not urls.isdisjoint(each.peer_urls) for each in members)
     if 2 * answered <= len(members):
         return Wait("waiting for other members before voting")
     return Serve()
+
+
+def _in_working_cluster(disk: Data, heard: PeerReports) -> tuple[Member, MemberState] | None:
+    """The entry for this member in another cluster that has a majority, and a witness."""
+    own = disk.standing
+    here = set(dict(own.addresses).get(own.member_id, ()))
+    others = [each for _, each in heard.standings if each.cluster_id != own.cluster_id]
+    for other in others:
+        voters = {each.id for each in other.members if not each.is_learner}
+        running = {each.member_id for each in others if each.cluster_id == other.cluster_id}
+        if other.has_data and (other.leader or 2 * len(voters & running) > len(voters)):
+            for each in other.members:
+                is_own = here & set(each.peer_urls) or (each.name and each.name == disk.name)
+                if is_own and each.id not in running:
+                    return each, other
+    return None
 
 
 def _among_duplicates(own: MemberState, same_id: list[MemberState]) -> Decision | None:

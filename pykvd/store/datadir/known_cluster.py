@@ -17,25 +17,25 @@ class KnownCluster:
     )
 
     def __init__(self, member: Path) -> None:
-        self._path = member / self._NAME
+        self.path = member / self._NAME
 
     def note(self, evidence: str) -> None:
         """Remember the first evidence of a cluster. Raises OSError."""
-        if not self._path.exists():
-            durable.make_directory(self._path.parent, 0o700)
-            durable.write_file(self._path, evidence.encode(errors="replace"))
+        if not self.path.exists():
+            durable.make_directory(self.path.parent, 0o700)
+            durable.write_file(self.path, evidence.encode(errors="replace"))
 
     def forget(self) -> None:
         """Allow a bootstrap again."""
-        self._path.unlink(missing_ok=True)
+        self.path.unlink(missing_ok=True)
 
     def refusal(self) -> str:
         """Why this member must not start a cluster; empty if it may."""
         try:
-            evidence = self._path.read_text(errors="replace")
+            evidence = self.path.read_text(errors="replace")
         except FileNotFoundError:
             return ""
-        return self._REFUSAL.format(evidence=evidence, path=self._path)
+        return self._REFUSAL.format(evidence=evidence, path=self.path)
 
 
 class OldCopy(KnownCluster):

@@ -320,4 +320,5 @@ def test_a_restored_member_that_should_have_others_says_so() -> None:
         server.start()
         (line,) = (line for line in server.log() if line["level"] == "error")
         assert "a cluster of its own" in line["msg"]
+        assert line["msg"].index("member remove") < line["msg"].index("restore")
         assert line["others"] == ["n2"]

@@ -8,6 +8,8 @@ import pytest
 
 import pykvd
 from tests.harness import wait_until
+from tests.harness.ports import free_port
+from tests.harness.server import ServerError
 from tests.integration.cluster.cluster import clustered
 from tests.integration.cluster.requests import get, put
 from tests.integration.cluster.test_joining import forming, wait_voters  # noqa: F401 - a fixture
@@ -19,7 +21,7 @@ FORCE = "--force-new-cluster"
 
 
 def follow(advice):
-    commands = re.findall("`((?:mv|touch|pykvctl) .*?)`", advice)
+    commands = re.findall("`((?:mv|rm|touch|pykvctl) .*?)`", advice)
     assert commands
     for words in map(shlex.split, commands):
         if words[0] == "pykvctl":
@@ -131,3 +133,58 @@ def test_all_stores_are_lost_with_their_lists_of_members(forming, backup):  # no
         follow(everywhere.replace(str(one.data), str(member.data)))
     follow(here.replace("BACKUP", backup))
     assert_one_cluster_after_restarts(forming)
+
+
+def restore_one_of_three(cluster, backup):
+    """Restore n3 alone beside the others; returns the advice of its refusal."""
+    grow(cluster)
+    put(cluster["n1"], b"key", b"newer")
+    third = cluster["n3"]
+    third.stop()
+    follow(f"`pykvctl snapshot restore {backup} --data-dir={third.data} --replace`")
+    with pytest.raises(ServerError, match="was restored alone"):
+        third.start()
+    return third.log()[-1]["error"].split("only to take all members back")
+
+
+def test_one_restored_member_of_three_is_replaced(backup):
+    with clustered() as cluster:
+        replacing, _ = restore_one_of_three(cluster, backup)
+        Doctor(cluster["n1"]).follow({"advice": replacing})
+        follow(re.search("`mv .*?`", replacing)[0])
+        cluster["n3"].state = "existing"
+        cluster.start()
+        assert get(cluster["n3"], b"key") == b"newer"
+
+
+@pytest.mark.long
+def test_one_restored_member_with_join_serves_only_when_told_to(forming, backup):  # noqa: F811
+    _, going_back = restore_one_of_three(forming, backup)
+    for name in NAMES[:2]:
+        forming[name].kill()
+        forming[name].wipe()
+    with pytest.raises(ServerError, match="has seen a cluster"):
+        forming["n3"].start()
+    follow(going_back)
+    forming["n3"].start()
+    assert_one_cluster_after_restarts(forming)
+
+
+def test_member_add_warns_a_lone_member_and_can_be_undone():
+    with clustered(["n1"]) as cluster:
+        cluster.start()
+        one = cluster["n1"]
+
+        def add(*words):
+            words = ["member", "add", *words, f"--peer-urls=http://127.0.0.1:{free_port()}"]
+            _, errors, status = run_cli(words, {"ETCDCTL_ENDPOINTS": one.endpoint})
+            assert status == 0
+            return errors.decode()
+
+        assert not add("n2", "--learner")
+        warning = add("n3")
+        assert "no writes until n3 runs" in warning
+        (one.data / re.search(r"empty file (\S+)", warning)[1]).touch()
+        one.stop()
+        one.start()
+        put(one, b"key", b"value")

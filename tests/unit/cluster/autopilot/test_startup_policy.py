@@ -4,6 +4,7 @@ import pytest
 
 from pykvd.cluster.autopilot.bootstrap import BootstrapMember
 from pykvd.cluster.autopilot.startup_policy import (
+    BESIDE_MAJORITY,
     HAS_SEEN,
     LISTENING,
     Bootstrap,
@@ -187,3 +188,15 @@ def test_what_counts_as_another_cluster(other, expected):
 def test_who_keeps_a_leftover_flag_from_forcing_a_new_cluster(other, expected):
     own = running("a", "ab", removed="c")._replace(former=("before",))
     assert would_expel(own, other) == expected
+
+
+def test_a_restored_member_yields_only_to_a_majority_that_lists_it():
+    b, c = (running(name, cluster_id=1) for name in "bc")
+    alone = no_entry("a", name="a")
+    renamed = Data(alone.standing._replace(addresses=((ID["a"], ("a",)),)), is_blank=True)
+    for disk in (alone, renamed):
+        assert decide(disk, heard(b=b, c=c)).cause is Cause.RESTORED
+        assert decide(disk, heard(b=b._replace(leader=ID["c"]))).cause is Cause.RESTORED
+        assert decide(disk, heard(b=b, c=None)) == Serve()
+        assert decide(disk, heard(b=running("b", "b", cluster_id=1))) == Serve()
+    assert decide(no_entry(name="a"), heard(b=b, c=c)) == Wait(BESIDE_MAJORITY)
