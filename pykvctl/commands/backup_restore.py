@@ -13,6 +13,7 @@ from pykvctl.commands.backup import (
     explained,
     progress_of_objects,
 )
+from pykvctl.commands.needed_quota import tell_quota_of_member
 from pykvctl.errors import BadArgumentsError
 from pykvctl.options.command import command, flag
 from pykvctl.options.new_member import new_member
@@ -141,6 +142,7 @@ def restore(
             progress=progress,
             report=report,
         )
+    tell_quota_of_member(session, directory, is_converted=False)
     for warning in done.warnings:
         session.streams.error_line(f"Warning: {warning}")
     session.streams.line(f"Restored {describe(done)}, to {directory}")

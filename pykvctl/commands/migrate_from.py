@@ -8,10 +8,11 @@ from pathlib import Path
 from typing import Any
 
 from pykvctl.commands.make_mirror import other_flags
+from pykvctl.commands.needed_quota import SHORT, quota_flag, tell_quota_of_member
 from pykvctl.commands.snapshot import fetch
 from pykvctl.connection.client import Client
 from pykvctl.connection.metrics import http_get
-from pykvctl.errors import BadArgumentsError, CommandError
+from pykvctl.errors import BadArgumentsError, CommandError, RequestError
 from pykvctl.options.command import command, flag
 from pykvctl.options.global_flags import GlobalFlags
 from pykvctl.options.new_member import new_member
@@ -21,7 +22,7 @@ from pykvctl.terminal.interrupts import interruptible
 from pykvd.common import durable
 from pykvd.common.flags.values import BOOL, STRING, UINT
 from pykvd.common.keyrange import prefix_end
-from pykvd.common.methods import RANGE
+from pykvd.common.methods import RANGE, STATUS
 from pykvd.common.oserrors import opening
 from pykvd.pb import rpc_pb2 as rpc
 
@@ -30,6 +31,8 @@ _CALLER = "pykvctl/commands/migrate_from.py"
 _V2_PREFIX = b"/_etcd/v2/"
 #: gRPC's limit for a message; the destination enforces its own.
 _REQUEST_BYTES = (1 << 31) - 1
+#: Our file is up to this many times as large as etcd's (docs/sizing.md).
+_GROWTH = 1.4
 
 
 @command(
@@ -82,6 +85,7 @@ def migrate_from(
         if data_dir:
             member = {name: str(value) for name, value in flags.items() if "source" not in name}
             _restore(session, source, Path(data_dir), member)
+            tell_quota_of_member(session, Path(data_dir))
             session.streams.line(f"restored to {data_dir}: start the server on it now")
         moving = _move(session, source, max_txn_ops, until_level=until_level, finish=finish)
         if asyncio.run(moving):
@@ -129,7 +133,7 @@ async def _move(
     """Run the migration; returns whether a signal ended it."""
     from pykvctl.tasks.clusters import revision_of  # noqa: PLC0415
     from pykvctl.tasks.migration import Migration, await_destination  # noqa: PLC0415
-    from pykvd.client import EtcdError  # noqa: PLC0415
+    from pykvd.client import EtcdError, errors  # noqa: PLC0415
 
     def warn(message: str, error: Exception) -> None:
         session.log("warn", message, caller=_CALLER, error=str(error))
@@ -145,7 +149,8 @@ async def _move(
             async with anonymous.asynchronous() as awaited:
                 await await_destination(awaited, session.streams.line)
             async with session.client.asynchronous(_REQUEST_BYTES) as new:
-                return await Migration(
+                _warn_of_quota(session)
+                is_interrupted = await Migration(
                     source=old,
                     copy=new,
                     tell=session.streams.line,
@@ -154,5 +159,31 @@ async def _move(
                     until_level=until_level or finish,
                     finishes=finish,
                 ).run()
+    except errors.NoSpace as error:
+        ours = _status(session, session.client)
+        size = max(ours.dbSize, ours.dbSizeQuota, _GROWTH * _status(session, source).dbSize)
+        raise CommandError(
+            f"{error}\nway out: restart the destination with {quota_flag(size)} or more, run "
+            "`pykvctl alarm disarm`, and repeat this command without --data-dir"
+        ) from None
     except EtcdError as error:
         raise CommandError(str(error)) from None
+    _warn_of_quota(session)
+    return is_interrupted
+
+
+def _warn_of_quota(session: Session) -> None:
+    status = _status(session, session.client)
+    if 0 < SHORT * status.dbSizeQuota <= status.dbSize:
+        session.warn(
+            f"the destination uses {status.dbSize / status.dbSizeQuota:.0%} of its quota: restart "
+            f"it with {quota_flag(status.dbSize)} or more before the writers move"
+        )
+
+
+def _status(session: Session, client: Client) -> rpc.StatusResponse:
+    """The status of the first endpoint that answers; empty if none does."""
+    for endpoint in client.endpoints:
+        with suppress(RequestError):
+            return client.only(endpoint).ask_once(STATUS, rpc.StatusRequest(), session.timeout_s)
+    return rpc.StatusResponse()

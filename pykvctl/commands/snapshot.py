@@ -12,6 +12,7 @@ from hashlib import sha256
 from pathlib import Path
 from typing import TYPE_CHECKING, BinaryIO
 
+from pykvctl.commands.needed_quota import tell_quota
 from pykvctl.errors import BadArgumentsError, CommandError, ExitCode, RequestError
 from pykvctl.options.command import Group, flag
 from pykvctl.session import Session
@@ -172,6 +173,7 @@ def _convert(session: Session, part: str, wanted: str) -> None:
             convert_snapshot(Path(part), Path(part), progress, replace=True, warn=session.warn)
     except RestoreError as error:
         raise CommandError(str(error), ExitCode.INTERRUPTED) from None
+    tell_quota(session, Path(part))
 
 
 def _log(session: Session, message: str, *, logger: str = "", **fields: object) -> None:

@@ -4,6 +4,7 @@ import shutil
 import tempfile
 from pathlib import Path
 
+from pykvctl.commands.needed_quota import tell_quota
 from pykvctl.commands.snapshot import is_stream, stream_output
 from pykvctl.commands.snapshot_input import snapshot_input, unpack_limit
 from pykvctl.errors import BadArgumentsError
@@ -31,7 +32,9 @@ def convert(session: Session, args: list[str], max_unpacked_bytes: int) -> None:
             snapshot_input(session, args[0], max_unpacked_bytes, near=target.parent) as file,
             progress_of_bytes(session, "converting snapshot") as progress,
         ):
-            return convert_snapshot(file, target, progress, warn=session.warn)
+            made = convert_snapshot(file, target, progress, warn=session.warn)
+        tell_quota(session, target)
+        return made
 
     if not is_stream(session, args[1]):
         session.streams.line(f"Snapshot of {write(Path(args[1]))} saved at {args[1]}")

@@ -6,6 +6,7 @@ They do not need a server, so they ignore `--endpoints`.
 from pathlib import Path
 from typing import Any
 
+from pykvctl.commands.needed_quota import tell_quota_of_member
 from pykvctl.commands.snapshot_input import snapshot_input, unpack_limit
 from pykvctl.errors import BadArgumentsError
 from pykvctl.options.command import command, flag, lock_timeout
@@ -120,3 +121,5 @@ def restore(
             raise BadArgumentsError(str(error)) from None
         if not skip_v2 and file.is_file() and is_etcd(file):
             report("a snapshot of etcd has no v2 keys: if it had --enable-v2, use --from-data-dir")
+        is_converted = file.is_dir() or is_etcd(file)
+    tell_quota_of_member(session, directory, is_converted=is_converted)

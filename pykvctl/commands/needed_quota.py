@@ -1,0 +1,36 @@
+"""Says which quota a store needs: the same data can take more room in pykvd than in etcd."""
+
+import math
+from pathlib import Path
+
+from pykvctl.session import Session
+from pykvctl.terminal.hints import hint
+from pykvd.common.gotext.numbers import human_bytes
+
+#: The share of the quota from which a member counts as short of space.
+SHORT = 0.8
+_DEFAULT_QUOTA = 2 << 30
+_STEP = 10_000_000
+
+
+def quota_flag(size: float) -> str:
+    """The flag that leaves room beside a store of `size` bytes."""
+    return f"--quota-backend-bytes={math.ceil(size / SHORT / _STEP) * _STEP}"
+
+
+def tell_quota(session: Session, file: Path, *, is_converted: bool = True) -> None:
+    """Warn if a store outgrows the default quota. A converted one may outgrow a lower one, too."""
+    size = file.stat().st_size
+    text = f"the store takes {human_bytes(size)}: every member needs {quota_flag(size)} or more"
+    if size >= SHORT * _DEFAULT_QUOTA:
+        session.log("warn", f"{text}, which is above the default")
+    elif is_converted:
+        text += "; the default is enough"
+        session.log("info", text)
+        hint(session.streams, text)
+
+
+def tell_quota_of_member(session: Session, data_dir: Path, *, is_converted: bool = True) -> None:
+    """The same for a directory that was just restored."""
+    for file in data_dir.glob("member/db/*/data.mdb"):
+        tell_quota(session, file, is_converted=is_converted)
