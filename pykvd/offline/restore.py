@@ -31,6 +31,7 @@ from pykvd.offline.store_import import (
     fill_from_member,
     fill_from_snapshot,
 )
+from pykvd.offline.trimming import trim
 from pykvd.pb.rpc_pb2 import CORRUPT
 from pykvd.server.bootstrap import BootstrapError, check_named, new_cluster
 from pykvd.server.peer_urls import look_up, same_listeners
@@ -164,6 +165,7 @@ def _make(
             if bump_revision:
                 _bump(environment, bump_revision, report)
             number = restored_cluster_id(bootstrap, environment, revision_of(environment))
+            trim(environment, report)
         bootstrap = bootstrap._replace(identity=bootstrap.identity._replace(cluster_id=number))
         # Its commit syncs the whole data file, so `fill` need not.
         bootstrap_again(Directory(member_dir, wal_dir), bootstrap, sync=True)

@@ -18,7 +18,7 @@ from pykvd.offline.restore import restore as restore_snapshot
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.server.bootstrap import new_cluster
 from pykvd.store.archive.objects import Archive
-from pykvd.store.mvcc.backend.environment import TABLES
+from pykvd.store.mvcc.backend.environment import TABLES, Environment
 from tests.harness import wait_until
 from tests.integration.pykvctl.runner import run_cli
 
@@ -247,3 +247,32 @@ def test_clusters_in_one_place_are_not_mixed_up(site: Site) -> None:
     assert len({each.parent for each in before - set(site.objects("*"))}) == 1
     (other,) = [each for each in pykvd.backup.list(site.place) if each.first == 1]
     assert pykvd.backup.read(site.place, history=other.history.short)[1][0].value == b"two"
+
+
+@pytest.mark.parametrize("exact", [False, True])
+def test_compacted_history_takes_no_room_after_a_restore(site: Site, exact: bool) -> None:
+    with site.serving("one") as client:
+        for number in range(30):
+            client.put(f"gone/{number % 10}", bytes(100_000))
+        client.delete("gone/", prefix=True)
+        client.compact(oldest := client.put("key", "old").revision)
+        client.put("key", "new")
+    site.restore("two", exact=exact)
+    with site.serving("two", backup_to="", quota_backend_bytes=1_000_000) as client:
+        assert [kv.value for kv in client.scan("", prefix=True)] == [b"new"]
+        assert not exact or client.get("key", revision=oldest).value == b"old"
+        client.put("more", "")
+
+
+def test_a_restore_needs_no_room_for_a_copy(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+    def full(_: Environment, path: Path) -> None:
+        path.mkdir()
+        raise OSError(28, "No space left on device")
+
+    with site.serving("one") as client:
+        client.put("key", "old")
+        client.put("key", "new")
+    monkeypatch.setattr(Environment, "copy_to", full)
+    site.restore("two")
+    with site.serving("two", backup_to="") as client:
+        assert client.get("key").value == b"new"

@@ -1,0 +1,51 @@
+"""Takes compacted history out of a restored store.
+
+An archive replays every change since its snapshot, and these can add up to many times the quota.
+"""
+
+import tempfile
+from collections.abc import Iterator
+from pathlib import Path
+
+import lmdb
+
+from pykvd.common import durable
+from pykvd.offline.store_import import RestoreReport
+from pykvd.store.mvcc.backend.environment import Environment
+from pykvd.store.mvcc.record import MAIN_SHIFT, TOMBSTONE, key_of
+from pykvd.store.mvcc.tables import COMPACT_KEY, META_TABLE
+
+_REMOVED_AT_ONCE = 10_000
+
+
+def trim(environment: Environment, report: RestoreReport) -> None:
+    """Remove what is compacted, and replace the file by a smaller one; close `environment` next."""
+    ids = sorted(_compacted(environment))
+    if not ids:
+        return
+    for start in range(0, len(ids), _REMOVED_AT_ONCE):
+        environment.write([], ids[start : start + _REMOVED_AT_ONCE], {})
+    with tempfile.TemporaryDirectory(dir=environment.path) as scratch:
+        copy = Path(scratch) / "copy"
+        try:
+            environment.copy_to(copy)
+        except (OSError, lmdb.Error) as error:  # a full disk must not prevent a restore
+            report("could not defragment the store: run `pykvctl defrag` later", error=str(error))
+        else:
+            durable.rename(copy / "data.mdb", environment.path / "data.mdb")
+
+
+def _compacted(environment: Environment) -> Iterator[int]:
+    """The ids of the records that no revision needs any more; the rule of `compact_key`."""
+    revision = int(dict(environment.table(META_TABLE)).get(COMPACT_KEY, b"0"))
+    newest: dict[bytes, int] = {}
+    for ids, records in environment.slices(1):
+        for record_id, framed in zip(ids, records, strict=True):
+            if record_id >> MAIN_SHIFT > revision:
+                return
+            if older := newest.pop(key := key_of(framed), 0):
+                yield older
+            if record_id & TOMBSTONE and record_id >> MAIN_SHIFT < revision:
+                yield record_id
+            else:
+                newest[key] = record_id
