@@ -34,7 +34,7 @@ COMPILED_LONG := $(if $(filter compiled,$(BUILD)),$(COMPILED_PYTEST))
 LONG := -p tests.harness.long -n 3 --dist worksteal --hypothesis-profile=long --timeout 1800
 
 .PHONY: help run cluster test integration interop long lint format check protos twins conformance bench crash sim sim-many fuzz soak audit \
-	hosts released lowest dist compiled docs clean
+	hosts full-size released lowest dist compiled docs clean
 
 help:
 	@echo "make run          one node on $(CLIENT_URL), data in ./$(DATA_DIR)"
@@ -45,6 +45,7 @@ help:
 	@echo "make long         the long tests, with new random runs of the models and simulations;"
 	@echo "                  PART=3/12 runs a part, and a stopped run goes on where it was"
 	@echo "make hosts        the manual on containers with systemd, sshd and sudo, and the image (needs root)"
+	@echo "make full-size    fill the default quota beside a slow bucket, follow the advice, restore (20 GB of disk)"
 	@echo "make released     the last release's own client, embedding and command tests, on this code"
 	@echo "make lint         ruff, shellcheck and mypy"
 	@echo "make check        lint, test and integration: what a change must pass"
@@ -86,7 +87,7 @@ cluster: $(VENV)/.run
 	@exec $(BIN)/python -m pykvd.embedded $(FLAGS)
 
 # Without compiled modules every process that a test starts would compile pykvd anew.
-test integration interop long released dist compiled bench: export PYTHONDONTWRITEBYTECODE =
+test integration interop long full-size released dist compiled bench: export PYTHONDONTWRITEBYTECODE =
 
 test: $(VENV)/.test
 	$(BIN)/python -m pytest -n 3 $(BY_FILE) -m "not long and quick" $(QUICK)
@@ -104,6 +105,9 @@ long: $(VENV)/.dev $(if $(COMPILED_LONG),build/compiled)
 hosts: $(VENV)/.dev
 	PATH="$(abspath $(BIN)):$$PATH" bash tests/hosts/run.sh manual $(FLAGS)
 	PATH="$(abspath $(BIN)):$$PATH" bash tests/hosts/run.sh image
+
+full-size: $(VENV)/.dev
+	$(BIN)/python -m pytest -s -x --timeout 3600 tests/integration/full_size/trial.py $(FLAGS)
 
 released: $(VENV)/.dev
 	$(BIN)/python -m tests.released $(WORKERS) $(FLAGS)

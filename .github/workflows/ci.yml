@@ -76,7 +76,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        target: [compiled, released]
+        target: [compiled, released, full-size]
     steps:
       - *checkout
       - *trust
