@@ -95,7 +95,7 @@ def test_alarms_come_with_the_way_out() -> None:
         while run_cli(["put", "big"], environ, b"x" * (1 << 20))[2] == 0:
             pass
         shown = on_pty(["endpoint", "status"], environ | {"TERM": "dumb"})
-        hint = b"hint: NOSPACE: the store is at its quota and refuses writes; drop history with "
+        hint = b"hint: NOSPACE: the store is at its quota and refuses writes; `pykvctl doctor` "
         assert hint in shown.replace(b"\r\n", b"\n")
         assert run_cli(["endpoint", "status"], environ)[1] == b""
         assert hint in on_pty(["endpoint", "health"], environ, status=1)
