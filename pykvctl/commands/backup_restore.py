@@ -126,7 +126,7 @@ def restore(
 
     directory = Path(data_dir or f"{member['name']}.etcd")
     target = Target(
-        data_dir=directory, wal_dir=Path(wal_dir) if wal_dir else None, replace=replace, **member
+        data_dir=directory, wal_dir=Path(wal_dir) if wal_dir else None, replaces=replace, **member
     )
     with explained(), progress_of_objects(session, "restoring") as progress:
         done = make_directory(

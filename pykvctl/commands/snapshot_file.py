@@ -108,7 +108,7 @@ def restore(
         try:
             make_directory(
                 file,
-                Target(data_dir=directory, wal_dir=log_directory, replace=replace, **member),
+                Target(data_dir=directory, wal_dir=log_directory, replaces=replace, **member),
                 from_wal_dir=Path(from_wal_dir) if from_wal_dir else None,
                 skip_hash_check=skip_hash_check,
                 skip_v2=skip_v2,

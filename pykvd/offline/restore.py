@@ -81,7 +81,7 @@ class Target:
     initial_advertise_peer_urls: str = "http://localhost:2380"
     data_dir: Path
     wal_dir: Path | None = None
-    replace: bool = False
+    replaces: bool = False
     """Whether a stopped member in `data_dir` is set aside, instead of being refused."""
 
     @property
@@ -179,7 +179,7 @@ def _make(
                 added_peer_peer_urls=list(member.peer_urls),
                 added_peer_is_learner=member.is_learner,
             )
-        if target.replace:
+        if target.replaces:
             _make_room(target, report)  # last, so that a bad backup changes nothing
     report("restored snapshot", **fields)
     return bootstrap
@@ -218,10 +218,10 @@ def _check_vacant(target: Target) -> None:
     data_dir, wal_dir = target.data_dir, target.wal_dir
     directory = Directory.of(data_dir, wal_dir)
     free = directory.examine().state is State.EMPTY
-    if target.replace and directory.member.is_dir():
+    if target.replaces and directory.member.is_dir():
         return
     if is_applications(data_dir):
-        if target.replace or (free and not directory.member.exists()):
+        if target.replaces or (free and not directory.member.exists()):
             return
         raise RestoreError(
             f"data-dir {quote(str(data_dir))} not empty or could not be read: --replace sets its "
