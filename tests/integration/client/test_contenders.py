@@ -27,8 +27,8 @@ def test_data_is_no_contender(client, name, monkeypatch):
     with client.lock(name, timeout=10):
         client.txn().then(*(put(f"{name}/waiters/{n}", "") for n in range(9))).commit()
         assert not other.acquire(blocking=False)
-        assert not other.acquire(timeout=0.05)
-    assert other.acquire(blocking=False)
+        assert not other.acquire(timeout=1)
+    wait_until(lambda: other.acquire(blocking=False), "the free lock")
     other.release()
     with client.double_barrier(name, 1):
         pass

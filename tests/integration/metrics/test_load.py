@@ -10,7 +10,7 @@ import pytest
 
 import pykvd
 from pykvd import Client
-from tests.harness import PYKVD, running
+from tests.harness import PYKVD, running, wait_until
 from tests.integration.pykvctl.runner import run_cli
 
 SECRET = "a value that must not be shown"
@@ -179,6 +179,7 @@ def test_gateway_and_v2_are_followed_too():
             ("put", "/json"),
             ("v2", "/old"),
         ]
+        wait_until(lambda: "v2 PUT" in str(lines(server, "request stats")), "the last line")
         slow = {each["remote"]: each["response type"] for each in lines(server, "request stats")}
         assert [slow[each["peer"]] for each in changes] == ["Put", "v2 PUT"]
 
