@@ -133,7 +133,9 @@ class LivenessWorld(World):
         self.scheduler.run(self.scheduler.now + seconds)
 
     def _recover(self) -> None:
-        healed = self.scheduler.now
+        healed, leader = self.scheduler.now, self.leader()
+        # A transfer to a broken member holds writes until the leader gives it up.
+        free = healed + ELECTION_SECONDS * bool(leader and leader.node.raft.status().transferee)
         self.faults.heal(self._majority)
         for process in self._others:
             kind = self._rng.choice(BROKEN)
@@ -144,7 +146,7 @@ class LivenessWorld(World):
             if not process.serving:
                 raise Violation(f"m{process.id} does not serve")
         elections = [each.time for each in self.checks.raft.elections]
-        ready = max(healed, *elections, *(each.installed_at for each in self._majority))
+        ready = max(free, *elections, *(each.installed_at for each in self._majority))
         self.count(f"recovered in {int((ready - healed) / ELECTION_SECONDS)} election timeouts")
         self._check_calls(healed, ready, CALL_SECONDS)
         self._check_expiry(ready)
