@@ -31,11 +31,11 @@ def test_one_command_restores_it_with_its_settings(path, monkeypatch):
         db.put("k", "later")
         patch.setattr(application, "STOP_S", 0.1)
         with pytest.raises(RestoreError, match="is open: stop its application"):
-            restore(saved, Target(data_dir=path, replace=True))
+            restore(saved, Target(data_dir=path, replaces=True))
     with pytest.raises(RestoreError, match="--replace sets its data aside"):
         restore(saved, Target(data_dir=path))
     with pytest.raises(RestoreError):
-        restore(path / "daemon" / "server.log", Target(data_dir=path, replace=True))
+        restore(path / "daemon" / "server.log", Target(data_dir=path, replaces=True))
     assert sorted(os.listdir(path)) == ["daemon", "member"]
     done = pykvctl("snapshot", "restore", saved, "--data-dir", path, "--replace")
     assert (done.returncode, "member.set-aside-1" in done.stdout) == (0, True), done.stdout
