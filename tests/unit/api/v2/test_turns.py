@@ -10,7 +10,7 @@ from tests.unit.cluster.node.running import CONFIG, HeldLog, start_node
 
 async def test_a_quiet_client_passes_the_backlog_of_another(tmp_path):
     node, _ = await start_node(tmp_path, HeldLog, config=CONFIG._replace(election_timeout=600.0))
-    store = make_v2_store(node, SimpleNamespace(check=lambda _: None))
+    store = make_v2_store(node, SimpleNamespace(admit=lambda _: True))
     store.start()
     large = [KeyRequest("set", f"/{number}", "v" * 50_000) for number in range(40)]
     *_, quiet = await asyncio.gather(

@@ -333,7 +333,7 @@ async def test_a_v2_directory_is_deleted_in_steps_and_never_seen_in_part(member,
     node.applier.apply(Command.PUT, folder)
     for number in range(600):
         node.applier.apply(Command.PUT, rpc.PutRequest(key=node_key(f"/d/{number}"), value=value))
-    store = make_v2_store(node, SimpleNamespace(check=lambda _: None))
+    store = make_v2_store(node, SimpleNamespace(admit=lambda _: True))
     store.start()
     keys, directory = Keys(store, None), store.state.tree.find("/d")
 
