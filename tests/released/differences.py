@@ -19,6 +19,9 @@ ACCEPTED = {
         "test_releases",
     )
 }
+ACCEPTED["tests/integration/pykvctl/test_terminal.py::test_alarms_come_with_the_way_out"] = (
+    "the hint for NOSPACE gives other advice"
+)
 
 #: For a difference in one step of a test whose other steps should run: a file, a text in it, and
 #: what to put behind that text.

@@ -8,6 +8,7 @@ from itertools import count
 from pathlib import Path
 from types import SimpleNamespace
 from typing import NamedTuple
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -17,6 +18,7 @@ from pykvd.backup.restore_point import Moment, rebuild_moment
 from pykvd.cluster.archiver import archive_state
 from pykvd.cluster.archiver.archive_formats import Format1, Tip
 from pykvd.cluster.archiver.archive_writer import Writer
+from pykvd.cluster.archiver.archiver import Archiver
 from pykvd.cluster.node.local_member import LocalMember
 from pykvd.common.levels import Level
 from pykvd.pb import rpc_pb2 as rpc
@@ -122,8 +124,10 @@ async def test_a_sample_from_the_future_does_not_date_later_changes(
 
 
 @both_formats
-async def test_a_first_snapshot_by_a_slow_clock_claims_no_time(tmp_path: Path, held: bool) -> None:
+async def test_a_first_snapshot_by_a_slow_clock_claims_no_time(tmp_path, held, monkeypatch) -> None:
     """The clock is set right while the snapshot waits for the store."""
+    # A check outlives `stop` in its thread, and its listing would set the clock right too soon.
+    monkeypatch.setattr(Archiver, "_check", AsyncMock())
     store = MemoryStore()
     async with Member(tmp_path / "member", store, hold_level=held) as member:
         member.archiver.stop()
