@@ -170,7 +170,7 @@ class _Builder:
             short = LEASE.pack(SHORT_TTL, 0)
             leases |= {key: self._leases.get(key, short) for key in self._attached() - set(leases)}
         entries: Entries = {
-            (LEASE_TABLE, key): LEASE.pack(LEASE.unpack(value)[0], 0)
+            (LEASE_TABLE, key): LEASE.pack(LEASE.unpack_from(value)[0], 0)
             for key, value in leases.items()
         }
         # An alarm is about a member, and the new cluster has none of the old ones.

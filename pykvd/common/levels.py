@@ -15,6 +15,8 @@ class Level(IntEnum):
     """What 0.3.0 adds."""
     V0_4 = 3
     """What 0.4.0 adds."""
+    V0_6 = 4
+    """What 0.6.0 adds."""
 
 
 #: The highest level that this release can apply.

@@ -191,6 +191,14 @@ TIMELINE_HISTORY = "/pykvdpb.Timeline/History"
 TIMELINE_REVISION_AT = "/pykvdpb.Timeline/RevisionAt"
 TIMELINE_TIMES = "/pykvdpb.Timeline/Times"
 TREE_NAMES = "/pykvdpb.Tree/Names"
+WRITES_BEGIN = "/pykvdpb.Writes/Begin"
+
+#: By the path of a write, that of the method which takes it in an envelope (ADR 20); and back.
+IDENTIFIED = {
+    each.path: f"/pykvdpb.Writes/{each.path.rpartition('/')[2]}"
+    for each in (PUT, DELETE_RANGE, TXN, LEASE_GRANT, LEASE_REVOKE)
+}
+PLAIN = {identified: plain for plain, identified in IDENTIFIED.items()}
 
 #: Paths of the methods that change nothing.
 REPEATABLE = frozenset(

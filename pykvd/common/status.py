@@ -5,6 +5,26 @@ from enum import IntEnum
 #: Text of a refusal with UNAVAILABLE that has changed nothing; another member may take the call.
 AUDIT_STALLED = "pykvd: the audit log of this member cannot be written"
 
+# Texts of the Writes service (ADR 20).
+FORGOTTEN = "pykvd: the cluster no longer knows whether it has applied this write"
+ANSWER_DROPPED = "pykvd: this write was carried out before, and its answer is not available"
+NOT_A_NUMBER = "pykvd: the value is not a decimal number of 64 bits"
+OVERFLOW = "pykvd: the increment would overflow 64 bits"
+#: Refusals that hold for every attempt at a write: only applying causes them, and receipts keep
+#: them. Others, such as a missing permission, may meet one attempt and not another.
+FINAL_REFUSALS = frozenset(
+    {
+        NOT_A_NUMBER,
+        OVERFLOW,
+        "etcdserver: key not found",
+        "etcdserver: requested lease not found",
+        "etcdserver: lease already exists",
+        "etcdserver: too large lease TTL",
+        "etcdserver: mvcc: required revision has been compacted",
+        "etcdserver: mvcc: required revision is a future revision",
+    }
+)
+
 
 class Code(IntEnum):
     """gRPC status codes (grpc/grpc doc/statuscodes.md)."""

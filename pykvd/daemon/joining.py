@@ -77,7 +77,7 @@ def _was_written(storage: Storage) -> bool:
         or any(
             command not in {Command.PUBLISH, Command.LEVEL}
             for each in unapplied
-            for command, _, _ in decode_commands(each.data)
+            for command, *_ in decode_commands(each.data)
         )
     )
 

@@ -42,6 +42,7 @@ from pykvd.store.mvcc.tables import (
     ALARM,
     ALARM_TABLE,
     APPLIED_KEY,
+    BOUND,
     COMPACT_KEY,
     DIGEST_KEY,
     LEASE,
@@ -163,7 +164,7 @@ def _check_tables(environment: StoreFile, report: StoreReport, leases: set[int])
     """The small tables; ids of leases are added to `leases`."""
 
     def read_lease(key: bytes, value: bytes) -> None:
-        LEASE.unpack(value)
+        LEASE.unpack(value[: LEASE.size] + value[LEASE.size :].removeprefix(BOUND))
         leases.add(LEASE_ID.unpack(key)[0])
 
     def read_named(kind: type[User] | type[Role], key: bytes, value: bytes) -> None:

@@ -30,6 +30,8 @@ class InProcessTransport:
     They outlive a restart of the server, and raise ForkedError after a fork.
     """
 
+    carries_any_method = True
+
     def __init__(self, host: Host) -> None:
         self._host = host
         self._peer = new_peer()

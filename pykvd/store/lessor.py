@@ -41,6 +41,7 @@ class Lease:
     """
 
     __slots__ = (
+        "bound",
         "checked_by",
         "due",
         "expiry",
@@ -60,6 +61,8 @@ class Lease:
         self.id = lease_id
         self.ttl = ttl
         self.remaining = remaining
+        #: Whether it ends with its last key.
+        self.bound = False
         #: When this member learnt `remaining`, in seconds with a leader.
         self.recorded_at = 0.0
         self.recording = 0
@@ -92,6 +95,8 @@ class Lessor:
 
     def __init__(self) -> None:
         self.leases: dict[int, Lease] = {}
+        #: Bound leases whose last key the write in progress has detached.
+        self.emptied: list[int] = []
         self.primary = False
         #: Whether no clock runs, not even on the leader.
         self.frozen = False
@@ -192,6 +197,8 @@ class Lessor:
                 lease.ordered.discard(key)
             lease.keys.discard(key)
             lease.fresh.discard(key)
+            if lease.bound and not lease.keys:
+                self.emptied.append(lease_id)
 
     def renew(self, lease_id: int, now: float) -> int:
         """Restart a lease's clock; returns its TTL, or 0 if it does not exist or has expired.

@@ -7,6 +7,7 @@ from functools import cache
 from pykvd.api.metrics.exposition import Family, Labels, counter, counters, histograms, labels
 from pykvd.common import methods
 from pykvd.common.histogram import Histogram
+from pykvd.common.methods import PLAIN
 from pykvd.common.status import Code
 from pykvd.net.transport.cutoffs import Limit
 from pykvd.net.transport.statistics import CALL_BOUNDS, Counters, MethodCounters
@@ -83,7 +84,8 @@ def _by_path(sources: Sequence[Counters]) -> _ByPath:
     found: defaultdict[str, list[MethodCounters]] = defaultdict(list)
     for source in sources:
         for path, versions in source.methods.items():
-            found[path] += versions.values()
+            # Dashboards know writes by the names of etcd's methods.
+            found[PLAIN.get(path, path)] += versions.values()
     return found
 
 

@@ -95,8 +95,9 @@ class Guard:
         samples, slow = self._timings.usage.samples, self._timings.slow_log.limit
         sampled, ended, held = self._observer.sampled, self._observer.ended, self._observer.held
         backend, alarms = self._applier.store.backend, self._applier.alarms
+        plain = methods.PLAIN.get(path, path)
         # A new user's first write must not fail because this member has not applied the user yet.
-        is_grant = path == methods.LEASE_GRANT.path
+        is_grant = plain == methods.LEASE_GRANT.path
 
         def guarded(call: Call, payload: bytes) -> bytes | None:
             started = perf_counter()
@@ -105,7 +106,7 @@ class Guard:
             if local.is_learner:
                 _check_learner(path, payload)
             if backend.altered or alarms:
-                self._check_intact(path, path in methods.REPEATABLE)
+                self._check_intact(plain, path in methods.REPEATABLE)
             if not local.leader and _wants_leader(call):
                 raise Failure.NO_LEADER.error()
             if auth.enabled and (access.must_wait(call) or (is_grant and access.is_unknown(call))):

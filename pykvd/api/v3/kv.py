@@ -25,6 +25,7 @@ from pykvd.common.levels import Level
 from pykvd.common.steps import Budget, Work, finish
 from pykvd.net.transport import AsyncStream, Call, StreamHandler, UnaryHandler, async_stream
 from pykvd.pb import rpc_pb2 as rpc
+from pykvd.pb.writes_pb2 import WriteRequest
 from pykvd.store.apply.applier import Applier
 from pykvd.store.apply.commands import Command
 from pykvd.store.apply.validate import (
@@ -53,6 +54,9 @@ PUT_OVERHEAD: Final = 256
 #: An upper bound for the cost of a transaction's puts, as a multiple of its size; each takes 7
 #: bytes.
 COST_FACTOR: Final = 1 + PUT_OVERHEAD // 7 + 1
+
+#: What a request came in, if it came through the Writes service.
+Envelope = WriteRequest | None
 
 
 class KVService:
@@ -135,7 +139,7 @@ class KVService:
         self._timings.ranged(call, request, perf_counter() - started, len(response), waited)
         return response
 
-    def put(self, call: Call, payload: bytes, fits: bool = False) -> None:
+    def put(self, call: Call, payload: bytes, write: Envelope = None, fits: bool = False) -> None:
         """Propose a Put; it `fits` if it has waited for room."""
         try:
             request = decode_put(payload)
@@ -143,17 +147,17 @@ class KVService:
             raise malformed(error) from None
         cost = PUT_OVERHEAD + len(request.key) + len(request.value)
         if not (fits or self._quota.has_room(cost) or self._quota.admit(cost)):
-            self._with_room(call, cost, partial(self.put, call, payload, True))
+            self._with_room(call, cost, partial(self.put, call, payload, write, True))
             return
         check_put(request)
         caller = self._access.permit(call, "put") if self._auth.enabled else None
         self._admission.check_size(payload, caller)
-        self._proposals.propose(_PUT, payload, request, call, caller)
+        self._proposals.propose(_PUT, payload, request, call, caller, False, write)
 
     def _with_room(self, call: Call, cost: int, write: Callable[[], object]) -> None:
         self._tasks.run(call, write_with_room(self._quota, call, cost, write))
 
-    def delete_range(self, call: Call, payload: bytes) -> None:
+    def delete_range(self, call: Call, payload: bytes, write: Envelope = None) -> None:
         """Propose a DeleteRange."""
         try:
             request = decode_delete(payload)
@@ -163,9 +167,9 @@ class KVService:
             raise Failure.EMPTY_KEY.error()
         caller = self._access.permit(call, "delete_range")
         self._admission.check_size(payload, caller)
-        self._proposals.propose(Command.DELETE_RANGE, payload, request, call, caller)
+        self._proposals.propose(Command.DELETE_RANGE, payload, request, call, caller, write=write)
 
-    def txn(self, call: Call, payload: bytes) -> bytes | None:
+    def txn(self, call: Call, payload: bytes, write: Envelope = None) -> bytes | None:
         """Run a read-only transaction here, and propose any other."""
         try:
             request = decode_brief_txn(payload)
@@ -173,20 +177,20 @@ class KVService:
             raise malformed(error) from None
         if isinstance(request, TxnOp):
             if self._auth.enabled:
-                return self._permit_txn(call, request, payload, False)
-            return self._run_txn(call, request, payload, None, False)
+                return self._permit_txn(call, request, payload, write, False)
+            return self._run_txn(call, request, payload, write, None, False)
         self._access.permit(call, "txn")
         if self._unchecked_bytes > _UNCHECKED_BYTES:
-            return self._permit_txn(call, finish(self._checked(payload)), payload, True)
+            return self._permit_txn(call, finish(self._checked(payload)), payload, write, True)
         self._unchecked_bytes += len(payload)
-        self._tasks.run(call, self._long_txn(call, payload))
+        self._tasks.run(call, self._long_txn(call, payload, write))
         return None
 
     def _checked(self, payload: bytes) -> Work[TxnOp]:
         message = rpc.TxnRequest.FromString(payload)
         return checked_in_steps(message, self._max_txn_ops, Budget(self._store.step))
 
-    async def _long_txn(self, call: Call, payload: bytes) -> None:
+    async def _long_txn(self, call: Call, payload: bytes, write: Envelope) -> None:
         """Decode and validate a transaction of many operations in turns, then run it."""
         try:
             async with self._decoding:
@@ -195,11 +199,13 @@ class KVService:
                 await asyncio.sleep(0)
         finally:
             self._unchecked_bytes -= len(payload)
-        reply = self._permit_txn(call, request, payload, True)
+        reply = self._permit_txn(call, request, payload, write, True)
         if reply is not None:
             call.reply(reply)
 
-    def _permit_txn(self, call: Call, request: TxnOp, payload: bytes, valid: bool) -> bytes | None:
+    def _permit_txn(
+        self, call: Call, request: TxnOp, payload: bytes, write: Envelope, valid: bool
+    ) -> bytes | None:
         """Check permissions and run a transaction; `valid` if `check_txn` is not needed."""
         caller = None
         if self._auth.enabled:
@@ -208,14 +214,16 @@ class KVService:
                 self._permissions.check_txn(caller, request)
             except RpcError:
                 # This member may not have applied the change that gives the caller the permission.
-                self._tasks.run(call, self._judge_again(call, request, payload, valid))
+                self._tasks.run(call, self._judge_again(call, request, payload, write, valid))
                 return None
-        return self._run_txn(call, request, payload, caller, valid)
+        return self._run_txn(call, request, payload, write, caller, valid)
 
-    async def _judge_again(self, call: Call, request: TxnOp, payload: bytes, valid: bool) -> None:
+    async def _judge_again(
+        self, call: Call, request: TxnOp, payload: bytes, write: Envelope, valid: bool
+    ) -> None:
         await self._reads.read_barrier()
         caller = self._access.permit(call, "txn", self._permissions.check_txn, request)
-        reply = self._run_txn(call, request, payload, caller, valid)
+        reply = self._run_txn(call, request, payload, write, caller, valid)
         if reply is not None:
             call.reply(reply)
 
@@ -224,6 +232,7 @@ class KVService:
         call: Call,
         request: TxnOp,
         payload: bytes,
+        write: Envelope,
         caller: Caller,
         valid: bool,
         fits: bool = False,
@@ -233,7 +242,7 @@ class KVService:
             cost = max(_put_cost(request.success), _put_cost(request.failure))
             if not self._quota.admit(cost):
                 # It writes, so its permissions are checked again when it is applied.
-                again = partial(self._run_txn, call, request, payload, caller, valid, True)
+                again = partial(self._run_txn, call, request, payload, write, caller, valid, True)
                 self._with_room(call, cost, again)
                 return None
         if not valid:
@@ -243,7 +252,7 @@ class KVService:
         if self._cluster.level < _V0_3 and compares_store_revision(request):
             self._feature_level.require(_V0_3)
         self._admission.check_size(payload, caller)
-        self._proposals.propose(_TXN, payload, request, call, caller)
+        self._proposals.propose(_TXN, payload, request, call, caller, False, write)
         return None
 
     def _run_reads(self, call: Call, request: TxnOp) -> bytes | None:

@@ -31,6 +31,7 @@ from pykvd.common.protowire import (
 from pykvd.common.steps import STEP, Budget, Work, in_order, joined
 from pykvd.net.transport import Call, Stream, StreamHandler, StreamReceiver, UnaryHandler
 from pykvd.pb import rpc_pb2 as rpc
+from pykvd.pb.writes_pb2 import WriteRequest
 from pykvd.store.apply.applier import Applier
 from pykvd.store.apply.commands import Command
 
@@ -97,26 +98,30 @@ class LeaseService:
         """The service's streaming methods by path."""
         return {methods.LEASE_KEEP_ALIVE.path: self.keep_alive}
 
-    def grant(self, call: Call, payload: bytes, fits: bool = False) -> None:
+    def grant(
+        self, call: Call, payload: bytes, write: WriteRequest | None = None, fits: bool = False
+    ) -> None:
         """Propose a lease; id 0 is replaced with a new one. It `fits` if it has waited."""
         request = decode(rpc.LeaseGrantRequest, payload)
         if not (fits or self._quota.has_room(LEASE_COST) or self._quota.admit(LEASE_COST)):
-            again = partial(self.grant, call, payload, True)
+            again = partial(self.grant, call, payload, write, True)
             self._tasks.run(call, write_with_room(self._quota, call, LEASE_COST, again))
             return
         caller = self._access.require_user(call, "lease_grant")
         while request.ID == 0 or (not payload and request.ID in self._lessor.leases):
             request.ID, payload = self._new_id(), b""
         payload = payload or request.SerializeToString()
+        if write is not None:
+            write.request = payload
         self._proposals.admission.check_size(payload, caller)
-        self._proposals.propose(Command.LEASE_GRANT, payload, request, call, caller=caller)
+        self._proposals.propose(Command.LEASE_GRANT, payload, request, call, caller, write=write)
 
-    def revoke(self, call: Call, payload: bytes) -> None:
+    def revoke(self, call: Call, payload: bytes, write: WriteRequest | None = None) -> None:
         """Propose the revocation of a lease."""
         request = decode(rpc.LeaseRevokeRequest, payload)
         caller = self._access.require_user(call, "lease_revoke")
         self._proposals.admission.check_size(payload, caller)
-        self._proposals.propose(Command.LEASE_REVOKE, payload, request, call, caller=caller)
+        self._proposals.propose(Command.LEASE_REVOKE, payload, request, call, caller, write=write)
 
     def time_to_live(self, call: Call, payload: bytes) -> bytes | None:
         """Return the remaining seconds of a lease, from the leader, and its keys if requested."""

@@ -16,6 +16,7 @@ from pykvd.common.logs import get_logger
 from pykvd.common.status import Code
 from pykvd.net.transport import Call, UnaryHandler
 from pykvd.pb import pykvd_pb2 as pb
+from pykvd.pb.writes_pb2 import WriteRequest
 
 #: Methods that wait on purpose.
 _WAITING: Final = frozenset({methods.LOCK, methods.ELECTION_CAMPAIGN, methods.OVERVIEW_TOP})
@@ -100,7 +101,9 @@ class Observer:
 
 
 def _parse(path: str, payload: bytes) -> Message | None:
-    if path in _SHOWN:
-        with suppress(DecodeError):
+    with suppress(DecodeError):
+        if path in methods.PLAIN:
+            path, payload = methods.PLAIN[path], WriteRequest.FromString(payload).request
+        if path in _SHOWN:
             return _SHOWN[path].FromString(payload)
     return None

@@ -25,8 +25,9 @@ from pykvd.api.v3.prefix_quotas import QuotaService
 from pykvd.api.v3.timeline import TimelineService
 from pykvd.api.v3.tree import TreeService
 from pykvd.api.v3.watch import WatchService
+from pykvd.api.v3.writes import WritesService
 from pykvd.common.errors import Failure
-from pykvd.common.methods import REPEATABLE
+from pykvd.common.methods import REPEATABLE, WRITES_BEGIN
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -103,7 +104,8 @@ def make_services(node: Node, config: Config, scratch: Path, quota: SpaceQuota) 
     load = LoadService(local.member_id, applier, peers, timings, access, watch)
     migration = MigrationService(applier, proposals, node.feature_level, quota, access)
     quotas = QuotaService(applier, proposals, reads, node.feature_level, access)
-    unary = load.unary() | migration.unary() | quotas.unary()
+    writes = WritesService(applier, kv, lease)
+    unary = load.unary() | migration.unary() | quotas.unary() | writes.unary()
     for service in (kv, lease, cluster, maintenance, auth, timeline, overview, tree):
         unary |= service.unary()
     streams: dict[str, StreamHandler] = {}
@@ -114,11 +116,10 @@ def make_services(node: Node, config: Config, scratch: Path, quota: SpaceQuota) 
         unary, streams = {}, {}
     guard = Guard(local, applier, reads, timings, access, requires_auth=config.require_auth)
     _add_health(node, unary, streams)
-    # Outside the guard: reflection needs neither a leader nor permissions.
+    # Outside the guard: reflection and tickets need neither a leader nor permissions.
     reflection = _reflection((*unary, *streams))
-    return Services(
-        guard.unary(unary), guard.streams(streams) | reflection, guard, passwords, quota, watch
-    )
+    unary = guard.unary(unary) | ({} if config.discovery_only else {WRITES_BEGIN: writes.begin})
+    return Services(unary, guard.streams(streams) | reflection, guard, passwords, quota, watch)
 
 
 def make_kv(node: Node, quota: SpaceQuota, access: Access, max_txn_ops: int) -> KVService:

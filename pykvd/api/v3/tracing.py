@@ -13,6 +13,7 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from pykvd.common.errors import Code
+from pykvd.common.methods import PLAIN
 from pykvd.common.version import VERSION
 from pykvd.config import ConfigError
 from pykvd.net.transport.calls import INTERNAL_TEXT
@@ -91,7 +92,7 @@ class CallTracer:
 
     def unary(self, handlers: Mapping[str, UnaryHandler]) -> dict[str, UnaryHandler]:
         """Wrap unary handlers in tracing."""
-        return {path: self._traced(path, handler) for path, handler in handlers.items()}
+        return {path: self._traced(PLAIN.get(path, path), each) for path, each in handlers.items()}
 
     def streams(self, handlers: Mapping[str, StreamHandler]) -> dict[str, StreamHandler]:
         """Wrap streaming handlers in tracing."""

@@ -29,7 +29,7 @@ CROWDED = 0.75
 TRIM_S = 5.0
 #: Bytes of entries that are decoded in one loop iteration.
 ITERATION_BYTES = 64 << 10
-#: Commands that change no user, role, lease, alarm or quota.
+#: Commands that change no user, role, alarm or quota, and end at most a lease without keys.
 _OF_KEYS = frozenset(
     (
         *(Command.PUT, Command.DELETE_RANGE, Command.TXN, Command.COMPACT),
@@ -112,8 +112,12 @@ class Journal:
         return now_ns
 
     def _observe(self, table: str, key: bytes, value: bytes | None) -> None:
-        # The remaining time of a lease is not restored.
-        if is_kept(table, key) and not (table == LEASE_TABLE and value and LEASE.unpack(value)[1]):
+        if table == LEASE_TABLE and value:
+            # Of a lease only the TTL is restored.
+            value = value[: LEASE.size]
+            if LEASE.unpack(value)[1]:
+                return
+        if is_kept(table, key):
             self._tables.append(TableChange(self._store.revision, table, key, value, self._entry))
             self._changed = True
 
@@ -226,8 +230,9 @@ class Journal:
         for entry in entries or ():
             if entry.kind is EntryKind.CONF_CHANGE or not entry.data:
                 continue
-            if any(command not in _OF_KEYS for command, _, _ in decode_commands(entry.data)):
-                return None
+            for command, _, _, write in decode_commands(entry.data):
+                if command not in _OF_KEYS or (write is not None and write.leases):
+                    return None
             latest = max(latest, decode_batch_head(entry.data)[1])
             size += len(entry.data)
             if size > ITERATION_BYTES:

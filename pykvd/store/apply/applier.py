@@ -26,6 +26,7 @@ from pykvd.store.apply.migration import MigrationState
 from pykvd.store.apply.permissions import Permissions
 from pykvd.store.apply.quota_check import QuotaCheck
 from pykvd.store.apply.quotas import Quotas
+from pykvd.store.apply.receipts import Receipts
 from pykvd.store.apply.validate import puts_of
 from pykvd.store.apply.writes import Writer
 from pykvd.store.auth.identity import UNMETERED, Identity
@@ -39,6 +40,7 @@ from pykvd.store.mvcc.store import Events, Store
 from pykvd.store.mvcc.tables import (
     ALARM,
     ALARM_TABLE,
+    BOUND,
     LEASE,
     LEASE_ID,
     LEASE_TABLE,
@@ -81,6 +83,7 @@ class Applier:
         self.membership = Membership(max_learners)
         self.cluster = ClusterState(store.backend.set)
         self.auth = AuthStore(store.backend.set)
+        self.receipts = Receipts(store.backend.set)
         self.tokens: Tokens = tokens or SimpleTokens(DEFAULT_TTL, clock)
         self.permissions = permissions = Permissions(self.auth, self.lessor)
         self.auth_commands = AuthCommands(self.auth, self.tokens)
@@ -151,11 +154,13 @@ class Applier:
         """Fill leases, alarms and members from the tables of a store that is loaded."""
         backend = self.store.backend
         self.lessor.leases.clear()
+        self.lessor.emptied.clear()
         self.alarms.clear()
         self.membership.members.clear()
         for key, value in backend.table(LEASE_TABLE):
-            ttl, remaining = LEASE.unpack(value)
-            self.lessor.grant(LEASE_ID.unpack(key)[0], ttl, self._clock(), remaining)
+            ttl, remaining = LEASE.unpack_from(value)
+            lease = self.lessor.grant(LEASE_ID.unpack(key)[0], ttl, self._clock(), remaining)
+            lease.bound = value[LEASE.size :] == BOUND
         for name, lease_id in self.store.lease_of.items():
             if lease_id in self.lessor.leases:
                 self.lessor.attach(lease_id, name)
@@ -177,6 +182,7 @@ class Applier:
         self.cluster.load(meta)
         self.filling.load(meta)
         self.quotas.load(meta)
+        self.receipts.load(meta)
 
     @property
     def key_count(self) -> int:
@@ -265,6 +271,9 @@ class Applier:
         if events:
             for listener in self.listeners:
                 listener(self.store.revision, events)
+        if self.lessor.emptied:
+            self.end_unused(self.lessor.emptied)
+            self.lessor.emptied.clear()
 
     def changed(self, time_ns: int, before: int) -> None:
         """Sample the timeline if due: the revision was `before` until a batch made at `time_ns`."""
@@ -318,7 +327,13 @@ class Applier:
         while self.in_large_write and not self.may_show():
             yield
         self._expected = 0
+        emptied, self.lessor.emptied = self.lessor.emptied, []
         self._end()
+        for start in range(0, len(emptied), self.store.step):
+            if start:
+                self._keys_before = len(self.store.index.live)
+                yield
+            self.end_unused(emptied[start : start + self.store.step])
 
     def _txn(self, request: TxnOp) -> Outcome:
         store = self.store
@@ -375,19 +390,37 @@ class Applier:
     # Leases
 
     def _lease_grant(self, request: rpc.LeaseGrantRequest) -> bytes:
+        ttl = self.grant(request, bound=False)
+        identity = LEASE_ID_FIELD + varint(request.ID) + LEASE_TTL_FIELD + varint(ttl)
+        return self.header.at(self.store.revision) + identity
+
+    def grant(self, request: rpc.LeaseGrantRequest, *, bound: bool) -> int:
+        """Add a lease and return its TTL; a `bound` one ends with its last key. Raises RpcError."""
         if request.TTL > MAX_TTL:
             raise Failure.LEASE_TTL_TOO_LARGE.error()
         if request.ID in self.lessor.leases:
             raise Failure.LEASE_EXISTS.error()
         ttl = max(request.TTL, self._min_lease_ttl)
-        self.lessor.grant(request.ID, ttl, self._clock())
+        self.lessor.grant(request.ID, ttl, self._clock()).bound = bound
+        self.lessor.granted += 1
+        self.lessor.ttls.observe(ttl)
         self._save_lease(request.ID)
-        identity = LEASE_ID_FIELD + varint(request.ID) + LEASE_TTL_FIELD + varint(ttl)
-        return self.header.at(self.store.revision) + identity
+        return ttl
+
+    def end_unused(self, lease_ids: list[int]) -> None:
+        """Remove those of the leases that have no key."""
+        for lease_id in lease_ids:
+            lease = self.lessor.leases.get(lease_id)
+            if lease is not None and not lease.keys:
+                self._remove_lease(lease_id)
+
+    def _remove_lease(self, lease_id: int) -> None:
+        self.lessor.revoke(lease_id)
+        self.store.backend.set(LEASE_TABLE, LEASE_ID.pack(lease_id), None)
 
     def _save_lease(self, lease_id: int) -> None:
         lease = self.lessor.leases[lease_id]
-        value = LEASE.pack(lease.ttl, lease.remaining)
+        value = LEASE.pack(lease.ttl, lease.remaining) + (BOUND if lease.bound else b"")
         self.store.backend.set(LEASE_TABLE, LEASE_ID.pack(lease_id), value)
 
     def _lease_revoke(self, request: rpc.LeaseRevokeRequest) -> Outcome:
@@ -409,8 +442,7 @@ class Applier:
                 if budget.spend(len(some) or store.step, sum(map(len, some))):
                     yield
             yield from self._show()
-        self.lessor.revoke(lease_id)
-        store.backend.set(LEASE_TABLE, LEASE_ID.pack(lease_id), None)
+        self._remove_lease(lease_id)
         return self.header.at(store.revision)
 
     def _lease_checkpoint(self, request: rpc.LeaseCheckpointRequest) -> Outcome:

@@ -30,6 +30,8 @@ class ClusterState:
         self.identity = ""
         #: The identities that --force-new-cluster has replaced.
         self.former: tuple[str, ...] = ()
+        #: A part of the identity, for tickets (ADR 20); 0 below level 4.
+        self.epoch = 0
         self.changed: Callable[[], None] = lambda: None
 
     def load(self, meta: Mapping[bytes, bytes]) -> None:
@@ -37,13 +39,13 @@ class ClusterState:
         self.level = Level(int(meta.get(FORMAT_KEY, b"1")))
         self.identity, *former = meta.get(IDENTITY_KEY, b"").decode().split(" ")
         self.former = tuple(former)
-        self.changed()
+        self._follow()
 
     def offer_identity(self, request: rpc.Member, *, is_new: bool) -> None:
         """Apply an `identity_request`; in a cluster that `is_new`, the first offer wins."""
         if request.isLearner or (is_new and not self.identity):
             self._identify(request.name)
-            self.changed()
+            self._follow()
 
     def raise_level(self, request: pb.LevelRequest) -> bytes:
         """Apply a LEVEL command. Raises NewerFormatError for a level of a later release."""
@@ -55,8 +57,12 @@ class ClusterState:
                 self._save(META_TABLE, key, b"%d" % self.level)
             if not self.identity:
                 self._identify(request.identity)
-            self.changed()
+            self._follow()
         return b""
+
+    def _follow(self) -> None:
+        self.epoch = int(self.identity[:16] or "0", 16) if self.level >= Level.V0_6 else 0
+        self.changed()
 
     def _identify(self, identity: str) -> None:
         self.former = tuple(filter(None, (self.identity, *self.former)))

@@ -6,10 +6,11 @@ A raft entry carries a batch: everything that was proposed in one event loop ite
     sequence   u64   number of the batch at that member, so that it finds its waiting callers
     time       u64   nanoseconds since the epoch, by the proposer's clock
     then per command:
-    kind       u8    one of `Command`; plus 0x80 if it has an identity
+    kind       u8    one of `Command`; plus 0x80 if it has an identity, 0x40 if an envelope
     length     u32   bytes of what follows
     identity         only while auth is on: the caller (`Identity.encode`)
-    request          the serialized protobuf message, as the client sent it where possible
+    request          the serialized protobuf message, as the client sent it where possible;
+                     from level 4 on it may be inside an envelope, a `WriteRequest`
 """
 
 from collections.abc import Callable, Iterable, Iterator
@@ -25,6 +26,7 @@ from pykvd.pb import pykvd_pb2 as pb
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.pb.migration_pb2 import FillRequest
 from pykvd.pb.quota_pb2 import QuotaCountRequest, QuotaDeleteRequest, QuotaSetRequest
+from pykvd.pb.writes_pb2 import WriteRequest
 from pykvd.store.auth.identity import Identity
 from pykvd.store.mvcc.decoding import decode_brief_txn, decode_delete, decode_put
 from pykvd.store.mvcc.operations import DeleteOp, PutOp, RangeOp, TxnOp
@@ -72,6 +74,8 @@ class Command(IntEnum):
 
 #: Added to the kind of a command that has the caller's identity.
 _SIGNED: Final = 0x80
+#: Added to the kind of a command whose request is inside a `WriteRequest`.
+ENVELOPED: Final = 0x40
 
 
 REQUEST_TYPES: dict[Command, type[Message]] = {
@@ -159,8 +163,10 @@ def has_one_command(data: bytes) -> bool:
     return len(data) >= start and _COMMAND.unpack_from(data, _BATCH.size)[1] == len(data) - start
 
 
-def decode_commands(data: bytes) -> Iterator[tuple[Command, Request, Identity | None]]:
-    """The commands of an entry, parsed, each with its caller. Raises NewerFormatError."""
+def decode_commands(
+    data: bytes,
+) -> Iterator[tuple[Command, Request, Identity | None, WriteRequest | None]]:
+    """The commands of an entry, parsed, with caller and envelope. Raises NewerFormatError."""
     offset = _BATCH.size
     while offset < len(data):
         kind, length = _COMMAND.unpack_from(data, offset)
@@ -169,6 +175,10 @@ def decode_commands(data: bytes) -> Iterator[tuple[Command, Request, Identity | 
         caller: Identity | None = None
         if kind & _SIGNED:
             caller, offset = Identity.decode(data, offset)
-        command, parse = _PARSERS.get(kind & ~_SIGNED) or _unknown(kind)
-        yield command, parse(data[offset:end]), caller
+        command, parse = _PARSERS.get(kind & (ENVELOPED - 1)) or _unknown(kind)
+        if kind & ENVELOPED:
+            write = WriteRequest.FromString(data[offset:end])
+            yield command, parse(write.request), caller, write
+        else:
+            yield command, parse(data[offset:end]), caller, None
         offset = end

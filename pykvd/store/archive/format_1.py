@@ -257,5 +257,5 @@ class ReplayOfFormat1(Replay):
         """What a restore keeps of an entry of users, roles or leases after some changes."""
         value = changes[key] if key in changes else self._tables.get(key)
         if key[0] == LEASE_TABLE and isinstance(value, bytes):
-            return LEASE.unpack(value)[0]
+            return LEASE.unpack_from(value)[0]
         return value if key[0] in (AUTH_TABLE, USER_TABLE, ROLE_TABLE) else None

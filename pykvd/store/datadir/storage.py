@@ -30,6 +30,7 @@ from pykvd.store.mvcc.tables import (
     IDENTITY_KEY,
     MEMBER_TABLE,
     META_TABLE,
+    RECEIPT_KEY,
     REMOVED_TABLE,
     SNAPSHOT_KEY,
 )
@@ -312,7 +313,8 @@ def bootstrap_again(directory: Directory, bootstrap: Bootstrap, *, sync: bool) -
 def _write_store(environment: Environment, bootstrap: Bootstrap) -> None:
     voters = () if bootstrap.joining else sorted(member.id for member in bootstrap.members)
     # Restored data keeps its feature level, because it may use that level's features.
-    number = dict(environment.table(META_TABLE)).get(FORMAT_KEY, b"1")
+    stored = dict(environment.table(META_TABLE))
+    number = stored.get(FORMAT_KEY, b"1")
     meta: dict[tuple[str, bytes], bytes | None] = {
         (META_TABLE, APPLIED_KEY): APPLIED.pack(*_start(bootstrap)),
         (META_TABLE, CONF_STATE_KEY): ConfState(voters=tuple(voters)).encode(),
@@ -322,6 +324,7 @@ def _write_store(environment: Environment, bootstrap: Bootstrap) -> None:
         (META_TABLE, FORMAT_KEY): number,
         (META_TABLE, SNAPSHOT_KEY): number,
     }
+    meta |= {(META_TABLE, key): None for key in stored if key.startswith(RECEIPT_KEY)}
     for table in (MEMBER_TABLE, REMOVED_TABLE):
         meta |= {(table, key): None for key, _ in environment.table(table)}
     for member in bootstrap.members:

@@ -146,7 +146,7 @@ def _meta(tables: Tables) -> Iterator[Entry]:
 
 def _leases(tables: Tables) -> Iterator[Entry]:
     for key, value in tables[LEASE_TABLE].items():
-        ttl, remaining = LEASE.unpack(value)
+        ttl, remaining = LEASE.unpack_from(value)
         lease = Lease(id=LEASE_ID.unpack(key)[0], ttl=ttl, remaining_ttl=remaining)
         yield key, lease.SerializeToString()
 

@@ -28,6 +28,8 @@ TABLES = (RECORD_TABLE, *SMALL_TABLES)
 #: Table `lease`: the key is the lease's id, the value its TTL and the recorded remaining time.
 LEASE_ID = Struct(">q")
 LEASE = Struct(">qq")
+#: From format 4 on, follows the value of a lease that ends with its last key.
+BOUND = b"\x01"
 #: The TTL, in seconds, of a lease that a restored key needs and that is lost.
 SHORT_TTL = 60
 #: Table `alarm`: the key is a member's id and the kind of alarm; values are empty.
@@ -51,3 +53,5 @@ QUOTA_USE_KEY = b"quota_use/"
 QUOTA_USE = Struct(">qq")
 #: Table `meta`, from format 3 on: followed by a prefix, the used bytes of its headroom, in decimal.
 QUOTA_BORROWED_KEY = b"quota_borrowed/"
+#: Table `meta`, from format 4 on: followed by a writer's id, its receipt (`apply/receipts.py`).
+RECEIPT_KEY = b"receipt/"

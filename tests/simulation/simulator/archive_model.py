@@ -107,6 +107,6 @@ def read_store(directory: Path) -> tuple[list[KeyValue], Access]:
     environment = Environment(directory, readonly=True)
     auth = AuthStore(lambda *_: None)
     auth.load(environment.table)
-    leases = {LEASE_ID.unpack(k)[0]: LEASE.unpack(v)[0] for k, v in environment.table("lease")}
+    leases = {LEASE_ID.unpack(k)[0]: LEASE.unpack_from(v)[0] for k, v in environment.table("lease")}
     environment.close()
     return list(pairs.kvs), Access.of(auth, leases)

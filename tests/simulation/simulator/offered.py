@@ -15,8 +15,9 @@ from pykvd.api.v3.prefix_quotas import QuotaService
 from pykvd.api.v3.services import Services, make_kv, make_maintenance
 from pykvd.api.v3.timeline import TimelineService
 from pykvd.api.v3.watch import WatchService
+from pykvd.api.v3.writes import WritesService
 from pykvd.common.errors import Code, RpcError
-from pykvd.common.methods import WATCH
+from pykvd.common.methods import WATCH, WRITES_BEGIN
 from pykvd.net.transport import Server
 from pykvd.net.transport.request import OVERDUE
 from pykvd.server.wiring import make_quota, make_space_keeper
@@ -61,7 +62,9 @@ class Offered:
         self.watch = watch.watch
         kv = make_kv(node, quota, access, 128)
         logins = SimulatedPasswords(world.rng)
+        writes = WritesService(applier, kv, lease)
         services = (
+            writes,
             kv,
             lease,
             make_maintenance(node, quota, access, Path("/scratch"), "pykvd"),
@@ -75,7 +78,7 @@ class Offered:
         for service in services:
             unary |= service.unary()
         guard = Guard(local, applier, reads, node.timings, access)
-        self._unary = guard.unary(unary)
+        self._unary = guard.unary(unary) | {WRITES_BEGIN: writes.begin}
         self._streams = guard.streams(lease.streams() | kv.streams())
         passwords: Any = None
         self._overdue = Services(unary, {}, guard, passwords, quota, watch).overdue

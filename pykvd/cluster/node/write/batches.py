@@ -24,6 +24,7 @@ from pykvd.common.steps import APPLY_SLICE_S, Budget, T, Work
 from pykvd.pb.rpc_pb2 import TxnRequest
 from pykvd.store.apply.applier import Applier
 from pykvd.store.apply.commands import Command, Request, decode_batch_head, decode_commands
+from pykvd.store.apply.identified import start_identified
 from pykvd.store.auth.identity import name_of
 from pykvd.store.mvcc.errors import CorruptStoreError
 from pykvd.store.mvcc.operations import txn_in_steps
@@ -167,7 +168,7 @@ class Batches:
     def _apply_others(self, data: bytes) -> Work[tuple[int, int]]:
         """Apply a batch without callers at this member; counts commands, and Puts that failed."""
         count = failed = 0
-        for command, parsed, caller in decode_commands(data):
+        for command, parsed, caller, write in decode_commands(data):
             if count and self._stopwatch() > self._until:
                 yield
             count += 1
@@ -178,7 +179,12 @@ class Batches:
             if self._write_audit:
                 self._write_audit.cause = Cause(command, caller, None)
             try:
-                outcome = self.run(command, request, caller)
+                if write is None:
+                    outcome = self.run(command, request, caller)
+                else:
+                    outcome = start_identified(
+                        self._applier, self.run, write, command, request, caller
+                    )
                 if not isinstance(outcome, bytes):
                     yield from self._finish(outcome)
             except CorruptStoreError:
@@ -198,7 +204,12 @@ class Batches:
             if self._write_audit:
                 self._write_audit.cause = Cause(each.command, each.caller, each)
             try:
-                outcome = run(each.command, each.request, each.caller)
+                if each.write is None:
+                    outcome = run(each.command, each.request, each.caller)
+                else:
+                    outcome = start_identified(
+                        self._applier, run, each.write, each.command, each.request, each.caller
+                    )
                 if not isinstance(outcome, bytes):
                     outcome = yield from self._finish(outcome)
                 outcomes.append(outcome)

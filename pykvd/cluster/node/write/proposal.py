@@ -3,6 +3,7 @@
 from typing import Final, NamedTuple
 
 from pykvd.cluster.node.responder import Responder
+from pykvd.pb.writes_pb2 import WriteRequest
 from pykvd.store.apply.commands import Command, Request
 from pykvd.store.auth.identity import Identity
 from pykvd.store.mvcc.operations import DeleteOp, TxnOp
@@ -35,6 +36,7 @@ class Proposal:
         "request",
         "responder",
         "since",
+        "write",
     )
 
     def __init__(
@@ -46,9 +48,12 @@ class Proposal:
         as_leader: bool,
         caller: Identity | None,
         since: float,
+        write: WriteRequest | None = None,
     ) -> None:
         self.command = command
         self.payload = payload
+        #: The envelope of the request, if it has one; `payload` is then the whole envelope.
+        self.write = write
         self.request = request
         self.responder = responder
         self.as_leader = as_leader

@@ -18,8 +18,9 @@ from pykvd.cluster.node.write.backlog import Backlog
 from pykvd.cluster.node.write.entry_limit import ENTRY_COST_MIN, SMALL_COST, EntryLimit
 from pykvd.cluster.node.write.proposal import COMMAND_COST, InFlightBatch, Proposal
 from pykvd.common.errors import Code, Failure
+from pykvd.pb.writes_pb2 import WriteRequest
 from pykvd.raft import NONE, ProposalDropped
-from pykvd.store.apply.commands import BatchId, Command, Request, encode_batch, sign
+from pykvd.store.apply.commands import ENVELOPED, BatchId, Command, Request, encode_batch, sign
 from pykvd.store.auth.identity import Identity
 
 #: Batches in flight at a time; a second one keeps the disks busy while the first is applied.
@@ -109,17 +110,22 @@ class Proposals:
         responder: Responder,
         caller: Identity | None = None,
         as_leader: bool = False,
+        write: WriteRequest | None = None,
     ) -> None:
         """Replicate and apply a command; the responder gets the outcome.
 
         With `as_leader` it fails if this member loses leadership before it is in the log. The
-        permissions of `caller` are checked when it is applied.
+        permissions of `caller` are checked when it is applied. `write` is its envelope.
         """
         if self._stopped:
             raise Failure.STOPPED.error()
         if not self._batch:
             self._batch_begun = self._now()
-        proposal = Proposal(command, payload, request, responder, as_leader, caller, self._ticked)
+        if write is not None:
+            payload = write.SerializeToString()
+        proposal = Proposal(
+            command, payload, request, responder, as_leader, caller, self._ticked, write
+        )
         self._batch.append(proposal)
         self._batch_cost += proposal.cost
         if not self._flush_armed:
@@ -230,9 +236,9 @@ class Proposals:
         others = self._others if self._sequence == self._settled else -1
         self._sequence += 1
         commands = [
-            sign(each.command, each.payload, each.caller)
-            if each.caller
-            else (each.command, each.payload)
+            (each.command, each.payload)
+            if each.caller is None and each.write is None
+            else sign(each.command | (ENVELOPED if each.write else 0), each.payload, each.caller)
             for each in batch
         ]
         data = encode_batch(BatchId(self._member_id, self._sequence), self._time_ns(), commands)

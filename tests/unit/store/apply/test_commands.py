@@ -24,7 +24,7 @@ def messages(data: bytes) -> list[tuple[Command, Message, Identity | None]]:
     """The commands of an entry, also the everyday ones as messages."""
     return [
         (command, request if isinstance(request, Message) else request.message, caller)
-        for command, request, caller in decode_commands(data)
+        for command, request, caller, _ in decode_commands(data)
     ]
 
 

@@ -34,7 +34,7 @@ def machine():
 def run(machine, command, request):
     """Apply a request as it comes out of the log, which takes the short paths."""
     data = encode_batch(BatchId(1, 1), 0, [(command, request.SerializeToString())])
-    return machine.apply(*next(decode_commands(data)))
+    return machine.apply(*next(decode_commands(data))[:3])
 
 
 def limit(machine, prefix, **limits):

@@ -1,0 +1,72 @@
+"""The Writes service: etcd's writes in an envelope that identifies them (ADR 20)."""
+
+from collections.abc import Callable
+from typing import Final
+
+from pykvd.api.v3.decode import decode
+from pykvd.api.v3.kv import KVService
+from pykvd.api.v3.lease import LeaseService
+from pykvd.common import methods
+from pykvd.common.errors import Code, Failure, RpcError
+from pykvd.net.transport import Call, UnaryHandler
+from pykvd.pb.writes_pb2 import Ticket, WriteRequest
+from pykvd.store.apply.applier import Applier
+
+WRITER_BYTES: Final = 16
+#: Most leases of one write; all are granted in one step.
+LEASES_MAX: Final = 2048
+
+_Handler = Callable[[Call, bytes, WriteRequest], bytes | None]
+
+
+class WritesService:
+    """Checks envelopes, and passes their requests to the KV and Lease services."""
+
+    def __init__(self, applier: Applier, kv: KVService, lease: LeaseService) -> None:
+        self._cluster = applier.cluster
+        self._receipts = applier.receipts
+        self._handlers: dict[str, _Handler] = {
+            methods.PUT.path: kv.put,
+            methods.DELETE_RANGE.path: kv.delete_range,
+            methods.TXN.path: kv.txn,
+            methods.LEASE_GRANT.path: lease.grant,
+            methods.LEASE_REVOKE.path: lease.revoke,
+        }
+
+    def unary(self) -> dict[str, UnaryHandler]:
+        """The methods that write, by path."""
+        return {methods.IDENTIFIED[path]: self._unwrapping(path) for path in self._handlers}
+
+    def begin(self, _call: Call, _payload: bytes) -> bytes:
+        """Give a ticket. That of a member that lags is only older."""
+        return Ticket(epoch=self._cluster.epoch, since=self._receipts.count).SerializeToString()
+
+    def _unwrapping(self, path: str) -> UnaryHandler:
+        handler = self._handlers[path]
+
+        def handle(call: Call, payload: bytes) -> bytes | None:
+            if not self._cluster.epoch:
+                raise RpcError(Code.UNIMPLEMENTED, "pykvd: this request needs feature level 4")
+            write = decode(WriteRequest, payload)
+            # A later release would give them a meaning when it replays the log.
+            write.DiscardUnknownFields()
+            _check(path, write)
+            return handler(call, write.request, write)
+
+        return handle
+
+
+def _check(path: str, write: WriteRequest) -> None:
+    if len(write.writer) != WRITER_BYTES:
+        raise _invalid(f"writer must have {WRITER_BYTES} bytes")
+    if write.increment and path != methods.PUT.path:
+        raise _invalid("only a Put can increment")
+    if leases := write.leases:
+        if len(leases) > LEASES_MAX:
+            raise Failure.TOO_MANY_OPS.error()
+        if path not in (methods.PUT.path, methods.TXN.path) or not all(each.ID for each in leases):
+            raise _invalid("only a Put or a Txn can bring leases, and each needs an ID")
+
+
+def _invalid(text: str) -> RpcError:
+    return RpcError(Code.INVALID_ARGUMENT, f"pykvd: {text}")

@@ -1,0 +1,40 @@
+from pykvd.pb import rpc_pb2 as _rpc_pb2
+from google.protobuf.internal import containers as _containers
+from google.protobuf import descriptor as _descriptor
+from google.protobuf import message as _message
+from collections.abc import Iterable as _Iterable, Mapping as _Mapping
+from typing import ClassVar as _ClassVar, Optional as _Optional, Union as _Union
+
+DESCRIPTOR: _descriptor.FileDescriptor
+
+class BeginRequest(_message.Message):
+    __slots__ = ()
+    def __init__(self) -> None: ...
+
+class Ticket(_message.Message):
+    __slots__ = ("epoch", "since")
+    EPOCH_FIELD_NUMBER: _ClassVar[int]
+    SINCE_FIELD_NUMBER: _ClassVar[int]
+    epoch: int
+    since: int
+    def __init__(self, epoch: _Optional[int] = ..., since: _Optional[int] = ...) -> None: ...
+
+class WriteRequest(_message.Message):
+    __slots__ = ("epoch", "since", "writer", "sequence", "doubted", "request", "leases", "increment")
+    EPOCH_FIELD_NUMBER: _ClassVar[int]
+    SINCE_FIELD_NUMBER: _ClassVar[int]
+    WRITER_FIELD_NUMBER: _ClassVar[int]
+    SEQUENCE_FIELD_NUMBER: _ClassVar[int]
+    DOUBTED_FIELD_NUMBER: _ClassVar[int]
+    REQUEST_FIELD_NUMBER: _ClassVar[int]
+    LEASES_FIELD_NUMBER: _ClassVar[int]
+    INCREMENT_FIELD_NUMBER: _ClassVar[int]
+    epoch: int
+    since: int
+    writer: bytes
+    sequence: int
+    doubted: bool
+    request: bytes
+    leases: _containers.RepeatedCompositeFieldContainer[_rpc_pb2.LeaseGrantRequest]
+    increment: bool
+    def __init__(self, epoch: _Optional[int] = ..., since: _Optional[int] = ..., writer: _Optional[bytes] = ..., sequence: _Optional[int] = ..., doubted: _Optional[bool] = ..., request: _Optional[bytes] = ..., leases: _Optional[_Iterable[_Union[_rpc_pb2.LeaseGrantRequest, _Mapping]]] = ..., increment: _Optional[bool] = ...) -> None: ...

@@ -1,0 +1,128 @@
+"""The receipts of identified writes: the outcome of each writer's last one (ADR 20).
+
+Replicated state, kept in the table `meta`. Receipts are numbered as they are made, and dropped in
+that order. Invariants:
+
+- A write's ticket is older than its receipt: `since < number`. So a write without a receipt, whose
+  `since` is at least the number of the last dropped receipt, has never been applied.
+- A write that is not `doubted` is a first attempt. Only a doubted write can have overtaken it, so
+  only the dropped receipts of those count against it, and load alone refuses nothing.
+"""
+
+from collections import OrderedDict
+from collections.abc import Callable, Mapping
+from struct import Struct
+from typing import Final, NamedTuple
+
+from pykvd.common.status import ANSWER_DROPPED, FORGOTTEN, Code, RpcError
+from pykvd.pb.writes_pb2 import WriteRequest
+from pykvd.store.mvcc.tables import META_TABLE, RECEIPT_KEY
+
+# All members must agree on these limits: they are part of level 4.
+RECEIPTS_MAX: Final = 16_384
+#: Receipts above this size share LARGE_BYTES; beyond that the oldest lose their answers.
+SMALL_BYTES: Final = 256
+LARGE_BYTES: Final = 4 << 20
+
+#: Number, sequence, doubted, status code, revision, bytes of the user's name. The name follows,
+#: then the response without its header, or the text of the error.
+_HEAD: Final = Struct(">QQ?BqI")
+#: Under RECEIPT_KEY itself: the numbers of the last dropped receipt, and of the last doubted one.
+_DROPPED: Final = Struct(">QQ")
+_NO_ANSWER: Final = 255
+
+
+class Answer(NamedTuple):
+    """The response to a write, without the header, which differs between members."""
+
+    revision: int
+    body: bytes
+
+
+class Receipts:
+    """`save` writes an entry of a table."""
+
+    def __init__(self, save: Callable[[str, bytes, bytes | None], None]) -> None:
+        self._save = save
+        self.limit = RECEIPTS_MAX
+        self.large_limit = LARGE_BYTES
+        #: The number of the newest receipt.
+        self.count = 0
+        self._dropped = self._dropped_doubted = self._large_bytes = 0
+        #: By writer, the oldest first: all receipts, and the sizes of the large ones.
+        self._all: OrderedDict[bytes, bytes] = OrderedDict()
+        self._large: OrderedDict[bytes, int] = OrderedDict()
+
+    def load(self, meta: Mapping[bytes, bytes]) -> None:
+        """Read the table `meta`."""
+        found = {k[len(RECEIPT_KEY) :]: v for k, v in meta.items() if k.startswith(RECEIPT_KEY)}
+        self._dropped, self._dropped_doubted = _DROPPED.unpack(found.pop(b"", bytes(_DROPPED.size)))
+        self._all = OrderedDict(sorted(found.items(), key=lambda item: item[1]))
+        self._large = OrderedDict((k, len(v)) for k, v in self._all.items() if len(v) > SMALL_BYTES)
+        self._large_bytes = sum(self._large.values())
+        self.count = _HEAD.unpack_from(max(found.values()))[0] if found else 0
+
+    def find(self, write: WriteRequest, user: bytes) -> Answer | None:
+        """The first answer to a write, or None if the write is new. Raises RpcError."""
+        receipt = self._all.get(write.writer)
+        if receipt is None:
+            dropped = self._dropped if write.doubted else self._dropped_doubted
+            if dropped <= write.since <= self.count:
+                return None
+            raise forgotten()
+        _, sequence, _, code, revision, length = _HEAD.unpack_from(receipt)
+        if write.sequence > sequence and write.since <= self.count:
+            return None
+        if write.sequence != sequence:
+            raise forgotten()
+        body_at = _HEAD.size + length
+        if code == _NO_ANSWER or receipt[_HEAD.size : body_at] != user:
+            raise RpcError(Code.UNAVAILABLE, ANSWER_DROPPED)
+        if code:
+            raise RpcError(code, receipt[body_at:].decode())
+        return Answer(revision, receipt[body_at:])
+
+    def add(self, write: WriteRequest, user: bytes, code: int, revision: int, body: bytes) -> None:
+        """Replace the receipt of a writer."""
+        self.count += 1
+        writer = write.writer
+        head = _HEAD.pack(self.count, write.sequence, write.doubted, code, revision, len(user))
+        size = len(head) + len(user) + len(body)
+        if self._large:
+            self._large_bytes -= self._large.pop(writer, 0)
+        self._set(writer, head + user + body if size <= self.large_limit else _without_answer(head))
+        self._all.move_to_end(writer)
+        if SMALL_BYTES < size <= self.large_limit:
+            self._large[writer] = size
+            self._large_bytes += size
+            while self._large_bytes > self.large_limit:
+                self._drop_answer()
+        if len(self._all) > self.limit:
+            self._drop_receipt()
+
+    def _set(self, writer: bytes, receipt: bytes) -> None:
+        self._all[writer] = receipt
+        self._save(META_TABLE, RECEIPT_KEY + writer, receipt)
+
+    def _drop_answer(self) -> None:
+        writer, size = self._large.popitem(last=False)
+        self._large_bytes -= size
+        self._set(writer, _without_answer(self._all[writer]))
+
+    def _drop_receipt(self) -> None:
+        writer, receipt = self._all.popitem(last=False)
+        self._large_bytes -= self._large.pop(writer, 0)
+        self._dropped, _, doubted = _HEAD.unpack_from(receipt)[:3]
+        if doubted:
+            self._dropped_doubted = self._dropped
+        self._save(META_TABLE, RECEIPT_KEY + writer, None)
+        self._save(META_TABLE, RECEIPT_KEY, _DROPPED.pack(self._dropped, self._dropped_doubted))
+
+
+def _without_answer(receipt: bytes) -> bytes:
+    return _HEAD.pack(*_HEAD.unpack_from(receipt)[:3], _NO_ANSWER, 0, 0)
+
+
+def forgotten() -> RpcError:
+    """The refusal of a write that may have been applied before."""
+    return RpcError(Code.UNAVAILABLE, FORGOTTEN)
