@@ -16,6 +16,7 @@ ROOT = Group(
     # The order is that of suggestions for unknown words.
     lazy={
         "get": f"{_PACKAGE}.get:get",
+        "increment": f"{_PACKAGE}.increment:increment",
         "put": f"{_PACKAGE}.put:put",
         "del": f"{_PACKAGE}.delete:delete",
         "txn": f"{_PACKAGE}.txn:txn",

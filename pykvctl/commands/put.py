@@ -6,7 +6,8 @@ from typing import BinaryIO
 from pykvctl.errors import BadArgumentsError
 from pykvctl.options.command import command, flag
 from pykvctl.session import Session
-from pykvd.common.flags.values import BOOL, STRING
+from pykvd.client.requests import MAX_TTL, set_ttl
+from pykvd.common.flags.values import BOOL, INT, STRING
 from pykvd.common.gotext.numbers import parse_int
 from pykvd.common.methods import PUT
 from pykvd.pb import rpc_pb2 as rpc
@@ -20,6 +21,7 @@ def put_request(
     prev_kv: bool,
     ignore_value: bool,
     ignore_lease: bool,
+    ttl: int = 0,
 ) -> rpc.PutRequest:
     """The request that the arguments and flags of put describe; a missing value is read."""
     missing = "put command needs 1 argument and input from stdin or 2 arguments"
@@ -39,7 +41,7 @@ def put_request(
         lease_id = parse_int(lease, 16)
     except ValueError as error:
         raise BadArgumentsError(f"bad lease ID ({error}), expecting ID in Hex") from None
-    return rpc.PutRequest(
+    request = rpc.PutRequest(
         key=os.fsencode(args[0]),
         value=value,
         lease=lease_id,
@@ -47,6 +49,18 @@ def put_request(
         ignore_value=ignore_value,
         ignore_lease=ignore_lease,
     )
+    if ttl:
+        check_ttl(ttl)
+        if lease_id or ignore_lease:
+            raise BadArgumentsError("--ttl cannot be given with --lease or --ignore-lease")
+        set_ttl(request, ttl)
+    return request
+
+
+def check_ttl(ttl: int) -> None:
+    """Refuse a --ttl that no lease can have; 0 stands for none."""
+    if not 0 <= ttl <= MAX_TTL:
+        raise BadArgumentsError(f"--ttl must be between 1 and {MAX_TTL} seconds")
 
 
 @command(
@@ -57,6 +71,7 @@ def put_request(
     "A value that starts with '-' must follow '--'.",
 )
 @flag("--lease", type=STRING, default="0", help="Lease ID (in hexadecimal) to attach to the key")
+@flag("--ttl", type=INT, default=0, help="Seconds until the key is deleted; a plain put undoes it")
 @flag("--prev-kv", type=BOOL, default=False, help="Print the previous pair")
 @flag("--ignore-value", type=BOOL, default=False, help="Keep the current value")
 @flag("--ignore-lease", type=BOOL, default=False, help="Keep the current lease")

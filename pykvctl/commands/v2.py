@@ -8,14 +8,16 @@ import os
 from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING, Any, NoReturn
 
+from pykvctl.commands.put import check_ttl
 from pykvctl.connection.cluster import fall_back
 from pykvctl.connection.paging import Pages
 from pykvctl.connection.ranges import prefix_end
 from pykvctl.errors import ExitCode, ReportedError, RequestError
 from pykvctl.options.command import command, flag
 from pykvctl.session import Session
+from pykvd.client.requests import set_ttl
 from pykvd.common.flags.values import BOOL, INT, LIST, STRING, Option
-from pykvd.common.methods import LEASE_GRANT, LEASE_REVOKE, TXN
+from pykvd.common.methods import TXN
 from pykvd.pb import kv_pb2 as kvpb
 from pykvd.pb import rpc_pb2 as rpc
 
@@ -106,16 +108,13 @@ def _write(
 ) -> tuple[rpc.TxnResponse, kvpb.KeyValue | None]:
     """Put the pair of the arguments if all of `compare` holds, and print its value."""
     key, value = _key(session, args), _value(session, args)
-    lease = 0
+    put = rpc.RequestOp(request_put=rpc.PutRequest(key=key, value=value))
     if ttl > 0:
-        grant = rpc.LeaseGrantRequest(TTL=ttl)
-        lease = session.client.unary(LEASE_GRANT, grant, session.timeout_s).ID
-    put = rpc.RequestOp(request_put=rpc.PutRequest(key=key, value=value, lease=lease))
+        check_ttl(ttl)
+        set_ttl(put.request_put, ttl)
     answer, present = _transact(session, compare, put)
     if answer.succeeded:
         session.streams.write(value + b"\n")
-    elif lease:
-        session.client.unary(LEASE_REVOKE, rpc.LeaseRevokeRequest(ID=lease), session.timeout_s)
     return answer, present
 
 

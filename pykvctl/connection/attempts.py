@@ -125,7 +125,9 @@ class Attempts:
         # At the deadline the server's answer may arrive before the transport gives up by itself.
         if time.monotonic() >= self._deadline:
             return RequestError("DeadlineExceeded", "context deadline exceeded")
-        return request_error(self.failure or error)
+        # The failure may be an earlier one, such as the refusal of a ticket.
+        is_cause = self.failure is not None and self.failure.message in error.message
+        return request_error(self.failure if self.failure and is_cause else error)
 
 
 def request_error(failure: CallError | EtcdError) -> RequestError:

@@ -21,6 +21,7 @@ from pykvd.client.arguments import MAX_REQUEST_BYTES, MAX_SECONDS
 from pykvd.client.engine import Engine, later_message
 from pykvd.client.errors import EtcdError
 from pykvd.client.pool import Pool
+from pykvd.client.requests import puts_of, ttl_of
 from pykvd.client.steps import Plan, Send
 from pykvd.client.sync.runner import Runner
 from pykvd.client.transport import CallError, Metadata, decode
@@ -76,6 +77,7 @@ class Client:
             login=credentials,
             timeout=math.inf,
             max_request_bytes=self._send_limit,
+            identifies=True,
         )
         self.out_of_space: dict[str, bytes] = {}
         """The last request of each method that failed with "database space exceeded"."""
@@ -182,7 +184,13 @@ class Client:
             if size > self._send_limit:
                 text = f"trying to send message larger than max ({size} vs. {self._send_limit})"
                 raise RequestError("ResourceExhausted", text)
-            answer = self._run(self.engine.call(method, request, timeout, self._only), attempts)
+            if any(map(ttl_of, puts_of(request))):
+                from pykvd.client import expiring  # noqa: PLC0415  # slow to import
+
+                plan = expiring.write(self.engine, method, request, timeout)
+            else:
+                plan = self.engine.call(method, request, timeout, self._only)
+            answer = self._run(plan, attempts)
             _check_answer(request, answer)
             return answer
 

@@ -3,10 +3,10 @@
 The error cannot name the prefix: etcd's clients recognise it by its exact text.
 """
 
-from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
 from pykvctl.errors import RequestError
+from pykvd.client.requests import puts_of
 from pykvd.common.methods import PUT, QUOTA_LIST, TXN
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.pb.quota_pb2 import Quota, QuotaListRequest
@@ -20,7 +20,7 @@ _TIMEOUT_S = 2.0
 def full_prefixes(client: "Client") -> list[Quota]:
     """The quotas without room for a client's refused puts; else those whose usage is hidden."""
     refused = client.out_of_space
-    puts = list(_puts(rpc.TxnRequest.FromString(refused.get(TXN.path, b""))))
+    puts = list(puts_of(rpc.TxnRequest.FromString(refused.get(TXN.path, b""))))
     if PUT.path in refused:
         puts.append(rpc.PutRequest.FromString(refused[PUT.path]))
     try:
@@ -39,11 +39,3 @@ def full_prefixes(client: "Client") -> list[Quota]:
         elif quota.use_hidden:
             hidden.append(quota)
     return full or hidden
-
-
-def _puts(request: rpc.TxnRequest) -> Iterator[rpc.PutRequest]:
-    for op in (*request.success, *request.failure):
-        if op.HasField("request_put"):
-            yield op.request_put
-        elif op.HasField("request_txn"):
-            yield from _puts(op.request_txn)

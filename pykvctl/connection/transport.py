@@ -12,7 +12,9 @@ from pykvd.client.errors import NoSpace
 from pykvd.client.transport import CallError
 from pykvd.client.wire.limits import Times
 from pykvd.common.gotext.durations import SECOND
+from pykvd.common.methods import PLAIN
 from pykvd.common.status import Code
+from pykvd.pb.writes_pb2 import WriteRequest
 
 if TYPE_CHECKING:
     from pykvctl.connection.endpoints import Endpoint
@@ -60,6 +62,8 @@ class FlagTransport:
             )
         except CallError as failure:
             if failure.message == NoSpace.text:
+                if path in PLAIN:
+                    path, request = PLAIN[path], WriteRequest.FromString(request).request
                 self._out_of_space[path] = request
             raise reworded(failure, self._endpoint) from None
         _check_size(reply, self._limit)

@@ -27,6 +27,7 @@ class CatalogEntry(NamedTuple):
 CATALOG: dict[str, CatalogEntry] = {
     "get": CatalogEntry(KEYS, "pykvctl get /app/ --prefix --keys-only"),
     "put": CatalogEntry(KEYS, "pykvctl put /app/color blue --prev-kv"),
+    "increment": CatalogEntry(KEYS, "pykvctl increment /app/visits --by 5 --ttl 60"),
     "del": CatalogEntry(KEYS, "pykvctl del /app/ --prefix"),
     "txn": CatalogEntry(
         KEYS, 'printf \'mod("k") > "0"\\n\\nput k new\\n\\nget k\\n\\n\' | pykvctl txn'

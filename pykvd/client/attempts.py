@@ -39,12 +39,13 @@ class Attempts:
         *,
         only: str | None,
         patience: float = math.inf,
+        identified: bool = False,
     ) -> None:
         """`patience`: the most seconds that one of several endpoints gets for a repeatable call."""
         self._patience = patience
         self._engine = engine
-        self._deadline = deadline
-        self._repeatable = method.repeatable
+        self.deadline = deadline
+        self._repeatable = method.repeatable or identified
         self._reads = method.repeatable and not method.changes
         self._only = only
         self._path, self._request = method.path, request
@@ -59,6 +60,7 @@ class Attempts:
         self._logged_in = False
         self._in_doubt = False
         """Whether an attempt may have been carried out although it failed."""
+        self._chosen: tuple[str, Metadata] | None = None
         self.until = deadline
         """The deadline of the current attempt."""
 
@@ -68,13 +70,16 @@ class Attempts:
         A call that can be repeated leaves some time for another endpoint, so that one member that
         does not answer costs a part of the time, not all.
         """
+        if self._chosen:
+            chosen, self._chosen = self._chosen, None
+            return chosen
         pool, now = self._engine.pool, self._engine.clock()
         if self._only or len(pool) == 1:
             self._demands_leader = False
             return self._only or pool.pick(now), ()
         if self._repeatable:
-            share = max((self._deadline - now) / 2, ATTEMPT_MIN)
-            self.until = min(self._deadline, now + share, now + self._patience)
+            share = max((self.deadline - now) / 2, ATTEMPT_MIN)
+            self.until = min(self.deadline, now + share, now + self._patience)
         yield from self._engine.probe(now)
         self._needs_leader = self._demands_leader = health.needs_leader(self._path, self._request)
         if self._leaderless and not pool.has_quick(now, self._tried):
@@ -87,6 +92,12 @@ class Attempts:
             endpoint = pool.pick(now, self._tried)
         pool.asked(endpoint, now)
         return endpoint, REQUIRE_LEADER if self._demands_leader else ()
+
+    def without_identity(self, method: Method[Any, Any], endpoint: str, demand: Metadata) -> None:
+        """Begin the same attempt again, for a write to an endpoint that knows no identities."""
+        self._repeatable, self._chosen = method.repeatable, (endpoint, demand)
+        if not method.repeatable:
+            self.until = self.deadline
 
     def answered(self, endpoint: str) -> None:
         """Record that the attempt has succeeded."""
@@ -136,7 +147,7 @@ class Attempts:
         if engine.pool.absent:
             raise error from None
         self._failures += 1
-        left = self._deadline - now
+        left = self.deadline - now
         # The last pauses are shorter, so that a server that starts late is still found.
         seconds = min(retry.pause(self._failures, 1 if self._only else len(engine.pool)), left / 2)
         if left <= retry.PAUSE_MIN:

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final, Literal
 
-from pykvd.client import arguments, errors, methods, retry
+from pykvd.client import arguments, errors, expiring, methods, requests, retry
 from pykvd.client.paging import turn_page
 from pykvd.client.steps import Pause, mapped
 from pykvd.client.values import (
@@ -64,6 +64,8 @@ def range_(engine: Engine, request: rpc.RangeRequest, timeout: float | None) -> 
 
 def put(engine: Engine, request: rpc.PutRequest, timeout: float | None) -> Plan[PutResult]:
     """Write a key."""
+    if requests.ttl_of(request):
+        return mapped(expiring.write(engine, methods.PUT, request, timeout), PutResult.of)
     return mapped(engine.call(methods.PUT, request, timeout), PutResult.of)
 
 

@@ -11,7 +11,7 @@ import math
 import threading
 from typing import TYPE_CHECKING, Final
 
-from pykvd.client import arguments, errors, health, methods, retry
+from pykvd.client import arguments, errors, health, identity, methods, retry
 from pykvd.client.attempts import Attempts
 from pykvd.client.forking import PerProcess
 from pykvd.client.log import logger
@@ -20,6 +20,7 @@ from pykvd.client.threads import in_greenlet
 from pykvd.client.transport import CallError, decode
 from pykvd.client.watch_multiplexer import Watches
 from pykvd.common import clocks
+from pykvd.common.methods import IDENTIFIED
 from pykvd.common.status import Code
 from pykvd.pb import rpc_pb2 as rpc
 
@@ -63,7 +64,10 @@ class Engine(PerProcess):
         sync_interval: float | None = None,
         clock: Callable[[], float] | None = None,
         signal: Callable[[], Signal] = threading.Event,
+        identifies: bool = False,
     ) -> None:
+        """`identifies`: give writes an identity where the endpoints allow it."""
+        self._identifies = identifies
         self.pool = pool
         self._signal = signal
         self.clock = clock or clocks.monotonic
@@ -80,6 +84,13 @@ class Engine(PerProcess):
         #: By `in_greenlet`.
         self._watches: dict[bool, Watches] = {}
         self._logging_in = False
+        self._writers = identity.Writers()
+
+    @property
+    def writers(self) -> identity.Writers:
+        """The writers of this process."""
+        self._check_process()
+        return self._writers
 
     @property
     def watches(self) -> Watches:
@@ -96,6 +107,10 @@ class Engine(PerProcess):
             return self.clock() + self._timeout
         return self.clock() + arguments.seconds("timeout", timeout)
 
+    def left(self, deadline: float) -> float:
+        """The timeout of a call that may take until the deadline."""
+        return min(max(deadline - self.clock(), SHORTEST_TIMEOUT), arguments.MAX_SECONDS)
+
     def timeout_until(self, deadline: float | None) -> float | None:
         """The timeout of one call within an operation's deadline; at most the client's timeout."""
         if deadline is None:
@@ -109,31 +124,44 @@ class Engine(PerProcess):
         timeout: float | None = None,
         endpoint: str | None = None,
         in_doubt: Callable[[], None] | None = None,
+        extension: identity.Extension | None = None,
     ) -> Plan[Resp]:
         """Make a unary call, to `endpoint` if that is given; raises EtcdError.
 
         Arguments are checked at once, not when the plan is run. `in_doubt` is called after each
         attempt that failed and may still be carried out, also later; it may change the request for
-        the next attempt.
+        the next attempt. All attempts with one identity count as one.
         """
         if endpoint is not None:
             arguments.text("endpoint", endpoint)
         data = arguments.message(request, self._max_request_bytes)
         deadline = self.deadline(timeout)
-        attempts = Attempts(self, deadline, method, request, only=endpoint)
+        writes = (method.changes or not method.repeatable) and method.path in IDENTIFIED
+        identified = writes and self._identifies
+        attempts = Attempts(self, deadline, method, request, only=endpoint, identified=identified)
         doubts = None if in_doubt is None else _Doubts(request, in_doubt)
-        return self._call(method, data, deadline, attempts, doubts)
+        return self._call(method, data, attempts, doubts, extension, identified=identified)
 
     def _call(
         self,
         method: Method[Req, Resp],
         data: bytes,
-        deadline: float,
         attempts: Attempts,
         doubts: _Doubts | None,
+        extension: identity.Extension | None,
+        *,
+        identified: bool,
     ) -> Plan[Resp]:
-        if self.clock() >= self._sync_due:
+        deadline = attempts.deadline
+        if self._sync_interval and self.clock() >= self._sync_due:
             yield from self._sync_when_due(deadline)
+        if identified:
+            tell = doubts.tell if doubts else None
+            answer = yield from identity.write(self, method, data, attempts, extension, tell)
+            if answer is not None:
+                return answer
+        if extension is not None:
+            raise errors.Unimplemented("this endpoint has only etcd's writes")
         while True:
             metadata = yield from self.metadata(deadline)
             endpoint, demand = yield from attempts.begin()
@@ -301,12 +329,12 @@ class _Doubts:
 
     def __init__(self, request: Message, tell: Callable[[], None]) -> None:
         self._request = request
-        self._tell = tell
+        self.tell = tell
 
     def after(self, failure: BaseException, data: bytes) -> bytes:
         """What to send next after a failed attempt."""
         certain = isinstance(failure, CallError) and not retry.may_be_applied(failure)
         if certain:
             return data
-        self._tell()
+        self.tell()
         return self._request.SerializeToString()

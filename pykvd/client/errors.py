@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from typing import ClassVar
 
-from pykvd.common.status import Code
+from pykvd.common.status import NOT_A_NUMBER, OVERFLOW, Code
 
 
 class EtcdError(Exception):
@@ -551,6 +551,18 @@ class RequestCanceled(Cancelled):
     """The server cancelled the request."""
 
     text = "etcdserver: request canceled"
+
+
+class NotANumber(FailedPrecondition):
+    """`increment` found a value that is not the decimal text of a 64-bit number."""
+
+    text = NOT_A_NUMBER
+
+
+class NumberOverflow(OutOfRange):
+    """The result of an `increment` does not fit into 64 bits with a sign."""
+
+    text = OVERFLOW
 
 
 _BY_CODE: dict[int, type[EtcdError]] = {

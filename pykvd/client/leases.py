@@ -5,16 +5,16 @@ from __future__ import annotations
 import math
 import os
 import sys
-from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from pykvd.client import arguments, errors, methods, retry
-from pykvd.client.cancellation import UNDO_TIMEOUT, finished, undo
+from pykvd.client.cancellation import UNDO_TIMEOUT, finished
 from pykvd.client.log import logger
+from pykvd.client.requests import MAX_TTL
 from pykvd.client.retry import translate
 from pykvd.client.steps import REQUIRE_LEADER, Detach, Open, Pause, Receive, mapped
 from pykvd.client.transport import CallError, decode
-from pykvd.client.values import LeaseInfo, PutResult
+from pykvd.client.values import LeaseInfo
 from pykvd.common.status import Code
 from pykvd.pb import rpc_pb2 as rpc
 
@@ -25,7 +25,6 @@ if TYPE_CHECKING:
     from pykvd.client.steps import Plan
     from pykvd.client.transport import Metadata
 
-MAX_TTL: Final = 9_000_000_000
 LATE_GRANTS: Final = (0.0, 0.1, 0.4, 1.5, 6.0)
 """Pauses in seconds between attempts to revoke a lease that an abandoned call may still grant."""
 RENEWALS: Final = 3
@@ -64,9 +63,9 @@ def _grant_new(
 
     def in_doubt() -> None:
         doubtful.append(request.ID)
-        request.ID = _new_id()
+        request.ID = new_id()
 
-    request.ID = _new_id()
+    request.ID = new_id()
     call = engine.call(methods.GRANT, request, timeout, in_doubt=in_doubt)
 
     def make() -> Plan[tuple[int, int]]:
@@ -89,7 +88,8 @@ def _grant_new(
     return finished(engine, make(), revoke_granted)
 
 
-def _new_id() -> int:
+def new_id() -> int:
+    """A random id for a lease."""
     return int.from_bytes(os.urandom(8)) % arguments.INT64_MAX + 1
 
 
@@ -106,29 +106,6 @@ def _revoke_late(engine: Engine, lease_ids: list[int]) -> Plan[None]:
             lease_ids.remove(lease_id)
         if not lease_ids:
             return
-
-
-def put_for(
-    engine: Engine, request: rpc.PutRequest, ttl: int, timeout: float | None
-) -> Plan[PutResult]:
-    """Put a key under a lease of its own, which is not renewed."""
-    if request.lease or request.ignore_lease:
-        raise ValueError("ttl: must not be given with lease or ignore_lease")
-    deadline = engine.deadline(timeout)
-    granting = grant(engine, ttl, 0, timeout)
-
-    def plan() -> Plan[PutResult]:
-        request.lease, _ = yield from granting
-        try:
-            left = max(deadline - engine.clock(), RENEWAL_MIN)
-            return PutResult.of((yield from engine.call(methods.PUT, request, left)))
-        except (errors.EtcdError, ValueError) as error:
-            # Where the key may have been written, revoking would also delete its earlier value.
-            if not getattr(error, "maybe_applied", False):
-                yield from undo(engine, partial(revoke_once, engine, request.lease), error)
-            raise
-
-    return plan()
 
 
 def revoke(engine: Engine, lease_id: int, timeout: float | None) -> Plan[None]:

@@ -157,6 +157,10 @@ class Pool:
         if state is not None and state.overdue_at == math.inf:
             state.overdue_at = now + OVERDUE
 
+    def exists(self) -> None:
+        """Record that there is a server, which is worth waiting for from now on."""
+        self._waits = True
+
     def answered(self, endpoint: str, *, recovered: bool = True) -> None:
         """Record an answer; one that a cut-off member gives too does not show that it recovered."""
         self._waits = True

@@ -9,9 +9,12 @@ from pykvd.common.keyrange import FROM_KEY, prefix_end
 from pykvd.pb import rpc_pb2 as rpc
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
+    from collections.abc import Iterable, Iterator
 
     from pykvd.client.arguments import Data, HasId
+
+MAX_TTL: Final = 9_000_000_000
+_TTL_MARK: Final = -(1 << 62)
 
 SortBy = Literal["key", "version", "create_revision", "mod_revision", "value"]
 Skip = Literal["put", "delete"]
@@ -89,6 +92,7 @@ def put_request(
     value: Data,
     *,
     lease: HasId | int | None = None,
+    ttl: int | None = None,
     prev_kv: bool = False,
     ignore_value: bool = False,
     ignore_lease: bool = False,
@@ -106,7 +110,37 @@ def put_request(
         raise ValueError("value: must be empty with ignore_value")
     if ignore_lease and request.lease:
         raise ValueError("lease: must not be given with ignore_lease")
+    if ttl is not None:
+        set_ttl(request, ttl)
     return request
+
+
+def set_ttl(request: rpc.PutRequest, ttl: int) -> None:
+    """Mark a put for `expiring.write`, in a way that servers refuse if it is sent as it is."""
+    if request.lease or request.ignore_lease:
+        raise ValueError("ttl: must not be given with lease or ignore_lease")
+    request.lease = _TTL_MARK + arguments.integer("ttl", ttl, 1, MAX_TTL)
+    request.ignore_lease = True
+
+
+def ttl_of(request: rpc.PutRequest) -> int:
+    """The seconds that `set_ttl` has given a put, or 0."""
+    if request.ignore_lease and 0 < request.lease - _TTL_MARK <= MAX_TTL:
+        return request.lease - _TTL_MARK
+    return 0
+
+
+def puts_of(request: object) -> Iterator[rpc.PutRequest]:
+    """A Put itself, or the puts of a Txn in both branches and at all levels."""
+    if isinstance(request, rpc.PutRequest):
+        yield request
+    elif isinstance(request, rpc.TxnRequest):
+        for op in request.success[:] + request.failure[:]:
+            kind = op.WhichOneof("request")
+            if kind == "request_put":
+                yield op.request_put
+            elif kind == "request_txn":
+                yield from puts_of(op.request_txn)
 
 
 def delete_request(

@@ -2,11 +2,13 @@
 
 A call is repeated only if that cannot apply a change twice: because repeating it changes nothing,
 or because it certainly was not carried out (never sent, or refused before the server processed it).
-A write whose outcome is unknown is never sent again; its error says `maybe_applied`.
+A write whose outcome is unknown is sent again only if it has an identity; otherwise its error says
+`maybe_applied`.
 """
 
 from __future__ import annotations
 
+import os
 from enum import Enum, auto
 from typing import TYPE_CHECKING, Final
 
@@ -79,6 +81,12 @@ def pause(failures: int, endpoints: int) -> float:
     if failures % endpoints:
         return 0.0
     return float(min(PAUSE_MAX, PAUSE_MIN * 2 ** min(failures // endpoints - 1, 10)))
+
+
+def after_conflict(conflicts: int, took: float) -> float:
+    """Seconds to wait after so many lost races, the last of which `took` so long; random."""
+    share = int.from_bytes(os.urandom(2)) / 0xFFFF
+    return share * min(PAUSE_MAX, took * (1 << min(conflicts, 6)))
 
 
 def may_be_applied(failure: CallError) -> bool:

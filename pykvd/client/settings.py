@@ -44,6 +44,7 @@ def make_engine(
     sync_interval: float | None,
     wait_for_server: bool,
     signal: Callable[[], Signal],
+    transport: object = None,
 ) -> Engine:
     """The engine of a client; raises TypeError or ValueError that names the argument."""
     if (user is None) != (password is None):
@@ -53,6 +54,7 @@ def make_engine(
         login = arguments.text("user", user), arguments.text("password", password)
     if sync_interval is not None:
         arguments.seconds("sync_interval", sync_interval)
+    is_custom = endpoints == [IN_PROCESS] and transport is not None
     return Engine(
         Pool(endpoints, waits=wait_for_server, logs=True),
         login=login,
@@ -60,6 +62,7 @@ def make_engine(
         max_request_bytes=arguments.integer("max_request_bytes", max_request_bytes, 1),
         sync_interval=sync_interval,
         signal=signal,
+        identifies=not is_custom or getattr(transport, "carries_any_method", False) is True,
     )
 
 

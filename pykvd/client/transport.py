@@ -25,7 +25,8 @@ The contract, the same for all:
   CANCELLED, and what is started later fails as CANCELLED and not `sent`.
 
 A client with a custom transport is `Client(transport=...)` or `AsyncClient(transport=...)`; it
-closes the transport when it is closed.
+closes the transport when it is closed. Its writes have an identity only if the transport has the
+attribute `carries_any_method = True`: they then call `/pykvdpb.Writes/Put` and its siblings.
 """
 
 from __future__ import annotations

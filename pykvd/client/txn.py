@@ -14,7 +14,7 @@ from __future__ import annotations
 import warnings
 from typing import TYPE_CHECKING, Any, Final, Self, overload
 
-from pykvd.client import arguments, errors, methods, requests
+from pykvd.client import arguments, errors, expiring, methods, requests
 from pykvd.client.steps import mapped
 from pykvd.client.values import TxnResult
 from pykvd.pb import rpc_pb2 as rpc
@@ -158,6 +158,7 @@ def put(
     value: Data,
     *,
     lease: HasId | int | None = None,
+    ttl: int | None = None,
     prev_kv: bool = False,
     ignore_value: bool = False,
     ignore_lease: bool = False,
@@ -167,6 +168,7 @@ def put(
         key,
         value,
         lease=lease,
+        ttl=ttl,
         prev_kv=prev_kv,
         ignore_value=ignore_value,
         ignore_lease=ignore_lease,
@@ -238,7 +240,11 @@ def reads_only(request: rpc.TxnRequest) -> bool:
 def commit(engine: Engine, request: rpc.TxnRequest, timeout: float | None) -> Plan[TxnResult]:
     """Commit a transaction."""
     method = methods.REPEATABLE_TXN if reads_only(request) else methods.TXN
-    return mapped(engine.call(method, request, timeout), lambda answer: txn_result(request, answer))
+    if any(map(requests.ttl_of, requests.puts_of(request))):
+        plan = expiring.write(engine, method, request, timeout)
+    else:
+        plan = engine.call(method, request, timeout)
+    return mapped(plan, lambda answer: txn_result(request, answer))
 
 
 def txn_result(request: rpc.TxnRequest, answer: rpc.TxnResponse) -> TxnResult:

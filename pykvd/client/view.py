@@ -14,6 +14,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from pykvd.client.engine import Engine
+    from pykvd.client.identity import Extension
     from pykvd.client.methods import Method, Req, Resp
     from pykvd.client.steps import Plan
 
@@ -43,9 +44,12 @@ class _View:
         timeout: float | None = None,
         endpoint: str | None = None,
         in_doubt: Callable[[], None] | None = None,
+        extension: Extension | None = None,
     ) -> Plan[Resp]:
         """As `Engine.call`."""
-        plan = self.parent.call(method, self._enter(request), timeout, endpoint, in_doubt)
+        plan = self.parent.call(
+            method, self._enter(request), timeout, endpoint, in_doubt, extension
+        )
         return mapped(plan, self._leave)
 
     def _enter(self, request: Req) -> Req:

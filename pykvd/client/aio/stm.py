@@ -29,9 +29,11 @@ class STM:
         """The revision that changed a key last; 0 if there is none."""
         return await self._runner.run(self._memory.revision(key))
 
-    def put(self, key: Data, value: Data, *, lease: HasId | int | None = None) -> None:
-        """Put a key at the commit."""
-        self._memory.put(key, value, lease)
+    def put(
+        self, key: Data, value: Data, *, lease: HasId | int | None = None, ttl: int | None = None
+    ) -> None:
+        """Put a key at the commit; `lease` and `ttl` are as for the client's `put`."""
+        self._memory.put(key, value, lease, ttl)
 
     def delete(self, key: Data) -> None:
         """Delete a key at the commit."""

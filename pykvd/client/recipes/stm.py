@@ -95,9 +95,9 @@ class Memory:
         """The revision that changed the stored key last; 0 if there is no such key."""
         return (yield from self._read(arguments.key("key", key))).changed
 
-    def put(self, key: Data, value: Data, lease: HasId | int | None) -> None:
+    def put(self, key: Data, value: Data, lease: HasId | int | None, ttl: int | None) -> None:
         """Write a key, at the commit."""
-        request = put_request(key, value, lease=lease)
+        request = put_request(key, value, lease=lease, ttl=ttl)
         self._writes[request.key] = request.value, rpc.RequestOp(request_put=request)
 
     def delete(self, key: Data) -> None:

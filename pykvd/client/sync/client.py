@@ -8,7 +8,7 @@ import threading
 from functools import partial
 from typing import TYPE_CHECKING, Any, Literal, Self, TypeVar, Unpack, overload
 
-from pykvd.client import arguments, calls, formats, leases, requests, settings
+from pykvd.client import arguments, calls, counters, formats, leases, requests, settings
 from pykvd.client.engine import DEFAULT_TIMEOUT
 from pykvd.client.errors import LeaseNotFound
 from pykvd.client.recipes.session import Session
@@ -98,6 +98,7 @@ class Client:
             sync_interval=sync_interval,
             wait_for_server=wait_for_server,
             signal=threading.Event,
+            transport=transport,
         )
         dial = partial(dialling.dial, transport, tls, times, Router(proxy))
         self._runner = Runner(dial, redials=transport is None)
@@ -287,14 +288,15 @@ class Client:
     ) -> PutResult:
         """Write a key.
 
-        It is never sent twice: if the connection is lost before the answer, it raises Unavailable
-        with `maybe_applied` set.
+        It is applied at most once. If the answer is lost, the client repeats it until the timeout;
+        against etcd it raises Unavailable with `maybe_applied` set.
 
         Args:
             key: the key.
             value: its value; empty with `ignore_value`.
             lease: the key is deleted when this lease ends.
-            ttl: the key is deleted after this many seconds, by a lease of its own.
+            ttl: the key is deleted after this many seconds, by a lease of its own. A later put
+                without `ttl` or `ignore_lease` makes the key permanent.
             prev_kv: return the previous key and value.
             ignore_value: keep the present value.
             ignore_lease: keep the present lease.
@@ -305,13 +307,36 @@ class Client:
             key,
             value,
             lease=lease,
+            ttl=ttl,
             prev_kv=prev_kv,
             ignore_value=ignore_value,
             ignore_lease=ignore_lease,
         )
         if ttl is not None:
-            return self._runner.settle(leases.put_for(self._engine, request, ttl, timeout))
+            return self._runner.settle(calls.put(self._engine, request, timeout))
         return self._runner.run(calls.put(self._engine, request, timeout))
+
+    def increment(
+        self, key: Data, by: int = 1, ttl: int | None = None, *, timeout: float | None = None
+    ) -> int:
+        """Add to the number in a key, and return the new number.
+
+        The value is decimal text, and a missing key counts as 0. The key keeps its lease. The user
+        needs the permissions to read and to write it.
+
+        Args:
+            key: the key.
+            by: the amount; it may be negative.
+            ttl: a key that this call creates is deleted after this many seconds.
+            timeout: seconds.
+
+        Raises:
+            NotANumber: the key has another value, which stays.
+            NumberOverflow: the sum does not fit into 64 bits with a sign.
+
+        """
+        plan = counters.increment(self._engine, key, by, ttl, timeout)
+        return (self._runner.settle(plan)).value
 
     def put_json(
         self,

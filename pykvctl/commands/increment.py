@@ -1,0 +1,36 @@
+"""increment: add to a counter."""
+
+import os
+
+from pykvctl.commands.put import check_ttl
+from pykvctl.connection.client import seconds
+from pykvctl.errors import BadArgumentsError
+from pykvctl.options.command import command, flag
+from pykvctl.session import Session
+from pykvd.client import counters
+from pykvd.common.flags.values import INT
+from pykvd.pb import rpc_pb2 as rpc
+
+
+@command(
+    "increment",
+    usage="increment [options] <key>",
+    short_help="Adds to the number in a key, and prints the new number",
+    help="The value is a decimal number of 64 bits; a missing key counts as 0.",
+)
+@flag("--by", type=INT, default=1, help="The amount; it may be negative")
+@flag("--ttl", type=INT, default=0, help="Seconds after which a key that this creates is deleted")
+def increment(session: Session, args: list[str], by: int, ttl: int) -> None:
+    """Print the new number; the other formats show the pair, as for `get`."""
+    if len(args) != 1 or not args[0]:
+        raise BadArgumentsError("increment command needs one argument as key; --by sets the amount")
+    check_ttl(ttl)
+    client, key = session.client, os.fsencode(args[0])
+    timeout = seconds(session.timeout_s)
+    count = client.run(counters.increment(client.engine, key, by, ttl or None, timeout))
+    if session.printer.name in {"simple", "table"}:
+        session.streams.line(str(count.value))
+        return
+    answer = rpc.RangeResponse(header=count.header, count=1)
+    answer.kvs.add(key=key, value=b"%d" % count.value, mod_revision=count.header.revision)
+    session.printer.get(answer)

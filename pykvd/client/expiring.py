@@ -1,0 +1,97 @@
+"""Writes that bring their leases: one call where servers allow it (ADR 20), else several."""
+
+from __future__ import annotations
+
+import copy
+from functools import partial
+from typing import TYPE_CHECKING
+
+from pykvd.client import errors, leases, methods
+from pykvd.client.cancellation import UNDO_TIMEOUT, undo
+from pykvd.client.identity import Extension
+from pykvd.client.requests import puts_of, ttl_of
+from pykvd.client.steps import Detach
+from pykvd.pb import rpc_pb2 as rpc
+from pykvd.pb.writes_pb2 import WriteRequest
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Iterator
+
+    from pykvd.client.engine import Engine
+    from pykvd.client.identity import Writer
+    from pykvd.client.methods import Method, Req, Resp
+    from pykvd.client.steps import Plan
+
+
+def write(
+    engine: Engine, method: Method[Req, Resp], request: Req, timeout: float | None
+) -> Plan[Resp]:
+    """Make a Put or a Txn, in which each put with a `ttl` gets a lease of its own."""
+    deadline = engine.deadline(timeout)
+    request, fields = copy.deepcopy(request), WriteRequest()
+    puts = [(put, ttl_of(put)) for put in puts_of(request) if ttl_of(put)]
+    for put, ttl in puts:
+        put.lease, put.ignore_lease = leases.new_id(), False
+        fields.leases.add(ID=put.lease, TTL=ttl)
+    try:
+        return (yield from engine.call(method, request, timeout, extension=Extension(fields)))
+    except errors.Unimplemented:
+        pass
+    granted, is_sent = [], False
+    try:
+        for put, ttl in puts:
+            put.lease, _ = yield from leases.grant(engine, ttl, 0, engine.left(deadline))
+            granted.append(put.lease)
+        is_sent = True
+        answer = yield from engine.call(method, request, engine.left(deadline))
+    except errors.EtcdError as error:
+        # Where a key may have been written, revoking would also delete its earlier value.
+        if not (is_sent and error.maybe_applied):
+            yield from _revoke(engine, granted, error)
+        raise
+    if isinstance(request, rpc.TxnRequest) and isinstance(answer, rpc.TxnResponse):
+        yield from _revoke(engine, set(granted).difference(_used(request, answer)), None)
+    return answer
+
+
+def _used(request: rpc.TxnRequest, answer: rpc.TxnResponse) -> Iterator[int]:
+    """The leases of the puts that have run."""
+    branch = request.success if answer.succeeded else request.failure
+    for op, response in zip(branch, answer.responses, strict=False):
+        yield op.request_put.lease
+        yield from _used(op.request_txn, response.response_txn)
+
+
+def _revoke(engine: Engine, lease_ids: Iterable[int], error: Exception | None) -> Plan[None]:
+    for lease_id in lease_ids:
+        yield from undo(engine, partial(leases.revoke_once, engine, lease_id), error)
+
+
+def hold(
+    engine: Engine, request: rpc.TxnRequest, fields: WriteRequest, timeout: float | None
+) -> Plan[rpc.TxnResponse]:
+    """Make a Txn with the leases of `fields`, for a caller that renews them: a lock, a claim.
+
+    If the outcome stays unknown, the leases are revoked in the background. The same writer does
+    that, so no delayed attempt can grant them afterwards. Raises Unimplemented as `Extension` says.
+    """
+    writer, doubts = engine.writers.take(), list[bool]()
+    extension = Extension(fields, writer)
+    try:
+        tell = partial(doubts.append, True)
+        return (yield from engine.call(methods.TXN, request, timeout, None, tell, extension))
+    except GeneratorExit:
+        raise
+    except BaseException:
+        if doubts:
+            yield Detach(_revoke_as(engine, writer, fields))
+        raise
+    finally:
+        if not doubts:
+            engine.writers.idle.append(writer)
+
+
+def _revoke_as(engine: Engine, writer: Writer, fields: WriteRequest) -> Plan[None]:
+    for lease in fields.leases:
+        request, extension = rpc.LeaseRevokeRequest(ID=lease.ID), Extension(WriteRequest(), writer)
+        yield from engine.call(methods.REVOKE, request, UNDO_TIMEOUT, extension=extension)
