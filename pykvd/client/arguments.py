@@ -128,8 +128,8 @@ def request_limit(of_server: int) -> int:
 
 def message(request: Message, limit: int) -> bytes:
     """The request as bytes; raises ValueError that names its largest field."""
-    size = request.ByteSize()
-    if size > limit:
+    serialized = request.SerializeToString()
+    if (size := len(serialized)) > limit:
         field = max(request.ListFields(), key=lambda item: len(str(item[1])))[0].name
         raise ValueError(f"{field}: a request of {size} bytes is above the limit of {limit}")
-    return request.SerializeToString()
+    return serialized

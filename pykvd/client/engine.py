@@ -163,7 +163,7 @@ class Engine(PerProcess):
         if extension is not None:
             raise errors.Unimplemented("this endpoint has only etcd's writes")
         while True:
-            metadata = yield from self.metadata(deadline)
+            metadata = (yield from self.metadata(deadline)) if self._login else ()
             endpoint, demand = yield from attempts.begin()
             try:
                 reply = yield Send(endpoint, method.path, data, attempts.until, metadata + demand)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import copy
 from functools import partial
 from typing import TYPE_CHECKING
 
@@ -26,10 +25,10 @@ if TYPE_CHECKING:
 def write(
     engine: Engine, method: Method[Req, Resp], request: Req, timeout: float | None
 ) -> Plan[Resp]:
-    """Make a Put or a Txn, in which each put with a `ttl` gets a lease of its own."""
+    """Make a Put or a Txn; each `ttl` in the request is replaced with a new lease."""
     deadline = engine.deadline(timeout)
-    request, fields = copy.deepcopy(request), WriteRequest()
-    puts = [(put, ttl_of(put)) for put in puts_of(request) if ttl_of(put)]
+    fields = WriteRequest()
+    puts = [(put, ttl) for put in puts_of(request) if (ttl := ttl_of(put))]
     for put, ttl in puts:
         put.lease, put.ignore_lease = leases.new_id(), False
         fields.leases.add(ID=put.lease, TTL=ttl)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 from collections import deque
+from functools import lru_cache
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from pykvd.client import errors, retry
@@ -123,15 +124,16 @@ def write(
 
 
 def _envelope(ticket: Ticket, writer: Writer, data: bytes, extension: Extension | None) -> bytes:
-    envelope = pb.WriteRequest(
-        epoch=ticket.epoch,
-        since=ticket.since,
-        writer=writer.id,
-        sequence=writer.sequence,
-        doubted=writer.doubted,
-        request=data,
-    ).SerializeToString()
-    return envelope + extension.fields.SerializeToString() if extension else envelope
+    # Joined messages are merged, so the fields that seldom change are serialized once.
+    parts = _steady_fields(ticket, writer.id, writer.doubted)
+    parts += pb.WriteRequest(sequence=writer.sequence, request=data).SerializeToString()
+    return parts + extension.fields.SerializeToString() if extension else parts
+
+
+@lru_cache(maxsize=IDLE_WRITERS)
+def _steady_fields(ticket: Ticket, writer: bytes, doubted: bool) -> bytes:
+    fields = pb.WriteRequest(epoch=ticket.epoch, since=ticket.since, writer=writer, doubted=doubted)
+    return fields.SerializeToString()
 
 
 def _fetch_ticket(engine: Engine, endpoint: str, attempts: Attempts) -> Plan[Ticket | None]:

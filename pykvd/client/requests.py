@@ -98,14 +98,14 @@ def put_request(
     ignore_lease: bool = False,
 ) -> rpc.PutRequest:
     """A put; see `Client.put` for the arguments."""
-    request = rpc.PutRequest(
-        key=arguments.key("key", key),
-        value=arguments.data("value", value),
-        lease=arguments.lease(lease),
-        prev_kv=arguments.flag("prev_kv", prev_kv),
-        ignore_value=arguments.flag("ignore_value", ignore_value),
-        ignore_lease=arguments.flag("ignore_lease", ignore_lease),
-    )
+    request = rpc.PutRequest(key=arguments.key("key", key), value=arguments.data("value", value))
+    # Setting a field takes time even if it gets its default.
+    if lease is not None:
+        request.lease = arguments.lease(lease)
+    if not prev_kv is ignore_value is ignore_lease is False:
+        request.prev_kv = arguments.flag("prev_kv", prev_kv)
+        request.ignore_value = arguments.flag("ignore_value", ignore_value)
+        request.ignore_lease = arguments.flag("ignore_lease", ignore_lease)
     if ignore_value and request.value:
         raise ValueError("value: must be empty with ignore_value")
     if ignore_lease and request.lease:

@@ -11,6 +11,7 @@ arguments are those of the client's methods of the same name, and are checked li
 
 from __future__ import annotations
 
+import copy
 import warnings
 from typing import TYPE_CHECKING, Any, Final, Self, overload
 
@@ -241,7 +242,7 @@ def commit(engine: Engine, request: rpc.TxnRequest, timeout: float | None) -> Pl
     """Commit a transaction."""
     method = methods.REPEATABLE_TXN if reads_only(request) else methods.TXN
     if any(map(requests.ttl_of, requests.puts_of(request))):
-        plan = expiring.write(engine, method, request, timeout)
+        plan = expiring.write(engine, method, copy.deepcopy(request), timeout)
     else:
         plan = engine.call(method, request, timeout)
     return mapped(plan, lambda answer: txn_result(request, answer))
