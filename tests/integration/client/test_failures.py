@@ -13,7 +13,7 @@ import pytest
 
 from pykvd.client import AsyncClient, DeadlineExceeded, Times, Unavailable, version
 from pykvd.client import put as putting
-from tests.harness import Server, free_port
+from tests.harness import PYKVD, Server, free_port
 from tests.harness.listener import listening
 from tests.integration.client.blocked import Loop, Making
 from tests.integration.peer.proxy import Proxy
@@ -64,16 +64,20 @@ WRITES: dict[str, Callable[[Client, str], Any]] = {
 
 
 @pytest.mark.parametrize("write", WRITES)
-def test_a_write_cut_off_after_it_was_sent_is_not_repeated(
+def test_a_write_cut_off_after_it_was_sent_is_applied_at_most_once(
     make: Making, server: Server, proxy: Proxy, name: str, write: str
 ) -> None:
     direct, client = make(server.endpoint), make(endpoint(proxy))
     client.get(name)
     proxy.cut_behind = b"twice?"
-    with pytest.raises(Unavailable) as lost:
+    if server.kind is PYKVD:
         WRITES[write](client, name)
-    assert lost.value.maybe_applied
-    assert proxy.connections == 1
+        assert (proxy.connections, direct.range(name, prefix=True).count) == (2, 1)
+    else:
+        with pytest.raises(Unavailable) as lost:
+            WRITES[write](client, name)
+        assert lost.value.maybe_applied
+        assert proxy.connections == 1
     # Not by the revision: leases of earlier tests end on this server at any time.
     assert sum(each.version for each in direct.range(name, prefix=True).kvs) <= 1
     WRITES[write](client, name)

@@ -96,6 +96,7 @@ def _make_node(process: Process, config: NodeConfig, storage: Storage) -> Node:
     # Members need not agree on the length of a step.
     node.store.step = max(1, node.store.step - process.id % 2)
     node.applier.large_changes = plan.large_changes
+    node.applier.receipts.limit = plan.receipts
     # The meter measures real time, which must not steer a run.
     node.timings.charge = lambda *_: None
     if process.is_previous:

@@ -87,6 +87,8 @@ class Plan:
     """Log that a leader keeps for followers that answer, beyond the above."""
     checkpoint_seconds: float = 1.0
     """Between records of how long leases have left; so short that they happen within a run."""
+    receipts: int = 100
+    """Writers whose last write the members remember."""
     pre_vote: bool = True
     priorities: tuple[int, ...] = ()
     """--leader-priority of the first hosts; the others have the default."""

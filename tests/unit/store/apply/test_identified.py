@@ -1,0 +1,182 @@
+"""Writes in envelopes: repeats in any order, what is forgotten, their leases and increments."""
+
+from contextlib import closing
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from pykvd.common.errors import Failure, RpcError
+from pykvd.common.status import ANSWER_DROPPED, FINAL_REFUSALS, FORGOTTEN, NOT_A_NUMBER
+from pykvd.common.steps import finish
+from pykvd.pb import rpc_pb2 as rpc
+from pykvd.pb.pykvd_pb2 import LevelRequest
+from pykvd.pb.writes_pb2 import WriteRequest
+from pykvd.store.apply.cluster_state import identity_request
+from pykvd.store.apply.commands import ENVELOPED, BatchId, Command, decode_commands, encode_batch
+from pykvd.store.apply.identified import start_identified
+from pykvd.store.apply.receipts import SMALL_BYTES, Receipts
+from pykvd.store.auth.identity import Identity
+from tests.harness.models import model_settings
+from tests.unit.store.apply.machine import Machine, delete_op, put_op
+
+EPOCH = 0x1111111111111111
+
+
+@pytest.fixture
+def machine():
+    with closing(Machine()) as made:
+        made.apply(Command.LEVEL, LevelRequest(level=4, identity="1" * 32))
+        yield made
+
+
+def send(machine, request, sequence=1, user=None, leases=(), **fields):
+    """The answer or the error's text; the write goes through the log's encoding."""
+    command = Command.PUT if isinstance(request, rpc.PutRequest) else Command.TXN
+    write = WriteRequest(epoch=EPOCH, writer=bytes(16), sequence=sequence, **fields)
+    write.request = request.SerializeToString()
+    write.leases.extend(rpc.LeaseGrantRequest(ID=each, TTL=60) for each in leases)
+    data = encode_batch(BatchId(1, 1), 0, [(command | ENVELOPED, write.SerializeToString())])
+    ((command, request, _, write),) = decode_commands(data)
+    applier, caller = machine.applier, user and Identity(user, 1)
+    try:
+        outcome = start_identified(applier, applier.start, write, command, request, caller)
+        return outcome if isinstance(outcome, bytes) else finish(outcome)
+    except RpcError as error:
+        return error.message
+
+
+def add(machine, sequence=1, **options):
+    return send(machine, rpc.PutRequest(key=b"n", value=b"1"), sequence, increment=True, **options)
+
+
+def restart(machine):
+    machine.commit()
+    machine.reload()
+
+
+def test_a_repeat_gets_the_first_answer_after_other_writes_and_a_restart(machine):
+    machine.put(b"n", b"41")
+    first = add(machine)
+    machine.put(b"n", b"7")
+    restart(machine)
+    assert add(machine, doubted=True) == first
+    assert rpc.PutResponse.FromString(first).prev_kv.value == b"41"
+    assert machine.get(b"n") == [(b"n", b"7")]
+
+
+def test_a_refusal_holds_for_a_delayed_attempt(machine):
+    machine.put(b"n", b"text")
+    assert add(machine, doubted=True) == NOT_A_NUMBER
+    machine.delete(b"n")
+    assert add(machine) == NOT_A_NUMBER
+    assert machine.get(b"n") == []
+
+
+def test_final_refusals_are_texts_of_the_api():
+    assert {each for each in FINAL_REFUSALS if "etcd" in each} < {each.text for each in Failure}
+
+
+@pytest.mark.parametrize("other", ["bob", "al", None])
+def test_only_the_same_user_gets_the_answer(machine, other):
+    first = add(machine, user="alice")
+    assert add(machine, user=other) == ANSWER_DROPPED
+    assert add(machine, user="alice") == first
+    assert machine.get(b"n") == [(b"n", b"1")]
+
+
+def test_a_ticket_of_another_history_is_refused(machine):
+    assert add(machine, since=1) == FORGOTTEN
+    machine.apply(Command.PUBLISH, identity_request("2" * 32, replaces=True))
+    assert add(machine) == FORGOTTEN
+    assert machine.get(b"n") == []
+
+
+def test_a_lease_ends_with_its_last_key_also_after_a_restart(machine):
+    send(machine, rpc.PutRequest(key=b"a", lease=7), leases=[7])
+    machine.grant(8)
+    machine.put(b"c", lease=8)
+    restart(machine)
+    machine.txn(rpc.TxnRequest(success=[delete_op(b"a"), put_op(b"b", lease=7)]))
+    assert set(machine.applier.lessor.leases) == {7, 8}
+    machine.put(b"b")
+    machine.put(b"c")
+    restart(machine)
+    assert set(machine.applier.lessor.leases) == {8}
+
+
+@pytest.mark.parametrize("step", [2, 1000])
+def test_leases_that_no_key_uses_do_not_stay(machine, step):
+    machine.disk.store.step = step
+    puts = [put_op(b"k%d" % n, lease=n) for n in range(1, 9)]
+    assert "not found" in send(machine, rpc.TxnRequest(success=puts), 1, leases=[1, 2])
+    assert "exists" in send(machine, rpc.TxnRequest(success=puts[:1]), 2, leases=[1, 1])
+    assert not machine.applier.lessor.leases
+    send(machine, rpc.TxnRequest(success=puts[:7], failure=puts[7:]), 3, leases=range(1, 9))
+    assert set(machine.applier.lessor.leases) == set(range(1, 8))
+    machine.delete(b"k", b"l")
+    assert not machine.applier.lessor.leases
+
+
+class Table:
+    """Receipts with small limits, and what they have stored."""
+
+    def __init__(self):
+        self.stored = {}
+        self.load()
+
+    def load(self):
+        self.receipts = Receipts(lambda _, key, value: self.stored.update({key: value}))
+        self.receipts.limit, self.receipts.large_limit = 2, 1000
+        self.receipts.load({key: value for key, value in self.stored.items() if value})
+
+    def deliver(self, write, body):
+        """None if it is applied now."""
+        try:
+            if answer := self.receipts.find(write, b""):
+                return answer.body
+        except RpcError as error:
+            return error.message
+        self.receipts.add(write, b"", 0, 1, body)
+        return None
+
+
+@given(st.randoms(use_true_random=True))
+@model_settings(max_examples=100, deadline=None)
+def test_attempts_in_any_order_apply_a_write_once_within_bounded_memory(rng):
+    steady, restarting = Table(), Table()
+    latest, delayed, applied, doubted = {}, [], {}, set()
+    for number in range(1, 120):
+        writer, choice = bytes([rng.randrange(4)]), rng.random()
+        if choice < 0.25 and delayed:
+            write = delayed.pop(rng.randrange(len(delayed)))
+        else:
+            if writer not in latest or choice < 0.5:
+                latest[writer] = {"sequence": number, "since": steady.receipts.count}
+            write = WriteRequest(writer=writer, doubted=writer in doubted, **latest[writer])
+            fate = rng.choice(["answered", "answered", "delayed", "answer lost"])
+            doubted.add(writer) if fate != "answered" else latest.pop(writer)
+            if fate == "delayed":
+                delayed.append(write)
+                continue
+        body = bytes([number]) * rng.choice([1, 600, 2000])
+        restarting.load()
+        outcome = steady.deliver(write, body)
+        assert restarting.deliver(write, body) == outcome
+        assert restarting.stored == steady.stored
+        done = applied.setdefault(write.writer, {})
+        if outcome is None:
+            assert write.sequence > max(done, default=0)
+            done[write.sequence] = body
+        else:
+            assert write.sequence != number, "a fresh write was refused"
+            assert outcome in (FORGOTTEN, ANSWER_DROPPED, done.get(write.sequence))
+        sizes = [len(value) for value in steady.stored.values() if value]
+        assert len(sizes) <= 3
+        assert sum(size for size in sizes if size > SMALL_BYTES) <= 1000
+
+
+def test_more_writers_than_receipts_are_not_refused_without_faults():
+    table = Table()
+    for writer in range(20):
+        assert table.deliver(WriteRequest(writer=bytes([writer]), sequence=1), b"") is None
