@@ -113,3 +113,4 @@ nav:
           - A daemon for a directory: adr/0017-a-daemon-for-a-directory.md
           - Fast elections: adr/0018-fast-elections.md
           - Dating archives: adr/0019-dating-archives.md
+          - Writes with an identity: adr/0020-writes-with-an-identity.md
