@@ -1,4 +1,4 @@
-"""The monotonic clocks of `time`, out of the reach of freezegun and `mock.patch`.
+"""The monotonic clocks of `time`, out of the reach of freezegun, time-machine and `mock.patch`.
 
 Sockets and threads wait in real time, so deadlines must not stand still or jump in a test.
 """
@@ -11,6 +11,8 @@ from importlib.util import module_from_spec
 assert time.__spec__
 _time = module_from_spec(time.__spec__)
 
-monotonic: Callable[[], float] = _time.monotonic
-monotonic_ns: Callable[[], int] = _time.monotonic_ns
+# time-machine 2 replaces the C function of `monotonic` in every instance. It spares `perf_counter`,
+# which reads the same clock on Linux and macOS.
+monotonic: Callable[[], float] = _time.perf_counter
+monotonic_ns: Callable[[], int] = _time.perf_counter_ns
 perf_counter: Callable[[], float] = _time.perf_counter

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import json
 import socket
-import time
 from dataclasses import dataclass, replace
 from pathlib import Path
 
@@ -14,7 +13,7 @@ from pykvd.client.aio.client import AsyncClient
 from pykvd.client.errors import EtcdError
 from pykvd.client.wire.endpoint import Endpoint
 from pykvd.client.wire.limits import Times
-from pykvd.common import methods
+from pykvd.common import clocks, methods
 from pykvd.common.logs import get_logger
 from pykvd.common.oserrors import reason
 from pykvd.common.status import RpcError
@@ -249,7 +248,7 @@ async def _follow(upstream: Upstream, interval: float) -> None:
     while interval:
         await asyncio.sleep(interval)
         try:
-            until = time.monotonic() + _SYNC_TIMEOUT
+            until = clocks.monotonic() + _SYNC_TIMEOUT
             answer = await upstream.unary(methods.MEMBER_LIST.path, b"", until)
             members = rpc.MemberListResponse.FromString(answer).members
             upstream.replace(

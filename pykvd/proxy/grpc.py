@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import json
 import socket
-import time
 from typing import TYPE_CHECKING, Final, Self
 
 from pykvd.api.v3.concurrency import add_concurrency_services
@@ -14,7 +13,7 @@ from pykvd.api.v3.lazy import HEALTH, HEALTH_WATCH
 from pykvd.api.v3.reflection import ReflectionService
 from pykvd.api.v3.tasks import CallTasks
 from pykvd.client.namespace import Namespace
-from pykvd.common import methods
+from pykvd.common import clocks, methods
 from pykvd.common.errors import Code, Failure, RpcError
 from pykvd.net.transport import Server as Listener
 from pykvd.net.transport import async_stream
@@ -210,7 +209,7 @@ class GrpcProxy:
         query = request.SerializeToString(deterministic=True), metadata
         # A member checks credentials for every read, so its answer to those is not cached.
         cached, writes = not credentials_of(metadata), self.cache.writes
-        known = self.cache.get(query, time.monotonic()) if local and cached else None
+        known = self.cache.get(query, clocks.monotonic()) if local and cached else None
         if known and self._note_order(known):
             return known
         request.serializable = local
@@ -230,7 +229,7 @@ class GrpcProxy:
             answer = response.SerializeToString()
         # A write that ended during the read may have outdated the answer.
         if cached and writes == self.cache.writes:
-            self.cache.put(query, request, answer, time.monotonic())
+            self.cache.put(query, request, answer, clocks.monotonic())
             self._auth_watch.start()
         return answer
 

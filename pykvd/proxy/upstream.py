@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import time
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final, cast
@@ -14,6 +13,7 @@ from pykvd.client.pool import Pool
 from pykvd.client.settings import locate
 from pykvd.client.transport import CallError, Metadata
 from pykvd.client.wire.asynchronous import AsyncioTransport
+from pykvd.common import clocks
 from pykvd.common.logs import get_logger
 from pykvd.common.methods import REPEATABLE
 from pykvd.common.status import Code, RpcError
@@ -83,16 +83,16 @@ class Upstream:
 
         Raises RpcError.
         """
-        until = deadline if deadline is not None else time.monotonic() + LONGEST_CALL
+        until = deadline if deadline is not None else clocks.monotonic() + LONGEST_CALL
         failure, refusal = "", None
         for _ in range(len(self._pool)):
             endpoint = self._pick(metadata)
-            self._pool.asked(endpoint, time.monotonic())
+            self._pool.asked(endpoint, clocks.monotonic())
             try:
                 reply = await self._transports[endpoint].unary(path, request, until, metadata)
             except CallError as error:
                 if retry.blames_member(error):
-                    self._pool.failed(endpoint, time.monotonic())
+                    self._pool.failed(endpoint, clocks.monotonic())
                 again = not error.sent or path in REPEATABLE
                 if error.code != Code.UNAVAILABLE or not again:
                     raise
@@ -109,16 +109,16 @@ class Upstream:
         for _ in range(len(self._pool)):
             endpoint = self._pick(metadata)
             try:
-                until = time.monotonic() + LONGEST_CALL
+                until = clocks.monotonic() + LONGEST_CALL
                 return await self._transports[endpoint].stream(path, until, metadata)
             except CallError as error:
-                self._pool.failed(endpoint, time.monotonic())
+                self._pool.failed(endpoint, clocks.monotonic())
                 failure = error.message
         raise unreachable(failure)
 
     def _pick(self, metadata: Metadata) -> str:
         """The next member; one that has failed gets calls again when a probe has succeeded."""
-        now = time.monotonic()
+        now = clocks.monotonic()
         for endpoint in self._pool.to_probe(now) if len(self._pool) > 1 else ():
             task = asyncio.create_task(self._probe(endpoint, credentials_of(metadata)))
             self._probes.add(task)
@@ -126,7 +126,7 @@ class Upstream:
         return self._pool.pick(now)
 
     async def _probe(self, endpoint: str, token: Metadata) -> None:
-        plan = health.probe(self._pool, endpoint, time.monotonic, token)
+        plan = health.probe(self._pool, endpoint, clocks.monotonic, token)
         _, path, request, until, metadata = cast("Send", next(plan))
         with suppress(StopIteration):
             try:

@@ -204,6 +204,24 @@ def test_timeouts_and_leases_keep_real_time(freeze, at_first):
     assert host(program) == ["False", "False", "None True", "TimeoutError"]
 
 
+def test_timeouts_end_when_the_c_function_of_the_clock_is_replaced():
+    """As time-machine 2 does it, in every copy of the module."""
+    program = """
+        import ctypes, time, time_machine
+        from pykvd.common import clocks
+        def definition(function):
+            return ctypes.POINTER(ctypes.c_void_p).from_address(id(function) + object.__basicsize__)
+        with pykvd.serve() as server, pykvd.Client(server.endpoint) as client:
+            time_machine.travel(2e9, tick=False).start()
+            definition(time.monotonic)[1] = definition(time.time)[1]
+            definition(time.monotonic_ns)[1] = definition(time.time_ns)[1]
+            assert max(clocks.monotonic(), clocks.monotonic_ns() / 1e9) < time.monotonic() == 2e9
+            with client.watch("quiet") as watch:
+                print(raised(watch.get, timeout=0.1)[:12])
+    """
+    assert host(program) == ["TimeoutError"]
+
+
 def test_a_frozen_event_loop_works_and_warns():
     program = """
         import freezegun
