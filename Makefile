@@ -164,7 +164,7 @@ dist: $(VENV)/.dev
 	rm -rf build dist
 	$(INSTALL) build
 	$(BIN)/python -m build --outdir dist .
-	$(BIN)/python -m build --wheel --outdir dist packaging/client
+	$(BIN)/python -m build --outdir dist packaging/client
 	$(BIN)/python -m pytest -m long tests/integration/packaging
 
 # In an isolated environment, as `PYKVD_COMPILE=1 pip install` builds it.

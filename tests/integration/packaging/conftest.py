@@ -16,14 +16,19 @@ from tests.harness.tarballs import unpack
 
 ROOT = Path(__file__).resolve().parents[3]
 PACKAGES = Path(pytest.__file__).parents[1]
-BUILD = "import sys; from setuptools import build_meta; print(build_meta.{}(sys.argv[1]))"
+BUILD = """
+import importlib, os, pathlib, sys, tomllib
+system = tomllib.loads(pathlib.Path("pyproject.toml").read_text())["build-system"]
+sys.path[:0] = map(os.path.abspath, system.get("backend-path", []))
+print(importlib.import_module(system["build-backend"]).{}(sys.argv[1]))
+"""
 
 
 def build(what: str, source: Path, out: Path) -> Path:
     """Have the backend make an sdist or a wheel of a source directory."""
     out.mkdir()
     done = subprocess.run(
-        [sys.executable, "-c", BUILD.format(f"build_{what}"), str(out)],
+        [sys.executable, "-B", "-c", BUILD.format(f"build_{what}"), str(out)],
         check=False,
         cwd=source,
         capture_output=True,

@@ -19,6 +19,7 @@ import pytest
 
 import pykvd
 from pykvd.common.version import VERSION
+from tests.harness.tarballs import unpack
 from tests.integration.packaging.conftest import build
 
 pytestmark = pytest.mark.long
@@ -105,14 +106,21 @@ def test_programs_use_the_installed_package(programs: Path, tmp_path: Path) -> N
     assert printed == "b'v'\nb'v'\n"
 
 
-def test_the_client_alone_needs_protobuf_only(tmp_path: Path) -> None:
-    """The wheel of packaging/client, beside nothing but `google.protobuf`."""
+def test_the_client_alone_needs_protobuf_only(tmp_path: Path, tmp_path_factory) -> None:
+    """The wheel from the sdist of packaging/client, beside nothing but `google.protobuf`."""
     shutil.copytree(ROOT / "pykvd", tmp_path / "pykvd", ignore=shutil.ignore_patterns("*.pyc"))
     shutil.copytree(ROOT / "pykvctl", tmp_path / "pykvctl", ignore=shutil.ignore_patterns("*.pyc"))
     source = shutil.copytree(ROOT / "packaging" / "client", tmp_path / "packaging" / "client")
-    wheel = build("wheel", source, tmp_path / "out")
+    checkout = set(tmp_path.rglob("*"))
+    out = tmp_path_factory.mktemp("client")
+    unpack(build("sdist", source, out / "sdist"), out)
+    wheel = build("wheel", out / f"pykvd_client-{VERSION}", out / "wheel")
+    with zipfile.ZipFile(build("wheel", source, out / "direct")) as archive:
+        names = set(archive.namelist())
+    assert set(tmp_path.rglob("*")) == checkout
     site = tmp_path / "site"
     with zipfile.ZipFile(wheel) as archive:
+        assert set(archive.namelist()) == names
         archive.extractall(site)
     (site / "google").symlink_to(Path(google.protobuf.__file__).parents[1])
     program = f"""
