@@ -42,9 +42,13 @@ class Verified:
     """
 
     objects: int
+    """The number of objects that were read."""
     size: int
+    """Their bytes."""
     revision: int
+    """The newest revision that was restored."""
     problems: tuple[str, ...]
+    """What is wrong; empty for a sound archive."""
     stretches: tuple[Stretch, ...] = ()
 
 

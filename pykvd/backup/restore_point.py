@@ -50,6 +50,7 @@ class Restored:
     time_ns: int
     bumped_to: int
     history: History | None = None
+    """The cluster whose changes were restored."""
     warnings: tuple[str, ...] = ()
     label_ns: int = 0
 

@@ -17,14 +17,18 @@ class EtcdError(Exception):
     """A call that failed: the gRPC `code` and the `message` of the server or the connection."""
 
     text: ClassVar[str] = ""
+    """The message by which this class is recognized; empty if only the code counts."""
     default_code: ClassVar[Code] = Code.UNKNOWN
+    """The usual gRPC code of this class."""
 
     def __init__(
         self, message: str = "", *, code: int | None = None, maybe_applied: bool = False
     ) -> None:
         super().__init__(message or self.text)
-        self.message = message or self.text
-        self.code = self.default_code if code is None else code
+        self.message: str = message or self.text
+        """The text of the server or the connection."""
+        self.code: int = self.default_code if code is None else code
+        """The gRPC status code."""
         self.maybe_applied = maybe_applied
         """Whether the server may have carried out the call nevertheless."""
         self.repeated = False
@@ -214,7 +218,7 @@ class Compacted(OutOfRange):
     """The history before `compact_revision` is compacted (0 if the server does not report it)."""
 
     text = "etcdserver: mvcc: required revision has been compacted"
-    compact_revision = 0
+    compact_revision: int = 0
 
 
 class FutureRevision(OutOfRange):

@@ -198,6 +198,7 @@ class Draft:
 
     def __init__(self) -> None:
         self.request = rpc.TxnRequest()
+        """The protobuf message that a commit sends."""
 
     def __bool__(self) -> bool:
         text = "a transaction is always true, and does nothing until commit(): test its result"

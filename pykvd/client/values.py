@@ -17,9 +17,13 @@ class KeyValue(NamedTuple):
     """A key as it is, or was at some revision."""
 
     key: bytes
+    """The key; in a namespace, without its prefix."""
     value: bytes
+    """The value; empty with `keys_only`."""
     create_revision: int
+    """The revision that created the key."""
     mod_revision: int
+    """The revision that changed the key last."""
     version: int
     """Number of puts since it was created; 1 for a new key."""
     lease: int
@@ -47,8 +51,11 @@ class Event(NamedTuple):
     """One change of a key. A deletion has only `key` and `revision`."""
 
     kv: KeyValue
+    """The key after the change."""
     deleted: bool
+    """Whether the key was deleted, also by the end of its lease."""
     previous: KeyValue | None
+    """The key before the change, if it existed and the watch has `prev_kv`."""
 
     @property
     def key(self) -> bytes:
@@ -83,6 +90,7 @@ class RangeResult:
     revision: int
     """The store's revision when it was read."""
     kvs: list[KeyValue]
+    """The keys that were read."""
     count: int
     """The number of keys in the range, regardless of the limit."""
     more: bool
@@ -108,7 +116,9 @@ class PutResult(NamedTuple):
     """The answer to a put."""
 
     revision: int
+    """The revision that the put made."""
     previous: KeyValue | None = None
+    """The key before the put, if it existed and the call had `prev_kv`."""
 
     @classmethod
     def of(cls, done: rpc.PutResponse) -> PutResult:
@@ -121,8 +131,11 @@ class DeleteResult:
     """The answer to a deletion; true if anything was deleted."""
 
     revision: int
+    """The store's revision after the call."""
     deleted: int
+    """The number of deleted keys."""
     previous: list[KeyValue]
+    """The deleted keys, if the call had `prev_kv`."""
 
     def __bool__(self) -> bool:
         return self.deleted > 0
@@ -143,7 +156,9 @@ class TxnResult:
     """
 
     revision: int
+    """The store's revision after the transaction."""
     succeeded: bool
+    """Whether the conditions held, so that `then` ran and not `otherwise`."""
     responses: list[RangeResult | PutResult | DeleteResult | TxnResult]
 
     def __bool__(self) -> bool:
@@ -170,21 +185,28 @@ class LeaseInfo(NamedTuple):
     """What the server knows about a lease; times in seconds."""
 
     id: int
+    """The lease's id."""
     ttl: int
     """Time left; -1 if there is no such lease."""
     granted_ttl: int
+    """The time to live after each renewal."""
     keys: list[bytes]
+    """The attached keys, if the call had `keys`."""
 
 
 class Member(NamedTuple):
     """One member of the cluster."""
 
     id: int
+    """The member's id, which pykvctl prints in hexadecimal."""
     name: str
     """Empty until it has been started."""
     peer_urls: list[str]
+    """Where other members reach it."""
     client_urls: list[str]
+    """Where clients reach it."""
     is_learner: bool
+    """Whether it has no vote yet."""
 
     @classmethod
     def of(cls, found: rpc.Member) -> Member:
@@ -197,18 +219,29 @@ class Status(NamedTuple):
     """The status of one member; sizes in bytes."""
 
     member_id: int
+    """The member that answered."""
     cluster_id: int
+    """The id of its cluster."""
     revision: int
+    """The revision of its store."""
     version: str
+    """The version of etcd's API that it serves."""
     leader: int
     """The member that leads; 0 for none."""
     raft_term: int
+    """Its Raft term, which rises with each election."""
     raft_index: int
+    """The last log entry that it knows to be committed."""
     raft_applied_index: int
+    """The last log entry that it has applied."""
     db_size: int
+    """The size of the store, with free pages."""
     db_size_in_use: int
+    """The size of the store without free pages."""
     db_size_quota: int
+    """The size above which writes are refused."""
     is_learner: bool
+    """Whether it has no vote yet."""
     errors: list[str]
     """Active alarms, as text."""
 
@@ -236,29 +269,37 @@ class HashResult(NamedTuple):
     """A hash of the history, equal on members that agree."""
 
     hash: int
+    """The hash; compare only those of the same revisions."""
     revision: int
     """The store's revision when it was taken."""
     compact_revision: int
+    """The revision of the last compaction."""
 
 
 class Alarm(NamedTuple):
     """An alarm of a member: `NOSPACE` or `CORRUPT`."""
 
     member_id: int
+    """The member that has the alarm."""
     kind: str
+    """`NOSPACE` or `CORRUPT`."""
 
 
 class Quota(NamedTuple):
     """The limits of a prefix, None for no limit, and its usage."""
 
     prefix: bytes
+    """The quota covers all keys that begin with this."""
     max_bytes: int | None
+    """The limit of `used_bytes`."""
     max_keys: int | None
+    """The limit of `used_keys`."""
     warn: bool
     """Whether writes beyond the limits are only logged and counted."""
     used_bytes: int | None
     """Bytes of the live keys and their values; None if the user may not read the whole prefix."""
     used_keys: int | None
+    """The number of live keys; None if the user may not read the whole prefix."""
     counting: bool
     """Whether the keys that existed before it are still being counted; it refuses nothing yet."""
 
@@ -267,12 +308,17 @@ class Permission(NamedTuple):
     """A permission of a role: `read`, `write` or `readwrite` for a range."""
 
     kind: str
+    """`read`, `write` or `readwrite`."""
     key: bytes
+    """The only key, or the first of the range."""
     range_end: bytes
+    """The first key after the range; empty for a single key, a zero byte for no end."""
 
 
 class AuthStatus(NamedTuple):
     """Whether auth is on."""
 
     enabled: bool
+    """Whether clients must log in."""
     revision: int
+    """A number that rises with each change of users and roles."""

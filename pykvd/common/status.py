@@ -57,7 +57,9 @@ class RpcError(Exception):
     def __init__(self, code: int, message: str) -> None:
         super().__init__(code, message)
         self.code = code
+        """The gRPC status code."""
         self.message = message
+        """The text of the status."""
 
     def __str__(self) -> str:
         return f"{Code(self.code).name if self.code in _CODES else self.code}: {self.message}"

@@ -4,16 +4,15 @@ from __future__ import annotations
 
 
 class ConfigError(ValueError):
-    """An option cannot be used; `str()` is one line that names it and the reason.
-
-    event, fields: the log message and its fields, in etcd's words.
-    """
+    """An option cannot be used; `str()` is one line that names it and the reason."""
 
     def __init__(self, reason: str, *, event: str = "failed to verify flags", **fields: str):
         line = "".join(c if c.isprintable() else _escaped(c) for c in reason)
         super().__init__(line)
         self.event = event
-        self.fields = fields or {"error": line}
+        """The message for the log, in etcd's words."""
+        self.fields: dict[str, str] = fields or {"error": line}
+        """The fields of that log line."""
 
 
 def _escaped(character: str) -> str:
@@ -21,14 +20,12 @@ def _escaped(character: str) -> str:
 
 
 class UsageError(ConfigError):
-    """A syntax error in the command line: an unknown flag or an invalid value.
-
-    similar: the name of a flag that may have been meant, or "".
-    """
+    """A syntax error in the command line: an unknown flag or an invalid value."""
 
     def __init__(self, reason: str, *, similar: str = ""):
         super().__init__(reason)
         self.similar = similar
+        """The name of a flag that may have been meant; empty if there is none."""
 
 
 class ShadowedVariableError(ConfigError):

@@ -36,6 +36,7 @@ class FeatureGates(NamedTuple):
     """The switches that were set, by name; all others have their default."""
 
     chosen: tuple[tuple[str, bool], ...] = ()
+    """The name and state of each switch that was set."""
 
     def enabled(self, name: str) -> bool:
         """Whether the feature is on: set by its name, by its stage, or by default.

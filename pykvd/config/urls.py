@@ -17,18 +17,18 @@ _UNIX = frozenset({"unix", "unixs"})
 @total_ordering
 @dataclass(frozen=True, slots=True, eq=False)
 class URL:
-    """One address: `http://10.0.0.1:2379`, `unix:///run/pykvd.sock`. Orders and prints as `text`.
-
-    host: without the brackets of IPv6; for a unix socket the part before the first slash.
-    port: None for unix sockets.
-    path: only for unix sockets, with its leading slash.
-    """
+    """One address: `http://10.0.0.1:2379`, `unix:///run/pykvd.sock`."""
 
     text: str
+    """The whole URL, by which it is ordered and printed."""
     scheme: str
+    """`http`, `https`, `unix` or `unixs`."""
     host: str
+    """Without the brackets of IPv6; for a unix socket the part before the first slash."""
     port: int | None
+    """None for unix sockets."""
     path: str = ""
+    """Only for unix sockets, with its leading slash."""
 
     def __str__(self) -> str:
         return self.text

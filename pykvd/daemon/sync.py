@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 
 class ClientOptions(TypedDict, total=False):
-    """The arguments of a client that apply to a directory."""
+    """`user`, `password`, `timeout` and `max_request_bytes` are as for `Client`."""
 
     user: str | None
     password: str | None

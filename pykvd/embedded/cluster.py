@@ -56,9 +56,10 @@ class ClusterMember(BackgroundServer):
         super().__init__(Server(config))
         #: Ids of members to which it cannot send.
         self.cut: set[int] = set()
-        self.id = new_cluster(
+        self.id: int = new_cluster(
             config.name, config.initial_members, config.initial_cluster_token
         ).identity.member_id
+        """The member's id."""
         self._ports = ports
         self._gate: threading.Event | None = None
         self._server.network_type = partial(CuttableNetwork, self.cut)
@@ -148,10 +149,11 @@ class BackgroundCluster:
             reserved = _reserve(Path(home), size)
             ports = [(client.number, peer.number) for client, peer in reserved]
             config = replace(config, socket_reuse_port=True)
-        self.members = tuple(
+        self.members: tuple[ClusterMember, ...] = tuple(
             ClusterMember(each, pair)
             for each, pair in zip(_configs(config, Path(home), ports), reserved, strict=True)
         )
+        """All members, also stopped ones."""
 
     def __enter__(self) -> Self:
         try:

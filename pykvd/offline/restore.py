@@ -76,11 +76,17 @@ class Target:
     """The member to make, its new cluster, and the directories."""
 
     name: str = "default"
+    """The member's name."""
     initial_cluster: str = "default=http://localhost:2380"
+    """`name=peer URL` of every member of the new cluster, with commas."""
     initial_cluster_token: str = "etcd-cluster"  # noqa: S105  # no secret
+    """Tells the new cluster from others with the same members."""
     initial_advertise_peer_urls: str = "http://localhost:2380"
+    """The member's own peer URLs, with commas."""
     data_dir: Path
+    """The data directory to make."""
     wal_dir: Path | None = None
+    """The directory of the log, if it is not in `data_dir`."""
     replaces: bool = False
     """Whether a stopped member in `data_dir` is set aside, instead of being refused."""
 

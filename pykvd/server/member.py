@@ -44,7 +44,7 @@ class Server:
 
     Use `async with`, or `start` and `stop` any number of times and finally `close`. Without a
     `config` it is a lone member that listens on a free loopback port, with a temporary directory;
-    `data_dir` and `port` override that, or the values in `config` (`pykvd.server.settings`).
+    `data_dir` and `port` override that, or the values in `config`.
     `timeout` is how many seconds a start may wait for other members; a member that has come by
     `join` also gets the time for which the leader may put off its promotion.
     """
@@ -67,7 +67,8 @@ class Server:
             seconds("timeout", timeout)
         self.timeout = timeout
         self._settings = EmbeddedSettings(config, data_dir, port)
-        self.config = self._settings.config
+        self.config: Config = self._settings.config
+        """The configuration that the server runs with."""
         if self._embedded:
             self.config = with_absolute_paths(self.config)
             embedding.warn_of_options(self.config)

@@ -47,25 +47,25 @@ class Cluster:
     async def add(
         self, peer_urls: Iterable[str], *, learner: bool = False, timeout: float | None = None
     ) -> Member:
-        """Add a member; start it afterwards."""
+        """Add a member; start it afterwards. Raises PeerURLExists, TooManyLearners or Unhealthy."""
         return await self._runner.run(
             calls.add_member(self._engine, peer_urls, timeout, learner=learner)
         )
 
     async def remove(self, member_id: int, *, timeout: float | None = None) -> list[Member]:
-        """Remove a member; returns the remaining ones."""
+        """Remove a member; returns the remaining ones. Raises MemberNotFound or Unhealthy."""
         return await self._runner.run(calls.remove_member(self._engine, member_id, timeout))
 
     async def update(
         self, member_id: int, peer_urls: Iterable[str], *, timeout: float | None = None
     ) -> list[Member]:
-        """Change the peer URLs of a member."""
+        """Change the peer URLs of a member; raises MemberNotFound or PeerURLExists."""
         return await self._runner.run(
             calls.update_member(self._engine, member_id, peer_urls, timeout)
         )
 
     async def promote(self, member_id: int, *, timeout: float | None = None) -> list[Member]:
-        """Make a learner a voter."""
+        """Make a learner a voter; raises LearnerNotReady, MemberNotLearner or MemberNotFound."""
         return await self._runner.run(calls.promote_member(self._engine, member_id, timeout))
 
 
@@ -99,7 +99,10 @@ class Maintenance:
     async def move_leader(
         self, target: int, endpoint: str | None = None, *, timeout: float | None = None
     ) -> None:
-        """Transfer leadership to a member; `endpoint` must be the leader's."""
+        """Transfer leadership to a member; `endpoint` must be the leader's.
+
+        Raises NotLeader or BadLeaderTransferee.
+        """
         await self._runner.run(calls.move_leader(self._engine, target, endpoint, timeout))
 
     async def alarms(self, *, timeout: float | None = None) -> list[Alarm]:
@@ -199,7 +202,10 @@ class Auth:
         return await self._runner.run(calls.auth_status(self._engine, timeout))
 
     async def enable(self, *, timeout: float | None = None) -> None:
-        """Turn auth on; needs a user `root` with the role `root`."""
+        """Turn auth on; needs a user `root` with the role `root`.
+
+        Raises RootUserNotExist or RootRoleNotExist.
+        """
         await self._runner.run(calls.enable_auth(self._engine, timeout))
 
     async def disable(self, *, timeout: float | None = None) -> None:
@@ -209,11 +215,14 @@ class Auth:
     async def add_user(
         self, name: str, password: str | None = None, *, timeout: float | None = None
     ) -> None:
-        """Add a user; without a password it can log in only by a TLS certificate with its name."""
+        """Add a user; without a password it can log in only by a TLS certificate with its name.
+
+        Raises UserExists.
+        """
         await self._runner.run(calls.add_user(self._engine, name, password, timeout))
 
     async def delete_user(self, name: str, *, timeout: float | None = None) -> None:
-        """Delete a user."""
+        """Delete a user; raises UserNotFound."""
         await self._runner.run(calls.delete_user(self._engine, name, timeout))
 
     async def users(self, *, timeout: float | None = None) -> list[str]:
@@ -221,29 +230,29 @@ class Auth:
         return await self._runner.run(calls.users(self._engine, timeout))
 
     async def user_roles(self, name: str, *, timeout: float | None = None) -> list[str]:
-        """The roles of a user."""
+        """The roles of a user; raises UserNotFound."""
         return await self._runner.run(calls.user_roles(self._engine, name, timeout))
 
     async def change_password(
         self, name: str, password: str, *, timeout: float | None = None
     ) -> None:
-        """Change a user's password."""
+        """Change a user's password; raises UserNotFound."""
         await self._runner.run(calls.change_password(self._engine, name, password, timeout))
 
     async def grant_role(self, name: str, role: str, *, timeout: float | None = None) -> None:
-        """Grant a user a role."""
+        """Grant a user a role; raises UserNotFound or RoleNotFound."""
         await self._runner.run(calls.grant_role(self._engine, name, role, timeout))
 
     async def revoke_role(self, name: str, role: str, *, timeout: float | None = None) -> None:
-        """Revoke a role from a user."""
+        """Revoke a role from a user; raises UserNotFound or RoleNotGranted."""
         await self._runner.run(calls.revoke_role(self._engine, name, role, timeout))
 
     async def add_role(self, role: str, *, timeout: float | None = None) -> None:
-        """Add a role without permissions."""
+        """Add a role without permissions; raises RoleExists."""
         await self._runner.run(calls.add_role(self._engine, role, timeout))
 
     async def delete_role(self, role: str, *, timeout: float | None = None) -> None:
-        """Delete a role."""
+        """Delete a role; raises RoleNotFound."""
         await self._runner.run(calls.delete_role(self._engine, role, timeout))
 
     async def roles(self, *, timeout: float | None = None) -> list[str]:
@@ -251,7 +260,7 @@ class Auth:
         return await self._runner.run(calls.roles(self._engine, timeout))
 
     async def permissions(self, role: str, *, timeout: float | None = None) -> list[Permission]:
-        """The permissions of a role."""
+        """The permissions of a role; raises RoleNotFound."""
         return await self._runner.run(calls.permissions(self._engine, role, timeout))
 
     async def grant_permission(
@@ -264,7 +273,10 @@ class Auth:
         prefix: bool = False,
         timeout: float | None = None,
     ) -> None:
-        """Grant a role to `read`, `write` or `readwrite` a key, a range or a prefix."""
+        """Grant a role to `read`, `write` or `readwrite` a key, a range or a prefix.
+
+        Raises RoleNotFound.
+        """
         span = requests.span(key, end, prefix=prefix)
         await self._runner.run(calls.grant_permission(self._engine, role, kind, span, timeout))
 
@@ -277,6 +289,9 @@ class Auth:
         prefix: bool = False,
         timeout: float | None = None,
     ) -> None:
-        """Revoke the permission for exactly this key, range or prefix."""
+        """Revoke the permission for exactly this key, range or prefix.
+
+        Raises RoleNotFound or PermissionNotGranted.
+        """
         span = requests.span(key, end, prefix=prefix)
         await self._runner.run(calls.revoke_permission(self._engine, role, span, timeout))

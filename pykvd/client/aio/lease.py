@@ -31,6 +31,7 @@ class Lease:
         self._engine = engine
         self._renewer = renewer
         self.id = lease_id
+        """The lease's id, which other clients can pass as `lease=` or to `existing_lease`."""
         self.ttl = ttl
         """The time to live after each renewal, in seconds."""
         self._owner = Owner()

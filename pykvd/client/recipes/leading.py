@@ -39,7 +39,7 @@ class Term(Generic[L]):
         self._held = candidacy.held()
         self.lease = lease
         """Keys that are put with it end with the term."""
-        self.revision = candidacy.revision
+        self.revision: int = candidacy.revision
         """A fencing token, which is higher for each new leader."""
 
     @property

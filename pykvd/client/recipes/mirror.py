@@ -51,9 +51,13 @@ class Change(NamedTuple):
     """A key of a mirror that has changed; `old` is None for a new key, `new` for a deleted one."""
 
     key: str
+    """The key, without the mirror's prefix."""
     old: Any
+    """The decoded value before the change."""
     new: Any
+    """The decoded value after the change."""
     deleted: bool
+    """Whether the key has left the mirror."""
 
 
 OnChange = Callable[[list[Change]], object]

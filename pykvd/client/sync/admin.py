@@ -45,21 +45,21 @@ class Cluster:
     def add(
         self, peer_urls: Iterable[str], *, learner: bool = False, timeout: float | None = None
     ) -> Member:
-        """Add a member; start it afterwards."""
+        """Add a member; start it afterwards. Raises PeerURLExists, TooManyLearners or Unhealthy."""
         return self._runner.run(calls.add_member(self._engine, peer_urls, timeout, learner=learner))
 
     def remove(self, member_id: int, *, timeout: float | None = None) -> list[Member]:
-        """Remove a member; returns the remaining ones."""
+        """Remove a member; returns the remaining ones. Raises MemberNotFound or Unhealthy."""
         return self._runner.run(calls.remove_member(self._engine, member_id, timeout))
 
     def update(
         self, member_id: int, peer_urls: Iterable[str], *, timeout: float | None = None
     ) -> list[Member]:
-        """Change the peer URLs of a member."""
+        """Change the peer URLs of a member; raises MemberNotFound or PeerURLExists."""
         return self._runner.run(calls.update_member(self._engine, member_id, peer_urls, timeout))
 
     def promote(self, member_id: int, *, timeout: float | None = None) -> list[Member]:
-        """Make a learner a voter."""
+        """Make a learner a voter; raises LearnerNotReady, MemberNotLearner or MemberNotFound."""
         return self._runner.run(calls.promote_member(self._engine, member_id, timeout))
 
 
@@ -91,7 +91,10 @@ class Maintenance:
     def move_leader(
         self, target: int, endpoint: str | None = None, *, timeout: float | None = None
     ) -> None:
-        """Transfer leadership to a member; `endpoint` must be the leader's."""
+        """Transfer leadership to a member; `endpoint` must be the leader's.
+
+        Raises NotLeader or BadLeaderTransferee.
+        """
         self._runner.run(calls.move_leader(self._engine, target, endpoint, timeout))
 
     def alarms(self, *, timeout: float | None = None) -> list[Alarm]:
@@ -191,7 +194,10 @@ class Auth:
         return self._runner.run(calls.auth_status(self._engine, timeout))
 
     def enable(self, *, timeout: float | None = None) -> None:
-        """Turn auth on; needs a user `root` with the role `root`."""
+        """Turn auth on; needs a user `root` with the role `root`.
+
+        Raises RootUserNotExist or RootRoleNotExist.
+        """
         self._runner.run(calls.enable_auth(self._engine, timeout))
 
     def disable(self, *, timeout: float | None = None) -> None:
@@ -201,11 +207,14 @@ class Auth:
     def add_user(
         self, name: str, password: str | None = None, *, timeout: float | None = None
     ) -> None:
-        """Add a user; without a password it can log in only by a TLS certificate with its name."""
+        """Add a user; without a password it can log in only by a TLS certificate with its name.
+
+        Raises UserExists.
+        """
         self._runner.run(calls.add_user(self._engine, name, password, timeout))
 
     def delete_user(self, name: str, *, timeout: float | None = None) -> None:
-        """Delete a user."""
+        """Delete a user; raises UserNotFound."""
         self._runner.run(calls.delete_user(self._engine, name, timeout))
 
     def users(self, *, timeout: float | None = None) -> list[str]:
@@ -213,27 +222,27 @@ class Auth:
         return self._runner.run(calls.users(self._engine, timeout))
 
     def user_roles(self, name: str, *, timeout: float | None = None) -> list[str]:
-        """The roles of a user."""
+        """The roles of a user; raises UserNotFound."""
         return self._runner.run(calls.user_roles(self._engine, name, timeout))
 
     def change_password(self, name: str, password: str, *, timeout: float | None = None) -> None:
-        """Change a user's password."""
+        """Change a user's password; raises UserNotFound."""
         self._runner.run(calls.change_password(self._engine, name, password, timeout))
 
     def grant_role(self, name: str, role: str, *, timeout: float | None = None) -> None:
-        """Grant a user a role."""
+        """Grant a user a role; raises UserNotFound or RoleNotFound."""
         self._runner.run(calls.grant_role(self._engine, name, role, timeout))
 
     def revoke_role(self, name: str, role: str, *, timeout: float | None = None) -> None:
-        """Revoke a role from a user."""
+        """Revoke a role from a user; raises UserNotFound or RoleNotGranted."""
         self._runner.run(calls.revoke_role(self._engine, name, role, timeout))
 
     def add_role(self, role: str, *, timeout: float | None = None) -> None:
-        """Add a role without permissions."""
+        """Add a role without permissions; raises RoleExists."""
         self._runner.run(calls.add_role(self._engine, role, timeout))
 
     def delete_role(self, role: str, *, timeout: float | None = None) -> None:
-        """Delete a role."""
+        """Delete a role; raises RoleNotFound."""
         self._runner.run(calls.delete_role(self._engine, role, timeout))
 
     def roles(self, *, timeout: float | None = None) -> list[str]:
@@ -241,7 +250,7 @@ class Auth:
         return self._runner.run(calls.roles(self._engine, timeout))
 
     def permissions(self, role: str, *, timeout: float | None = None) -> list[Permission]:
-        """The permissions of a role."""
+        """The permissions of a role; raises RoleNotFound."""
         return self._runner.run(calls.permissions(self._engine, role, timeout))
 
     def grant_permission(
@@ -254,7 +263,10 @@ class Auth:
         prefix: bool = False,
         timeout: float | None = None,
     ) -> None:
-        """Grant a role to `read`, `write` or `readwrite` a key, a range or a prefix."""
+        """Grant a role to `read`, `write` or `readwrite` a key, a range or a prefix.
+
+        Raises RoleNotFound.
+        """
         span = requests.span(key, end, prefix=prefix)
         self._runner.run(calls.grant_permission(self._engine, role, kind, span, timeout))
 
@@ -267,6 +279,9 @@ class Auth:
         prefix: bool = False,
         timeout: float | None = None,
     ) -> None:
-        """Revoke the permission for exactly this key, range or prefix."""
+        """Revoke the permission for exactly this key, range or prefix.
+
+        Raises RoleNotFound or PermissionNotGranted.
+        """
         span = requests.span(key, end, prefix=prefix)
         self._runner.run(calls.revoke_permission(self._engine, role, span, timeout))

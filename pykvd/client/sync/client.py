@@ -104,9 +104,13 @@ class Client:
         self._runner = Runner(dial, redials=transport is None)
         self._leases = Renewer(self._runner, leases.Keeper(self._engine))
         self.cluster = Cluster(self._runner, self._engine)
+        """Lists, adds and removes members."""
         self.maintenance = Maintenance(self._runner, self._engine)
+        """Status, alarms, snapshots and defragmentation."""
         self.quotas = Quotas(self._runner, self._engine)
+        """Limits for prefixes."""
         self.auth = Auth(self._runner, self._engine)
+        """Users, roles and permissions."""
         self._is_view = False
 
     @classmethod
@@ -215,7 +219,7 @@ class Client:
             key: the first key, or the prefix.
             end: the first key after the range.
             timeout: seconds.
-            **options: see `pykvd.client.options.RangeOptions`.
+            **options: `prefix`, `limit`, `sort_by` and the other `RangeOptions`.
 
         """
         request = requests.range_request(key, end, **options)

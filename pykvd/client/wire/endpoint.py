@@ -39,6 +39,7 @@ class Endpoint(NamedTuple):
     """A parsed endpoint. `path` is set for unix sockets, `host` and `port` for others."""
 
     text: str
+    """The endpoint as it was written."""
     host: str = ""
     port: int = 0
     path: str = ""

@@ -49,8 +49,11 @@ class TLS:
     """
 
     ca: str | Path | None = None
+    """The CAs that the servers' certificates must come from."""
     cert: str | Path | None = None
+    """The client's certificate, for servers that ask for one."""
     key: str | Path | None = None
+    """The private key of `cert`."""
     server_name: str | None = None
     """The name expected in the server's certificate, if it is not the host of the endpoint."""
     verify: bool = True

@@ -33,12 +33,17 @@ class Stretch(NamedTuple):
     """
 
     history: History
+    """The cluster that made these revisions."""
     first: int
     last: int
     since: int
+    """When the span begins, in nanoseconds since 1970."""
     until: int
+    """When the span ends, in nanoseconds since 1970."""
     size: int = 0
+    """The bytes of its objects in the archive."""
     snapshots: int = 0
+    """The number of its snapshots."""
     gap: bool = False
     keys_only: bool = False
     dated: bool = True

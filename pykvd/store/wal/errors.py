@@ -70,6 +70,7 @@ class DataDirLockedError(WalError):
     def __init__(self, path: Path) -> None:
         super().__init__(f"data directory is in use by another process: cannot lock {path}")
         self.path = Path(path)
+        """What could not be locked."""
 
 
 #: Its name up to 0.4.0.
