@@ -19,7 +19,7 @@ from benchmarks.chart import chart
 from benchmarks.command import Measurement, require
 from benchmarks.errors import BenchmarkError
 from benchmarks.machine import describe, version
-from benchmarks.report import CPU, RATE, Round, Tables, behind_etcd, markdown, medians, number
+from benchmarks.report import CPU, RATE, Round, Tables, markdown, medians, number
 from benchmarks.servers import REPOSITORY
 
 PAGES = ("README.md", "docs/performance.md", "docs/reference/benchmarks.md")
@@ -58,24 +58,6 @@ PARTS = {
 }
 
 
-def _where_etcd_is_ahead(parts: dict[str, Tables], root: Path) -> str:
-    """A list item for each table with such rows, linked to the section that shows it."""
-    lines = []
-    for page in ("performance.md", "reference/benchmarks.md"):
-        for section in (root / "docs" / page).read_text().split("\n## ")[1:]:
-            heading, marked = section.partition("\n")[0], _MARKED.search(section)
-            link = f"[{heading}]({page}#{heading.lower().replace(' ', '-')})"
-            for title, rows in parts.get(marked[2] if marked else "", {}).items():
-                found = [
-                    f"{row} ({behind[0]} only)" if len(behind) == 1 else row
-                    for row, cells in rows.items()
-                    if (behind := behind_etcd(title, cells))
-                ]
-                if found:
-                    lines.append(f"- {link}{title and f' ({title})'}: {'; '.join(found)}.")
-    return "\n".join(lines)
-
-
 def _single_figures(parts: dict[str, Tables]) -> dict[str, float]:
     """What the README quotes."""
     puts = parts["etcd-tool"][RATE]["Put, 100 callers"]
@@ -95,7 +77,6 @@ def write(machine: str, rounds: dict[str, list[Round]], root: Path) -> None:
         call = f"python -m benchmarks {part.call}"
         tables = markdown(parts[name], list(rounds[name][0]))
         blocks[name] = f"{tables}\n\nMedians of {len(rounds[name])} rounds of `{call}`."
-    blocks["etcd-ahead"] = _where_etcd_is_ahead(parts, root)
     texts = {name: f"\n\n{block}\n\n" for name, block in blocks.items()}
     texts |= {name: number(value) for name, value in _single_figures(parts).items()}
     for page in map(root.joinpath, PAGES):

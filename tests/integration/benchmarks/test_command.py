@@ -98,9 +98,7 @@ def test_the_manual_is_written_once_all_rounds_are_there(monkeypatch, tmp_path):
     shutil.copytree(REPOSITORY / "docs", tmp_path / "docs")
     shutil.copy(REPOSITORY / "README.md", tmp_path)
     page = tmp_path / "docs/performance.md"
-    marks = (
-        f"<!-- figures: {n} -->stale<!-- end -->" for n in ("outages", "etcd-ahead", "puts-pure")
-    )
+    marks = (f"<!-- figures: {n} -->stale<!-- end -->" for n in ("outages", "puts-pure"))
     old = f"{page.read_text()}\n## A pause\n{' kept '.join(marks)}"
     page.write_text(old)
 
@@ -109,9 +107,8 @@ def test_the_manual_is_written_once_all_rounds_are_there(monkeypatch, tmp_path):
     failing.clear()
     assert (call().exit_code, measured) == (0, ["outages"])
     new = page.read_text()
-    table, ahead, ratio = new.partition("## A pause")[2].split(" kept ")
+    table, ratio = new.partition("## A pause")[2].split(" kept ")
     assert "| leader killed | 3.0 | 1.0 | **2.0** |" in table
-    assert "(performance.md#a-pause) (pause of writes, s): leader killed (pure only)." in ahead
     assert ratio == "<!-- figures: puts-pure -->1.5<!-- end -->"
     assert ">0.67<" in (tmp_path / "docs/images/speed.svg").read_text()
 
