@@ -23,6 +23,7 @@ from pykvd.proxy.commands import gateway, grpc_proxy
 REFERENCE = Path(__file__).parent.parent / "docs" / "reference"
 GENERATED = "<!-- Written by scripts/cli_docs.py; do not edit. -->"
 FLAG_COLUMNS = ("flag", "default", "meaning")
+NOTES = dict.fromkeys(NO_EFFECT, " No effect.") | dict.fromkeys(REFUSED, " Refused.")
 #: A flag in the help of pykvctl: its names, the default of a switch or of another flag, its text.
 HELP_ROW = re.compile(r"^ +((?:-\w, )?--[\w-]+)(?:\[=(\w+)\]|=(.*?))\t+(.*)$", re.MULTILINE)
 
@@ -57,11 +58,10 @@ def server_flags() -> Iterator[str]:
         "`1h30m`, and `--flag=false` turns a switch off. "
         "[Installing](../installing.md#configuring-the-server) covers the configuration file."
     )
-    notes = dict.fromkeys(NO_EFFECT, " No effect.") | dict.fromkeys(REFUSED, " Refused.")
     for title, options in GROUPS.items():
         yield f"## {title}"
         rows = (
-            flag_row(f"--{o.flag}", o.kind.show(o.default), o.help + notes.get(o.flag, ""))
+            flag_row(f"--{o.flag}", o.kind.show(o.default), o.help + NOTES.get(o.flag, ""))
             for o in options
         )
         yield table(FLAG_COLUMNS, rows)

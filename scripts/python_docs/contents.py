@@ -1,0 +1,113 @@
+"""What each page of the Python reference holds."""
+
+from typing import NamedTuple
+
+
+class Page(NamedTuple):
+    """A page of docs/reference."""
+
+    title: str
+    #: Public modules and names. A name that several pages offer goes to the first of them.
+    names: str
+    introduction: str
+
+
+_CALLS = """\
+[Client](../client.md) is the guide. These arguments mean the same in every call:
+
+| argument | meaning |
+| --- | --- |
+| `key`, `value`, `name` | bytes, or text that is sent as UTF-8 |
+| `end` | the first key after a range; `""` for all keys from `key` on |
+| `prefix=True` | all keys that begin with `key` |
+| `revision` | read the keys as they were at this revision; 0 for now |
+| `serializable` | read the member's local state, which needs no leader but may be outdated |
+| `keys_only` | leave the values out |
+| `prev_kv` | also return the previous keys and values |
+| `ttl` | the seconds of a lease |
+| `timeout` | seconds. `None` is the client's timeout, or no limit for a lock, item or event |
+
+Besides the [errors](errors.md) that its entry names, a call to a server can raise these:
+
+| exception | cause |
+| --- | --- |
+| `TypeError`, `ValueError` | an argument is wrong; nothing was sent |
+| [`Unavailable`](errors.md#unavailable) | no server could carry out the call in time |
+| [`AuthFailed`](errors.md#authfailed), [`UserEmpty`](errors.md#userempty) | a wrong or no login |
+| [`PermissionDenied`](errors.md#permissiondenied) | no role of the user allows the call |
+| [`ClientClosed`](errors.md#clientclosed) | the client was closed |
+| [`NoSpace`](errors.md#nospace) | a write would exceed a quota |
+| [`LeaseNotFound`](errors.md#leasenotfound) | the given `lease` has ended |
+| [`Compacted`](errors.md#compacted) | the given `revision` is gone |
+| [`FutureRevision`](errors.md#futurerevision) | the given `revision` does not exist yet |
+| [`KeyNotFound`](errors.md#keynotfound) | `ignore_value` or `ignore_lease` found no key |
+| [`TooManyOps`](errors.md#toomanyops) | a transaction exceeds `--max-txn-ops` |
+| [`DuplicateKey`](errors.md#duplicatekey) | a transaction writes a key twice |"""
+
+PAGES = {
+    "errors.md": Page(
+        "Errors of the client",
+        "pykvd.client.errors",
+        "[Failures](../client.md#failures) says how to handle them.",
+    ),
+    "results.md": Page(
+        "Results", "pykvd.client.values", "Both clients return these immutable values."
+    ),
+    "transactions.md": Page(
+        "Conditions and operations",
+        "pykvd.client.txn",
+        "These are the parts of a [transaction](../client.md#transactions). Their arguments are "
+        "those of the [client's methods](client.md).",
+    ),
+    "transports.md": Page(
+        "Transports",
+        "pykvd.client.transport pykvd.client.wire.grpcio.GrpcioTransport "
+        "pykvd.client.wire.endpoint.Endpoint",
+        "A transport carries a client's calls. You need these only for `Client(transport=...)`.",
+    ),
+    "client.md": Page("The blocking client", "pykvd.client.Client pykvd.client", _CALLS),
+    # It gets those names of client.md that begin with `Async`.
+    "asyncio.md": Page(
+        "The asyncio client",
+        "",
+        "The common arguments and errors are those of the [blocking client](client.md).",
+    ),
+    "configuration.md": Page(
+        "Configuration",
+        "pykvd.config.Config pykvd.config.member pykvd.config.clustering pykvd.config.operation "
+        "pykvd.config.backup pykvd.config.security pykvd.config",
+        "Every option in the tables below is a keyword argument and an attribute of `Config`. "
+        "[Embedding](../embedding.md#options) has an example.",
+    ),
+    "embedding.md": Page(
+        "Servers in a program",
+        "pykvd.open pykvd.open_async pykvd.serve pykvd.serve_cluster pykvd pykvd.embed "
+        "pykvd.embedded.background pykvd.embedded.cluster pykvd.logs.open_log pykvd.cli.main",
+        "[Embedding](../embedding.md) is the guide. `pykvd.__version__` is the release, as text.",
+    ),
+    "backups.md": Page(
+        "Backups from Python",
+        "pykvd.backup",
+        "These are the commands of [`pykvctl backup`](../backups.md). `place` is a directory or "
+        "the URL of an object store, and `key_file` is the server's `--backup-key-file`. Every "
+        "function raises [`ArchiveError`](#archiveerror) if it cannot use the archive.",
+    ),
+    "testing.md": Page(
+        "pytest fixtures", "pykvd.testing.plugin", "[Testing](../testing.md) is the guide."
+    ),
+    "proxies.md": Page(
+        "Proxies in a program",
+        "pykvd.proxy.grpc.GrpcProxy pykvd.proxy.upstream.Upstream pykvd.proxy.forwarding.Forwarder",
+        "[Proxies](../proxies.md) is the guide.",
+    ),
+}
+
+#: Names without an underscore that only pykvd and pytest use, as a regular expression.
+INTERNAL = r"""(?x)
+    [A-Z] | pytest_\w+ | \w+\.of
+    | check_place | commit | decode | from_status | parse_age | previous | quick | reads_only
+    | txn_result
+    | (Async)?(Watch|Mirror|Registration)\.start
+    | Server\.(network|workers)_type | Times\.keepalive
+    | GrpcProxy\.(cache|listener|namespace|watches) | Forwarder\.(connected|forget)
+"""

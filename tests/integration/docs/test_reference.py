@@ -1,0 +1,71 @@
+"""The Python reference is current, and has every public name that the running code has."""
+
+import re
+from dataclasses import fields
+
+import pytest
+
+import pykvd
+from scripts import surface
+from scripts.python_docs.contents import PAGES
+from scripts.python_docs.entries import find_entries, is_shown
+from scripts.python_docs.pages import pages
+from tests.integration.docs.samples import ROOT
+
+TEXTS = {name: (ROOT / "docs/reference" / name).read_text() for name in PAGES}
+SECTIONS = {
+    section.partition("\n")[0]: section.partition("\n\n")[2]
+    for text in TEXTS.values()
+    for section in re.split(r"\n###? ", text)[1:]
+}
+
+
+def has_member(owner: str, name: str) -> bool:
+    """As a heading or an option's row, there or at a base that the entry links to."""
+    bases = re.findall(r"\[`(\w+)`", "".join(re.findall("Inherits from .*", SECTIONS[owner])))
+    is_own = f"{owner}.{name}" in SECTIONS or f"\n| `{name}` | `" in SECTIONS[owner]
+    return is_own or any(has_member(base, name) for base in bases)
+
+
+def test_the_pages_are_current() -> None:
+    stale = [path.name for path, text in pages(find_entries()).items() if path.read_text() != text]
+    assert stale == [], "run `python -m scripts.python_docs`"
+
+
+def test_every_public_name_has_an_entry() -> None:
+    facts = [each.split() for each in (*surface._python(), *surface._returned())]
+    names = {path.rpartition(".")[2] for kind, path, *_ in facts if kind == "name"}
+    members = {path for kind, path, *_ in facts if kind == "member"}
+    members |= {f"Config.{each.name}" for each in fields(pykvd.Config)}
+    assert {*filter(is_shown, names), *pykvd.client.__all__} - SECTIONS.keys() == set()
+    assert [each for each in filter(is_shown, members) if not has_member(*each.split("."))] == []
+
+
+def test_every_entry_has_a_type_and_a_description() -> None:
+    """Mend a failure in the source. An alias needs no description."""
+    untyped = re.compile(r"```py\n\w+\n```")
+    bare = re.compile(r"```py\n(?!\w+ = )[^`]+```\s*(See \[.*\s*)?\Z")
+    assert [name for name, text in SECTIONS.items() if untyped.match(text)] == []
+    assert [name for name, text in SECTIONS.items() if bare.match(text)] == []
+
+
+@pytest.mark.parametrize("page", PAGES)
+def test_headings_have_anchors_of_their_own(page: str) -> None:
+    anchors = re.findall(r"^#+ (.*)", TEXTS[page].lower().replace(".", ""), re.MULTILINE)
+    assert [each for each in anchors if anchors.count(each) > 1] == []
+
+
+@pytest.mark.parametrize(
+    ("name", "part"),
+    [
+        ("Client", "timeout: float = 10.0"),
+        ("Client.range", "[`RangeOptions`](#rangeoptions)"),
+        ("Client.mirror", "max_bytes: int = 67108864"),
+        ("AsyncClient.lock", "-> AsyncLock"),
+        ("AsyncLease.lost", "lost: asyncio.Event"),
+        ("Lock.acquire", "[`SessionExpired`](errors.md#sessionexpired)"),
+        ("AddressOptions", "| `max_txn_ops` | `int` | `128` |"),
+    ],
+)
+def test_entries_show_types_defaults_and_errors(name: str, part: str) -> None:
+    assert part in SECTIONS[name]
