@@ -18,21 +18,11 @@ theme:
 
 plugins:
   - search
-  - mkdocstrings:
-      default_handler: python
-      handlers:
-        python:
-          paths: [.]
-          options:
-            docstring_style: google
-            heading_level: 2
-            members_order: source
-            merge_init_into_class: true
-            separate_signature: true
-            show_root_full_path: false
-            show_root_heading: true
-            show_signature_annotations: true
-            show_source: false
+  - offline
+
+extra:
+  # Search in a site that is opened from disk; `offline` would fetch this script from elsewhere.
+  polyfills: [scripts/iframe-worker.js]
 
 markdown_extensions:
   - admonition
@@ -50,6 +40,7 @@ nav:
       - Client library: client.md
       - Embedding: embedding.md
       - Testing: testing.md
+      - Examples: examples.md
       - Command line: cli.md
       - Console: console.md
       - HTTP and JSON: http.md
@@ -83,12 +74,21 @@ nav:
       - Commands: reference/commands.md
       - Metrics and logs: reference/metrics.md
       - Archives: reference/archives.md
-      - Embedding: reference/embedding.md
-      - Client: reference/client.md
-      - Configuration: reference/configuration.md
-      - Backups: reference/backups.md
-      - pytest plugin: reference/testing.md
+      - Embedding in detail: reference/embedding-details.md
+      - HTTP proxies in detail: reference/http-proxies.md
       - Extensions of the wire API: reference/extensions.md
+  - Python API:
+      - Blocking client: reference/client.md
+      - asyncio client: reference/asyncio.md
+      - Results: reference/results.md
+      - Conditions and operations: reference/transactions.md
+      - Errors: reference/errors.md
+      - Servers in a program: reference/embedding.md
+      - Configuration: reference/configuration.md
+      - Backups from Python: reference/backups.md
+      - pytest fixtures: reference/testing.md
+      - Proxies in a program: reference/proxies.md
+      - Transports: reference/transports.md
   - How it works:
       - Architecture: architecture.md
       - Performance: performance.md

@@ -33,6 +33,12 @@ def test_links_of_pages() -> None:
     assert broken == []
 
 
+def test_the_first_page_lists_all_pages() -> None:
+    docs = ROOT / "docs"
+    listed = {docs / path for path, _ in LINK.findall((docs / "index.md").read_text())}
+    assert {*docs.glob("*.md"), *docs.glob("reference/*.md")} - listed == {docs / "index.md"}
+
+
 def test_pages_that_the_source_names() -> None:
     named = {
         found

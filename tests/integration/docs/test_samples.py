@@ -64,7 +64,7 @@ def test_programs_run(page: Path, tmp_path: Path, server: pykvd.BackgroundServer
     assert done.returncode == 0, done.stderr
 
 
-def test_the_tutorial_can_be_pasted_into_the_prompt() -> None:
+def test_the_tutorial_can_be_pasted_into_the_prompt(tmp_path: Path) -> None:
     """Line by line, where an indented block ends at the first empty line."""
     typed = "".join(
         f"{sample.text}\n"
@@ -74,6 +74,7 @@ def test_the_tutorial_can_be_pasted_into_the_prompt() -> None:
     done = subprocess.run(
         [sys.executable, "-i", "-q"],
         input=typed,
+        cwd=tmp_path,
         capture_output=True,
         text=True,
         timeout=TIMEOUT_S,
@@ -118,7 +119,7 @@ def test_samples_are_found() -> None:
 
 
 def test_the_site_builds(tmp_path: Path) -> None:
-    """As `make docs`: every link leads somewhere, every name in the reference exists."""
+    """As `make docs`: every link leads somewhere."""
     command = [sys.executable, "-m", "mkdocs", "build", "--strict", "--site-dir", str(tmp_path)]
     done = run(command, ROOT, NO_MKDOCS_2_WARNING="1")
     assert done.returncode == 0, done.stderr
