@@ -20,9 +20,10 @@ plugins:
   - search
   - offline
 
+extra_css: [theme/tables.css]
 extra:
   # Search in a site that is opened from disk; `offline` would fetch this script from elsewhere.
-  polyfills: [scripts/iframe-worker.js]
+  polyfills: [theme/iframe-worker.js]
 
 markdown_extensions:
   - admonition

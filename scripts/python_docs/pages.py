@@ -76,7 +76,8 @@ class _Writer:
     def _class(self, entry: Entry, source: griffe.Class) -> Iterator[str]:
         own, kind = members(entry, self._entries), _imported(source)
         path, constructor = f"{entry.module}.{entry.name}", own.get("__init__")
-        if entry.module and constructor and self._can_be_called(constructor):
+        is_options = kind.__base__ is Options
+        if entry.module and constructor and not is_options and self._can_be_called(constructor):
             yield from self._item(f"class {path}", constructor, description(source))
         else:
             yield entry.module and _code(f"class {path}")
@@ -85,7 +86,7 @@ class _Writer:
         # Some classes define the other kind of `with` only to explain the mistake.
         works = [n for n in PROTOCOLS if n in own and own[n].is_function and _is_typed(own[n])]
         yield f"Works with {', '.join(PROTOCOLS[name] for name in works)}." if works else ""
-        if issubclass(kind, Options) and kind.__base__ is Options:
+        if is_options:
             yield table(("option", "type", "default", "meaning"), _options(kind, source))
             return
         if issubclass(kind, EtcdError) and kind is not EtcdError:
