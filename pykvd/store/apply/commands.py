@@ -130,6 +130,16 @@ _PARSERS: dict[int, tuple[Command, Callable[[bytes], Request]]] = {
 _PARSERS[Command.PUT] = (Command.PUT, decode_put)
 _PARSERS[Command.DELETE_RANGE] = (Command.DELETE_RANGE, decode_delete)
 _PARSERS[Command.TXN] = (Command.TXN, decode_brief_txn)
+_PARSERS |= {
+    each | ENVELOPED: _PARSERS[each]
+    for each in (
+        Command.PUT,
+        Command.DELETE_RANGE,
+        Command.TXN,
+        Command.LEASE_GRANT,
+        Command.LEASE_REVOKE,
+    )
+}
 
 
 def _unknown(kind: int) -> NoReturn:
@@ -175,7 +185,7 @@ def decode_commands(
         caller: Identity | None = None
         if kind & _SIGNED:
             caller, offset = Identity.decode(data, offset)
-        command, parse = _PARSERS.get(kind & (ENVELOPED - 1)) or _unknown(kind)
+        command, parse = _PARSERS.get(kind & ~_SIGNED) or _unknown(kind)
         if kind & ENVELOPED:
             write = WriteRequest.FromString(data[offset:end])
             yield command, parse(write.request), caller, write

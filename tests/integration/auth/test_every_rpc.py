@@ -5,6 +5,7 @@ the same everywhere. What is not in the table fails `test_the_table_is_whole`.
 `test_every_way` runs the table through workers, JSON and proxies.
 """
 
+import os
 import time
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
@@ -14,8 +15,10 @@ import grpc
 import pytest
 from google.protobuf.message import Message
 
+from pykvd.common.methods import IDENTIFIED, WRITES_BEGIN
 from pykvd.pb import migration_pb2, pykvd_pb2, quota_pb2, v3election_pb2, v3lock_pb2
 from pykvd.pb import rpc_pb2 as rpc
+from pykvd.pb.writes_pb2 import BeginRequest, Ticket, WriteRequest
 from tests.harness import (
     PYKVD,
     Client,
@@ -46,6 +49,7 @@ INVALID_TOKEN = Failure("UNAUTHENTICATED", "etcdserver: invalid auth token")
 OLD_TOKEN = Failure("INVALID_ARGUMENT", "etcdserver: revision of auth store is old")
 KEY, VOTE = b"not-yours", b"not-your-vote"
 LEADER = v3election_pb2.LeaderKey(name=KEY, key=KEY + b"/1", rev=1, lease=1)
+BEGIN = Method(WRITES_BEGIN, BeginRequest, Ticket)
 
 Outcome = Failure | None
 Do = Callable[[Client, Metadata], Outcome]
@@ -68,6 +72,19 @@ def unary(method: Method[Any, Any], request: Message | None = None, **rest: Any)
         return answer if isinstance(answer, Failure) else None
 
     return Row(method.path, act, **rest)
+
+
+def identified(method: Method[Any, Any], request: Message, **rest: Any) -> Row:
+    """The same write in an envelope."""
+    path = IDENTIFIED[method.path]
+
+    def act(client: Client, who: Metadata) -> Outcome:
+        wait_until(lambda: client.call(BEGIN).epoch, "level 4")
+        write = WriteRequest(epoch=client.call(BEGIN).epoch, writer=os.urandom(16))
+        write.request = request.SerializeToString()
+        return made(path, write, rpc.LeaseRevokeResponse).act(client, who)
+
+    return Row(path, act, **rest)
 
 
 def made(path: str, request: Message, reply: type[Message], **rest: Any) -> Row:
@@ -236,12 +253,18 @@ ROWS = [
         quota_pb2.QuotaListResponse,
         expected=None,
     ),
+    identified(methods.PUT, rpc.PutRequest(key=KEY)),
+    identified(methods.DELETE, rpc.DeleteRangeRequest(key=KEY)),
+    identified(methods.TXN, TXN),
+    identified(methods.GRANT, rpc.LeaseGrantRequest(TTL=60), expected=None),
+    identified(methods.REVOKE, rpc.LeaseRevokeRequest(ID=404), expected=NO_LEASE),
     made("/pykvdpb.Tree/Names", pykvd_pb2.NamesRequest(prefix=KEY), pykvd_pb2.NamesResponse),
     made("/pykvdpb.Timeline/History", pykvd_pb2.HistoryRequest(key=KEY), pykvd_pb2.HistoryResponse),
     made("/pykvdpb.Timeline/Deleted", pykvd_pb2.DeletedRequest(key=KEY), pykvd_pb2.DeletedResponse),
 ]
 #: About the server itself, before any rights.
 OPEN = {
+    WRITES_BEGIN,
     "/grpc.health.v1.Health/Check",
     "/grpc.health.v1.Health/Watch",
     "/grpc.health.v1.Health/List",

@@ -50,6 +50,12 @@ IN_A_NAMESPACE = (
 )
 
 
+def has_route(way: Way, row: Row) -> bool:
+    if way in {Way.JSON, Way.WEBSOCKET}:
+        return row.path in PATHS
+    return way not in {Way.PROXY, Way.NAMESPACE} or not row.path.startswith("/pykvdpb.Writes/")
+
+
 def is_outside(way: Way, row: Row) -> bool:
     lists_alarms = row.path == methods.ALARM.path and row.expected is None
     inside = lists_alarms or any(name in row.path for name in IN_A_NAMESPACE)
@@ -61,8 +67,7 @@ class Table:
 
     def __init__(self, way_in: Entrance, client: Client, member: Client) -> None:
         self.way_in, self.client, self.member = way_in, client, member
-        as_json = way_in.way in {Way.JSON, Way.WEBSOCKET}
-        self.rows = [row for row in ROWS if not as_json or row.path in PATHS]
+        self.rows = [row for row in ROWS if has_route(way_in.way, row)]
 
     def check(self, who, column: str, client: Client | None = None) -> None:
         """Each row must have the outcome of a column."""

@@ -17,14 +17,14 @@ from pykvd.pb import rpc_pb2 as rpc
 from pykvd.pb import v3election_pb2 as election
 from tests.harness import PYKVD, Client, Failure, methods, wait_until
 from tests.harness.certificates import CertificateAuthority
-from tests.harness.json_channel import PATHS, replies
+from tests.harness.json_channel import replies
 from tests.harness.rpc import TIMEOUT
 from tests.harness.ways import Entrance, Way, entrance
 from tests.integration.auth import accounts
 from tests.integration.auth.served import served_paths
 from tests.integration.auth.test_certificates import Certified
 from tests.integration.auth.test_every_rpc import OPEN, ROWS
-from tests.integration.auth.test_every_way import is_outside
+from tests.integration.auth.test_every_way import has_route, is_outside
 from tests.integration.tls.processes import key_flags, secure
 from tests.unit.api.v3.secured import METHODS
 from tests.unit.api.v3.test_revocation import DOWNLOADS
@@ -228,8 +228,7 @@ def assert_all_refused(scene, who):
     way = scene.way_in.way
     for row in ROWS:
         needs_login = row.nobody and EMPTY in row.nobody.text
-        has_route = way not in {Way.JSON, Way.WEBSOCKET} or row.path in PATHS
-        if needs_login and has_route and not is_outside(way, row):
+        if needs_login and has_route(way, row) and not is_outside(way, row):
             refusal = row.act(scene.client, who)
             lists_alarms = row.path == methods.ALARM.path and row.expected is None
             if lists_alarms and scene.credential == "certificate":  # as a probe's does

@@ -12,12 +12,20 @@ from tests.harness import Client, free_port
 from tests.harness import methods as m
 from tests.integration.auth import accounts
 from tests.integration.auth.served import served_paths
-from tests.integration.auth.test_every_rpc import ROWS, VOTE, made, streamed, unary
+from tests.integration.auth.test_every_rpc import (
+    BEGIN,
+    ROWS,
+    VOTE,
+    identified,
+    made,
+    streamed,
+    unary,
+)
 from tests.integration.cluster.cluster import QUICK, clustered
 from tests.integration.cluster.requests import add, grant, promote
 
 FLAGS = (*QUICK, *accounts.FLAGS, "--strict-reconfig-check=false", "--max-learners=3")
-KEPT, REVOKED = 1, 2
+KEPT, REVOKED, REVOKED_ONCE = 1, 2, 3
 RENEWAL = rpc.LeaseKeepAliveRequest(ID=KEPT)
 FAULTS = ("kill", "kill in flight", "stop", "freeze")
 #: The requests of these methods in `ROWS` need no preparation, and change nothing.
@@ -62,9 +70,9 @@ def quota(verb, **fields):
 
 def prepare(client):
     """Make what the calls need, and return them. None of them depends on another."""
-    for lease in (KEPT, REVOKED):
+    for lease in (KEPT, REVOKED, REVOKED_ONCE):
         client.call(m.GRANT, rpc.LeaseGrantRequest(ID=lease, TTL=600))
-    for key in (b"deleted", b"unlocked", VOTE + b"/1"):
+    for key in (b"deleted", b"deleted once", b"unlocked", VOTE + b"/1"):
         client.call(m.PUT, rpc.PutRequest(key=key))
     for name in ("kept", "deleted", "granted"):
         accounts.add_user(client, name, "secret")
@@ -114,6 +122,12 @@ def prepare(client):
         unary(m.LEADER, v3election_pb2.LeaderRequest(name=VOTE)),
         quota("Set", prefix=b"new/", max_keys=1),
         quota("Delete", prefix=b"deleted/"),
+        unary(BEGIN),
+        identified(m.PUT, rpc.PutRequest(key=b"put")),
+        identified(m.DELETE, rpc.DeleteRangeRequest(key=b"deleted once")),
+        identified(m.TXN, rpc.TxnRequest(success=[{"request_put": {"key": b"txn"}}])),
+        identified(m.GRANT, rpc.LeaseGrantRequest(TTL=600)),
+        identified(m.REVOKE, rpc.LeaseRevokeRequest(ID=REVOKED_ONCE)),
         unary(m.HEALTH),
         unary(m.HEALTH_LIST),
         first_message(HEALTH_WATCH),
@@ -167,7 +181,7 @@ def test_every_method(cluster, fault):
         texts = {name_of(row): failure.text for row, failure in outcomes if failure}
         assert texts.keys() == REFUSED.keys(), texts
         assert all(re.search(REFUSED[name], text) for name, text in texts.items()), texts
-        assert counts(client) == (revision + 8, auth_revision + 9, leases, members)
+        assert counts(client) == (revision + 11, auth_revision + 9, leases, members)
 
 
 @pytest.mark.parametrize("fault", FAULTS)

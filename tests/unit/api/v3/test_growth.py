@@ -12,6 +12,7 @@ from pykvd.pb import auth_pb2, health_pb2, quota_pb2, reflection_pb2, v3election
 from pykvd.pb import pykvd_pb2 as pb
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.pb.migration_pb2 import FillRequest
+from pykvd.pb.writes_pb2 import BeginRequest, WriteRequest
 from pykvd.server.wiring import make_quota
 from pykvd.store.apply.commands import Command
 from tests.harness.steps import counting
@@ -108,6 +109,16 @@ class Member:
             receiver.closed()
         return call
 
+    def enveloped(self, request: Message, leases: int = 0) -> WriteRequest:
+        """A write with an identity, and with so many new leases."""
+        return WriteRequest(
+            epoch=self.node.applier.cluster.epoch,
+            writer=bytes(16),
+            sequence=self.node.applier.receipts.count + 1,
+            request=request.SerializeToString(),
+            leases=[{"ID": -1 - each, "TTL": 600} for each in range(leases)],
+        )
+
     def candidate(self, key: bytes, lease: int) -> dict[str, Any]:
         """The LeaderKey of a campaign that was won."""
         found = self.node.store.index.find(key)
@@ -128,13 +139,21 @@ KV, LEASE, CLUSTER = "/etcdserverpb.KV/", "/etcdserverpb.Lease/", "/etcdserverpb
 MAINTENANCE, AUTH = "/etcdserverpb.Maintenance/", "/etcdserverpb.Auth/"
 TIMELINE, OVERVIEW = "/pykvdpb.Timeline/", "/pykvdpb.Overview/"
 LOCK, ELECTION = "/v3lockpb.Lock/", "/v3electionpb.Election/"
-HEALTH = "/grpc.health.v1.Health/"
+HEALTH, WRITES = "/grpc.health.v1.Health/", "/pykvdpb.Writes/"
 REFLECTION = "/grpc.reflection.v1{}.ServerReflection/ServerReflectionInfo"
 
 UNARY: dict[str, Callable[[Member], Message]] = {
     KV + "Range": lambda _: rpc.RangeRequest(**FOLDER, sort_target="VALUE", sort_order="DESCEND"),
     KV + "Put": lambda on: rpc.PutRequest(key=b"put", value=bytes(100 * on.size)),
     KV + "Txn": lambda on: rpc.TxnRequest(success=puts(on.size)),
+    WRITES + "Begin": lambda _: BeginRequest(),
+    WRITES + "Put": lambda on: on.enveloped(UNARY[KV + "Put"](on)),
+    WRITES + "Txn": lambda on: on.enveloped(UNARY[KV + "Txn"](on), on.size),
+    WRITES + "DeleteRange": lambda on: on.enveloped(
+        rpc.DeleteRangeRequest(key=b"txn/", range_end=b"txn0", prev_kv=True)
+    ),
+    WRITES + "LeaseGrant": lambda on: on.enveloped(rpc.LeaseGrantRequest(ID=-1, TTL=600)),
+    WRITES + "LeaseRevoke": lambda on: on.enveloped(rpc.LeaseRevokeRequest(ID=-1)),
     LEASE + "LeaseGrant": lambda _: rpc.LeaseGrantRequest(TTL=600),
     LEASE + "LeaseTimeToLive": lambda _: rpc.LeaseTimeToLiveRequest(ID=HELD, keys=True),
     LEASE + "LeaseLeases": lambda _: rpc.LeaseLeasesRequest(),

@@ -1,6 +1,7 @@
 """Who may call each method: the permissions in the tables are enough, and each is needed."""
 
 import asyncio
+import os
 from unittest.mock import AsyncMock
 
 import pytest
@@ -83,7 +84,7 @@ def calls(service, names, **fields):
 
 
 FOR_ALL = {"Auth.Authenticate", "Auth.AuthStatus", "ServerReflection.ServerReflectionInfo"}
-FOR_ALL |= {"Health.Check", "Health.List", "Health.Watch"}
+FOR_ALL |= {"Health.Check", "Health.List", "Health.Watch", "Writes.Begin"}
 FOR_USERS = [
     *calls("Lease", "LeaseLeases"),
     *calls("Lease", "LeaseGrant", ID=9, TTL=600),
@@ -115,11 +116,14 @@ FOR_ROOT = [
     *calls("Auth", "RoleGrantPermission RoleRevokePermission"),
     *calls("Auth", "UserList RoleList AuthEnable AuthDisable"),
 ]
+#: `expect` also makes these calls in an envelope.
+ENVELOPED = {f"KV.{name}": f"Writes.{name}" for name in ("Put", "DeleteRange", "Txn")}
+ENVELOPED |= {f"Lease.{name}": f"Writes.{name}" for name in ("LeaseGrant", "LeaseRevoke")}
 
 
 def test_every_method_is_in_a_table():
     rows = OPERATIONS + ON_KEYS + FOR_USERS + FOR_ROOT
-    assert {row[0] for row in rows} | FOR_ALL == set(METHODS)
+    assert {row[0] for row in rows} | FOR_ALL | set(ENVELOPED.values()) == set(METHODS)
 
 
 @pytest.fixture
@@ -142,6 +146,13 @@ async def member(empty, monkeypatch):
 async def expect(member, caller, requests, expected):
     for method, fields in requests:
         assert verdict(await member.start(caller, method, **fields)) == expected, (method, fields)
+        # A lease can be granted or revoked only once.
+        works_twice = expected == OK and method.startswith("KV.")
+        if method in ENVELOPED and (works_twice or expected in (NO_LOGIN, INVALID, DENIED)):
+            request = getattr(rpc, METHODS[method].input_type.name)(**fields).SerializeToString()
+            envelope = {"epoch": member.node.applier.cluster.epoch, "writer": os.urandom(16)}
+            answer = await member.start(caller, ENVELOPED[method], request=request, **envelope)
+            assert verdict(answer) == expected, (ENVELOPED[method], fields)
 
 
 async def assert_needs(member, requests, needs):
