@@ -100,11 +100,11 @@ async def _adopt(
     loop = asyncio.get_running_loop()
     try:
         return (await loop.create_connection(lambda: protocol, sock=sock, **tls))[0]
-    except (OSError, asyncio.CancelledError):
+    finally:
         if not isinstance(loop, asyncio.BaseEventLoop):
-            # uvloop closes the descriptor without telling `sock`, which would close its next user.
+            # If this call or the first write fails, uvloop closes the descriptor without telling
+            # `sock`, which would close its next user.
             sock.detach()
-        raise
 
 
 def accepts_connections(place: str | tuple[str, int], timeout_s: float) -> bool:

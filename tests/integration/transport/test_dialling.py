@@ -3,6 +3,7 @@
 import asyncio
 import json
 import os
+import selectors
 import socket
 import threading
 import uuid
@@ -188,6 +189,23 @@ def test_a_silent_address_does_not_hold_back_the_news_of_a_crash(dns):
             peer(dns.name, port)
         with pytest.raises(ConnectionRefusedError):
             peer(dns.name, port, timeout=3600)
+
+
+def test_a_connection_that_is_reset_at_once_is_closed_only_once(monkeypatch):
+    connected = []
+
+    def stop_listening(sock):
+        connected.append(sock)
+        listener.close()
+        with selectors.DefaultSelector() as reset:
+            reset.register(sock, selectors.EVENT_READ)
+            assert reset.select(60)
+
+    monkeypatch.setattr("pykvd.common.racing.set_tcp_options", stop_listening)
+    with socket.create_server((GOOD, 0)) as listener:
+        peer(*listener.getsockname())
+    # A socket that kept its number would later close whichever file has that number then.
+    assert [sock.detach() for sock in connected] == [-1]
 
 
 def test_the_doctor_names_dns(dns, port):
