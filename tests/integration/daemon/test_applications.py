@@ -94,7 +94,8 @@ class Site:
         def enough():
             assert self.process.poll() is None
             nudge()
-            with suppress(OSError, HTTPException):
+            # Django's reloader may end between the headers and a body of unknown length.
+            with suppress(OSError, HTTPException, json.JSONDecodeError):
                 workers.update(a["worker"] for a in self.burst() if a["greeting"] == greeting)
             return len(workers.difference(besides)) >= count
 
