@@ -12,8 +12,8 @@ FORCE_ADVICE = "make an empty file force-new-cluster in its --data-dir and resta
 NO_DATA = "it has no data, and waits to join"
 #: The advice for a member whose --join reaches another cluster.
 TWO_CLUSTERS = (
-    "clusters are never merged. Correct `--join`, or choose one cluster, stop the members of the "
-    "other, move their data directories away and start them again"
+    "clusters are never merged. Correct `--join` (without it, `--initial-cluster`), or choose one "
+    "cluster, stop the members of the other, move their data directories away and start them again"
 )
 
 

@@ -1,8 +1,8 @@
 """Applies `startup_policy` to a member with data: before it votes or leads, and while it runs.
 
-The member asks the addresses of --join, and without a leader also the members that it knows. Its
-questions tell members without data that the cluster exists and where; the answers tell it where
-the others have moved.
+The member asks the addresses of --join, without a leader also the members that it knows, and while
+it has always been alone those of --initial-cluster. Its questions tell members without data that
+the cluster exists and where; the answers tell it where the others have moved.
 """
 
 from __future__ import annotations
@@ -78,6 +78,7 @@ class SplitBrainGuard:
         self._raft = raft
         self._committer = committer
         self._event_log = event_log
+        event_log.listing_flag = "--join" if config.join else "--initial-cluster"
         self._controls = controls
         self._config = config
         self._tls = tls
@@ -138,7 +139,8 @@ class SplitBrainGuard:
     def start(self) -> None:
         """Keep the member from campaigning until the rule allows it; call before its start."""
         if self._peers.network:
-            if self._heard is None and (self._config.join or self._recorded_urls()):
+            has_others = self._config.join or self._recorded_urls() or self._unmet_urls()
+            if self._heard is None and has_others:
                 self._abstain(_ASKING)
             self._task = asyncio.get_running_loop().create_task(self._run())
 
@@ -166,7 +168,9 @@ class SplitBrainGuard:
         await asyncio.sleep(max(0.0, until - self._now()))
 
     def _is_due(self, heard: startup_policy.PeerReports, asked: float) -> bool:
-        """Whether anything may have changed behind --join since the round at the time `asked`."""
+        """Whether anything may have changed at the addresses since the round at `asked`."""
+        if self._unmet_urls():
+            return True
         if not (self._config.join and self._survey and self._peers.network):
             return False
         members = self._local.membership.members.keys()
@@ -196,8 +200,14 @@ class SplitBrainGuard:
             return []
         return [str(url) for name in named.keys() - {self._config.name} for url in named[name]]
 
+    def _unmet_urls(self) -> list[str]:
+        """The same if this member has always been alone: they may be a cluster without it."""
+        membership = self._local.membership
+        return [] if len(membership.members) != 1 or membership.removed else self._initial_urls()
+
     async def _ask(self, more_urls: Sequence[str] = ()) -> None:
-        further = [] if self._local.leader else [*self._recorded_urls(), *more_urls]
+        unmet = self._unmet_urls()
+        further = unmet if self._local.leader else [*self._recorded_urls(), *more_urls, *unmet]
         if not (self._config.join or further):
             self._heard = startup_policy.PeerReports({})
             return
@@ -213,7 +223,7 @@ class SplitBrainGuard:
         self._event_log.other_clusters = [
             url
             for url, other in heard.standings
-            if url in self._survey.listed and startup_policy.is_another_cluster(own, other)
+            if url in (*self._survey.listed, *unmet) and startup_policy.is_another_cluster(own, other)
         ]
 
     def _note(self, own: startup_policy.MemberState, other: startup_policy.MemberState) -> None:

@@ -78,8 +78,9 @@ class EventLog:
         self.heard = 0
         #: Why this member starts no election; empty if it may.
         self.abstaining = ""
-        #: The addresses of --join at which another cluster answers.
+        #: The addresses at which another cluster answers, and the flag that lists them.
         self.other_clusters: list[str] = []
+        self.listing_flag = "--join"
         self._split = _Lasting()
 
     def _kept(self, text: str) -> str:
@@ -138,9 +139,9 @@ class EventLog:
         return "; ".join(texts)
 
     def warning(self) -> str:
-        """Describe other clusters behind --join; usually empty."""
-        urls = ", ".join(self.other_clusters)
-        return urls and f"--join reaches another cluster at {urls}; way out: {TWO_CLUSTERS}"
+        """Describe the other clusters; usually empty."""
+        urls, flag = ", ".join(self.other_clusters), self.listing_flag
+        return urls and f"{flag} reaches another cluster at {urls}; way out: {TWO_CLUSTERS}"
 
     def unreachable_seconds(self) -> dict[int, float]:
         """For how long each unreachable member has been so, at most since this member's start."""

@@ -62,6 +62,44 @@ def test_an_unwritten_store_joins_a_dead_host_shows_and_a_written_store_raises(p
         assert stored(path / "own") == {}
 
 
+def named_pair():
+    urls = {name: f"http://127.0.0.1:{free_port()}" for name in "ab"}
+    both = ",".join(f"{name}={url}" for name, url in urls.items())
+    return [
+        pykvd.Config(
+            name=name, listen_peer_urls=url, initial_advertise_peer_urls=url, initial_cluster=both
+        )
+        for name, url in urls.items()
+    ]
+
+
+def test_initial_cluster_takes_an_unwritten_store_and_refuses_a_written_one(path):
+    hosts, two = [path / name for name in "ab"], named_pair()
+    with ExitStack() as stack:
+        script = stack.enter_context(pykvd.open(hosts[0], timeout=60))
+        first, second = open_all(stack, hosts, two)
+        first.put("k", "v")
+        assert script.get("k")
+        second.wait_stopped()
+        own = stack.enter_context(pykvd.open(path / "own", timeout=60))
+        own.put("own", "v")
+        with pytest.raises(pykvd.OpenError, match=f"initial_cluster .* move {path}/own away"):
+            stack.enter_context(pykvd.open(path / "own", two[1]))
+        assert own.get("own")
+
+
+def test_a_lone_store_grows_into_its_initial_cluster(path):
+    own, other = named_pair()
+    with pykvd.open(path, replace(own, initial_cluster=f"a={own.listen_peer_urls[0]}")) as db:
+        db.put("k", "v")
+    with pykvd.open(path, own, timeout=60) as db:
+        db.cluster.add([str(other.listen_peer_urls[0])])
+        added = replace(other, initial_cluster_state="existing")
+        with pykvd.serve(added, port=None, data_dir=path.with_name("b")) as server:
+            assert server.client().get("k")
+            db.put("k", "on both")
+
+
 @pytest.mark.long
 def test_a_lone_store_ends_when_the_cluster_appears(path):
     own, other = configs(2)
