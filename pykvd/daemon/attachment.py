@@ -22,6 +22,7 @@ from pykvd.common.held import Holder
 from pykvd.common.unix_sockets import connect_unix
 from pykvd.common.version import VERSION
 from pykvd.daemon import spawning
+from pykvd.daemon.changes import in_cluster
 from pykvd.daemon.holdings import Holdings
 from pykvd.daemon.location import check_owner, directory_named, make_home
 from pykvd.daemon.protocol import LINGER_S, Files, Hello, OpenError, send, stored_settings
@@ -54,7 +55,7 @@ class Attachment:
         self.endpoint = f"unix://{self.files.socket}"
         self._hello = hello._replace(step="return", directory=self.files.directory)
         self._connections: list[socket.socket] = []
-        self._closed = False
+        self._closed = self._was_alone = False
         self._backoff = (-math.inf, "")
         self._supervisor_pid = 0
         weakref.finalize(self, _close_all, self._connections).atexit = False
@@ -89,11 +90,14 @@ class Attachment:
     def _hold_store(self) -> None:
         self._holder.hold(self.files.directory)
         self._store.hold(Path(self.files.directory, "member", "db"))
+        self._was_alone = not in_cluster(stored_settings(self.files))
 
     def _check_store(self) -> None:
         """Keys, revisions and leases that the client knows mean nothing in another store."""
-        if self._store.loss() and stored_settings(self.files).get("join"):
-            self._store.close()  # it gets the keys from the others
+        if self._store.loss():
+            settings = stored_settings(self.files)
+            if settings.get("join") or (self._was_alone and in_cluster(settings)):
+                self._store.close()  # it gets the keys from the others
         if loss := self._holder.loss() or self._store.loss():
             raise OpenError(f"{loss}: open the directory again")
 
