@@ -17,7 +17,7 @@ from pykvd.common.formats import NewerFormatError
 from pykvd.server.bootstrap import ForgottenError, directory_of
 from pykvd.store.archive import ArchiveError
 from pykvd.store.archive.objects import Archive
-from pykvd.store.datadir.known_cluster import KnownCluster
+from pykvd.store.datadir.known_cluster import KnownCluster, OldCopy
 from pykvd.store.datadir.storage import Identity
 from pykvd.store.membership import Member
 from pykvd.store.mvcc.backend.environment import latest
@@ -57,7 +57,8 @@ def advise(config: Config, error: DamagedError, members: Sequence[Member] = ()) 
             f"{FORCE_ADVICE}"
         )
         if error.cause is Cause.RESTORED:
-            forget = _typed("rm", str(KnownCluster(directory.member).path))
+            memory = OldCopy if OldCopy(directory.member).path.exists() else KnownCluster
+            forget = _typed("rm", str(memory(directory.member).path))
             otherwise = (
                 "only to take all members back to the backup, and lose all later writes: stop the "
                 f"others, `{forget}`, start this member, and add them to it without data"

@@ -12,11 +12,13 @@ import json
 from typing import TYPE_CHECKING, NamedTuple
 
 from pykvd.cluster.autopilot import startup_policy
+from pykvd.common import durable
 from pykvd.common.errors import Code, Failure, RpcError
 from pykvd.common.logs import get_logger
 from pykvd.common.timer_coalescing import on_beat
 from pykvd.server.addresses import advertised
 from pykvd.server.bootstrap import ASKING_TIMEOUT, refusal_of
+from pykvd.store.datadir.directory import RESTORED_ALONE
 from pykvd.store.datadir.known_cluster import KnownCluster, OldCopy
 from pykvd.store.datadir.storage import BOOTSTRAP_ENTRY
 
@@ -96,6 +98,8 @@ class SplitBrainGuard:
         self._old_copy = OldCopy(local.directory)
         if config.force_new_cluster:
             self._old_copy.forget()
+            (local.directory / RESTORED_ALONE).unlink(missing_ok=True)
+        self._was_restored_alone = (local.directory / RESTORED_ALONE).exists()
         self._memory = KnownCluster(local.directory) if self._is_blank else self._old_copy
         self._remembered = self._memory.refusal()
         self._at_start = self._present()
@@ -127,6 +131,7 @@ class SplitBrainGuard:
             if isinstance(decision, startup_policy.Stop):
                 raise self._end(decision) or Failure.STOPPED.error()
             if not isinstance(decision, startup_policy.Wait):
+                self._note_lone_restore()
                 self._is_blank, self._memory = False, self._old_copy
                 return
             waited = self._now() - self._begun
@@ -135,6 +140,13 @@ class SplitBrainGuard:
                 _log.warn(decision.reason, no_answer=silent)
                 silence = waited + min(waited, SILENCE_MAX)
             await asyncio.sleep(min(max(BLANK_INTERVAL, waited / 10), INTERVAL))
+
+    def _note_lone_restore(self) -> None:
+        """Its old cluster may only be down, and its first entry ends all signs of the restore."""
+        is_restored = not (self._is_fresh or self._config.force_new_cluster)
+        if is_restored and self._local.alone and (self._config.join or self._initial_urls()):
+            durable.write_file(self._local.directory / RESTORED_ALONE, b"")
+            self._was_restored_alone = True
 
     def start(self) -> None:
         """Keep the member from campaigning until the rule allows it; call before its start."""
@@ -297,6 +309,7 @@ class SplitBrainGuard:
             is_fresh=self._is_fresh,
             remembered=self._remembered,
             name=self._config.name,
+            was_restored_alone=self._was_restored_alone,
         )
         known = {f"{each:x}": other for each, other in self._known.items()}
         answers = self._heard.answers if self._heard else {}

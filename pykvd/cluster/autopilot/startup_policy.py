@@ -88,6 +88,8 @@ class Data(NamedTuple):
     remembered: str = ""
     """Why it must not run, from what it has heard before this start."""
     name: str = ""
+    was_restored_alone: bool = False
+    """Whether it began as a restored cluster of one, although its flags named others."""
 
 
 class PeerReports(NamedTuple):
@@ -169,6 +171,11 @@ def decide(disk: Empty | Data, heard: PeerReports) -> Decision:
     own = disk.standing
     same_id = [each for _, each in heard.standings if each.cluster_id == own.cluster_id]
     decision = _blank(disk, heard, same_id) if disk.is_blank else _with_entries(disk, same_id)
+    if disk.was_restored_alone and len(own.members) == 1 and not own.removed:
+        predecessor = _in_working_cluster(disk, heard)
+        # A cluster that has never seen it run is a new one, without the data.
+        if predecessor and predecessor[0].started:
+            return Stop(Cause.RESTORED, *predecessor)
     if disk.remembered and not isinstance(decision, Stop):
         return Stop(Cause.REMEMBERED, _itself(own), own)
     must_listen = disk.joins and not disk.is_fresh and heard.seconds < LISTEN

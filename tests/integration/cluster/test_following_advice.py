@@ -157,6 +157,30 @@ def test_one_restored_member_of_three_is_replaced(backup):
         assert get(cluster["n3"], b"key") == b"newer"
 
 
+def test_one_restored_member_stops_when_the_others_return(backup):
+    with clustered() as cluster:
+        grow(cluster)
+        *others, third = cluster
+        for member in cluster:
+            member.kill()
+        follow(f"`pykvctl snapshot restore {backup} --data-dir={third.data} --replace`")
+        third.start()
+        put(third, b"key", b"alone")
+        third.stop()
+        third.start()
+        cluster.start()
+        assert third.wait_exit(30) == 1
+        refusal = third.log()[-1]["error"]
+        assert "was restored alone" in refusal
+        for member in others:
+            member.kill()
+        with pytest.raises(ServerError, match="has an old copy"):
+            third.start()
+        follow(refusal.split("only to take all members back")[1])
+        third.start()
+        assert get(third, b"key") == b"alone"
+
+
 @pytest.mark.long
 def test_one_restored_member_with_join_serves_only_when_told_to(forming, backup):  # noqa: F811
     _, going_back = restore_one_of_three(forming, backup)

@@ -200,3 +200,15 @@ def test_a_restored_member_yields_only_to_a_majority_that_lists_it():
         assert decide(disk, heard(b=b, c=None)) == Serve()
         assert decide(disk, heard(b=running("b", "b", cluster_id=1))) == Serve()
     assert decide(no_entry(name="a"), heard(b=b, c=c)) == Wait(BESIDE_MAJORITY)
+
+
+def test_one_that_has_served_since_its_restore_yields_only_to_its_old_cluster():
+    old = running("b", cluster_id=1, leader=ID["b"])
+    alone = running("a", "a", addresses=((ID["a"], ("a",)),))
+    disk = Data(alone, (10, 2), name="a", was_restored_alone=True)
+    assert decide(disk, heard(b=old)).cause is Cause.RESTORED
+    assert decide(disk._replace(was_restored_alone=False), heard(b=old)) == Serve()
+    for grown in (running("a", "ad"), running("a", "a", removed="d")):
+        assert decide(disk._replace(standing=grown), heard(b=old)) == Serve()
+    for other in (old._replace(leader=0), old._replace(members=blank("b").members)):
+        assert decide(disk, heard(b=other)) == Serve()
