@@ -235,7 +235,8 @@ class SplitBrainGuard:
         self._event_log.other_clusters = [
             url
             for url, other in heard.standings
-            if url in (*self._survey.listed, *unmet) and startup_policy.is_another_cluster(own, other)
+            if url in (*self._survey.listed, *unmet)
+            and startup_policy.is_another_cluster(own, other)
         ]
 
     def _note(self, own: startup_policy.MemberState, other: startup_policy.MemberState) -> None:

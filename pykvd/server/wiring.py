@@ -109,5 +109,12 @@ def make_split_brain_guard(
 def source_of(node: Node) -> Source:
     """The parts that an archiver reads."""
     return Source(
-        node.local, node.applier, node.committer, node.sweeper, node.raft, node.reads, node.batches
+        node.local,
+        node.applier,
+        node.committer,
+        node.sweeper,
+        node.raft,
+        node.reads,
+        node.batches,
+        node.peers,
     )

@@ -6,12 +6,15 @@ A follower that never finds it uses a different object store, and would split th
 from pykvd.cluster.archiver.archive_formats import history_of
 from pykvd.cluster.archiver.archive_state import Trouble
 from pykvd.cluster.archiver.archive_writer import Parts, own_histories
+from pykvd.common.errors import Code, RpcError
 from pykvd.common.logs import get_logger
 from pykvd.store.archive.catalog import Catalog
 from pykvd.store.archive.names import Name
 
 UNSHARED = "this member does not see the leader's backups: do all members share --backup-to?"
-#: Checks within which the leader must have archived a revision.
+#: The peer call for the last revision that a member has uploaded, in decimal; 0 for none.
+ARCHIVED = "archived-revision"
+#: Checks within which a listing must show that revision.
 LOOKS = 3
 
 _log = get_logger("backup")
@@ -24,7 +27,7 @@ class TipFinder:
         self._source, self._archive, _, self._state, self._run = parts
         self._interval_s = interval_s
         self._unseen = Trouble(self._state)
-        #: This member's revision at the last checks, the oldest first.
+        #: The leader's archived revision at the last checks, the oldest first.
         self._revisions: list[int] = []
 
     def start_over(self) -> None:
@@ -42,8 +45,8 @@ class TipFinder:
 
     async def look(self, base: Name | None) -> Name | None:
         """Warn if the leader's backups are not there; returns the new base. Raises StoreError."""
-        local, revision = self._source.local, self._source.applier.store.revision
-        self._revisions = [*self._revisions, revision][-LOOKS:] if local.leader else []
+        local, revision = self._source.local, await self._archived_revision()
+        self._revisions = [*self._revisions, revision][-LOOKS:] if revision else []
         # With a long lag, or without logs, any object of this cluster will do.
         is_due = self._revisions and self._state.allowed_age < self._interval_s
         wanted = self._revisions[0] if is_due else 0
@@ -55,6 +58,15 @@ class TipFinder:
         if len(self._revisions) == LOOKS and self._unseen.begin(UNSHARED):
             _log.warn(UNSHARED)
         return base
+
+    async def _archived_revision(self) -> int:
+        """Only the leader can tell a slow upload from one to another place; 0 if it is unknown."""
+        source = self._source
+        try:
+            return int(await source.peers.ask_leader(ARCHIVED, b"")) if source.local.leader else 0
+        except RpcError as error:
+            # Releases up to 0.5, and a leader without --backup-to, do not know the call.
+            return source.applier.store.revision if error.code == Code.UNIMPLEMENTED else 0
 
     async def _list(self, since: Name | None) -> Catalog:
         def work() -> Catalog:

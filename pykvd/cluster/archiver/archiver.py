@@ -16,7 +16,7 @@ from pykvd.cluster.archiver import archive_writer
 from pykvd.cluster.archiver.archive_check import Inspector, Verdict
 from pykvd.cluster.archiver.archive_formats import history_of
 from pykvd.cluster.archiver.archive_state import ArchiveState, Attempts, Trouble
-from pykvd.cluster.archiver.archive_tip import TipFinder
+from pykvd.cluster.archiver.archive_tip import ARCHIVED, TipFinder
 from pykvd.cluster.archiver.archive_writer import Parts, Run, Writer
 from pykvd.cluster.archiver.change_feed import ChangeFeed
 from pykvd.cluster.archiver.change_journal import Journal
@@ -97,6 +97,7 @@ class Archiver:
         self._checks = Attempts("check the archive", "checking the archive", self.state)
         #: The newest moment cannot be restored.
         self._broken = Trouble(self.state)
+        source.peers.serve(ARCHIVED, self._answer_archived)
 
     def _clock(self) -> float:
         return self._local.machine.elapsed_ns() / _NS
@@ -191,6 +192,10 @@ class Archiver:
                 self._spawn(Job.LOG, partial(self._archive_changes, writer))
         if self._base and now >= self._check_due:
             self._spawn(Job.CHECK, partial(self._check, writer))
+
+    async def _answer_archived(self, _request: bytes) -> bytes:
+        tip = self._writer.tip if self._writer else None
+        return b"%d" % (tip.revision if tip else self._base.last if self._base else 0)
 
     def _needs_snapshot(self, writer: Writer) -> bool:
         now = self._clock()

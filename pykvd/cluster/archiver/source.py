@@ -3,6 +3,7 @@
 from typing import NamedTuple
 
 from pykvd.cluster.node.local_member import LocalMember
+from pykvd.cluster.node.peers import Peers
 from pykvd.cluster.node.read.local_reads import LocalReads
 from pykvd.cluster.node.write.batches import Batches
 from pykvd.raft import RawNode
@@ -21,3 +22,4 @@ class Source(NamedTuple):
     raft: RawNode
     reads: LocalReads
     batches: Batches
+    peers: Peers

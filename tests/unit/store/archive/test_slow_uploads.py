@@ -10,8 +10,10 @@ import pytest
 from pykvd.backup.restore_point import Moment
 from pykvd.cluster.archiver import archive_state, backlog, change_journal, spilling, spool
 from pykvd.cluster.archiver.archive_check import Inspector, Verdict
+from pykvd.cluster.archiver.archive_tip import LOOKS, UNSHARED, TipFinder
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.store.archive import StoreError
+from pykvd.store.archive.objects import Archive
 from tests.harness import eventually
 from tests.unit.store.archive.cluster import LAG_S, Member, MemoryStore
 from tests.unit.store.archive.test_archiver import put, whole
@@ -214,3 +216,29 @@ async def test_a_new_leader_counts_only_what_can_be_restored(tmp_path, monkeypat
         state = member.archiver.state
         await eventually(lambda: state.last_snapshot)
         assert state.restorable_age >= 2000
+
+
+async def followers_error(member, store):
+    """What a member with this store reports, if `member` is its leader."""
+    state = archive_state.ArchiveState(lambda: 0, member.time_ns, LAG_S)
+    finder = TipFinder(member.archiver._parts._replace(archive=Archive(store), state=state), 1)
+    for _ in range(LOOKS):
+        await finder.look(None)
+    return state.error
+
+
+async def test_a_follower_misses_only_what_the_leader_has_uploaded(tmp_path):
+    async with uploading(tmp_path) as (member, store):
+        assert not await followers_error(member, store)
+        store.open.set()
+        await member.archived()
+        store.open.clear()
+        await member.do(rpc.PutRequest(key=b"k"))
+        assert not await followers_error(member, store)
+        copy = MemoryStore()
+        copy.objects = dict(store.objects)
+        store.open.set()
+        await member.archived()
+        assert await followers_error(member, copy) == UNSHARED
+        member.node.peers._answers.clear()  # as a leader of 0.5
+        assert await followers_error(member, copy) == UNSHARED
