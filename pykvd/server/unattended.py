@@ -68,6 +68,7 @@ class UnattendedTasks(PeriodicTask):
 
     async def _check(self) -> None:
         if self._leases:
+            self._leases.catch_up(asyncio.get_running_loop().time())
             self._leases.check()
 
     def stop(self) -> None:

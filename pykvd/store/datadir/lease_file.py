@@ -8,15 +8,13 @@ out, and those leases run from the time that the log has.
 
 import json
 import os
-import time
 from collections.abc import Callable, Mapping
 from contextlib import suppress
-from functools import cache
 from pathlib import Path
 from struct import Struct
-from typing import NamedTuple
 
 from pykvd.common import durable, formats
+from pykvd.store.datadir.host_time import Time, host_time
 from pykvd.store.lessor import Lease, Lessor
 
 #: A lease, and the uptime at which it ends. Records are aligned, so none spans two sectors.
@@ -25,35 +23,13 @@ RECORD = Struct(">qd")
 SPARE_RECORDS = 1 << 16
 #: Seconds by which the wall clock may move against the uptime before that is recorded.
 DRIFT_S = 0.1
-_UPTIME = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
-
-
-class Time(NamedTuple):
-    """Uptimes can be compared if their `boot` is the same, and not empty."""
-
-    boot: str
-    uptime: float
-    wall: float
-
-
-@cache
-def _boot() -> str:
-    words = []
-    with suppress(OSError):
-        for name in ("sys/kernel/random/boot_id", "self/timens_offsets"):
-            words += Path("/proc", name).read_text().split()
-    return " ".join(words)
-
-
-def _now() -> Time:
-    return Time(_boot(), time.clock_gettime(_UPTIME), time.time())
 
 
 class LeaseFile:
     """The file for one start, in the Raft `term`, of the store with the identity `store`."""
 
     def __init__(
-        self, path: Path, lessor: Lessor, store: str, term: int, now: Callable[[], Time] = _now
+        self, path: Path, lessor: Lessor, store: str, term: int, now: Callable[[], Time] = host_time
     ) -> None:
         self._path = path
         self._lessor = lessor
@@ -61,6 +37,8 @@ class LeaseFile:
         self._term = term
         self._now = now
         self._ends: dict[int, float] = {}
+        #: The ends by a right wall clock, of leases that were not renewed since a reboot.
+        self._wall_ends: dict[int, float] = {}
         #: The time in the first line; None while there is no file of this start.
         self._saved: Time | None = None
         self._has_failed = False
@@ -76,17 +54,35 @@ class LeaseFile:
             if (head["format"], head["store"], head["term"]) != expected:
                 return {}
             then, now = Time(*head["time"]), self._now()
-            uptime, doubtful = now.uptime, 0
-            if not now.boot or now.boot != then.boot:
-                uptime, doubtful = then.uptime + max(0, now.wall - then.wall), int(head["renewed"])
+            uptime = then.uptime + now.since(then)
+            doubtful = 0 if now.is_same_boot(then) else int(head["renewed"])
         except (OSError, ValueError, LookupError, TypeError):
             return {}
         ends = dict(RECORD.iter_unpack(records[: len(records) - len(records) % RECORD.size]))
-        return {
+        left = {
             lease.id: min(lease.remaining or lease.ttl, ends[lease.id] - uptime)
             for lease in self._lessor.leases.values()
             if lease.id in ends and lease.ttl > doubtful
         }
+        if then.is_synced and not (now.is_synced or now.is_same_boot(then)):
+            self._wall_ends = {each: ends[each] - then.uptime + then.wall for each in left}
+        return left
+
+    def catch_up(self, lessor_now: float) -> None:
+        """Call it regularly: deducts the time of a reboot once the wall clock is synchronised."""
+        if not (self._wall_ends and (now := self._now()).is_synced):
+            return
+        ends, self._wall_ends, lessor = self._wall_ends, {}, self._lessor
+        left = {
+            each: ends[each] - now.wall
+            for each in ends.keys() & self._ends.keys() & lessor.leases.keys()
+            if max(0, ends[each] - now.wall) < self._ends[each] - now.uptime
+        }
+        lessor.on_started = None  # these are no renewals
+        lessor.resume(left, lessor_now)
+        lessor.on_started = self._started
+        self._ends |= {each: now.uptime + seconds for each, seconds in left.items()}
+        self.save()
 
     def follow(self, left: Mapping[int, float]) -> None:
         """Record the present leases, of which some have `left` seconds, and all later changes."""
@@ -97,6 +93,7 @@ class LeaseFile:
         self.save()
 
     def _started(self, lease: Lease) -> None:
+        self._wall_ends.pop(lease.id, None)
         is_renewal = lease.id in self._ends
         end = self._ends[lease.id] = self._now().uptime + lease.ttl
         if self._has_failed:
@@ -123,7 +120,8 @@ class LeaseFile:
         """Call it regularly: saves again after a failure, or if the wall clock was set."""
         now = self._now()
         then = self._saved or now
-        if self._has_failed or abs(now.wall - then.wall - (now.uptime - then.uptime)) > DRIFT_S:
+        drift = abs(now.wall - then.wall - (now.uptime - then.uptime))
+        if self._has_failed or drift > DRIFT_S or now.is_synced != then.is_synced:
             self.save()
 
     def save(self, renewed: int = 0) -> None:

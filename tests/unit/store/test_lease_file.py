@@ -3,7 +3,8 @@
 import pytest
 
 from pykvd.store.datadir import lease_file
-from pykvd.store.datadir.lease_file import LeaseFile, Time
+from pykvd.store.datadir.host_time import Time
+from pykvd.store.datadir.lease_file import LeaseFile
 from pykvd.store.lessor import Lessor
 
 DAY = 86400
@@ -27,11 +28,16 @@ class Host:
         return left
 
     def wait(self, seconds, step=0):
-        boot, uptime, wall = self.time
-        self.time = Time(boot, uptime + seconds, wall + seconds + step)
+        boot, uptime, wall, is_synced = self.time
+        self.time = Time(boot, uptime + seconds, wall + seconds + step, is_synced)
 
-    def reboot(self, seconds):
-        self.time = Time(f"after {self.time.boot}", 9e6, self.time.wall + seconds)
+    def sync(self, is_synced):
+        self.time = self.time._replace(is_synced=is_synced)
+        self.file.catch_up(0)
+        self.file.check()
+
+    def reboot(self, seconds, uptime=9e6, is_synced=None):
+        self.time = Time(f"after {self.time.boot}", uptime, self.time.wall + seconds, is_synced)
 
 
 @pytest.fixture
@@ -56,6 +62,27 @@ def test_a_reboot_counts_by_the_wall_clock(host, seconds, counted):
     host.file.save()
     host.reboot(seconds)
     assert host.start() == {TOKEN: DAY - 10 - counted, LOCK: 50 - counted}
+
+
+@pytest.mark.parametrize(
+    ("before", "after", "counted"),
+    [(True, False, 7), (False, True, 7), (True, True, 900), (False, False, 900), (True, None, 900)],
+)
+def test_a_host_with_a_time_service_trusts_only_that(host, before, after, counted):
+    host.sync(before)
+    host.reboot(900, 7, after)
+    assert host.start()[TOKEN] == DAY - counted
+
+
+def test_the_time_of_a_reboot_is_deducted_once_the_clock_is_right(host):
+    host.sync(True)
+    host.reboot(900 + DAY, 7, False)
+    host.start()
+    host.lessor.renew(LOCK, 0)
+    host.wait(0, -DAY)
+    host.sync(True)
+    assert [host.lessor.remaining(each, 0) for each in (TOKEN, LOCK)] == [DAY - 900, 60]
+    assert host.start() == {TOKEN: DAY - 900, LOCK: 60}
 
 
 def test_a_clock_that_was_set_before_a_power_cut_ends_nothing(host):
