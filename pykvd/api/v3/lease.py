@@ -192,6 +192,8 @@ class LeaseService:
         goes through the log too.
         """
         ttl = self._lessor.renew(lease_id, self._now())
+        while ttl and (covers := self._local.covers_renewal) and not await covers(lease_id):
+            ttl = self._lessor.renew(lease_id, self._now())  # the holder waits for a stalled disk
         lease = self._lessor.leases.get(lease_id)
         if not ttl or lease is None or not (lease.recorded or self._lessor.frozen):
             return ttl
@@ -330,7 +332,9 @@ class _KeepAlive:
             self._permit(lease_id)
         now = self._now()
         lease = lessor.leases.get(lease_id) if self._local.renews_leases(now) else None
-        if lease is not None and not (lease.recorded or lessor.frozen):
+        if lease is not None and not (
+            lease.recorded or lessor.frozen or self._local.covers_renewal
+        ):
             answer = start + _lasting(lessor.renew(lease_id, now))
             if self._renewals:
                 self._renewals.append(_Renewal(answer, is_whole=True))

@@ -13,7 +13,7 @@ from pykvd.store.datadir.committer import Committer
 from pykvd.store.datadir.storage import Storage
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Awaitable, Callable
 
 
 class LocalMember:
@@ -60,6 +60,8 @@ class LocalMember:
         self.removed = self.member_id in self.membership.removed
         #: Called about once a second while there is `corruption`.
         self.while_corrupt: list[Callable[[], None]] = []
+        #: `LeaseFile.covers`, if this member keeps such a file.
+        self.covers_renewal: Callable[[int], Awaitable[bool]] | None = None
         self.configured(storage.conf_state)
 
     def configured(self, state: ConfState) -> None:
