@@ -52,7 +52,7 @@ class UnattendedTasks(PeriodicTask):
 
     async def start(self) -> None:
         """Call it after the node has started, and before clients can see or renew a lease."""
-        self._room.start()
+        await self._room.start()
         node = self._node
         if node.peers.network:
             return  # the cluster's leader has the clocks
@@ -63,6 +63,7 @@ class UnattendedTasks(PeriodicTask):
             left = {each.id: (each.remaining or each.ttl) - down for each in lessor.leases.values()}
         lessor.resume(left, asyncio.get_running_loop().time())
         self._leases.follow(left)
+        node.local.covers_renewal = self._leases.covers
         self._every(CHECK_S, self._check)
         await node.lease_keeper.expire_all()
 
@@ -76,4 +77,4 @@ class UnattendedTasks(PeriodicTask):
         super().stop()
         self._room.stop()
         if self._leases:
-            self._leases.save()
+            self._leases.stop()

@@ -56,12 +56,14 @@ class MigrationService:
         request = decode(FillRequest, payload)
         caller = self._access.require_admin(call, "fill")
         self._feature_level.require(Level.V0_3)
-        self._quota.check(len(request.data))
+        fits = self._quota.admit(len(request.data))
         self._proposals.admission.check_size(payload, caller)
         most = self._proposals.admission.largest
         response = FillResponse(max_data_bytes=max(most // 2, most - _ENVELOPE_BYTES))
 
         async def work() -> None:
+            if not fits:
+                await self._quota.make_room(len(request.data))
             header = await self._proposals.execute(Command.FILL, request, caller, call)
             call.reply(header + response.SerializeToString())
 

@@ -1,4 +1,4 @@
-"""A write that waits while history is dropped for it."""
+"""A write that waits while history is dropped, or disk space reserved, for it."""
 
 from collections.abc import Callable
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import math
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING
 
 from pykvd.cluster.maintenance.periodic import PeriodicTask
@@ -17,6 +17,8 @@ from pykvd.store.apply.commands import Command
 from pykvd.store.datadir.reserve import free_bytes
 
 if TYPE_CHECKING:
+    from collections.abc import Iterator
+
     from pykvd.cluster.node.local_member import LocalMember
     from pykvd.cluster.node.write.proposals import Proposals
     from pykvd.store.apply.applier import Applier
@@ -33,7 +35,7 @@ DISK_SHARE = 0.5
 SMALL_BYTES = 16 << 20
 #: Disk space is reserved for this many bytes of writes at a time.
 CREDIT_BYTES = 256 << 10
-#: Seconds that writes wait at most; a long read or the archive may hold the history.
+#: Seconds that writes wait at most, for the disk or for history that is still being read.
 WAIT_S = 30.0
 WAITING_BYTES_MAX = 256 << 20
 
@@ -69,42 +71,64 @@ class RoomKeeper(PeriodicTask):
         #: The least size in use since history was last dropped.
         self._least = 0
         self._reserved_at = (0, 0)
-        self._dropping = asyncio.Lock()
+        self._dropping, self._reserving = asyncio.Lock(), asyncio.Lock()
         self._repeats = Repeats()
 
-    def start(self) -> None:
+    async def start(self) -> None:
         """Reserve the spare space, and start the periodic checks."""
-        self._reserve.take(0)
+        await self._reserve.take(0)
         self._every(INTERVAL, self._look)
 
     def fits(self, cost: int) -> bool:
         """See `Room`. Free pages are reused, so no write has to wait for a smaller file."""
         return self._backend.size_in_use + cost < self._limit and not self._holds_writes
 
-    def take(self, cost: int) -> None:
+    def take(self, cost: int) -> bool:
         """See `Room`."""
-        if cost <= self._credit:
-            self._credit -= cost
-            return
+        if cost > self._credit:
+            return False
+        self._credit -= cost
+        return True
+
+    async def reserve(self, cost: int) -> None:
+        """See `Room`."""
+        try:
+            with self._counting(cost):
+                async with asyncio.timeout(WAIT_S), self._reserving:
+                    if not self.take(cost):
+                        await self._renew_credit(cost)
+        except TimeoutError:
+            raise Failure.TIMEOUT.error() from None
+
+    async def _renew_credit(self, cost: int) -> None:
         if self._is_crowded():
             self._spawn(self._drop_half())
-        self._is_disk_full = not self._reserve.take(cost + CREDIT_BYTES)
-        self._credit = 0 if self._is_disk_full else CREDIT_BYTES
-        if self._is_disk_full:
-            if self._repeats.wants(text := "no space left on device; refusing writes"):
-                _log.warn(text, path=self._local.directory)
-            raise Failure.NO_SPACE.error()
+        # If the disk has the room, one turn of the thread serves all writes that wait.
+        for credit in sorted({CREDIT_BYTES + self._waiting - cost, CREDIT_BYTES}, reverse=True):
+            if await self._reserve.take(cost + credit):
+                self._credit, self._is_disk_full = credit, False
+                return
+        self._credit, self._is_disk_full = 0, True
+        if self._repeats.wants(text := "no space left on device; refusing writes"):
+            _log.warn(text, path=self._local.directory)
+        raise Failure.NO_SPACE.error()
 
     async def make(self, cost: int) -> bool:
         """See `Room`."""
+        try:
+            with self._counting(cost):
+                async with asyncio.timeout(WAIT_S), self._dropping:
+                    return self.fits(cost) or await self._drop_for(cost)
+        except TimeoutError:
+            return self._backend.size_in_use + cost < self._limit
+
+    @contextmanager
+    def _counting(self, cost: int) -> Iterator[None]:
         if self._waiting > WAITING_BYTES_MAX:
             raise Failure.TOO_MANY_REQUESTS.error()
         self._waiting += cost
         try:
-            async with asyncio.timeout(WAIT_S), self._dropping:
-                return self.fits(cost) or await self._drop_for(cost)
-        except TimeoutError:
-            return self._backend.size_in_use + cost < self._limit
+            yield
         finally:
             self._waiting -= cost
 
@@ -121,10 +145,12 @@ class RoomKeeper(PeriodicTask):
         return self.fits(cost)
 
     async def _look(self) -> None:
-        self._reserve.settle()
-        # Deletions and other members' writes use the spare space, and a defragmented file has none.
-        if self._reserved_at != (state := (self._store.revision, self._backend.size)):
-            self._reserved_at = state if self._reserve.take(0) else (0, 0)
+        async with self._reserving:
+            self._reserve.settle()
+            self._credit = min(self._credit, CREDIT_BYTES)
+            # Deletions and other members' writes use the spare space; a defragmented file has none.
+            if self._reserved_at != (state := (self._store.revision, self._backend.size)):
+                self._reserved_at = state if await self._reserve.take(0) else (0, 0)
         fills_disk = self._is_disk_full and self._backend.size > SMALL_BYTES
         is_alarmed = (self._local.member_id, rpc.NOSPACE) in self._applier.alarms
         is_short = is_alarmed and self._backend.size_in_use >= CROWDED * self._limit

@@ -4,18 +4,28 @@ The file has a line of JSON, and then a record for each grant and renewal, which
 the answer. A kill loses none of them. They are not synced, so a power cut may: the first line
 therefore says, durably, up to which TTL leases may have been renewed. Whatever is in doubt is left
 out, and those leases run from the time that the log has.
+
+A thread writes a renewal's record, with an end that is AHEAD_S too late. So the next renewals need
+not wait for a disk that stalls. A stop writes the exact ends.
 """
 
+import asyncio
 import json
 import os
 from collections.abc import Callable, Mapping
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from struct import Struct
+from typing import TYPE_CHECKING
 
 from pykvd.common import durable, formats
+from pykvd.common.thread_pool import ThreadPool
 from pykvd.store.datadir.host_time import Time, host_time
 from pykvd.store.lessor import Lease, Lessor
+
+if TYPE_CHECKING:
+    from concurrent.futures import Future
 
 #: A lease, and the uptime at which it ends. Records are aligned, so none spans two sectors.
 RECORD = Struct(">qd")
@@ -23,6 +33,13 @@ RECORD = Struct(">qd")
 SPARE_RECORDS = 1 << 16
 #: Seconds by which the wall clock may move against the uptime before that is recorded.
 DRIFT_S = 0.1
+#: Seconds that a renewed lease may live longer after a kill, and of a stall that it outlasts.
+AHEAD_S = 30.0
+#: Least seconds between two records of a lease, and the longest wait of `covers`.
+STEP_S = 0.5
+
+Job = Callable[[], None]
+"""Writes bytes that were made on the loop."""
 
 
 class LeaseFile:
@@ -37,6 +54,13 @@ class LeaseFile:
         self._term = term
         self._now = now
         self._ends: dict[int, float] = {}
+        #: Tells a renewal from a new lease with the same id.
+        self._known: dict[int, Lease] = {}
+        #: The later ends of renewed leases: those given to the thread, and those it has written.
+        self._ahead: dict[int, float] = {}
+        self._written: dict[int, float] = {}
+        self._thread: ThreadPool | None = ThreadPool(1, "pykvd-leases")
+        self._last_job: Future[None] | None = None
         #: The ends by a right wall clock, of leases that were not renewed since a reboot.
         self._wall_ends: dict[int, float] = {}
         #: The time in the first line; None while there is no file of this start.
@@ -82,68 +106,120 @@ class LeaseFile:
         lessor.resume(left, lessor_now)
         lessor.on_started = self._started
         self._ends |= {each: now.uptime + seconds for each, seconds in left.items()}
-        self.save()
+        self._in_thread(self._rewriting(self._renewed))
 
     def follow(self, left: Mapping[int, float]) -> None:
         """Record the present leases, of which some have `left` seconds, and all later changes."""
         uptime = self._now().uptime
         for lease in () if self._lessor.frozen else self._lessor.leases.values():
             self._ends[lease.id] = uptime + left.get(lease.id, lease.remaining or lease.ttl)
+            self._known[lease.id] = lease
         self._lessor.on_started = self._started
-        self.save()
+        self._save()
 
     def _started(self, lease: Lease) -> None:
         self._wall_ends.pop(lease.id, None)
-        is_renewal = lease.id in self._ends
+        before, self._known[lease.id] = self._known.get(lease.id), lease
         end = self._ends[lease.id] = self._now().uptime + lease.ttl
-        if self._has_failed:
-            return
+        if before is not lease or not self._thread:
+            # A grant follows a sync of the log, so the disk has just answered.
+            self.flush()
+            self._ahead.pop(lease.id, None)
+            self._written.pop(lease.id, None)
+            self._recording(lease, end, is_first=before is None)()
+        elif end + AHEAD_S >= self._ahead.get(lease.id, 0) + STEP_S:
+            end = self._ahead[lease.id] = end + AHEAD_S
+            record = self._recording(lease, end, is_first=False)
+            self._in_thread(partial(self._write_ahead, record, lease.id, end))
+
+    def _write_ahead(self, record: Job, lease_id: int, end: float) -> None:
+        record()
+        self._written[lease_id] = end
+
+    async def covers(self, lease_id: int) -> bool:
+        """Whether the next start would honour a lease's last renewal; waits a moment for that."""
+        if self._last_job and not self._is_written(lease_id):
+            await asyncio.wait([asyncio.wrap_future(self._last_job)], timeout=STEP_S)
+        return self._is_written(lease_id)
+
+    def _is_written(self, lease_id: int) -> bool:
+        return lease_id not in self._ahead or self._written.get(lease_id, 0) >= self._ends[lease_id]
+
+    def _recording(self, lease: Lease, end: float, *, is_first: bool) -> Job:
         self._appended += 1
-        if is_renewal and lease.ttl > self._renewed:
-            self.save(renewed=2 * lease.ttl)
-        elif not (self._saved and self._has_room() and self._append(RECORD.pack(lease.id, end))):
-            self.save(self._renewed)
+        if not is_first and lease.ttl > self._renewed:
+            return self._rewriting(renewed=2 * lease.ttl)
+        if self._saved and self._has_room():
+            return partial(self._append, RECORD.pack(lease.id, end))
+        return self._rewriting(self._renewed)
 
     def _has_room(self) -> bool:
         return self._appended < len(self._lessor.leases) + SPARE_RECORDS
-
-    def _append(self, record: bytes) -> bool:
-        with suppress(OSError):
-            descriptor = os.open(self._path, os.O_WRONLY | os.O_APPEND)
-            try:
-                return os.write(descriptor, record) == len(record)
-            finally:
-                os.close(descriptor)
-        return False
 
     def check(self) -> None:
         """Call it regularly: saves again after a failure, or if the wall clock was set."""
         now = self._now()
         then = self._saved or now
         drift = abs(now.wall - then.wall - (now.uptime - then.uptime))
-        if self._has_failed or drift > DRIFT_S or now.is_synced != then.is_synced:
-            self.save()
+        is_due = self._has_failed or drift > DRIFT_S or now.is_synced != then.is_synced
+        if is_due and (self._last_job is None or self._last_job.done()):
+            self._in_thread(self._rewriting(self._renewed))
 
-    def save(self, renewed: int = 0) -> None:
-        """Write the whole file durably, or else remove it."""
-        if not (self._ends or self._saved):
-            return
-        leases, now = self._lessor.leases, self._now()
-        self._ends = {lease: end for lease, end in self._ends.items() if lease in leases}
+    def stop(self) -> None:
+        """Write the exact ends durably; later renewals are recorded without the thread."""
+        if self._thread:
+            self._thread.shutdown()
+        self._thread = None
+        self._ahead.clear()
+        self._save()
+
+    def flush(self) -> None:
+        """Block until the thread has written everything."""
+        if self._last_job:
+            self._last_job.result()
+
+    def _in_thread(self, job: Job) -> None:
+        assert self._thread
+        self._last_job = self._thread.submit(job)
+
+    def _save(self) -> None:
+        if self._ends or self._saved:
+            self._rewriting(renewed=0)()
+
+    def _rewriting(self, renewed: int) -> Job:
+        now = self._now()
+        for table in (self._ends, self._known, self._ahead, self._written):
+            for gone in set(table) - self._lessor.leases.keys():
+                del table[gone]
         head = {"format": formats.DAEMON_LEASES, "store": self._store, "term": self._term}
         line = json.dumps(head | {"time": now, "renewed": renewed}).encode()
         line += b" " * (-(len(line) + 1) % RECORD.size) + b"\n"
-        data = line + b"".join(RECORD.pack(*each) for each in self._ends.items())
-        # On a full disk the second attempt has the room of the old file.
-        self._has_failed = not (self._write(data) or self._write(data))
+        records = b"".join(RECORD.pack(*each) for each in (self._ends | self._ahead).items())
         self._saved, self._renewed, self._appended = now, renewed, 0
+        return partial(self._rewrite, line + records)
 
-    def _write(self, data: bytes) -> bool:
-        try:
-            durable.write_file(self._path, data, 0o600)
-        except OSError:
+    # These block. After a failure there is no file, so none that is out of date.
+
+    def _append(self, record: bytes) -> None:
+        with suppress(OSError):
+            descriptor = os.open(self._path, os.O_WRONLY | os.O_APPEND)
+            try:
+                if os.write(descriptor, record) == len(record):
+                    return
+            finally:
+                os.close(descriptor)
+        self._remove()
+
+    def _rewrite(self, data: bytes) -> None:
+        for _ in range(2):  # on a full disk the second attempt has the room of the old file
             with suppress(OSError):
-                self._path.unlink()
-                durable.sync(self._path.parent)
-            return False
-        return True
+                durable.write_file(self._path, data, 0o600)
+                self._has_failed = False
+                return
+            self._remove()
+
+    def _remove(self) -> None:
+        self._has_failed = True
+        with suppress(OSError):
+            self._path.unlink()
+            durable.sync(self._path.parent)

@@ -4,6 +4,7 @@ The blocks lie behind the ends of the log and the store, where no other program 
 between two starts. Starts, deletions and expiries live on a spare part that writes must leave.
 """
 
+import asyncio
 import errno
 import os
 import shutil
@@ -12,6 +13,7 @@ from contextlib import suppress
 from functools import cache
 from pathlib import Path
 
+from pykvd.common.thread_pool import ThreadPool
 from pykvd.store.mvcc.backend.backend import Backend
 from pykvd.store.wal import Wal
 
@@ -32,19 +34,24 @@ class Reserve:
         self._backend = backend
         #: What `wal.written_bytes` will be when the accepted writes are in the log.
         self._promised = 0
+        self._thread = ThreadPool(1, "pykvd-reserve")
         wal.may_cut = lambda: free_bytes(wal.directory) >= 2 * SPARE_BYTES
 
-    def take(self, size: int) -> bool:
+    async def take(self, size: int) -> bool:
         """Reserve room for `size` more bytes of writes; returns whether the disk has it."""
         backend, written = self._backend, self._wal.written_bytes
         coming = max(0, self._promised - written) + size
         pages = PAGE_FACTOR * (coming + backend.uncommitted_bytes)
         pages += min(backend.size_in_use // 4, COPIED_BYTES_MAX)
         store = backend.environment.contents.file
-        # Writes leave some of the disk, for the copy that makes an emptied store smaller.
-        if size and free_bytes(store) < 2 * SPARE_BYTES:
-            return False
-        if not (_allocate(self._wal.last_segment, coming) and _allocate(store, pages)):
+
+        def allocate() -> bool:
+            # Writes leave some of the disk, for the copy that makes an emptied store smaller.
+            if size and free_bytes(store) < 2 * SPARE_BYTES:
+                return False
+            return _allocate(self._wal.last_segment, coming) and _allocate(store, pages)
+
+        if not await asyncio.wrap_future(self._thread.submit(allocate)):
             return False
         self._promised = written + coming
         return True

@@ -1,10 +1,12 @@
 """The ends of leases across kills, reboots, power cuts and clocks that were set."""
 
+import threading
+
 import pytest
 
 from pykvd.store.datadir import lease_file
 from pykvd.store.datadir.host_time import Time
-from pykvd.store.datadir.lease_file import LeaseFile
+from pykvd.store.datadir.lease_file import AHEAD_S, LeaseFile
 from pykvd.store.lessor import Lessor
 
 DAY = 86400
@@ -14,13 +16,15 @@ TOKEN, LOCK = 1, -2
 class Host:
     def __init__(self, path):
         self.path, self.term, self.time = path, 1, Time("first", 500.0, 1e9)
-        self.lessor = Lessor()
+        self.lessor, self.file = Lessor(), None
         self.lessor.promote(0, 0)
         self.start()
         self.lessor.grant(TOKEN, DAY, 0)
         self.lessor.grant(LOCK, 60, 0)
 
     def start(self, store="store"):
+        if self.file:
+            self.file.flush()
         self.term += 1
         self.file = LeaseFile(self.path, self.lessor, store, self.term, lambda: self.time)
         left = self.file.read()
@@ -49,6 +53,7 @@ def host(tmp_path):
 def test_short_lives_add_up_whatever_the_clock_says(host, step):
     host.wait(10)
     host.lessor.renew(LOCK, 10)
+    host.file.stop()
     for _ in range(20):
         host.wait(0.25, step)
         left = host.start()
@@ -59,7 +64,7 @@ def test_short_lives_add_up_whatever_the_clock_says(host, step):
 def test_a_reboot_counts_by_the_wall_clock(host, seconds, counted):
     host.lessor.renew(LOCK, 0)
     host.wait(10, DAY)
-    host.file.save()
+    host.file.stop()
     host.reboot(seconds)
     assert host.start() == {TOKEN: DAY - 10 - counted, LOCK: 50 - counted}
 
@@ -94,7 +99,6 @@ def test_a_clock_that_was_set_before_a_power_cut_ends_nothing(host):
 
 @pytest.mark.parametrize("is_granted_again", [False, True])
 def test_a_renewal_that_a_power_cut_loses_ends_nothing(host, monkeypatch, is_granted_again):
-    host.file.save()
     monkeypatch.setattr(LeaseFile, "_append", lambda *_: True)
     for ttl in (2, 60):
         host.wait(50)
@@ -119,10 +123,24 @@ def test_a_file_that_cannot_be_written_is_removed_and_written_later(host):
     (obstacle := host.path.with_name("leases.tmp")).mkdir()
     host.wait(10)
     host.lessor.renew(LOCK, 10)
+    host.file.flush()
     assert not host.path.exists()
     obstacle.rmdir()
     host.file.check()
     assert host.start() == {TOKEN: DAY - 10, LOCK: 60}
+
+
+async def test_a_kill_during_a_stall_ends_no_answered_renewal_early(host, monkeypatch):
+    host.lessor.renew(LOCK, 0)
+    host.file.flush()
+    thawed = threading.Event()
+    monkeypatch.setattr(LeaseFile, "_append", lambda *_: thawed.wait(60))
+    for seconds, is_answered in ((AHEAD_S, True), (1, False)):
+        host.wait(seconds)
+        host.lessor.renew(LOCK, 0)
+        assert await host.file.covers(LOCK) == is_answered
+    thawed.set()
+    assert host.start() == {TOKEN: DAY - AHEAD_S - 1, LOCK: 59}
 
 
 def test_the_file_is_bounded(host, monkeypatch):

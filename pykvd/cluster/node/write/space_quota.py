@@ -41,8 +41,11 @@ class Room(Protocol):
     def fits(self, cost: int) -> bool:
         """Whether a write fits into the quota without `make`."""
 
-    def take(self, cost: int) -> None:
-        """Take disk space for a write, or raise NO_SPACE."""
+    def take(self, cost: int) -> bool:
+        """Take disk space for a write; returns False if that needs `reserve`."""
+
+    async def reserve(self, cost: int) -> None:
+        """As `take`, but waits for the disk. Raises RpcError."""
 
     async def make(self, cost: int) -> bool:
         """Drop history for a write; returns whether it fits. Raises RpcError."""
@@ -67,31 +70,23 @@ class SpaceQuota:
         return self.room is None and (self._backend.size + cost < self.limit or self.limit <= 0)
 
     def admit(self, cost: int) -> bool:
-        """As `check`, but returns False if the request has to wait for `make_room` instead."""
+        """Raise NO_SPACE, or return False if the request has to wait for `make_room`; 0 fits."""
         room = self.room
-        if room is None or not room.drops_history or not cost:
-            self.check(cost)
-        elif room.fits(cost):
-            room.take(cost)
-        else:
-            return False
-        return True
-
-    async def make_room(self, cost: int) -> None:
-        """Wait while history is dropped; raises NO_SPACE if that is not enough."""
-        assert self.room is not None
-        if not await self.room.make(cost):
-            self._raise_alarm()
-            raise Failure.NO_SPACE.error()
-        self.room.take(cost)
-
-    def check(self, cost: int) -> None:
-        """Raise NO_SPACE if a request of this cost does not fit; cost 0 always fits."""
+        if room is not None and room.drops_history and cost:
+            return room.fits(cost) and room.take(cost)
         if cost and 0 < self.limit <= self._backend.size + cost:
             self._raise_alarm()
             raise Failure.NO_SPACE.error()
-        if self.room is not None:
-            self.room.take(cost)
+        return room is None or room.take(cost)
+
+    async def make_room(self, cost: int) -> None:
+        """Wait while history is dropped and disk space is reserved. Raises RpcError."""
+        room = self.room
+        assert room is not None
+        if room.drops_history and not (room.fits(cost) or await room.make(cost)):
+            self._raise_alarm()
+            raise Failure.NO_SPACE.error()
+        await room.reserve(cost)
 
     def _raise_alarm(self) -> None:
         member = self._member_id
