@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any
 
 from pykvctl.commands.make_mirror import other_flags
-from pykvctl.commands.needed_quota import SHORT, quota_flag, tell_quota_of_member
+from pykvctl.commands.needed_quota import quota_flag, tell_quota_of_member
 from pykvctl.commands.snapshot import fetch
 from pykvctl.connection.client import Client
 from pykvctl.connection.metrics import http_get
@@ -24,6 +24,7 @@ from pykvd.common.flags.values import BOOL, STRING, UINT
 from pykvd.common.keyrange import prefix_end
 from pykvd.common.methods import RANGE, STATUS
 from pykvd.common.oserrors import opening
+from pykvd.common.quota import SHORT
 from pykvd.pb import rpc_pb2 as rpc
 
 _CALLER = "pykvctl/commands/migrate_from.py"

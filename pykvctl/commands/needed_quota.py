@@ -6,10 +6,8 @@ from pathlib import Path
 from pykvctl.session import Session
 from pykvctl.terminal.hints import hint
 from pykvd.common.gotext.numbers import human_bytes
+from pykvd.common.quota import DEFAULT_BYTES, SHORT
 
-#: The share of the quota from which a member counts as short of space.
-SHORT = 0.8
-_DEFAULT_QUOTA = 2 << 30
 _STEP = 10_000_000
 
 
@@ -22,7 +20,7 @@ def tell_quota(session: Session, file: Path, *, is_converted: bool = True) -> No
     """Warn if a store outgrows the default quota. A converted one may outgrow a lower one, too."""
     size = file.stat().st_size
     text = f"the store takes {human_bytes(size)}: every member needs {quota_flag(size)} or more"
-    if size >= SHORT * _DEFAULT_QUOTA:
+    if size >= SHORT * DEFAULT_BYTES:
         session.log("warn", f"{text}, which is above the default")
     elif is_converted:
         text += "; the default is enough"

@@ -1,5 +1,6 @@
 """Options of the member itself: its addresses, its storage, its clocks and its limits."""
 
+from pykvd.common import quota
 from pykvd.config.fields import AutoBool, Bool, FilePath, Int, Seconds, Urls
 from pykvd.config.options import (
     AUTO_BOOL,
@@ -99,7 +100,7 @@ class StorageOptions(Options):
         "", PATH, "Directory of the write-ahead log; empty means inside the data directory."
     )
     quota_backend_bytes: Int = option(
-        2 * 1024**3,
+        quota.DEFAULT_BYTES,
         sized(INT64),
         "Database size that raises the NOSPACE alarm; negative means no quota.",
         zero_is_default=True,

@@ -8,8 +8,8 @@ import math
 
 from pykvd.cluster.archiver.archive_writer import Parts, Writer
 from pykvd.cluster.archiver.spool import Spool, SpoolError
-from pykvd.cluster.maintenance.space import SHORT
 from pykvd.common.logs import get_logger
+from pykvd.common.quota import SHORT
 
 #: Seconds for which the archive may delay a sweep that is needed at once.
 GRACE_S = 2.0

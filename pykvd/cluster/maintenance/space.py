@@ -13,6 +13,7 @@ from pykvd.cluster.maintenance.periodic import PeriodicTask
 from pykvd.common.errors import Failure, RpcError
 from pykvd.common.logs import get_logger
 from pykvd.common.logs.repeats import Repeats
+from pykvd.common.quota import SHORT
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.store.apply.commands import Command
 
@@ -27,8 +28,6 @@ if TYPE_CHECKING:
 
 #: Seconds between two checks of the file.
 INTERVAL = 1.0
-#: Space is short above this part of the quota; an alarm ends below it.
-SHORT = 0.8
 #: A defragmentation pays off if it frees at least this part of the quota.
 WORTH = 0.1
 #: The pause after a defragmentation, as a multiple of the time that it took.

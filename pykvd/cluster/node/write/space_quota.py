@@ -6,6 +6,7 @@ from pykvd.cluster.node.responder import IGNORED
 from pykvd.cluster.node.write.proposals import Proposals
 from pykvd.common.errors import Failure
 from pykvd.common.logs import get_logger
+from pykvd.common.quota import DEFAULT_BYTES
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.store.apply.applier import Applier
 from pykvd.store.apply.commands import Command
@@ -13,8 +14,7 @@ from pykvd.store.apply.commands import Command
 _log = get_logger("quota")
 
 
-#: etcd's default, and the most that it recommends.
-DEFAULT_BYTES = 2 << 30
+#: The most that etcd recommends.
 RECOMMENDED_BYTES = 8 << 30
 
 
