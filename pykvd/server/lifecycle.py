@@ -66,7 +66,7 @@ class Lifecycle:
         self._make = make
         self._on_failure = on_failure
         self._closing: asyncio.Task[None] | None = None
-        #: Without its files a member has nothing to finish, so its stop waits for nobody.
+        #: Whether the data directory was removed, moved or replaced; the member is then killed.
         self._is_lost = False
         self._ending: asyncio.Task[None] | None = None
         self._holder, self._holding = holder or held.Holder(), ExitStack()

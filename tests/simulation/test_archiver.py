@@ -153,8 +153,8 @@ def _jumps_are_not_noticed(patch: pytest.MonkeyPatch) -> None:
 
 
 def _format_1_repeats_nothing(patch: pytest.MonkeyPatch) -> None:
-    log_is_tip = Format1.log_is_tip
-    patch.setattr(Format1, "log_is_tip", lambda self, name, _: log_is_tip(self, name, Tables([])))
+    log_is_head = Format1.log_is_head
+    patch.setattr(Format1, "log_is_head", lambda self, name, _: log_is_head(self, name, Tables([])))
 
 
 def _only_the_newest_snapshot_is_used(patch: pytest.MonkeyPatch) -> None:

@@ -99,18 +99,18 @@ class Format2:
         """The label of a snapshot. Raises ArchiveError."""
         return end.time_ns
 
-    def snapshot_is_tip(self, end: Tip, export: Export) -> None:
+    def snapshot_is_head(self, end: Tip, export: Export) -> None:
         """Note that the history is to go on from a snapshot, which is not being read yet."""
 
-    def log(self, tip: Tip, end: Tip, since: int, earliest: int) -> tuple[int, int, Tables]:
+    def log(self, head: Tip, end: Tip, since: int, earliest: int) -> tuple[int, int, Tables]:
         """The two labels and the table changes of a log. Raises ArchiveError.
 
         `since` is 0 if it is undated; `earliest` is the time of its first change.
         """
         del earliest
-        return since, end.time_ns, Tables(self._journal.tables(tip.entry, end.entry))
+        return since, end.time_ns, Tables(self._journal.tables(head.entry, end.entry))
 
-    def log_is_tip(self, name: Name, tables: Tables) -> None:
+    def log_is_head(self, name: Name, tables: Tables) -> None:
         """Note that the next log follows this one."""
 
 
@@ -189,32 +189,32 @@ class Format1(Format2):
         """In order with the other objects of its revision."""
         return self._in_order(end)
 
-    def snapshot_is_tip(self, end: Tip, export: Export) -> None:
+    def snapshot_is_head(self, end: Tip, export: Export) -> None:
         """If it is lost, the next log must make up for it."""
         if self._has_past:
             entries = ((table, *entry) for table in TABLES for entry in export.table(table).items())
             self._begin_with(entries, end.revision, end.revision)
         self._has_past = True
 
-    def log(self, tip: Tip, end: Tip, since: int, earliest: int) -> tuple[int, int, Tables]:
+    def log(self, head: Tip, end: Tip, since: int, earliest: int) -> tuple[int, int, Tables]:
         """With what is repeated."""
         until = self._in_order(end)
-        if max(until, tip.time_ns) - end.time_ns > RESOLUTION_NS:
+        if max(until, head.time_ns) - end.time_ns > RESOLUTION_NS:
             since = 0  # its place among the labels would date it too early
-        if tip.revision < self._keyless[0] == end.revision:
+        if head.revision < self._keyless[0] == end.revision:
             since = 0  # it replaces a lost log; dated, it would look like a clock set back
-        if since and self._keyless[0] == tip.revision:
+        if since and self._keyless[0] == head.revision:
             since = self._keyless[1]
         elif since:
             since = max(since, min(self._quiet_ns, earliest))
         repeated, complete = self._repeated
         # Until a later revision is left, so that a log without them shows a deposed writer.
-        if not (complete and (tip.revision <= self._read_at or tip.revision == end.revision)):
-            repeated, complete = [e for e in repeated if e.revision >= tip.revision], False
-        changes = [*repeated, *self._journal.tables(tip.entry, end.entry)]
+        if not (complete and (head.revision <= self._read_at or head.revision == end.revision)):
+            repeated, complete = [e for e in repeated if e.revision >= head.revision], False
+        changes = [*repeated, *self._journal.tables(head.entry, end.entry)]
         return min(since, until), until, Tables(changes, complete)
 
-    def log_is_tip(self, name: Name, tables: Tables) -> None:
+    def log_is_head(self, name: Name, tables: Tables) -> None:
         """The next log repeats it."""
         self._repeated, self.owes_log, self._quiet_ns = tables, False, 0
         if is_keyless(name):

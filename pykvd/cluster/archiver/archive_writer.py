@@ -290,23 +290,23 @@ class Writer:
             await pass_on()
 
     async def _read(
-        self, feed: ChangeFeed, tip: Tip, end: tuple[int, int]
+        self, feed: ChangeFeed, head: Tip, end: tuple[int, int]
     ) -> tuple[tuple[int, int], tuple[list[int], list[bytes]]]:
         """The records up to an entry and its revision, or for one object up to an earlier one."""
         ids: list[int] = []
         records: list[bytes] = []
         size = 0
-        async for piece in feed.read(tip.revision, end[1]):
+        async for piece in feed.read(head.revision, end[1]):
             ids += piece.ids
             records.append(piece.records)
             size += len(piece.records)
             if size >= LOG_BYTES:
                 boundary = self._journal.boundary(revision_of(ids[-1]))
-                if boundary and boundary[0] >= max(tip.entry, self.format.first_end):
+                if boundary and boundary[0] >= max(head.entry, self.format.first_end):
                     end = min(end, boundary)
                 break
         if size >= LOG_BYTES:
-            async for piece in feed.read(tip.revision, end[1], after=ids[-1]):
+            async for piece in feed.read(head.revision, end[1], after=ids[-1]):
                 ids += piece.ids
                 records.append(piece.records)
         return end, (ids, records)
@@ -321,30 +321,30 @@ class Writer:
 
     def _encode(
         self,
-        tip: Tip,
+        head: Tip,
         entry: int,
         revision: int,
         confirmed: int | None,
         content: tuple[list[int], list[bytes]],
     ) -> tuple[Name, Tip, Chunk]:
         """Encode the log up to an entry, after which the store had `revision`; moves the head."""
-        crc = self._checked(tip).crc
+        crc = self._checked(head).crc
         for each in content[1]:
             crc = google_crc32c.extend(crc, each)
-        steps = self._journal.steps(tip.entry, entry)
-        end = Tip(entry, revision, crc, self._label(confirmed, tip.time_ns, steps))
+        steps = self._journal.steps(head.entry, entry)
+        end = Tip(entry, revision, crc, self._label(confirmed, head.time_ns, steps))
         times = [*steps[1::STEP], end.time_ns]
-        dated = self._journal.doubted < tip.entry and _ascend([tip.time_ns, *times])
+        dated = self._journal.doubted < head.entry and _ascend([head.time_ns, *times])
         if self.format.owes_log and confirmed is None and not steps:
-            dated = False  # its tables may have changed at any time since the tip
+            dated = False  # its tables may have changed at any time since the head
         if confirmed is None:
             # Undated steps do not say since when this state lasts, and the next log begins here.
             end = self._raised(end) if dated else end._replace(time_ns=self._journal.now_ns())
-        since, until, tables = self.format.log(tip, end, tip.time_ns if dated else 0, min(times))
+        since, until, tables = self.format.log(head, end, head.time_ns if dated else 0, min(times))
         end = end._replace(time_ns=until)
-        name = self._name(ObjectKind.LOG, tip._replace(time_ns=since), end)
+        name = self._name(ObjectKind.LOG, head._replace(time_ns=since), end)
         changes = Changes(*content, *tables, steps)
-        self.format.log_is_tip(name, tables)
+        self.format.log_is_head(name, tables)
         self.head = end
         return name, end, Chunk(b"".join(changes.encode(self.history.format)))
 
@@ -407,9 +407,9 @@ class Writer:
             raise ArchiveError("no majority confirms that this member is up to date")
         if confirmed is None and first.time_ns:
             end = self._raised(end)  # a new leader learns the tip after it has pinned its state
-        tip, journal = self.head, self._journal
-        if tip and journal.covers(tip.entry) and not journal.steps(tip.entry, end.entry):
-            first = first._replace(entry=min(tip.entry, end.entry))
+        head, journal = self.head, self._journal
+        if head and journal.covers(head.entry) and not journal.steps(head.entry, end.entry):
+            first = first._replace(entry=min(head.entry, end.entry))
         until = self.format.snapshot_until(end)
         if not -TOLERANCE_NS <= until - end.time_ns <= RESOLUTION_NS:
             first = first._replace(time_ns=0)
@@ -417,8 +417,8 @@ class Writer:
         name = self._name(ObjectKind.SNAPSHOT, first, end)
         if self._inherited is not None:
             name = name._replace(writer=self._inherited)
-        if tip is None and self.feed:
-            self.format.snapshot_is_tip(end, export)
+        if head is None and self.feed:
+            self.format.snapshot_is_head(end, export)
             if self.feed.held is not None:
                 self.head = end
                 self._release(end)

@@ -23,7 +23,7 @@ from pykvd.store.mvcc.timeline import RESOLUTION_NS, TOLERANCE_NS
 #: With more than this the journal starts over, even if the archive then has a gap.
 STEPS_MAX = 1_000_000
 TABLE_CHANGES_MAX = 200_000
-#: From this share of either on it keeps only what the archive lacks, and that is spooled.
+#: Above this share of either limit, archived changes are dropped and the others go to the spool.
 CROWDED = 0.75
 #: Old steps are dropped at this interval, in seconds.
 TRIM_S = 5.0
