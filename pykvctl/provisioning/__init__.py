@@ -3,6 +3,7 @@
 Without a connection: `folder` has the layout and what changes it, `authority` the CA, `hosts` the
 first settings, `settings` reads and compares them, `checks` finds slips in them, `history` tells a
 stale copy, and `release` reads a wheel or a checkout. `remote` runs the scripts of `files/` over
-ssh, and `health` asks the members. `rollout` and `restoring` decide the order of these steps, and
-when to stop. `recovering` goes the other way, from the hosts to the folder.
+ssh, and `health` asks the members. `inspection` compares the hosts with the folder. `rollout` and
+`restoring` decide the order of the steps, and when to stop. `recovering` goes the other way, from
+the hosts to the folder. `disk` writes the folder's files.
 """

@@ -17,23 +17,19 @@ import re
 import secrets
 import shlex
 import shutil
-import tempfile
 from collections.abc import Callable, Mapping, Sequence
 from functools import cached_property
-from importlib.resources import files
 from itertools import count
 from pathlib import Path
 
 from pykvctl.errors import CommandError
-from pykvctl.provisioning import checks, history, settings
+from pykvctl.provisioning import checks, disk, history, settings
 from pykvctl.provisioning.authority import Authority, read_certificates
 from pykvctl.provisioning.hosts import MEMBER, REQUIRE_AUTH, own_settings, url
 from pykvctl.provisioning.settings import Settings
 from pykvd.common import durable
 from pykvd.net.tls.issuing import certificate_pem
 
-#: By suffix. Other files are for their owner alone: settings, too, may get credentials.
-_MODES = {".crt": 0o644, ".service": 0o644, ".sh": 0o755}
 #: Members' certificates also serve clients on the same machine.
 _LOCAL = ("localhost", "127.0.0.1", "::1")
 _SETTINGS = ("pykvd.conf", *settings.FILES)
@@ -72,7 +68,7 @@ class ClusterFolder:
     @property
     def history(self) -> list[history.State]:
         """The states that it has had."""
-        return history.parse(_content(self.admin / "history"), self.admin / "history")
+        return history.parse(disk.content(self.admin / "history"), self.admin / "history")
 
     def create(self, hosts: Sequence[str], shared: str, authority: Authority) -> None:
         """Write the files of a new cluster, all or none. `shared` are the settings of all hosts."""
@@ -90,11 +86,11 @@ class ClusterFolder:
             "backup.key": f"{secrets.token_hex(32)}\n".encode(),
             "env": _environment(self.admin, hosts),
         }
-        _write_folder(self.admin, admin | self._issue(self.admin))
+        disk.write_folder(self.admin, admin | self._issue(self.admin))
         try:
             for host in hosts:
                 self._write_host(host, own_settings(host, len(hosts)))
-            _write(self.shared, shared.encode())
+            disk.write(self.shared, shared.encode())
             self.refresh()
         except BaseException:
             for each in made:
@@ -135,7 +131,7 @@ class ClusterFolder:
         for host in set(known) - homes.keys():
             self.remove_host(host)
         # Last, so that the hosts refuse a folder that is half rebuilt.
-        _write(self.admin / "history", admin["history"])
+        disk.write(self.admin / "history", admin["history"])
         self.refresh()
         return has_new_ca
 
@@ -164,11 +160,11 @@ class ClusterFolder:
     def _change_endpoints(self, old: Sequence[str], new: Sequence[str]) -> None:
         """In each env that lists just the old hosts."""
         for file in filter(Path.exists, (each / "env" for each in self._holders())):
-            text = _read(file)
+            text = disk.read(file)
             found = re.search("ETCDCTL_ENDPOINTS=(.*)", text)
             if found and set(found[1].strip("'").split(",")) == {url(each, 2379) for each in old}:
                 urls = shlex.quote(",".join(url(each, 2379) for each in new))
-                _write(file, os.fsencode(text.replace(found[1], urls)))
+                disk.write(file, os.fsencode(text.replace(found[1], urls)))
 
     def home(self, host: str) -> Path:
         """The folder of a present or a removed host."""
@@ -185,7 +181,7 @@ class ClusterFolder:
     def files(self, host: str) -> dict[str, bytes]:
         """What goes to a host, by name."""
         own = {name: (self.home(host) / name).read_bytes() for name in HOST_FILES}
-        return own | {"history": _content(self.admin / "history")}
+        return own | {"history": disk.content(self.admin / "history")}
 
     def settings(self, host: str) -> Settings:
         """What a host should run with."""
@@ -220,7 +216,7 @@ class ClusterFolder:
         """Set or remove ETCD_HOLD_LEVEL in shared.conf."""
         text = settings.decode(self.shared.read_bytes())
         text = re.sub(r"(?m)^[ \t]*ETCD_HOLD_LEVEL[ \t]*=.*\n?", "", text).removesuffix("\n")
-        _write(self.shared, os.fsencode(f"{text}\n" + "ETCD_HOLD_LEVEL=true\n" * is_held))
+        disk.write(self.shared, os.fsencode(f"{text}\n" + "ETCD_HOLD_LEVEL=true\n" * is_held))
         self.refresh()
 
     def refresh(self) -> None:
@@ -232,33 +228,33 @@ class ClusterFolder:
         shared = f"ETCD_JOIN={','.join(url(each, 2380) for each in self.hosts)}\n{shared}"
         homes, key = self._folders("hosts"), (self.admin / "backup.key").read_bytes()
         for file in (each / "pykvd.conf" for each in homes):
-            _update(file, settings.with_shared(file.read_bytes(), shared, file))
+            disk.update(file, settings.with_shared(file.read_bytes(), shared, file))
         new = {each / "backup.key": key for each in homes}
-        new |= {each / "install.sh": packaged("install.sh") for each in homes}
-        new[self.path / "deploy.sh"] = packaged("deploy.sh")
-        self._replace({file: data for file, data in new.items() if _content(file) != data})
+        new |= {each / "install.sh": disk.packaged("install.sh") for each in homes}
+        new[self.path / "deploy.sh"] = disk.packaged("deploy.sh")
+        self._replace({file: data for file, data in new.items() if disk.content(file) != data})
 
     def _record(self) -> None:
         """Add the present state to the history, if it is new."""
         homes = self._folders("hosts")
-        content = b"".join(_content(home / name) for home in homes for name in HOST_FILES)
+        content = b"".join(disk.content(home / name) for home in homes for name in HOST_FILES)
         data = history.encode(history.extended(self.history, content, self.hosts))
         for each in (self.admin, *homes) if homes else ():
-            _update(each / "history", data)
+            disk.update(each / "history", data)
 
     def _convert(self) -> None:
         """Give a folder of 0.4.0 its shared.conf; last, so that this can be repeated."""
         homes = self._folders("hosts")
-        if not homes or any(settings.has_copy(_read(each / "pykvd.conf")) for each in homes):
+        if not homes or any(settings.has_copy(disk.read(each / "pykvd.conf")) for each in homes):
             raise CommandError(f"{self.shared} is missing; each host's pykvd.conf has a copy")
         for home in homes:
             if not (self._old / home.name).exists():
-                settings.parse(_read(home / "pykvd.conf"), home / "pykvd.conf")
+                settings.parse(disk.read(home / "pykvd.conf"), home / "pykvd.conf")
                 kept = {name: (home / name).read_bytes() for name in _SETTINGS}
                 # So that a key which only the hosts have counts as their edit.
-                _write_folder(self._old / home.name, kept | self._copies("backup.key"))
+                disk.write_folder(self._old / home.name, kept | self._copies("backup.key"))
         shared, own = settings.split_old(
-            {x: _read(self._old / x / "pykvd.conf") for x in self.hosts}
+            {x: disk.read(self._old / x / "pykvd.conf") for x in self.hosts}
         )
         new = {}
         for home in homes:
@@ -274,7 +270,7 @@ class ClusterFolder:
         folder = self.path / "users" / name
         if not folder.exists():
             own = {"env": _environment(folder, self.hosts)} | self._issue(folder)
-            _write_folder(folder, own | self._copies("ca.crt"))
+            disk.write_folder(folder, own | self._copies("ca.crt"))
         return folder
 
     def renew(self) -> list[Path]:
@@ -328,11 +324,11 @@ class ClusterFolder:
 
     def _write_host(self, host: str, configuration: str) -> None:
         content = self._first_files(host, configuration) | self._copies("ca.crt", "backup.key")
-        _write_folder(self.path / "hosts" / host, content)
+        disk.write_folder(self.path / "hosts" / host, content)
 
     def _first_files(self, host: str, configuration: str) -> dict[str, bytes]:
         own = {"pykvd.conf": os.fsencode(configuration)} | self._issue(self.path / "hosts" / host)
-        return own | {name: packaged(name) for name in ("pykvd.service", "install.sh")}
+        return own | {name: disk.packaged(name) for name in ("pykvd.service", "install.sh")}
 
     def _replace(self, new: Mapping[Path, bytes]) -> None:
         """Replace files, in order, after copying all to `replaced`, and record the new state."""
@@ -341,9 +337,9 @@ class ClusterFolder:
         for path in filter(Path.exists, new):
             copy = kept / path.relative_to(self.path)
             durable.make_directory(copy.parent.absolute(), 0o700, 0o700)
-            _write(copy, path.read_bytes())
+            disk.write(copy, path.read_bytes())
         for path, data in new.items():
-            _write(path, data)
+            disk.write(path, data)
         self._record()
 
 
@@ -359,39 +355,5 @@ def _environment(folder: Path, hosts: Sequence[str]) -> bytes:
     return os.fsencode("".join(lines))
 
 
-def packaged(name: str) -> bytes:
-    """A file of `files/`."""
-    return (files("pykvctl.provisioning") / "files" / name).read_bytes()
-
-
-def _read(path: Path) -> str:
-    return os.fsdecode(path.read_bytes())
-
-
 def _typed(path: Path) -> dict[str, tuple[str, str]]:
     return settings.typed(settings.decode(path.read_bytes()), path)
-
-
-def _content(path: Path) -> bytes:
-    return path.read_bytes() if path.exists() else b""
-
-
-def _update(path: Path, data: bytes) -> None:
-    if _content(path) != data:
-        _write(path, data)
-
-
-def _write(path: Path, data: bytes) -> None:
-    durable.write_file(path, data, _MODES.get(path.suffix, 0o600))
-
-
-def _write_folder(path: Path, content: Mapping[str, bytes]) -> None:
-    """Write a new folder, whole or not at all."""
-    durable.make_directory(path.parent.absolute(), 0o700, 0o700)
-    unfinished = Path(tempfile.mkdtemp(prefix=".", dir=path.parent))
-    try:
-        for name, data in content.items():
-            _write(unfinished / name, data)
-        durable.rename(unfinished, path)
-    finally:
-        shutil.rmtree(unfinished, ignore_errors=True)

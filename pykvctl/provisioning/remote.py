@@ -15,7 +15,7 @@ from typing import IO, NamedTuple
 
 from pykvctl.errors import CommandError
 from pykvctl.provisioning import history, settings
-from pykvctl.provisioning.folder import packaged
+from pykvctl.provisioning.disk import packaged
 from pykvctl.provisioning.hosts import SSH_USER
 from pykvctl.provisioning.settings import Settings
 

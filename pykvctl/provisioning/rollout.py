@@ -4,43 +4,23 @@ Each run compares the hosts with the folder, so repeating a run completes it. Er
 CommandError; a host that cannot be reached is left out, and noted in `skipped`.
 """
 
-import os
-import shlex
 import time
-from collections.abc import Callable, Collection, Iterator, Sequence
-from contextlib import contextmanager, suppress
-from dataclasses import dataclass, field
+from collections.abc import Collection, Iterator, Sequence
 
 from pykvctl.errors import CommandError, RequestError
-from pykvctl.provisioning import checks, settings
-from pykvctl.provisioning.folder import ClusterFolder
-from pykvctl.provisioning.health import Health, Members
+from pykvctl.provisioning.health import Health
+from pykvctl.provisioning.inspection import FORCE, Inspection
 from pykvctl.provisioning.release import Release
-from pykvctl.provisioning.remote import Files, HostError, HostState, Remote
-from pykvctl.provisioning.settings import WITHOUT_RESTART, Settings, differing
+from pykvctl.provisioning.settings import WITHOUT_RESTART
 from pykvctl.provisioning.trials import Trials
 from pykvd.common import durable
 
 #: Seconds between two looks at the members.
 PAUSE_S = 1.0
-_QUOTA = "ETCD_QUOTA_BACKEND_BYTES"
-_FORCE = "ETCD_FORCE_NEW_CLUSTER"
 
 
-@dataclass
-class Rollout:
-    """One run of a command. A member gets `wait_s` to become healthy."""
-
-    folder: ClusterFolder
-    remote: Remote
-    members: Members
-    say: Callable[[str], None]
-    wait_s: float
-    overwrite: bool = False
-    """Whether edits on the hosts may be replaced."""
-    states: dict[str, HostState] = field(default_factory=dict)
-    """The hosts that take part."""
-    skipped: list[str] = field(default_factory=list)
+class Rollout(Inspection):
+    """The changes of one run."""
 
     def apply(self, hosts: Sequence[str], *, dry_run: bool = False) -> None:
         """Give hosts what the folder has, and start or restart the members that need it."""
@@ -117,96 +97,6 @@ class Rollout:
             raise CommandError(f"{host} was not removed: {refusal}")
         self.say(f"{host}: is no longer a member")
 
-    def inspect(self, hosts: Sequence[str], *, needs_pykvd: bool = True) -> None:
-        """Find out what the hosts have; raises if the folder has missed a change."""
-        for host in hosts:
-            with self._skipping(host):
-                self.states[host] = self.remote.inspect(host)
-                if needs_pykvd and not self.states[host].release:
-                    raise HostError(f"{host}: it has no /opt/pykvd: see `pykvctl hosts install`")
-        witnesses = dict(self.states)
-        # A host without a running member may be one that was removed without learning of it.
-        if any(state.service != "running" for state in self.states.values()):
-            for other in sorted(set(self.folder.hosts) - {*hosts, *self.skipped}):
-                with suppress(CommandError):
-                    witnesses[other] = self.remote.inspect(other)
-        known = self.folder.history
-        for host, state in witnesses.items():
-            if state.history and state.history[-1] not in known:
-                raise CommandError(
-                    f"{host} has changes that {self.folder.path} has missed, so no host was "
-                    "changed. Use the folder that was applied last, or update this one: `pykvctl "
-                    f"hosts recover {host} --dir {shlex.quote(str(self.folder.path))}`. A host "
-                    "that comes from another cluster first needs its /etc/pykvd moved away"
-                )
-
-    def check(self, release: str = "") -> dict[str, int]:
-        """Have each host's release check the settings, and show what differs; returns quotas."""
-        quotas = {}
-        for host, state in self.states.items():
-            wanted, changes = self.folder.settings(host), sorted(self._changes(host))
-            # Even if the host has it already: its next start would obey.
-            if _FORCE in wanted:
-                raise CommandError(
-                    f"{_FORCE} on {host} would expel the other members: delete that line in "
-                    f"{self.folder.path}, and give --overwrite if the host has it"
-                )
-            for name in changes:
-                self._check_change(host, name, state.present, wanted)
-            quotas[host] = int(self.step(host, "check", release))
-            if not state.present:
-                self.say(f"{host}: is a new host")
-            for name in changes if state.present else ():
-                self.say(f"{host}: {settings.describe(name, state.present, wanted)}")
-        return quotas
-
-    def _check_change(self, host: str, name: str, old: Settings, new: Settings) -> None:
-        if name in new and (fault := checks.fault(name, new[name])):
-            raise CommandError(f"{self.folder.place(host, name)}: {fault}")
-        if old and name in {"ETCD_DATA_DIR", "ETCD_WAL_DIR"}:
-            raise CommandError(
-                f"{host} would lose its data with another {name}: first stop the member, move the "
-                "data, and make this change in its /etc/pykvd/pykvd.conf too"
-            )
-        if name == "backup.key" and checks.drops_backup_key(old, new) and not self.overwrite:
-            raise CommandError(
-                f"{self.folder.admin / name} lacks the key that encrypts the backups, the first in "
-                f"/etc/pykvd/backup.key on {host}: add it as a further line. With --overwrite the "
-                "present backups become unreadable"
-            )
-
-    def _refuse_quota(self, quotas: dict[str, int]) -> None:
-        changed = [host for host in quotas if _QUOTA in self._changes(host)]
-        size = self.members.health().size if changed else 0
-        for host in changed:
-            if 0 < quotas[host] <= size:
-                is_set = _QUOTA in self.folder.settings(host)
-                raise CommandError(
-                    f"{self.folder.place(host, _QUOTA) if is_set else host}: a quota of "
-                    f"{quotas[host]} bytes would stop all writes, because the store has {size}. "
-                    f"Write a larger one, as in {_QUOTA}=8GB"
-                )
-
-    def refuse_edits(self) -> None:
-        """Raise if an edit on a host would be lost."""
-        edits = [f"\n  {host}: {name}" for host in self.states for name in self._edits(host)]
-        if edits and not self.overwrite:
-            raise CommandError(
-                f"these were changed on the host:{''.join(edits)}\nMake the same change in "
-                f"{self.folder.shared} or the host's folder, or give --overwrite"
-            )
-
-    def _changes(self, host: str) -> set[str]:
-        return differing(self.states[host].present, self.folder.settings(host))
-
-    def _edited(self, host: str) -> set[str]:
-        state = self.states[host]
-        given = state.installed or self.folder.old_settings(host)
-        return differing(state.present, given) if state.present else set()
-
-    def _edits(self, host: str) -> list[str]:
-        return sorted(self._edited(host) & self._changes(host))
-
     def _roll(self, release: str = "") -> None:
         self._certify()
         self.refuse_edits()
@@ -234,7 +124,7 @@ class Rollout:
             state = self.states[host]
             changes = self._changes(host) - WITHOUT_RESTART or release not in {"", state.release}
             was_sound = host in health.healthy or state.service == "dead"
-            if changes and was_sound and state.present and _FORCE not in state.present:
+            if changes and was_sound and state.present and FORCE not in state.present:
                 trials.begin(host, health)
             due.remove(host)
             self.start(host, release)
@@ -332,28 +222,12 @@ class Rollout:
             f"The end of its log:\n{self.remote.run(host, {}, 'log')}"
         )
 
-    def step(self, host: str, *words: str, extra: Files | None = None) -> str:
-        """Run a step with the host's files, and its variables in `env`."""
-        pairs = self.folder.settings(host).items()
-        lines = (f"export {k}={shlex.quote(v)}\n" for k, v in pairs if k not in settings.FILES)
-        files = {**self.folder.files(host), "env": os.fsencode("".join(lines)), **(extra or {})}
-        return self.remote.run(host, files, *words)
-
     def _attempts(self) -> Iterator[None]:
         deadline = time.monotonic() + self.wait_s
         yield
         while time.monotonic() < deadline:
             time.sleep(PAUSE_S)
             yield
-
-    @contextmanager
-    def _skipping(self, host: str) -> Iterator[None]:
-        try:
-            yield
-        except CommandError as error:
-            self.say(f"Skipping {error}")
-            self.skipped.append(host)
-            self.states.pop(host, None)
 
 
 def _faults(health: Health) -> str:

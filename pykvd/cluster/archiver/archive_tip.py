@@ -5,7 +5,8 @@ A follower that never finds it uses a different object store, and would split th
 
 from pykvd.cluster.archiver.archive_formats import history_of
 from pykvd.cluster.archiver.archive_state import Trouble
-from pykvd.cluster.archiver.archive_writer import Parts, own_histories
+from pykvd.cluster.archiver.own_history import own_histories
+from pykvd.cluster.archiver.parts import Parts
 from pykvd.common.errors import Code, RpcError
 from pykvd.common.logs import get_logger
 from pykvd.store.archive.catalog import Catalog

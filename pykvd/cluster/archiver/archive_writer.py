@@ -9,25 +9,21 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequen
 from contextlib import asynccontextmanager, closing, suppress
 from functools import partial
 from itertools import accumulate
-from typing import Any, NamedTuple
 
 import google_crc32c
 
 from pykvd.cluster.archiver.archive_formats import Tip, format_of, history_of
-from pykvd.cluster.archiver.archive_state import ArchiveState
 from pykvd.cluster.archiver.backlog import Backlog, Log
 from pykvd.cluster.archiver.change_feed import ChangeFeed
-from pykvd.cluster.archiver.change_journal import Journal
-from pykvd.cluster.archiver.source import Source
+from pykvd.cluster.archiver.own_history import find_parent, is_own, own_histories
+from pykvd.cluster.archiver.parts import Parts
 from pykvd.cluster.archiver.spool import Chunk, SnapshotReader, Spool, SpoolError
-from pykvd.cluster.node.local_member import LocalMember
 from pykvd.common.errors import RpcError
-from pykvd.store.archive import PARENT_KEY, ArchiveError
+from pykvd.store.archive import ArchiveError
 from pykvd.store.archive.catalog import Catalog
 from pykvd.store.archive.changes import STEP, Changes, revision_of
 from pykvd.store.archive.history import RestorableHistory
-from pykvd.store.archive.names import History, Name, ObjectKind
-from pykvd.store.archive.objects import Archive
+from pykvd.store.archive.names import Name, ObjectKind
 from pykvd.store.datadir.storage import APPLIED
 from pykvd.store.mvcc.backend.export import Export, ExportEndedError
 from pykvd.store.mvcc.integrity.running_crc import Digest
@@ -43,38 +39,13 @@ CONFIRM_S = 1.0
 HISTORIES_TRIED = 3
 _FORGOTTEN = "the changes since the last backup are no longer known"
 
-Run = Callable[[Callable[[], Any]], Awaitable[Any]]
-"""Runs blocking work, and returns its result."""
-
-
-class Parts(NamedTuple):
-    """The dependencies that the archiver's classes share."""
-
-    source: Source
-    archive: Archive
-    journal: Journal
-    state: ArchiveState
-    run: Run
-
-
-def own_histories(catalog: Catalog, local: LocalMember) -> list[RestorableHistory]:
-    """The histories that may be this cluster's, the newest first."""
-    return _like(catalog, history_of(local))
-
-
-def _like(catalog: Catalog, history_id: History) -> list[RestorableHistory]:
-    """The histories that differ from one only in their number, the newest first."""
-    own = history_id._replace(number=0)
-    found = [each for each in catalog.histories[::-1] if each.id._replace(number=0) == own]
-    # The head of a lineage comes before what it has replaced, whatever their labels say.
-    return sorted(found, key=lambda each: -len(catalog.lineage(each))) if found[1:] else found
-
 
 class Writer:
     """Call `join` first, and `drop` in the end. `feed` is None if only snapshots are archived."""
 
     def __init__(self, parts: Parts, feed: ChangeFeed | None) -> None:
         self._source, self._archive, self._journal, self._state, self._run = parts
+        self._parts = parts
         self._store = self._source.applier.store
         self._machine = self._source.local.machine
         self.feed = feed
@@ -121,7 +92,7 @@ class Writer:
             return None
         found = None
         for history in histories:
-            if await self._is_own(history):
+            if await is_own(self._parts, self.feed, history):
                 found = history
                 break
         if found:
@@ -134,23 +105,9 @@ class Writer:
         else:
             self.history = self.format.new_history(self._begun, is_taken=bool(histories))
             if self.format.has_entries and not histories:
-                await self._find_parent(catalog)
+                self._parent, self._inherited = await find_parent(self._parts, self.feed, catalog)
         self.joined = True
         return found
-
-    async def _is_own(self, history: RestorableHistory) -> bool:
-        """Whether this store had the history's newest state; without an identity, provably."""
-        newest = history.newest
-        if newest.end > self._journal.index or newest.last > self._journal.revision:
-            # A later leader wrote it, unless the data directory is an older copy.
-            await self._source.reads.read_barrier()
-        term = self._source.raft.term_of(newest.end)
-        if newest.end > self._journal.index or (term and newest.term and term != newest.term):
-            return False
-        proof = await (self.feed or ChangeFeed(self._source, 0)).leads_on_from(
-            newest.last, newest.crc
-        )
-        return proof or (proof is None and bool(history.id.identity))
 
     async def _continue_from(self, name: Name) -> bool:
         """Make an object's end the tip, if all changes since then are still known."""
@@ -164,19 +121,6 @@ class Writer:
             feed.hold(name.last)
         self.tip = self.head = Tip(entry, name.last, name.crc, name.until)
         return True
-
-    async def _find_parent(self, catalog: Catalog) -> None:
-        """Note the history that --force-new-cluster, a restore or a new feature level replaced."""
-        meta = await self._store.backend.read(lambda environment: environment.table(META_TABLE))
-        self._parent = int(dict(meta).get(PARENT_KEY, b"0"), 16)
-        former = self._source.applier.cluster.former
-        named = [e for identity in former for e in catalog.histories if e.id.identity == identity]
-        named += [each for each in catalog.histories if each.id.number == self._parent]
-        of_format_1 = History(self._source.local.cluster_id, 0, 1)
-        for history in [] if named else _like(catalog, of_format_1):
-            named += [history] if await self._is_own(history) else []
-        if named:
-            self._parent, self._inherited = named[0].id.number, named[0].newest.writer
 
     # Times
 

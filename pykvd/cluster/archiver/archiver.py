@@ -17,9 +17,10 @@ from pykvd.cluster.archiver.archive_check import Inspector, Verdict
 from pykvd.cluster.archiver.archive_formats import history_of
 from pykvd.cluster.archiver.archive_state import ArchiveState, Attempts, Trouble
 from pykvd.cluster.archiver.archive_tip import ARCHIVED, TipFinder
-from pykvd.cluster.archiver.archive_writer import Parts, Run, Writer
+from pykvd.cluster.archiver.archive_writer import Writer
 from pykvd.cluster.archiver.change_feed import ChangeFeed
 from pykvd.cluster.archiver.change_journal import Journal
+from pykvd.cluster.archiver.parts import Parts, Run
 from pykvd.cluster.archiver.source import Source
 from pykvd.cluster.archiver.spilling import Spiller
 from pykvd.common.logs import get_logger

@@ -6,7 +6,8 @@ archive gets a gap, or the snapshot is ended.
 
 import math
 
-from pykvd.cluster.archiver.archive_writer import Parts, Writer
+from pykvd.cluster.archiver.archive_writer import Writer
+from pykvd.cluster.archiver.parts import Parts
 from pykvd.cluster.archiver.spool import Spool, SpoolError
 from pykvd.common.logs import get_logger
 from pykvd.common.quota import SHORT

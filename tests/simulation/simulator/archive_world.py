@@ -21,6 +21,7 @@ from pykvd.cluster.archiver import (
     archive_writer,
     archiver,
     change_journal,
+    own_history,
     spilling,
     spool,
 )
@@ -298,7 +299,9 @@ def archiving(*, old_format: bool = False) -> Iterator[None]:
         patch.setattr(spilling, "GROWTH_SHARE", 0.0)
         patch.setattr(spool, "RESERVE_BYTES", -(1 << 40))  # whatever room this machine has
         for module in (
-            (archiver, archive_formats, archive_tip, archive_writer) if old_format else ()
+            (archiver, archive_formats, archive_tip, archive_writer, own_history)
+            if old_format
+            else ()
         ):
             patch.setattr(module, "history_of", lambda local: History(local.cluster_id, 0, 1))
         yield

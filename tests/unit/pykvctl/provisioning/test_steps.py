@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 import pykvd
-from pykvctl.provisioning.folder import packaged
+from pykvctl.provisioning.disk import packaged
 from pykvctl.provisioning.restoring import Backup, abort, restore
 from pykvd.client import Compacted
 from tests.harness.server import memory_directory

@@ -1,0 +1,51 @@
+"""Reads and writes the files of a cluster's folder, durably and with their modes."""
+
+import os
+import shutil
+import tempfile
+from collections.abc import Mapping
+from importlib.resources import files
+from pathlib import Path
+
+from pykvd.common import durable
+
+#: By suffix. Other files are for their owner alone: settings, too, may get credentials.
+_MODES = {".crt": 0o644, ".service": 0o644, ".sh": 0o755}
+
+
+def packaged(name: str) -> bytes:
+    """A file of `files/`."""
+    return (files("pykvctl.provisioning") / "files" / name).read_bytes()
+
+
+def read(path: Path) -> str:
+    """The text of a file."""
+    return os.fsdecode(path.read_bytes())
+
+
+def content(path: Path) -> bytes:
+    """The bytes of a file; empty if it is missing."""
+    return path.read_bytes() if path.exists() else b""
+
+
+def update(path: Path, data: bytes) -> None:
+    """Write a file, unless it has these bytes."""
+    if content(path) != data:
+        write(path, data)
+
+
+def write(path: Path, data: bytes) -> None:
+    """Write a file, whole or not at all."""
+    durable.write_file(path, data, _MODES.get(path.suffix, 0o600))
+
+
+def write_folder(path: Path, contents: Mapping[str, bytes]) -> None:
+    """Write a new folder, whole or not at all."""
+    durable.make_directory(path.parent.absolute(), 0o700, 0o700)
+    unfinished = Path(tempfile.mkdtemp(prefix=".", dir=path.parent))
+    try:
+        for name, data in contents.items():
+            write(unfinished / name, data)
+        durable.rename(unfinished, path)
+    finally:
+        shutil.rmtree(unfinished, ignore_errors=True)
