@@ -137,7 +137,8 @@ class Engine(PerProcess):
         data = arguments.message(request, self._max_request_bytes)
         deadline = self.deadline(timeout)
         writes = (method.changes or not method.repeatable) and method.path in IDENTIFIED
-        identified = writes and self._identifies
+        # The first answer to a grant may name a lease that has run out since.
+        identified = writes and self._identifies and method is not methods.GRANT
         attempts = Attempts(self, deadline, method, request, only=endpoint, identified=identified)
         doubts = None if in_doubt is None else _Doubts(request, in_doubt)
         return self._call(method, data, attempts, doubts, extension, identified=identified)

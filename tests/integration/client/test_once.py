@@ -12,7 +12,7 @@ from pykvd.client import Client, PermissionDenied, Unavailable, put, version
 from pykvd.client.errors import NoSpace
 from pykvd.client.transport import CallError
 from pykvd.common import clocks
-from pykvd.common.methods import PLAIN
+from pykvd.common.methods import IDENTIFIED, PLAIN
 from pykvd.common.status import Code
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.pb.writes_pb2 import WriteRequest
@@ -32,7 +32,7 @@ class Lossy:
 
     def unary(self, path, *rest):
         answer = self.inner.unary(path, *rest)
-        if path in PLAIN and self.meanwhile:
+        if (path in PLAIN or path in IDENTIFIED) and self.meanwhile:
             meanwhile, self.meanwhile = self.meanwhile, None
             meanwhile()
             raise CallError(Code.UNAVAILABLE, "connection lost")
@@ -72,6 +72,15 @@ def test_each_kind_of_write_gets_its_first_answer_across_a_restart(served, lossy
         assert write()
         assert lossy.meanwhile is None
     assert db.leases() == [7]
+
+
+def test_a_new_lease_is_alive_although_that_of_the_first_attempt_has_ended(lossy, db):
+    def expire():
+        request = rpc.LeaseRevokeRequest(ID=db.leases()[0]).SerializeToString()
+        lossy.unary("/etcdserverpb.Lease/LeaseRevoke", request, clocks.monotonic() + 60, ())
+
+    lossy.meanwhile = expire
+    assert [db.lease(600).id] == db.leases()
 
 
 def test_an_answer_that_is_too_large_to_keep_is_not_made_again(served, lossy, db):

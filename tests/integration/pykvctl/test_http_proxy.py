@@ -266,13 +266,11 @@ def test_the_client_returns_to_the_proxy_when_the_direct_route_fails(proxy):
 
 
 @ours
-def test_a_write_whose_answer_the_proxy_loses_is_not_repeated(proxy, near):
+def test_a_write_whose_answer_the_proxy_loses_is_applied_once(proxy, near):
     with Client(near, timeout=30) as client:
         client.put("once", "the first value")
         proxy.fault, proxy.loses = "503", b"the first value"
-        with pytest.raises(Unavailable) as raised:
-            client.put("once", "v", prev_kv=True)
-        assert raised.value.maybe_applied
+        assert client.put("once", "v", prev_kv=True).previous.version == 1
         assert client.get("once").version == 2
 
 
