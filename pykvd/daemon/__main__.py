@@ -12,7 +12,13 @@ from contextlib import suppress
 from os.path import basename
 
 from pykvd.daemon.handover import Seat
-from pykvd.daemon.protocol import Files, Hello, send
+from pykvd.daemon.protocol import (
+    Failed,
+    Files,
+    Hello,
+    Launched,
+    send,
+)
 
 #: The file that gets the output of crashes is emptied at a start once it has this size.
 STDERR_BYTES = 1 << 20
@@ -29,21 +35,21 @@ def main(files: Files) -> int:
         os.chdir(files.home)  # short names stay with this folder if it is moved
         lock = _lock(files)
         if lock is None and hello.step != "take over":
-            send(caller, launched=0)
+            send(caller, Launched(0))
             return 0
         seat = None if lock is None else Seat(lock, _listen(files))
         _redirect(files)
         if os.fork():
             return 0
         os.setsid()
-        send(caller, launched=os.getpid())
+        send(caller, Launched(os.getpid()))
         if seat:
             seat.write_pid()
         from pykvd.daemon.process import run  # noqa: PLC0415
 
         return run(files, seat, caller, hello)
     except Exception as error:  # noqa: BLE001 - the caller raises it
-        send(caller, failed=str(error) or repr(error))
+        send(caller, Failed(str(error) or repr(error)))
         return 1
 
 

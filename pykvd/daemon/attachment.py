@@ -1,8 +1,7 @@
-"""A user's hold on the daemon of a directory, which it finds or starts."""
+"""A caller's hold on the daemon of a directory, which it finds or starts."""
 
 from __future__ import annotations
 
-import json
 import math
 import os
 import select
@@ -12,7 +11,7 @@ import time
 import weakref
 from contextlib import ExitStack, suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, NamedTuple, TypeAlias
 
 from pykvd.client import arguments
 from pykvd.client.log import logger
@@ -25,7 +24,22 @@ from pykvd.daemon import spawning
 from pykvd.daemon.changes import in_cluster
 from pykvd.daemon.holdings import Holdings
 from pykvd.daemon.location import check_owner, directory_named, make_home
-from pykvd.daemon.protocol import LINGER_S, Files, Hello, OpenError, send, stored_settings
+from pykvd.daemon.protocol import (
+    LINGER_S,
+    Answer,
+    Failed,
+    Files,
+    Hello,
+    Launched,
+    OpenError,
+    Ready,
+    Refused,
+    Restart,
+    Waiting,
+    parse_answer,
+    send,
+    stored_settings,
+)
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -33,7 +47,7 @@ if TYPE_CHECKING:
     from pykvd.config import Config
 
 START_TIMEOUT_S = 60.0
-#: Seconds between attempts while another daemon starts, ends, or has other users.
+#: Seconds between attempts while another daemon starts, ends, or has other callers.
 RETRY_S = 0.02
 #: Seconds between checks of whether the daemon lives, or the client was closed.
 CHECK_S = 0.25
@@ -41,6 +55,16 @@ CHECK_S = 0.25
 BACKOFF_S = 3.0
 #: How often a caller starts a daemon that dies without giving a reason.
 STARTS = 3
+
+
+class Retry(NamedTuple):
+    """No daemon has decided. `has_died`: one that this attempt launched has ended in silence."""
+
+    has_died: bool = False
+
+
+#: How an attempt to attach ends.
+Outcome: TypeAlias = Ready | Refused | Failed | Retry
 
 
 class Attachment:
@@ -121,7 +145,7 @@ class Attachment:
         self._backoff = -math.inf, ""
 
     def close(self) -> None:
-        """Stop being a user; forks of this process stay users."""
+        """Detach; forks of this process stay attached."""
         self._closed = True
         self.holdings.close()
         _close_all(self._connections)
@@ -135,7 +159,7 @@ class Attachment:
             suppress(FileNotFoundError, ConnectionError),
             connect_unix(self.files.control, timeout) as connection,
         ):
-            send(connection, **Hello("observer", VERSION)._asdict())
+            send(connection, Hello("observer", VERSION))
             connection.settimeout(max(deadline - clocks.monotonic(), RETRY_S))
             try:
                 connection.recv(1)
@@ -146,54 +170,53 @@ class Attachment:
 
     def _attach(self, hello: Hello, deadline: float) -> None:
         # A reload starts the new workers just before the old ones end.
-        refused_from = min(clocks.monotonic() + LINGER_S, deadline - CHECK_S)
-        starts = 0
-        while "ready" not in (answer := self._attempt(hello, deadline)):
-            if "failed" in answer:
-                raise OpenError(answer["failed"])
-            if "refused" in answer and (
-                hello.step == "return" or clocks.monotonic() >= refused_from
-            ):
-                if "release" in answer:
-                    raise OpenError(answer["refused"])
-                if "ready" in (answer := self._use_legacy(hello, deadline)):
-                    break
-            starts += bool(answer.get("launched"))
-            if starts == STARTS:
-                raise OpenError(
-                    f"the server died {STARTS} times at its start: see {self.files.home}"
-                )
-            time.sleep(RETRY_S)
-        self._check_store()
-        if answer["ready"] or self._hello.role == "tool":
-            self._supervise()
+        patience = 0 if hello.step == "return" else LINGER_S
+        refused_from = min(clocks.monotonic() + patience, deadline - CHECK_S)
+        deaths = 0
+        while deaths < STARTS:
+            outcome = self._attempt(hello, deadline)
+            if isinstance(outcome, Refused) and clocks.monotonic() < refused_from:
+                outcome = Retry()
+            elif isinstance(outcome, Refused) and not outcome.release:
+                outcome = self._use_legacy(hello, deadline)
+            match outcome:
+                case Ready(has_port):
+                    self._check_store()
+                    if has_port or self._hello.role == "tool":
+                        self._supervise()
+                    return
+                case Refused(reason) | Failed(reason):
+                    raise OpenError(reason)
+                case Retry(has_died):
+                    deaths += has_died
+                    time.sleep(RETRY_S)
+        raise OpenError(f"the server died {STARTS} times at its start: see {self.files.home}")
 
-    def _use_legacy(self, hello: Hello, deadline: float) -> dict[str, Any]:
+    def _use_legacy(self, hello: Hello, deadline: float) -> Outcome:
         """A daemon of 0.5 cannot hand over, and admits another release only as a tool."""
         if hello.step == "return":
-            return self._connect(hello._replace(role="tool", settings=None), deadline) or {}
+            return self._connect(hello._replace(role="tool", settings=None), deadline) or Retry()
         from pykvd.daemon.legacy import callers_at  # noqa: PLC0415 - seldom needed
 
-        users = ", ".join(callers_at(self.files.control)) or "its other users"
-        reason = f"its server stays at pykvd 0.5 while it is open, now in {users}"
-        answer = self._connect(hello._replace(role="tool"), deadline) or {}
-        if "refused" in answer:
-            raise OpenError(f"{answer['refused']}; {reason}")
-        if "ready" in answer:
+        callers = ", ".join(callers_at(self.files.control)) or "other processes"
+        reason = f"its server stays at pykvd 0.5 while it is open, now in {callers}"
+        outcome = self._connect(hello._replace(role="tool"), deadline) or Retry()
+        if isinstance(outcome, Refused):
+            return outcome._replace(reason=f"{outcome.reason}; {reason}")
+        if isinstance(outcome, Ready):
             logger().warning("%s: %s", self.files.directory, reason)
-        return answer
+        return outcome
 
-    def _attempt(self, hello: Hello, deadline: float) -> dict[str, Any]:
-        """Ask the running daemon, or a new one; returns all that it said."""
+    def _attempt(self, hello: Hello, deadline: float) -> Outcome:
+        """Ask the running daemon, or a new one."""
         if not os.path.isdir(self.files.home):
             raise OpenError("the directory was removed or renamed")
         self._check_store()
         if os.geteuid():
             check_owner(self.files.home)
-        answer = self._connect(hello, deadline)
-        return self._launch(hello, deadline) if answer is None else answer
+        return self._connect(hello, deadline) or self._launch(hello, deadline)
 
-    def _connect(self, hello: Hello, deadline: float) -> dict[str, Any] | None:
+    def _connect(self, hello: Hello, deadline: float) -> Outcome | None:
         """Ask the running daemon, and keep the connection if it is ready; None if none runs."""
         try:
             connection = connect_unix(self.files.control, CHECK_S)
@@ -201,53 +224,61 @@ class Attachment:
             return None
         with ExitStack() as stack:
             stack.enter_context(connection)
-            answer = dict(self._ask(connection, hello, deadline))
-            if "restart" in answer:
-                return self._restart(connection, deadline, optional=answer.get("optional", False))
-            if "ready" in answer:
-                _close_all(self._connections)
-                self._connections.append(connection)
-                if not self._closed:
-                    stack.pop_all()
-            return answer
+            for answer in self._ask(connection, hello, deadline):
+                match answer:
+                    case Restart(optional):
+                        return self._restart(connection, deadline, optional=optional)
+                    case Ready():
+                        _close_all(self._connections)
+                        self._connections.append(connection)
+                        if not self._closed:
+                            stack.pop_all()
+                        return answer
+                    case Refused() | Failed():
+                        return answer
+        return Retry()
 
-    def _restart(self, turn: socket.socket, deadline: float, *, optional: bool) -> dict[str, Any]:
+    def _restart(self, turn: socket.socket, deadline: float, *, optional: bool) -> Outcome:
         try:
             return self._launch(self._hello._replace(step="take over"), deadline)
         except OpenError:
             if not optional:
                 raise
-            return self._connect(self._hello, deadline) or {}
+            return self._connect(self._hello, deadline) or Retry()
         finally:
             with suppress(OSError):
                 turn.shutdown(socket.SHUT_RDWR)  # a fork would keep it
 
-    def _launch(self, hello: Hello, deadline: float) -> dict[str, Any]:
+    def _launch(self, hello: Hello, deadline: float) -> Outcome:
         check_owner(self.files.home)
         launcher, connection = spawning.spawn(self.files.directory)
-        answer: dict[str, Any] = {}
-        with connection:
-            try:
-                for key, value in self._ask(connection, hello, deadline):
-                    answer[key] = value
-                    if key == "launched":
-                        spawning.reap(launcher, exiting=True)
-                        launcher = value  # the first process of a container adopts the daemon
-            finally:
-                if launcher:
-                    spawning.reap(launcher)
-            if not answer.keys() & {"launched", "failed"}:
-                if "output" in answer:
-                    raise OpenError(f"sys.executable did not run pykvd: {answer['output']}")
-                return {"launched": launcher}  # killed, which counts as a start that died
-            # A fork during the spawn holds both ends, and would hide the daemon's death.
-            return (self._connect(self._hello, deadline) or {}) if "ready" in answer else answer
+        child, output = launcher, ""
+        try:
+            for answer in self._ask(connection, hello, deadline):
+                match answer:
+                    case Launched(pid):
+                        spawning.reap(child, exiting=True)
+                        child = pid  # the first process of a container adopts the daemon
+                    case Ready():
+                        # A fork during the spawn holds both ends, and would hide a death.
+                        return self._connect(self._hello, deadline) or Retry()
+                    case Refused() | Failed():
+                        return answer
+                    case str():
+                        output = answer
+        finally:
+            connection.close()
+            if child:
+                spawning.reap(child)
+        if child == launcher and output:
+            raise OpenError(f"sys.executable did not run pykvd: {output}")
+        return Retry(has_died=bool(child))
 
     def _ask(
         self, connection: socket.socket, hello: Hello, deadline: float
-    ) -> Iterator[tuple[str, Any]]:
-        """Say hello, and yield the answers up to a final one or the connection's end."""
-        send(connection, **hello._replace(process=_this_process())._asdict())
+    ) -> Iterator[Answer | str]:
+        """Say hello, and yield what arrives until the connection ends."""
+        send(connection, hello._replace(process=_this_process()))
         unread, waiting_for = b"", "it does not answer"
         while not self._closed:
             if (left := deadline - clocks.monotonic()) <= 0:
@@ -259,12 +290,13 @@ class Attachment:
                 continue
             except ConnectionError:
                 return
-            *lines, unread = (unread + data).split(b"\n")
-            answers = {key: value for line in lines for key, value in _parse(line).items()}
-            yield from answers.items()
-            waiting_for = answers.get("waiting", waiting_for)
-            if not data or answers.keys() & {"ready", "restart", "refused", "failed"}:
+            if not data:
                 return
+            *lines, unread = (unread + data).split(b"\n")
+            for answer in filter(None, map(_parse, lines)):
+                if isinstance(answer, Waiting):
+                    waiting_for = answer.reason
+                yield answer
         raise OpenError("the client is closed")
 
     def _supervise(self) -> None:
@@ -290,12 +322,12 @@ def _this_process() -> str:
     return f"process {os.getpid()} ({name}) on {socket.gethostname()}"
 
 
-def _parse(line: bytes) -> dict[str, Any]:
-    """A message, or what Python itself has printed."""
-    with suppress(ValueError):
-        if isinstance(message := json.loads(line), dict):
-            return message
-    return {"output": line.decode(errors="replace")} if line.strip() else {}
+def _parse(line: bytes) -> Answer | str | None:
+    """An answer, or what Python itself has printed."""
+    try:
+        return parse_answer(line)
+    except ValueError:
+        return line.decode(errors="replace").strip()
 
 
 def _is_open(connection: socket.socket) -> bool:

@@ -15,9 +15,19 @@ from pykvd.common import clocks, held
 from pykvd.common.logs import get_logger
 from pykvd.common.version import VERSION
 from pykvd.daemon import handover, legacy
-from pykvd.daemon.protocol import Files, Hello, Settings, send
+from pykvd.daemon.callers import Callers
+from pykvd.daemon.protocol import (
+    Failed,
+    Files,
+    Hello,
+    Ready,
+    Refused,
+    Restart,
+    Settings,
+    Waiting,
+    send,
+)
 from pykvd.daemon.settings import relocated
-from pykvd.daemon.users import Users
 
 #: Seconds between checks for idleness.
 TICK_S = 0.5
@@ -45,48 +55,48 @@ class Control:
         self._code.hold(__file__)
         self._seat = seat
         self._lock = threading.Lock()
-        self._users: Users[socket.socket] = Users(VERSION, settings, clocks.monotonic())
-        self._users.proposers = {proposer} if proposer else None
-        self._state: dict[str, object] = {"waiting": ""}
+        self._callers: Callers[socket.socket] = Callers(VERSION, settings, clocks.monotonic())
+        self._callers.proposers = {proposer} if proposer else None
+        self._state: Waiting | Ready | Failed = Waiting("")
         self._selector = selectors.DefaultSelector()
         self._register(seat.listener)
         for caller, hello in seat.callers.items():
             self._register(caller)
-            self._users.adopt(caller, self._completed(caller, hello))
-        self.announce(waiting="it is starting")
+            self._callers.adopt(caller, self._completed(caller, hello))
+        self.announce(Waiting("it is starting"))
         threading.Thread(target=self._run, name="pykvd-control", daemon=True).start()
 
     @property
     def was_idle(self) -> bool:
-        """Whether the daemon ends because it has no user."""
-        return self._users.ending and not (self._users.admitted or self._users.successor)
+        """Whether the daemon ends because it has no caller."""
+        return self._callers.ending and not (self._callers.admitted or self._callers.successor)
 
     @property
     def has_older(self) -> bool:
         """Whether an application of an older release is attached."""
         with self._lock:
-            return self._users.has_older
+            return self._callers.has_older
 
-    def announce(self, **state: object) -> None:
-        """Tell present and later users how the start goes, unless it is over."""
+    def announce(self, state: Waiting | Ready | Failed) -> None:
+        """Tell present and later callers how the start goes, unless it is over."""
         with self._lock:
-            users = self._users
-            if "waiting" not in self._state or state == self._state or users.ending:
+            callers = self._callers
+            is_repeated = isinstance(state, Waiting) and state == self._state
+            if not isinstance(self._state, Waiting) or is_repeated or callers.ending:
                 return
             self._state = state
-            if "ready" in state:
-                users.proposers = None
+            if isinstance(state, Ready):
+                callers.proposers = None
             # After a failure the others see this daemon end, and start one as it was before.
-            for user in (
-                users.proposers if users.proposers and "failed" in state else users.admitted
-            ):
-                send(user, **state)
+            proposers = callers.proposers if isinstance(state, Failed) else None
+            for caller in proposers or callers.admitted:
+                send(caller, state)
 
     def close(self) -> None:
         """Remove the socket's file. The connections end with the process, as does its lock."""
         with self._lock, suppress(OSError):
-            self._users.ending = True
-            if not self._users.successor:
+            self._callers.ending = True
+            if not self._callers.successor:
                 held.release(self._path)
                 self._path.unlink()
 
@@ -98,31 +108,31 @@ class Control:
         while True:
             events = self._selector.select(TICK_S)
             with self._lock:
-                was_ending = self._users.ending
+                was_ending = self._callers.ending
                 for key, _ in events:
                     if key.fileobj is self._seat.listener:
                         self._accept()
                     else:
                         self._read(cast(socket.socket, key.fileobj), key.data)
-                self._users.tick(clocks.monotonic())
-                if self._users.ending and not was_ending:
+                self._callers.tick(clocks.monotonic())
+                if self._callers.ending and not was_ending:
                     self._end()
 
     def _end(self) -> None:
-        users = self._users
-        if users.successor:
+        callers = self._callers
+        if callers.successor:
             _log.info("handing over to a new server")
             self._selector.unregister(self._seat.listener)
-            for user in users.admitted:
-                send(user, waiting="it is restarting")
+            for caller in callers.admitted:
+                send(caller, Waiting("it is restarting"))
             # Those that arrived just now were not judged: they ask again.
             kept = {
                 caller: hello
-                for caller, hello in users.hellos.items()
-                if caller in users.admitted or hello.role == "observer"
+                for caller, hello in callers.hellos.items()
+                if caller in callers.admitted or hello.role == "observer"
             }
-            handover.give(users.successor, self._seat._replace(callers=kept))
-        elif users.admitted:
+            handover.give(callers.successor, self._seat._replace(callers=kept))
+        elif callers.admitted:
             _log.warn("giving up this start, as the process that asked for it has")
         else:
             _log.info("stopping, as no process uses the directory")
@@ -142,23 +152,23 @@ class Control:
                 if unread.endswith(b"\n"):
                     self._greet(caller, Hello.parse(bytes(unread)))
                 return
-        self._users.leave(caller, clocks.monotonic())
+        self._callers.leave(caller, clocks.monotonic())
         self._selector.unregister(caller)
         caller.close()
 
     def _greet(self, caller: socket.socket, hello: Hello) -> None:
-        if "failed" in self._state or self._holder.loss():
+        if isinstance(self._state, Failed) or self._holder.loss():
             return  # the cause may be gone: the caller sees this daemon end, and starts another
-        users, hello = self._users, self._completed(caller, hello)
-        users.has_lost_code = bool(self._code.loss())
-        if reason := users.arrive(caller, hello):
-            send(caller, refused=reason, release=VERSION)
-        elif caller in users.admitted:
-            send(caller, **self._state)
-        elif caller is users.restarter:
+        callers, hello = self._callers, self._completed(caller, hello)
+        callers.has_lost_code = bool(self._code.loss())
+        if reason := callers.arrive(caller, hello):
+            send(caller, Refused(reason, VERSION))
+        elif caller in callers.admitted:
+            send(caller, self._state)
+        elif caller is callers.restarter:
             _log.info("a caller needs a new server", process=hello.process, release=hello.release)
-            send(caller, restart=True, optional=users.suits(hello))
-        elif not (caller in users.hellos or caller is users.successor):
+            send(caller, Restart(optional=callers.suits(hello)))
+        elif not (caller in callers.hellos or caller is callers.successor):
             caller.shutdown(socket.SHUT_RDWR)  # it asks again
 
     def _completed(self, caller: socket.socket, hello: Hello) -> Hello:

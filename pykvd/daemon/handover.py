@@ -12,7 +12,13 @@ import socket
 from contextlib import suppress
 from typing import TYPE_CHECKING, NamedTuple
 
-from pykvd.daemon.protocol import Hello, OpenError, send
+from pykvd.daemon.protocol import (
+    Hello,
+    OpenError,
+    Refused,
+    parse_answer,
+    send,
+)
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -53,13 +59,13 @@ def take(control: str, hello: Hello) -> Seat | None:
     lines, descriptors = b"", []
     with socket.socket(socket.AF_UNIX) as daemon, suppress(FileNotFoundError, ConnectionError):
         daemon.connect(control)
-        send(daemon, **hello._asdict())
+        send(daemon, hello)
         while (received := socket.recv_fds(daemon, 1 << 16, 1))[0]:
             lines += received[0]
             descriptors += received[1]
             if not descriptors and lines.endswith(b"\n"):
-                if reason := json.loads(lines.splitlines()[0]).get("refused"):
-                    raise OpenError(reason)
+                if isinstance(answer := parse_answer(lines.splitlines()[0]), Refused):
+                    raise OpenError(answer.reason)
                 break
     if len(descriptors) < 2:
         return None

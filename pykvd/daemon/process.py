@@ -26,7 +26,15 @@ from pykvd.daemon import handover
 from pykvd.daemon.changes import in_cluster, is_older
 from pykvd.daemon.control import Control
 from pykvd.daemon.preloading import preload
-from pykvd.daemon.protocol import OpenError, send, stored_settings
+from pykvd.daemon.protocol import (
+    Failed,
+    Launched,
+    OpenError,
+    Ready,
+    Waiting,
+    send,
+    stored_settings,
+)
 from pykvd.daemon.settings import remember, remembered, server_config
 
 if TYPE_CHECKING:
@@ -47,7 +55,7 @@ _log = get_logger("daemon")
 
 
 def run(files: Files, seat: handover.Seat | None, starter: socket.socket, hello: Hello) -> int:
-    """Serve until there is no user; returns the exit code. Raises what prevents a start.
+    """Serve until there is no caller; returns the exit code. Raises what prevents a start.
 
     Without a `seat` it takes that of the running daemon.
     """
@@ -66,7 +74,7 @@ def run(files: Files, seat: handover.Seat | None, starter: socket.socket, hello:
         rotation = RotationConfig.parse(config.log_rotation_config_json)
     is_new = not seat or settings != last
     if not (seat := seat or _take_over(files, hello)):
-        send(starter, launched=0)
+        send(starter, Launched(0))
         return 0
     outputs = held_log_outputs(config, holder)
     with open_log(config.log_level, config.log_format, outputs, rotation, background=True):
@@ -124,8 +132,8 @@ class _Daemon:
         self._settings = settings
         self._config = config
         self._control = control
-        self._is_public = len(config.listen_urls) > 1
-        #: The Raft term and the time of the last stop for want of users, by which 0.5 counts.
+        self._has_port = len(config.listen_urls) > 1
+        #: The Raft term and the time of the last stop for want of callers, by which 0.5 counts.
         self._stopped = holder.path(files.stopped)
         self._term = 0
         self._ready = asyncio.Event()
@@ -139,7 +147,7 @@ class _Daemon:
             code = process.run(
                 replace(self._config, hold_level=True) if holds else self._config,
                 beside=self._follow,
-                on_failure=lambda reason: self._control.announce(failed=reason),
+                on_failure=lambda reason: self._control.announce(Failed(reason)),
                 holder=self._holder,
                 unattended=Unattended(
                     self._holder.path(self._files.leases),
@@ -213,21 +221,21 @@ class _Daemon:
             # On a full disk reads go on, if only the release or the mount is another.
             is_full = error.errno in {errno.ENOSPC, errno.EDQUOT}
             if not (is_full and stored_settings(self._files) == self._settings):
-                self._control.announce(failed=str(error))
+                self._control.announce(Failed(str(error)))
                 return
-        self._control.announce(ready=self._is_public)
+        self._control.announce(Ready(has_port=self._has_port))
         self._ready.set()
 
     async def _report(self, server: Server) -> None:
         while not self._fails_if_separate(server):
             await asyncio.sleep(REPORT_S)
-            self._control.announce(waiting=server.waiting_for)
+            self._control.announce(Waiting(server.waiting_for))
 
     def _downtime(self, term: int) -> float:
         """Seconds in which no lease can have had a holder; 0 if that is unknown."""
         with suppress(OSError, ValueError):
             last_term, stopped = map(float, self._stopped.read_text().split())
             # Each start takes a term, so no other server has used the directory since.
-            if term == last_term + 1 and not self._is_public:
+            if term == last_term + 1 and not self._has_port:
                 return max(0.0, time.time() - stopped)
         return 0.0

@@ -1,15 +1,6 @@
 """The daemon's files, and the messages on its control socket: one JSON object a line.
 
-A caller sends one `Hello`, and keeps the connection open while it uses the server. The answers:
-
-    {"launched": PID}       only to the caller that spawned it; 0 if another daemon has the lock
-    {"waiting": TEXT}       what the start waits for
-    {"ready": BOOL}         calls work; true if the server has other listeners too
-    {"restart": true}       launch a successor; no other caller may while this connection lasts.
-                            With {"optional": true}, one that cannot may use this daemon
-    {"refused": TEXT}       its users prevent that; from 0.6 on with {"release": the daemon's}
-    {"failed": TEXT}        it cannot start
-
+A caller sends one `Hello`, gets `Answer`s, and keeps the connection open while it uses the server.
 All releases must understand each other's messages; unknown keys are ignored.
 """
 
@@ -26,7 +17,7 @@ if TYPE_CHECKING:
 #: The fields of a `Config` that were set, as JSON values.
 Settings: TypeAlias = dict[str, Any]
 
-#: Seconds that a daemon stays after its last user, so that a reload finds it running.
+#: Seconds that a daemon stays after its last caller, so that a reload finds it running.
 LINGER_S = 3.0
 
 
@@ -54,7 +45,7 @@ class Files:
 class Hello(NamedTuple):
     """A caller's first message. Without `settings` it takes those of the directory.
 
-    A `tool` uses a daemon of any release. An `observer` is no user: it waits for the daemon's end.
+    A `tool` uses a daemon of any release. An `observer` only waits for the daemon's end.
     """
 
     role: Literal["application", "tool", "observer"]
@@ -77,6 +68,91 @@ class Hello(NamedTuple):
         raise ValueError("malformed hello")
 
 
+class Launched(NamedTuple):
+    """Only to the caller that has spawned the daemon; `pid` is 0 if another one has the lock."""
+
+    pid: int
+
+
+class Waiting(NamedTuple):
+    """The start goes on, and waits for `reason`."""
+
+    reason: str
+
+
+class Ready(NamedTuple):
+    """Calls work. `has_port`: the server has other listeners than the directory's socket."""
+
+    has_port: bool
+
+
+class Restart(NamedTuple):
+    """The caller is to launch a successor; no other may while this connection lasts."""
+
+    optional: bool
+    """Whether a caller that cannot do so may use this daemon."""
+
+
+class Refused(NamedTuple):
+    """Other callers prevent a restart. `release` is the daemon's; empty from 0.5."""
+
+    reason: str
+    release: str
+
+
+class Failed(NamedTuple):
+    """The server cannot start."""
+
+    reason: str
+
+
+Answer: TypeAlias = Launched | Waiting | Ready | Restart | Refused | Failed
+
+
+def encode(message: Hello | Answer) -> bytes:
+    """The line of a message."""
+    fields: dict[str, object]
+    match message:
+        case Hello():
+            fields = message._asdict()
+        case Launched(pid):
+            fields = {"launched": pid}
+        case Waiting(reason):
+            fields = {"waiting": reason}
+        case Ready(has_port):
+            fields = {"ready": has_port}
+        case Restart(optional):
+            fields = {"restart": True, "optional": optional}
+        case Refused(reason, release):
+            fields = {"refused": reason, "release": release}
+        case Failed(reason):
+            fields = {"failed": reason}
+    return json.dumps(fields).encode() + b"\n"
+
+
+def parse_answer(line: bytes) -> Answer | None:
+    """None for an answer that only later releases know. Raises ValueError if it is no message."""
+    answer: Answer | None
+    match fields := json.loads(line):
+        case {"restart": _}:
+            answer = Restart(fields.get("optional", False))
+        case {"ready": has_port}:
+            answer = Ready(has_port)
+        case {"failed": reason}:
+            answer = Failed(reason)
+        case {"refused": reason}:
+            answer = Refused(reason, fields.get("release", ""))
+        case {"launched": pid}:
+            answer = Launched(pid)
+        case {"waiting": reason}:
+            answer = Waiting(reason)
+        case dict():
+            answer = None
+        case _:
+            raise ValueError("malformed answer")
+    return answer
+
+
 def stored_settings(files: Files) -> Settings:
     """The settings of the last start, unchecked; empty if they cannot be read."""
     with suppress(OSError, ValueError, LookupError, TypeError), open(files.settings, "rb") as file:
@@ -89,7 +165,7 @@ def compatible(one: str, other: str) -> bool:
     return one.split(".")[:2] == other.split(".")[:2]
 
 
-def send(connection: socket.socket, **message: object) -> None:
+def send(connection: socket.socket, message: Hello | Answer) -> None:
     """Send a message; the next read notices a closed connection."""
     with suppress(OSError):
-        connection.sendall(json.dumps(message).encode() + b"\n")
+        connection.sendall(encode(message))

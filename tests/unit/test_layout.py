@@ -37,7 +37,7 @@ LAYERS = {
 }
 PURE = (
     "daemon/changes",
-    "daemon/users",
+    "daemon/callers",
     "doctor",
     "common/fairqueue",
     "raft",

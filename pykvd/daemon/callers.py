@@ -9,21 +9,21 @@ from pykvd.daemon.protocol import LINGER_S, Hello, Settings, compatible
 T = TypeVar("T", bound=Hashable)
 
 
-class Users(Generic[T]):
+class Callers(Generic[T]):
     """The callers of one daemon.
 
-    Invariants: once it is `ending` it gets no user, and it ends with users only for a `successor`,
-    or when its `proposers` have left.
+    Invariants: once it is `ending` it admits nobody, and it ends with admitted callers only for a
+    `successor`, or when its `proposers` have left.
     """
 
     def __init__(self, release: str, settings: Settings, now: float) -> None:
         self._release = release
         self._settings = settings
         self._idle_since = now
-        #: Those of the users, and of the callers that wait for the end.
+        #: Of the admitted callers, and of those that wait for the end.
         self.hellos: dict[T, Hello] = {}
         self.admitted: set[T] = set()
-        #: Until a start with new settings or code is ready, the users that asked for them.
+        #: Until a start with new settings or code is ready, the callers that asked for them.
         self.proposers: set[T] | None = None
         #: The one caller that may start a successor.
         self.restarter: T | None = None
@@ -34,9 +34,10 @@ class Users(Generic[T]):
     @property
     def has_older(self) -> bool:
         """Whether an application of an older release is attached, which may have to restart it."""
-        users = (self.hellos[each] for each in self.admitted)
+        admitted = (self.hellos[each] for each in self.admitted)
         return any(
-            each.role == "application" and is_older(each.release, self._release) for each in users
+            each.role == "application" and is_older(each.release, self._release)
+            for each in admitted
         )
 
     def adopt(self, caller: T, hello: Hello) -> None:
@@ -89,7 +90,7 @@ class Users(Generic[T]):
         return theirs > ours or self.has_lost_code or bool(self._differences(hello))
 
     def _refusal(self, hello: Hello) -> str:
-        users = [self.hellos[each] for each in self.admitted]
+        admitted = [self.hellos[each] for each in self.admitted]
         wanted = self._settings if hello.settings is None else hello.settings
         is_behind = numbers(hello.release) < numbers(self._release)
         if names := self._differences(hello):
@@ -107,11 +108,11 @@ class Users(Generic[T]):
         elif self._settings.get("leave_on_stop"):
             reason = "a restart would leave the cluster (leave_on_stop)"
         else:
-            users = [
-                each for each in users if not each.step and each.settings not in (None, wanted)
+            admitted = [
+                each for each in admitted if not each.step and each.settings not in (None, wanted)
             ]
-            reason = "pykvd 0.5 would bring its own back" if users else ""
-        processes = listed(each.process for each in users)
+            reason = "pykvd 0.5 would bring its own back" if admitted else ""
+        processes = listed(each.process for each in admitted)
         return reason and f"it is in use with {conflict}; {reason}: first close it in {processes}"
 
     def leave(self, caller: T, now: float) -> None:
@@ -124,7 +125,7 @@ class Users(Generic[T]):
             self._idle_since = now
 
     def tick(self, now: float) -> None:
-        """Begin to end if there has been no user for long enough, or someone waits for that."""
+        """Begin to end if nobody has used it for long enough, or someone waits for that."""
         if not self.admitted:
             self.ending |= bool(self.hellos) or now >= self._idle_since + LINGER_S
         elif self.proposers is not None and self.proposers.isdisjoint(self.admitted):

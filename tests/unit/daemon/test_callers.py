@@ -5,9 +5,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from pykvd import Config
+from pykvd.daemon.callers import Callers
 from pykvd.daemon.changes import CLUSTER, PROTECTIONS
 from pykvd.daemon.protocol import LINGER_S, Hello
-from pykvd.daemon.users import Users
 from tests.harness.models import model_settings
 
 SETTINGS = {"discovery_password": "secret"}
@@ -23,17 +23,17 @@ HELLOS = st.builds(
 
 @model_settings(max_examples=1000)
 @given(st.lists(HELLOS | st.integers(0, 3) | st.sampled_from([1.0, 2.0]), min_size=5))
-def test_it_serves_all_that_fit_and_ends_only_without_users(steps):
+def test_it_serves_all_that_fit_and_ends_only_without_callers(steps):
     """A step is an arrival, the departure of the nth user, or seconds that pass."""
-    users, present, now, used = Users("1.2.0", SETTINGS, 0), [], 0, 0
+    callers, present, now, used = Callers("1.2.0", SETTINGS, 0), [], 0, 0
     ending = awaited = False
     for caller, step in enumerate(steps):
         if isinstance(step, float):
             now += step
         elif isinstance(step, int):
-            users.leave(present.pop(step % len(present)) if present else -1, now)
+            callers.leave(present.pop(step % len(present)) if present else -1, now)
         else:
-            refusal = users.arrive(caller, step)
+            refusal = callers.arrive(caller, step)
             release = step.release if step.role == "application" else "1.2.0"
             fits = step.settings in (None, SETTINGS) and release != "1.3.0"
             assert bool(refusal) == (bool(present) and not fits and step.role != "observer")
@@ -44,10 +44,10 @@ def test_it_serves_all_that_fit_and_ends_only_without_users(steps):
                 present.append(caller)
             elif not present:
                 ending = True
-        users.tick(now)
+        callers.tick(now)
         used = now if present else used
         ending |= not present and (awaited or now - used >= LINGER_S)
-        assert (users.admitted, users.ending) == (set(present), ending)
+        assert (callers.admitted, callers.ending) == (set(present), ending)
 
 
 TLS = {"listen_client_urls": ["https://a:1"]}
@@ -75,19 +75,22 @@ TLS = {"listen_client_urls": ["https://a:1"]}
     ],
 )
 def test_a_caller_beside_a_user(runs, release, wants, step, outcome):
-    users = Users("1.2.0", runs, 0)
-    users.adopt(1, Hello("application", "1.2.0", runs, "open", "process 1"))
-    refusal = users.arrive(2, Hello("application", release, wants, step))
-    assert (users.restarter == 2, 2 in users.admitted) == (outcome == "restarts", outcome == "uses")
+    callers = Callers("1.2.0", runs, 0)
+    callers.adopt(1, Hello("application", "1.2.0", runs, "open", "process 1"))
+    refusal = callers.arrive(2, Hello("application", release, wants, step))
+    assert (callers.restarter == 2, 2 in callers.admitted) == (
+        outcome == "restarts",
+        outcome == "uses",
+    )
     assert not refusal if outcome in {"restarts", "uses"} else outcome in refusal
 
 
 def test_one_caller_at_a_time_restarts_it():
-    users, new = Users("1.2.0", {}, 0), Hello("application", "1.3.0", None, "open")
-    users.adopt(1, Hello("tool", "1.2.0"))
-    assert (users.arrive(2, new), users.arrive(3, new), users.restarter) == ("", "", 2)
-    users.leave(2, 0)
-    assert (users.arrive(3, new), users.restarter, users.admitted) == ("", 3, {1})
+    callers, new = Callers("1.2.0", {}, 0), Hello("application", "1.3.0", None, "open")
+    callers.adopt(1, Hello("tool", "1.2.0"))
+    assert (callers.arrive(2, new), callers.arrive(3, new), callers.restarter) == ("", "", 2)
+    callers.leave(2, 0)
+    assert (callers.arrive(3, new), callers.restarter, callers.admitted) == ("", 3, {1})
 
 
 def test_the_named_options_exist():

@@ -1,0 +1,28 @@
+"""The bytes of the daemon's answers, which all releases must understand."""
+
+import pytest
+
+from pykvd.daemon import protocol
+
+LINES = {
+    b'{"launched": 0}': protocol.Launched(0),
+    b'{"waiting": "why"}': protocol.Waiting("why"),
+    b'{"ready": false}': protocol.Ready(has_port=False),
+    b'{"restart": true, "optional": true}': protocol.Restart(optional=True),
+    b'{"refused": "why", "release": "0.6.0"}': protocol.Refused("why", "0.6.0"),
+    b'{"failed": "why"}': protocol.Failed("why"),
+}
+
+
+@pytest.mark.parametrize("line", LINES)
+def test_both_directions(line):
+    assert protocol.encode(LINES[line]) == line + b"\n"
+    for each in (line, line[:-1] + b', "later": 1}'):
+        assert repr(protocol.parse_answer(each)) == repr(LINES[line])
+
+
+def test_other_releases_and_other_programs():
+    assert protocol.parse_answer(b'{"refused": "why"}').release == ""
+    assert protocol.parse_answer(b'{"later": 1}') is None
+    with pytest.raises(ValueError, match="malformed"):
+        protocol.parse_answer(b"3.11")
