@@ -4,6 +4,7 @@ Every failure a user can cause ends here: commands raise, `dispatch.run` prints 
 returns the code. Nothing below it writes an error line or exits the process by itself.
 """
 
+import re
 from enum import IntEnum
 
 from pykvd.common.gotext.quoting import visible
@@ -59,14 +60,33 @@ class RequestError(Exception):
         """The text clients show: texts of the API stand alone, others keep the gRPC form."""
         if self.code == "DeadlineExceeded":
             return "context deadline exceeded"
-        if self.details.startswith("etcdserver: ") and self.details not in _UNMAPPED:
+        if self.details.startswith("etcdserver: ") and not _is_unmapped(self.details):
             return visible(self.details)
         return self.grpc_text
+
+    def is_a(self, *kinds: type[Exception]) -> bool:
+        """Whether it is of one of these classes of `pykvd.client.errors`."""
+        from pykvd.client import errors  # noqa: PLC0415 - a start does without
+        from pykvd.common.status import Code  # noqa: PLC0415
+
+        name = re.sub(r"\B(?=[A-Z][a-z])", "_", self.code).upper()
+        code = Code.CANCELLED if name == "CANCELED" else Code[name]
+        # gRPC has a limit of its own, whose text names the sizes.
+        if code == Code.RESOURCE_EXHAUSTED and "larger than max" in self.details:
+            return issubclass(errors.RequestTooLarge, kinds)
+        return isinstance(errors.from_status(code, self.details), kinds)
 
     @property
     def grpc_text(self) -> str:
         """The complete form with code and description."""
         return f"rpc error: code = {self.code} desc = {visible(self.details)}"
+
+
+class UnreachedError(RequestError):
+    """No server took the request before its deadline; `reason` is that of the last attempt."""
+
+    def __init__(self, reason: str) -> None:
+        super().__init__("DeadlineExceeded", f"latest balancer error: {reason}")
 
 
 def needs_package(error: ImportError) -> str:
@@ -80,13 +100,14 @@ def needs_package(error: ImportError) -> str:
     return f"this needs {error.name}, which pykvd-client lacks: install pykvd in its place"
 
 
-# Texts of the API that its reference client has no typed error for.
-_UNMAPPED = frozenset(
-    {
-        "etcdserver: invalid client api version",
-        "etcdserver: permission not given",
-        "etcdserver: request canceled",
-        "etcdserver: request timed out, waiting for the applied index took too long",
-        "etcdserver: watch canceled",
-    },
-)
+def _is_unmapped(text: str) -> bool:
+    """Whether etcd's own client has no typed error for a text of the API."""
+    from pykvd.client import errors  # noqa: PLC0415 - a start does without
+
+    return text in {
+        errors.InvalidClientAPIVersion.text,
+        errors.PermissionNotGiven.text,
+        errors.RequestCanceled.text,
+        errors.TimedOutAppliedIndex.text,
+        errors.WatchCanceled.text,
+    }

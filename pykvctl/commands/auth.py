@@ -4,10 +4,9 @@ from pykvctl.commands.auth_setup import app, init
 from pykvctl.errors import BadArgumentsError, RequestError
 from pykvctl.options.command import Group
 from pykvctl.session import Session
+from pykvd.client.errors import RootRoleNotExist
 from pykvd.common.methods import AUTH_DISABLE, AUTH_ENABLE, AUTH_STATUS, ROLE_ADD, USER_GRANT_ROLE
 from pykvd.pb import rpc_pb2 as rpc
-
-ROOT_ROLE_MISSING = "etcdserver: root user does not have root role"
 
 auth = Group("auth", short_help="Enable or disable authentication")
 auth.add_command(init)
@@ -33,7 +32,7 @@ def enable(session: Session, args: list[str]) -> None:
     try:
         client.unary(AUTH_ENABLE, rpc.AuthEnableRequest(), timeout)
     except RequestError as error:
-        if error.details != ROOT_ROLE_MISSING:
+        if not error.is_a(RootRoleNotExist):
             raise
         client.unary(ROLE_ADD, rpc.AuthRoleAddRequest(name="root"), timeout)
         grant = rpc.AuthUserGrantRoleRequest(user="root", role="root")

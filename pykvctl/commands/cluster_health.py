@@ -7,9 +7,12 @@ from pykvctl.commands.v2 import PEERS, fail, use_peers
 from pykvctl.connection.dialling import reason_of
 from pykvctl.connection.endpoints import Endpoint
 from pykvctl.connection.remote import check_remote, endpoints_of
-from pykvctl.errors import ExitCode, ReportedError, RequestError
+from pykvctl.errors import ExitCode, ReportedError, RequestError, UnreachedError
 from pykvctl.options.command import command, flag
 from pykvctl.session import Session
+from pykvd.client.errors import (
+    PermissionDenied,
+)
 from pykvd.common.flags.values import BOOL
 from pykvd.common.methods import ALARM, MEMBER_LIST, RANGE
 from pykvd.pb import rpc_pb2 as rpc
@@ -103,9 +106,9 @@ def _ask(session: Session, endpoint: Endpoint) -> tuple[str, bool]:
             client = client.only(endpoint)
         client.unary(RANGE, rpc.RangeRequest(key=b"health"), timeout_s, quiet=True)
     except RequestError as error:
-        if "balancer" in error.details:
+        if isinstance(error, UnreachedError):
             return reason_of(error.details), False
-        if error.code != "PermissionDenied":
+        if not error.is_a(PermissionDenied):
             return "", False
     try:
         alarms = client.unary(ALARM, rpc.AlarmRequest(), timeout_s, quiet=True).alarms

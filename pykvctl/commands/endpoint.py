@@ -14,6 +14,9 @@ from pykvctl.output.printer import EndpointHash, EndpointHealth, EndpointStatus
 from pykvctl.output.rows import alarm_name
 from pykvctl.session import Session
 from pykvctl.terminal.hints import hint_alarms
+from pykvd.client.errors import (
+    PermissionDenied,
+)
 from pykvd.common.flags.values import INT
 from pykvd.common.methods import ALARM, HASH_KV, RANGE, STATUS
 from pykvd.pb import rpc_pb2 as rpc
@@ -56,7 +59,7 @@ def _check(client: Client, endpoint: Endpoint, timeout_s: float) -> EndpointHeal
             client.unary(RANGE, rpc.RangeRequest(key=b"health"), timeout_s)
     except RequestError as failure:
         # A permission error comes after consensus, so the cluster works.
-        if failure.code != "PermissionDenied":
+        if not failure.is_a(PermissionDenied):
             error = str(failure)
     if not error:
         error = _alarms(client, timeout_s)

@@ -6,6 +6,9 @@ import time
 from pykvctl.errors import BadArgumentsError, CommandError, ExitCode, RequestError
 from pykvctl.options.command import Group, flag
 from pykvctl.session import Session
+from pykvd.client.errors import (
+    LeaseNotFound,
+)
 from pykvd.common.flags.values import BOOL
 from pykvd.common.gotext.numbers import parse_int
 from pykvd.common.methods import LEASE_GRANT, LEASE_LEASES, LEASE_REVOKE, LEASE_TIME_TO_LIVE
@@ -109,5 +112,5 @@ def keep_alive(session: Session, args: list[str], once: bool) -> None:
     except RequestError as error:
         raise CommandError(str(error), ExitCode.BAD_CONNECTION) from None
     if answer.TTL <= 0:
-        raise CommandError("etcdserver: requested lease not found", ExitCode.BAD_CONNECTION)
+        raise CommandError(LeaseNotFound.text, ExitCode.BAD_CONNECTION)
     session.printer.lease_keep_alive(answer)

@@ -12,6 +12,9 @@ from pykvctl.session import Session
 from pykvctl.tasks.timeline import format_time
 from pykvctl.terminal.fancy import console_on, is_fancy
 from pykvctl.terminal.interrupts import interruptible
+from pykvd.client.errors import (
+    Unimplemented,
+)
 from pykvd.common import methods
 from pykvd.common.flags.values import INT
 from pykvd.common.gotext.durations import MILLISECOND, SECOND
@@ -172,7 +175,7 @@ def _call(session: Session, method: Method[Req, Resp], request: Req, seconds: fl
     try:
         return session.client.unary(method, request, session.full_timeout_s + seconds)
     except RequestError as error:
-        if error.code == "Unimplemented":
+        if error.is_a(Unimplemented):
             raise CommandError(
                 "this server does not report its load: that needs pykvd 0.3"
             ) from None

@@ -13,6 +13,9 @@ from pykvctl.options.command import Group, flag
 from pykvctl.output.quotas import COLUMNS, describe, row
 from pykvctl.output.table import draw_table
 from pykvctl.session import Session
+from pykvd.client.errors import (
+    Unimplemented,
+)
 from pykvd.common.flags.values import BOOL, INT, FlagType
 from pykvd.common.gotext.quoting import quote
 from pykvd.common.methods import QUOTA_DELETE, QUOTA_LIST, QUOTA_SET, Method, Req, Resp
@@ -111,7 +114,7 @@ def _call(session: Session, method: Method[Req, Resp], request: Req) -> Resp:
     try:
         return session.client.unary(method, request, session.full_timeout_s)
     except RequestError as error:
-        if error.code == "Unimplemented":
+        if error.is_a(Unimplemented):
             raise CommandError("this server has no quotas: they need pykvd 0.3 or newer") from None
         if error.details.startswith("pykvd: "):
             raise CommandError(error.details) from None

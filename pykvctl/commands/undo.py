@@ -3,7 +3,6 @@
 import os
 
 from pykvctl.connection.client import Client
-from pykvctl.connection.watcher import COMPACTED
 from pykvctl.errors import BadArgumentsError, CommandError, RequestError
 from pykvctl.options.command import command, flag
 from pykvctl.output.differences import INDENT
@@ -12,13 +11,15 @@ from pykvctl.output.values import described, readable
 from pykvctl.session import Session
 from pykvctl.tasks.history import Change, history_of
 from pykvctl.terminal.fancy import is_fancy
+from pykvd.client.errors import (
+    Compacted,
+    LeaseNotFound,
+)
 from pykvd.common.flags.values import BOOL
 from pykvd.common.gotext.quoting import quote
 from pykvd.common.methods import RANGE, TXN
 from pykvd.pb import kv_pb2 as kvpb
 from pykvd.pb import rpc_pb2 as rpc
-
-LEASE_GONE = "etcdserver: requested lease not found"
 
 
 @command(
@@ -79,7 +80,7 @@ def last_change(client: Client, key: bytes, timeout_s: float | None) -> Change:
     try:
         before = client.unary(RANGE, request, timeout_s, quiet=True).kvs
     except RequestError as error:
-        if error.details == COMPACTED:
+        if error.is_a(Compacted):
             raise CommandError(
                 f"the value of {quote(key)} before revision {current.mod_revision} was compacted"
             ) from None
@@ -97,7 +98,7 @@ def write_back(session: Session, key: bytes, change: Change, *, keep_lease: bool
     try:
         answer = session.client.unary(TXN, request, session.timeout_s, quiet=True)
     except RequestError as error:
-        if error.details == LEASE_GONE:
+        if error.is_a(LeaseNotFound):
             raise CommandError(
                 f"the lease of {quote(key)} has ended; --without-lease restores the key without one"
             ) from None

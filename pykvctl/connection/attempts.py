@@ -10,7 +10,7 @@ from typing import TypeVar, cast
 from pykvctl.connection.dialling import reason_of
 from pykvctl.connection.endpoints import parse_endpoint
 from pykvctl.connection.transport import FlagStream
-from pykvctl.errors import RequestError
+from pykvctl.errors import RequestError, UnreachedError
 from pykvd.client.errors import EtcdError, NoLeader
 from pykvd.client.steps import Open, Plan, Receive, Send, Step
 from pykvd.client.transport import CallError
@@ -121,7 +121,7 @@ class Attempts:
         """Convert an error of the plan to that of etcd's client."""
         if error.timed_out and error.code != Code.DEADLINE_EXCEEDED:
             self.address = ""
-            return RequestError("DeadlineExceeded", f"latest balancer error: {error.message}")
+            return UnreachedError(error.message)
         # At the deadline the server's answer may arrive before the transport gives up by itself.
         if time.monotonic() >= self._deadline:
             return RequestError("DeadlineExceeded", "context deadline exceeded")

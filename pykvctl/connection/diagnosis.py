@@ -9,6 +9,10 @@ from pykvctl.connection.dialling import reason_of
 from pykvctl.connection.metrics import read_health
 from pykvctl.connection.remote import endpoints_of, remote_status
 from pykvctl.errors import RequestError
+from pykvd.client.errors import (
+    DeadlineExceeded,
+    Unavailable,
+)
 from pykvd.common.gotext.quoting import visible
 from pykvd.common.methods import MEMBER_LIST, STATUS
 from pykvd.pb import rpc_pb2 as rpc
@@ -91,10 +95,10 @@ def _probe(
                 return remote_status(client, endpoint, RELAYED_S)
             return client.only(endpoint).ask_once(STATUS, rpc.StatusRequest(), PROBE_S)
         except RequestError as error:
-            if error.code not in {"Unavailable", "DeadlineExceeded"}:
+            if not error.is_a(Unavailable):
                 return rpc.StatusResponse()  # It answers, if only with a refusal.
             reason = reason_of(error.details).rpartition("connect: ")[2]
-            if error.code == "DeadlineExceeded":
+            if error.is_a(DeadlineExceeded):
                 reason = f"silent for {PROBE_S:g}s"
             reasons.append(f"no answer from {name} ({visible(endpoint.text)}): {visible(reason)}")
     return "; ".join(reasons)

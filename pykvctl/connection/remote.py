@@ -9,6 +9,9 @@ from typing import cast
 from pykvctl.connection.client import Client
 from pykvctl.connection.endpoints import Endpoint, parse_endpoints
 from pykvctl.errors import RequestError
+from pykvd.client.errors import (
+    NoLeader,
+)
 from pykvd.common.gotext.quoting import visible
 from pykvd.common.methods import OVERVIEW_MEMBERS, STATUS, Method, Req, Resp
 from pykvd.pb import rpc_pb2 as rpc
@@ -66,4 +69,4 @@ def remote_status(client: Client, endpoint: Endpoint, timeout_s: float) -> rpc.S
 def check_remote(client: Client, endpoint: Endpoint, timeout_s: float) -> None:
     """Raise RequestError unless a remote member answers and has a leader."""
     if not remote_status(client, endpoint, timeout_s).leader:
-        raise RequestError("Unavailable", "etcdserver: no leader")
+        raise RequestError("Unavailable", NoLeader.text)

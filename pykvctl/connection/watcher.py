@@ -7,13 +7,14 @@ from typing import Self
 
 from pykvctl.connection.client import Client
 from pykvctl.errors import RequestError
+from pykvd.client.errors import (
+    Compacted,
+    FutureRevision,
+    NoLeader,
+)
 from pykvd.client.transport import CallError
 from pykvd.client.watching import BaseWatcher, Progress
 from pykvd.pb import rpc_pb2 as rpc
-
-COMPACTED = "etcdserver: mvcc: required revision has been compacted"
-FUTURE_REVISION = "etcdserver: mvcc: required revision is a future revision"
-NO_LEADER = "etcdserver: no leader"
 
 
 @dataclass(frozen=True)
@@ -71,8 +72,8 @@ class Watch(BaseWatcher[WatchUpdate]):
     def read(self, response: rpc.WatchResponse) -> list[WatchUpdate]:
         """Return the message, without events that were already delivered."""
         if response.canceled:
-            reason = COMPACTED if response.compact_revision else response.cancel_reason
-            self._end = WatchUpdate(response, reason or FUTURE_REVISION)
+            reason = Compacted.text if response.compact_revision else response.cancel_reason
+            self._end = WatchUpdate(response, reason or FutureRevision.text)
         fresh = self._progress.receive(response)
         if response.created or (response.events and not fresh):
             return []
@@ -83,5 +84,5 @@ class Watch(BaseWatcher[WatchUpdate]):
 
     def gives_up(self, failure: CallError, seconds: float) -> bool:
         """End also without a leader, as etcdctl's watches do, if there is no member to go to."""
-        stranded = failure.message == NO_LEADER and self._client.engine.pool.all_failed
+        stranded = failure.message == NoLeader.text and self._client.engine.pool.all_failed
         return stranded or super().gives_up(failure, seconds)

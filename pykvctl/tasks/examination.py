@@ -17,6 +17,11 @@ from pykvctl.connection.metrics import (
 )
 from pykvctl.errors import RequestError
 from pykvctl.options.global_flags import GlobalFlags
+from pykvd.client.errors import (
+    DeadlineExceeded,
+    Unavailable,
+    UserEmpty,
+)
 from pykvd.common.gotext.durations import SECOND
 from pykvd.common.methods import (
     AUTH_STATUS,
@@ -41,8 +46,6 @@ PARALLEL = 16
 #: Seconds between the two scrapes of a server that keeps no history of its metrics.
 WATCH_S = 1.0
 TOP = Method(OVERVIEW_TOP, pb.TopRequest, pb.TopResponse, repeatable=True)
-UNREACHED = frozenset({"Unavailable", "DeadlineExceeded"})
-NO_USER = "etcdserver: user name is empty"
 
 
 class Examination:
@@ -115,7 +118,7 @@ class Examination:
         try:
             answer = self._ask(endpoint, MEMBER_LIST, rpc.MemberListRequest(linearizable=False))
         except RequestError as error:
-            why = "the others take a login" if error.details == NO_USER else str(error)
+            why = "the others take a login" if error.is_a(UserEmpty) else str(error)
             self._obstacle = self._obstacle or why
             return []
         return sorted(answer.members, key=lambda member: member.name)
@@ -140,7 +143,7 @@ class Examination:
             error = reason_of(failure.details).rpartition("connect: ")[2]
             if blames_dns(error):
                 return MemberFacts(rpc.Member(name=endpoint.text), error=error)
-            if failure.code == "DeadlineExceeded":
+            if failure.is_a(DeadlineExceeded):
                 error = f"silent for {self._timeout_s:g}s"
                 frozen = is_listening(endpoint, self._flags, self._timeout_s)
                 return MemberFacts(rpc.Member(name=endpoint.text), error=error, frozen=frozen)
@@ -191,7 +194,7 @@ class Examination:
         try:
             client.ask_once(RANGE, request, self._timeout_s)
         except RequestError as error:
-            return None if error.code in UNREACHED else True
+            return None if error.is_a(Unavailable) else True
         if not (flags.cert or flags.auth_jwt_token):
             return False
         with suppress(RequestError):  # the read was not anonymous

@@ -5,6 +5,10 @@ from collections.abc import Callable, Iterable, Iterator
 from pykvctl.connection.client import Client
 from pykvctl.errors import CommandError, RequestError
 from pykvctl.output.differences import Difference
+from pykvd.client.errors import (
+    RequestTooLarge,
+    TooManyOps,
+)
 from pykvd.common.methods import PUT, RANGE, TXN
 from pykvd.pb import rpc_pb2 as rpc
 
@@ -13,7 +17,6 @@ KEYS_AT_ONCE = 128
 BYTES_AT_ONCE = 1 << 20
 #: Bytes of a request in addition to the key (sent twice) and the value.
 OVERHEAD_BYTES = 64
-TOO_MANY = "etcdserver: too many operations in txn request"
 
 
 class GuardedWriter:
@@ -104,4 +107,4 @@ def request_bytes(key: bytes, value: bytes) -> int:
 
 def is_too_large(error: RequestError) -> bool:
     """Whether a smaller request may be accepted."""
-    return error.details == TOO_MANY or "large" in error.details
+    return error.is_a(TooManyOps, RequestTooLarge)

@@ -10,8 +10,11 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 
 from pykvctl.connection.client import Client
-from pykvctl.connection.watcher import COMPACTED, Watch, WatchUpdate
+from pykvctl.connection.watcher import Watch, WatchUpdate
 from pykvctl.errors import CommandError, ExitCode, RequestError
+from pykvd.client.errors import (
+    Compacted,
+)
 from pykvd.common.methods import RANGE
 from pykvd.pb import kv_pb2 as kvpb
 from pykvd.pb import rpc_pb2 as rpc
@@ -71,7 +74,7 @@ def history_of(client: Client, key: bytes, timeout_s: float | None) -> KeyHistor
             try:
                 base = _as_of(client, key, compacted, timeout_s)
             except RequestError as error:
-                if error.details != COMPACTED:
+                if not error.is_a(Compacted):
                     raise
         request = rpc.WatchCreateRequest(key=key, start_revision=compacted + 1)
         events, newer = _replay(client, request, current, now.header.revision, timeout_s)

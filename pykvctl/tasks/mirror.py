@@ -16,8 +16,11 @@ from itertools import groupby
 from pykvctl.connection.client import Client
 from pykvctl.connection.paging import Pages
 from pykvctl.connection.ranges import key_range
-from pykvctl.connection.watcher import COMPACTED, Watch
+from pykvctl.connection.watcher import Watch
 from pykvctl.errors import CommandError, RequestError
+from pykvd.client.errors import (
+    Compacted,
+)
 from pykvd.common.gotext.quoting import quote
 from pykvd.common.methods import RANGE, TXN
 from pykvd.pb import kv_pb2 as kvpb
@@ -113,7 +116,8 @@ class Mirror:
             for update in watch:
                 if update.response.canceled:
                     raise RequestError(
-                        "OutOfRange" if update.reason == COMPACTED else "Canceled", update.reason
+                        "OutOfRange" if update.reason == Compacted.text else "Canceled",
+                        update.reason,
                     )
                 self._repeat(update.response.events)
                 if update.is_progress:

@@ -5,6 +5,10 @@ from datetime import UTC, datetime
 
 from pykvctl.connection.client import Client
 from pykvctl.errors import BadArgumentsError, CommandError, RequestError
+from pykvd.client.errors import (
+    Compacted,
+    Unimplemented,
+)
 from pykvd.common import methods
 from pykvd.common.gotext.durations import parse_duration
 from pykvd.common.gotext.quoting import quote
@@ -19,7 +23,6 @@ TIMES = Method(methods.TIMELINE_TIMES, pb.TimesRequest, pb.TimesResponse, repeat
 #: Revisions asked for at once.
 BATCH = 10_000
 
-_COMPACTED = "etcdserver: mvcc: required revision has been compacted"
 _DAYS = re.compile(r"(\d+)d(.*)", re.DOTALL)
 _NS = 1_000_000_000
 _DAY_NS = 24 * 3600 * _NS
@@ -61,11 +64,11 @@ def revision_at(client: Client, text: str, now_ns: int, timeout_s: float | None)
     try:
         answer = client.unary(REVISION_AT, request, timeout_s, quiet=True)
     except RequestError as error:
-        if error.code == "Unimplemented":
+        if error.is_a(Unimplemented):
             raise CommandError(
                 "only pykvd knows the revision of a time, this server does not; use --rev"
             ) from None
-        if error.details == _COMPACTED:
+        if error.is_a(Compacted):
             raise CommandError(
                 f"{format_time(time_ns)} is older than the kept history, which was compacted"
             ) from None
@@ -87,7 +90,7 @@ def times_of(client: Client, revisions: list[int], timeout_s: float | None) -> d
         try:
             answer = client.unary(TIMES, pb.TimesRequest(revisions=batch), timeout_s, quiet=True)
         except RequestError as error:
-            if error.code == "Unimplemented":
+            if error.is_a(Unimplemented):
                 return {}
             raise
         known = zip(batch, answer.times_ns, strict=True)

@@ -3,11 +3,15 @@
 import pytest
 
 from pykvctl.commands.watch import RangeConflictError, read_order
+from pykvctl.connection.attempts import request_error
 from pykvctl.connection.endpoints import parse_endpoint
 from pykvctl.connection.ranges import key_range
 from pykvctl.errors import BadArgumentsError, CommandError
+from pykvctl.tasks.guarded_writer import is_too_large
 from pykvctl.tasks.txntext import parse_compare, parse_operation
 from pykvctl.terminal.words import split_words
+from pykvd.client import errors
+from pykvd.common.status import Code
 from pykvd.pb import rpc_pb2 as rpc
 
 
@@ -133,3 +137,19 @@ def test_bad_watch_arguments_are_named(
 def test_endpoints(text: str, target: str, tls: bool | None) -> None:
     endpoint = parse_endpoint(text)
     assert (endpoint.text, endpoint.target, endpoint.tls) == (text, target, tls)
+
+
+def test_failures_have_the_classes_of_the_client():
+    for kind in set(errors.BY_TEXT.values()):
+        assert request_error(kind()).is_a(kind)
+    for code in Code:
+        error = errors.from_status(code, "another text")
+        assert request_error(error).is_a(type(error))
+
+
+def test_only_the_size_of_a_request_makes_it_too_large():
+    of_grpc = errors.ResourceExhausted("grpc: received message larger than max (2 vs. 1)")
+    for error in (errors.TooManyOps(), errors.RequestTooLarge(), of_grpc):
+        assert is_too_large(request_error(error))
+    for error in (errors.NoSpace(), errors.LeaseTTLTooLarge(), errors.Unavailable("large-host")):
+        assert not is_too_large(request_error(error))
