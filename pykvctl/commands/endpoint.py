@@ -14,9 +14,7 @@ from pykvctl.output.printer import EndpointHash, EndpointHealth, EndpointStatus
 from pykvctl.output.rows import alarm_name
 from pykvctl.session import Session
 from pykvctl.terminal.hints import hint_alarms
-from pykvd.client.errors import (
-    PermissionDenied,
-)
+from pykvd.client.errors import PermissionDenied
 from pykvd.common.flags.values import INT
 from pykvd.common.methods import ALARM, HASH_KV, RANGE, STATUS
 from pykvd.pb import rpc_pb2 as rpc

@@ -6,9 +6,7 @@ import time
 from pykvctl.errors import BadArgumentsError, CommandError, ExitCode, RequestError
 from pykvctl.options.command import Group, flag
 from pykvctl.session import Session
-from pykvd.client.errors import (
-    LeaseNotFound,
-)
+from pykvd.client.errors import LeaseNotFound
 from pykvd.common.flags.values import BOOL
 from pykvd.common.gotext.numbers import parse_int
 from pykvd.common.methods import LEASE_GRANT, LEASE_LEASES, LEASE_REVOKE, LEASE_TIME_TO_LIVE

@@ -12,9 +12,7 @@ from pykvctl.session import Session
 from pykvctl.tasks.timeline import format_time
 from pykvctl.terminal.fancy import console_on, is_fancy
 from pykvctl.terminal.interrupts import interruptible
-from pykvd.client.errors import (
-    Unimplemented,
-)
+from pykvd.client.errors import Unimplemented
 from pykvd.common import methods
 from pykvd.common.flags.values import INT
 from pykvd.common.gotext.durations import MILLISECOND, SECOND

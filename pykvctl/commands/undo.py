@@ -11,10 +11,7 @@ from pykvctl.output.values import described, readable
 from pykvctl.session import Session
 from pykvctl.tasks.history import Change, history_of
 from pykvctl.terminal.fancy import is_fancy
-from pykvd.client.errors import (
-    Compacted,
-    LeaseNotFound,
-)
+from pykvd.client.errors import Compacted, LeaseNotFound
 from pykvd.common.flags.values import BOOL
 from pykvd.common.gotext.quoting import quote
 from pykvd.common.methods import RANGE, TXN

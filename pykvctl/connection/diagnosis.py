@@ -9,10 +9,7 @@ from pykvctl.connection.dialling import reason_of
 from pykvctl.connection.metrics import read_health
 from pykvctl.connection.remote import endpoints_of, remote_status
 from pykvctl.errors import RequestError
-from pykvd.client.errors import (
-    DeadlineExceeded,
-    Unavailable,
-)
+from pykvd.client.errors import DeadlineExceeded, Unavailable
 from pykvd.common.gotext.quoting import visible
 from pykvd.common.methods import MEMBER_LIST, STATUS
 from pykvd.pb import rpc_pb2 as rpc

@@ -9,9 +9,7 @@ from typing import cast
 from pykvctl.connection.client import Client
 from pykvctl.connection.endpoints import Endpoint, parse_endpoints
 from pykvctl.errors import RequestError
-from pykvd.client.errors import (
-    NoLeader,
-)
+from pykvd.client.errors import NoLeader
 from pykvd.common.gotext.quoting import visible
 from pykvd.common.methods import OVERVIEW_MEMBERS, STATUS, Method, Req, Resp
 from pykvd.pb import rpc_pb2 as rpc

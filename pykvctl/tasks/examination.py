@@ -17,11 +17,7 @@ from pykvctl.connection.metrics import (
 )
 from pykvctl.errors import RequestError
 from pykvctl.options.global_flags import GlobalFlags
-from pykvd.client.errors import (
-    DeadlineExceeded,
-    Unavailable,
-    UserEmpty,
-)
+from pykvd.client.errors import DeadlineExceeded, Unavailable, UserEmpty
 from pykvd.common.gotext.durations import SECOND
 from pykvd.common.methods import (
     AUTH_STATUS,

@@ -5,10 +5,7 @@ from collections.abc import Callable, Iterable, Iterator
 from pykvctl.connection.client import Client
 from pykvctl.errors import CommandError, RequestError
 from pykvctl.output.differences import Difference
-from pykvd.client.errors import (
-    RequestTooLarge,
-    TooManyOps,
-)
+from pykvd.client.errors import RequestTooLarge, TooManyOps
 from pykvd.common.methods import PUT, RANGE, TXN
 from pykvd.pb import rpc_pb2 as rpc
 

@@ -18,9 +18,7 @@ from pykvctl.connection.paging import Pages
 from pykvctl.connection.ranges import key_range
 from pykvctl.connection.watcher import Watch
 from pykvctl.errors import CommandError, RequestError
-from pykvd.client.errors import (
-    Compacted,
-)
+from pykvd.client.errors import Compacted
 from pykvd.common.gotext.quoting import quote
 from pykvd.common.methods import RANGE, TXN
 from pykvd.pb import kv_pb2 as kvpb

@@ -5,10 +5,7 @@ from datetime import UTC, datetime
 
 from pykvctl.connection.client import Client
 from pykvctl.errors import BadArgumentsError, CommandError, RequestError
-from pykvd.client.errors import (
-    Compacted,
-    Unimplemented,
-)
+from pykvd.client.errors import Compacted, Unimplemented
 from pykvd.common import methods
 from pykvd.common.gotext.durations import parse_duration
 from pykvd.common.gotext.quoting import quote

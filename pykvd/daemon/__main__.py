@@ -12,13 +12,7 @@ from contextlib import suppress
 from os.path import basename
 
 from pykvd.daemon.handover import Seat
-from pykvd.daemon.protocol import (
-    Failed,
-    Files,
-    Hello,
-    Launched,
-    send,
-)
+from pykvd.daemon.protocol import Failed, Files, Hello, Launched, send
 
 #: The file that gets the output of crashes is emptied at a start once it has this size.
 STDERR_BYTES = 1 << 20

@@ -12,13 +12,7 @@ import socket
 from contextlib import suppress
 from typing import TYPE_CHECKING, NamedTuple
 
-from pykvd.daemon.protocol import (
-    Hello,
-    OpenError,
-    Refused,
-    parse_answer,
-    send,
-)
+from pykvd.daemon.protocol import Hello, OpenError, Refused, parse_answer, send
 
 if TYPE_CHECKING:
     from collections.abc import Mapping

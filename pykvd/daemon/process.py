@@ -26,15 +26,7 @@ from pykvd.daemon import handover
 from pykvd.daemon.changes import in_cluster, is_older
 from pykvd.daemon.control import Control
 from pykvd.daemon.preloading import preload
-from pykvd.daemon.protocol import (
-    Failed,
-    Launched,
-    OpenError,
-    Ready,
-    Waiting,
-    send,
-    stored_settings,
-)
+from pykvd.daemon.protocol import Failed, Launched, OpenError, Ready, Waiting, send, stored_settings
 from pykvd.daemon.settings import remember, remembered, server_config
 
 if TYPE_CHECKING:
