@@ -11,8 +11,9 @@ from pykvctl.commands.make_mirror import other_flags
 from pykvctl.commands.needed_quota import quota_flag, tell_quota_of_member
 from pykvctl.commands.snapshot import fetch
 from pykvctl.connection.client import Client
+from pykvctl.connection.members import answers
 from pykvctl.connection.metrics import http_get
-from pykvctl.errors import BadArgumentsError, CommandError, RequestError
+from pykvctl.errors import BadArgumentsError, CommandError
 from pykvctl.options.command import command, flag
 from pykvctl.options.global_flags import GlobalFlags
 from pykvctl.options.new_member import new_member
@@ -184,7 +185,5 @@ def _warn_of_quota(session: Session) -> None:
 
 def _status(session: Session, client: Client) -> rpc.StatusResponse:
     """The status of the first endpoint that answers; empty if none does."""
-    for endpoint in client.endpoints:
-        with suppress(RequestError):
-            return client.only(endpoint).ask_once(STATUS, rpc.StatusRequest(), session.timeout_s)
-    return rpc.StatusResponse()
+    found = answers(client, client.endpoints, STATUS, rpc.StatusRequest(), session.timeout_s)
+    return next(found, rpc.StatusResponse())

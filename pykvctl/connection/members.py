@@ -1,11 +1,12 @@
-"""Finds members by name."""
+"""Finds members: those that answer, and by name."""
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
 from io import BytesIO
 from typing import Any
 
 from pykvctl.connection.client import Client
+from pykvctl.connection.endpoints import Endpoint
 from pykvctl.errors import BadArgumentsError, CommandError, ReportedError, RequestError
 from pykvctl.session import Session
 from pykvctl.terminal.hints import hint
@@ -13,20 +14,30 @@ from pykvctl.terminal.streams import Streams
 from pykvd.common.gotext.durations import SECOND
 from pykvd.common.gotext.numbers import parse_uint
 from pykvd.common.gotext.quoting import quote, visible
-from pykvd.common.methods import MEMBER_LIST
+from pykvd.common.methods import MEMBER_LIST, Method, Req, Resp
 from pykvd.pb import rpc_pb2 as rpc
 
 #: Shorter hexadecimal words, such as `db1`, may be names.
 ID_DIGITS = 13
 
 
+def answers(
+    client: Client,
+    endpoints: Iterable[Endpoint],
+    method: Method[Req, Resp],
+    request: Req,
+    timeout_s: float,
+) -> Iterator[Resp]:
+    """Ask the endpoints in turn, each once, and skip those that fail."""
+    for endpoint in endpoints:
+        with suppress(RequestError):
+            yield client.only(endpoint).ask_once(method, request, timeout_s)
+
+
 def known_members(client: Client, timeout_s: float) -> list[rpc.Member]:
     """The member list of the first endpoint that answers; empty if none does."""
-    for endpoint in client.endpoints:
-        with suppress(RequestError):
-            answer = client.only(endpoint).ask_once(MEMBER_LIST, rpc.MemberListRequest(), timeout_s)
-            return list(answer.members)
-    return []
+    found = answers(client, client.endpoints, MEMBER_LIST, rpc.MemberListRequest(), timeout_s)
+    return list(next(found, rpc.MemberListResponse()).members)
 
 
 def find_member(session: Session, word: str, refusal: Callable[[ValueError], str] = str) -> int:

@@ -1,10 +1,9 @@
 """The deadline of a call that works through a member's whole store."""
 
 from collections.abc import Iterable
-from contextlib import suppress
 
 from pykvctl.connection.endpoints import Endpoint
-from pykvctl.errors import RequestError
+from pykvctl.connection.members import answers
 from pykvctl.session import Session
 from pykvd.common.methods import STATUS
 from pykvd.pb import rpc_pb2 as rpc
@@ -20,9 +19,8 @@ def store_timeout_s(
     usual = session.full_timeout_s
     if "command_timeout" in session.given or session.environ.get("ETCDCTL_COMMAND_TIMEOUT"):
         return usual
-    for endpoint in (each for each in endpoints if not each.remote):
-        with suppress(RequestError):
-            status = session.client.only(endpoint).ask_once(STATUS, rpc.StatusRequest(), usual)
-            if status.leader or not needs_leader:
-                return usual + status.dbSize // BYTES_PER_S
+    direct = (each for each in endpoints if not each.remote)
+    for status in answers(session.client, direct, STATUS, rpc.StatusRequest(), usual):
+        if status.leader or not needs_leader:
+            return usual + status.dbSize // BYTES_PER_S
     return usual

@@ -19,9 +19,8 @@ from pykvctl.provisioning.folder import ClusterFolder
 from pykvctl.provisioning.health import Health
 from pykvctl.provisioning.rollout import Rollout
 from pykvd.common import durable
+from pykvd.common.formats import BUMP_REVISION
 
-#: How far a snapshot's revision is raised beyond the cluster's, as an archive's is.
-BUMP = 1_000_000_000
 ABORT = "`pykvctl hosts restore --abort`"
 
 
@@ -150,7 +149,7 @@ def _prepare(rollout: Rollout, backup: Backup, host: str, label: str, revision: 
     """Restore beside the member's data, which also shows that the backup is usable."""
     rollout.say(f"{host}: reading the backup")
     if backup.snapshot:
-        words = "prepare_snapshot", label, str(revision + BUMP)
+        words = "prepare_snapshot", label, str(revision + BUMP_REVISION)
         found = rollout.step(host, *words, extra={"snapshot": Path(backup.snapshot)})
     else:
         found = rollout.step(host, "prepare_archive", label, *backup.words)

@@ -15,6 +15,8 @@ SNAPSHOT = 4
 """Also in `meta`, because a snapshot file is a copy of the store followed by a digest."""
 BACKUP = 2
 """In the name and the head of every object of an archive."""
+BUMP_REVISION = 1_000_000_000
+"""A restore raises the revision by a multiple of this; archives recognise a restore by that."""
 DAEMON_HOLDINGS = 1
 """In the names `daemon/holdings-*`; a daemon leaves those with another number alone."""
 DAEMON_LEASES = 1

@@ -34,7 +34,7 @@ REQUEST_TIMEOUT = 5.0
 #: Retries wait 2, 4, 8 ... seconds, and at most this long.
 LONGEST_DELAY = 256.0
 _PLAIN = "quorum=false&recursive=false&sorted=false"
-_KEY_NOT_FOUND, _KEY_EXISTS, _OUTDATED = 100, 105, 401
+_KEY_EXISTS, _OUTDATED = 105, 401
 _SIZE_HINT = "put the number of members under {url}/_config/size first"
 
 _log = get_logger("discovery")

@@ -60,15 +60,15 @@ class TokenUses(PeriodicTask):
         except RpcError:  # also from releases before 0.5.0, which do not know this call
             return
         revision, uses = json.loads(answer)
-        is_level = revision == self._auth.revision
+        same_auth_revision = revision == self._auth.revision
         for start in range(0, len(uses), STEP):
             # At another auth revision, an unknown token may be one that was revoked here.
-            is_level = is_level and revision == self._auth.revision
+            same_auth_revision = same_auth_revision and revision == self._auth.revision
             for ago, token, user in uses[start : start + STEP]:
                 # Counted from the question: a use must not get later on its way to and fro.
-                self._tokens.learn(token, user, asked - ago, may_add=is_level)
+                self._tokens.learn(token, user, asked - ago, may_add=same_auth_revision)
             await asyncio.sleep(0)
-        if is_level:
+        if same_auth_revision:
             known[member] = asked
 
     async def _answer(self, payload: bytes) -> bytes:

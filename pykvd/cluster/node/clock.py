@@ -6,9 +6,7 @@ Revisions get their times from the member that proposes them, so one wrong clock
 from collections.abc import Callable, Iterable
 
 from pykvd.common import clocks
-
-#: Clocks that differ by no more count as equal; the timeline of revisions tolerates as much.
-TOLERANCE_NS = 10 * 1_000_000_000
+from pykvd.store.mvcc.timeline import TOLERANCE_NS
 
 
 class ClusterClock:
