@@ -3,6 +3,20 @@
 A member with evidence that there is no leader starts a poll: it asks all voters for pre-votes, with
 its rank. Members yield to a better rank, so the order needs no timers and holds on slow disks and
 links. The vote that follows is Raft's own, and the random timeout keeps running as a fallback.
+
+A poll's request is a PRE_VOTE with the context CAMPAIGN_POLL. It uses two fields that a usual
+request leaves empty: `hint` is the sender's priority, and `reject` means "I will not lead".
+
+Invariants:
+
+- A poll changes no term, vote or log. It only decides when `Raft.request_votes` is called, so wrong
+  evidence can cost an election, but never gives a term two leaders.
+- That call needs the pre-votes of a majority, so a member that is cut off raises no term.
+- A member has at most one poll, which asks for the next term. The poll ends with a new term, with
+  a leader's message, when no majority is connected any more, or after an election timeout.
+- A polling member grants another poll's request only for a log that is up to date and a better
+  `_rank`. No two members have the same rank, as it ends with the id.
+- `Poll.has_yielded` is never reset, and a poll that has yielded neither asks nor wins.
 """
 
 from __future__ import annotations

@@ -1,4 +1,17 @@
-"""The rule for restoring by time; docs/adr/0019-dating-archives.md defines its words."""
+"""The rule for restoring by time; docs/adr/0019-dating-archives.md defines its words.
+
+An example, in seconds. The time is 1000, and the clock of the second leader was far ahead:
+
+    object    term  label  trusted  the period up to it
+    snapshot  1     100    yes      dated: the instant 100
+    log       1     200    yes      dated: 100 to 200
+    log       2     9000   no       not dated: its end is in the future
+    log       3     400    yes      not dated: its start is not trusted
+    log       3     500    yes      dated: 400 to 500
+
+So 150 and 450 restore, and 300 does not. Had the first leader written 9000, its clock might have
+shown any time from 200 to 9000: then 450 would be disputed, and not restore either.
+"""
 
 from bisect import bisect_right
 from collections.abc import Iterator, Sequence
@@ -78,6 +91,8 @@ def trusted(lineage: Lineage, now_ns: int) -> dict[Name, int | None]:
         high = min((times[at] for at in past if at > kept[-1]), default=times[kept[-1]] + 1)
         for at in kept:
             found[names[at]] = times[at] if low < times[at] < high else None
+    labels = [each for each in found.values() if each is not None]
+    assert all(a <= b for a, b in pairwise([*labels, now_ns + TOLERANCE_NS]))
     return found
 
 

@@ -14,6 +14,7 @@ from pykvd.store.archive.history import Plan
 from pykvd.store.archive.names import History, Name, ObjectKind
 from pykvd.store.archive.objects import Archive
 from pykvd.store.archive.retention import to_remove
+from pykvd.store.archive.timestamps import periods_of
 from pykvd.store.mvcc.timeline import Timeline
 from tests.unit.store.archive.cluster import MemoryStore
 
@@ -523,3 +524,12 @@ def test_a_skewed_label_does_not_widen_the_dispute_of_a_wrong_one() -> None:
 def test_a_skewed_label_disputes_the_times_by_which_it_goes_back() -> None:
     with pytest.raises(ArchiveError, match="a clock was wrong"):
         plan_at(labelled(100, 235, 237, 239, 232, 233, 336), 236)
+
+
+@pytest.mark.parametrize(("term", "dated"), [(2, [100, 200, 500]), (1, [100, 200])])
+def test_the_example_of_the_rule_for_times(term, dated):
+    names = [snapshot(1, 100, history=A)._replace(term=1)]
+    for first, (label, writer) in enumerate([(200, 1), (9000, term), (400, 3), (500, 3)], 1):
+        names.append(log(first, first + 1, label, label, A)._replace(term=writer))
+    periods = periods_of(catalog(*names).histories, 1000 * S)
+    assert [each.until // S for each in names if periods[each].dated] == dated
