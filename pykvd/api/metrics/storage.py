@@ -185,6 +185,11 @@ def _watches(hub: Hub, clients: Sequence[Counters]) -> Iterator[Family]:
         hub.pending_events,
     )
     yield gauge("etcd_debugging_mvcc_watcher_total", "Watchers.", hub.watchers)
+    yield counters(
+        "pykvd_watches_cancelled_total",
+        "Watches that have ended or were refused.",
+        ((labels(reason=why.value), count) for why, count in hub.cancellations.counts.items()),
+    )
     yield gauge(
         "etcd_debugging_mvcc_slow_watcher_total",
         "Watchers that have not got all events.",

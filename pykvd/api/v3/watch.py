@@ -15,6 +15,7 @@ from pykvd.net.transport import Stream, StreamHandler, StreamReceiver
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.store.apply.applier import Applier
 from pykvd.store.mvcc.errors import CORRUPT_TEXT
+from pykvd.store.watch.cancellations import Reason
 from pykvd.store.watch.hub import Hub
 from pykvd.store.watch.watcher import Watcher
 
@@ -90,7 +91,7 @@ class WatchService:
     def _end_all(self) -> None:
         """Send the clients to another member."""
         for each in list(self._open):
-            each.end(Code.UNAVAILABLE, CORRUPT_TEXT)
+            each.end(Reason.CORRUPT, CORRUPT_TEXT)
 
     def _recheck_all(self) -> None:
         for each in list(self._open):
@@ -167,7 +168,7 @@ class _WatchStream:
             case "create_request":
                 self._create(request.create_request)
             case "cancel_request":
-                self._cancel(request.cancel_request.watch_id)
+                self._cancel_for_client(request.cancel_request.watch_id)
             case "progress_request":
                 self._hub.when_served(self._progress)
 
@@ -175,20 +176,20 @@ class _WatchStream:
         key = request.key or FROM_KEY
         end = request.range_end
         if request.start_revision < 0:
-            self._refuse(Failure.COMPACTED.text)
+            self._refuse(key, Reason.COMPACTED, Failure.COMPACTED.text)
             return
         self._login = self._access.login(self._stream) or self._login
         try:
             self._access.permit_watch(self._stream, self._login, key, end)
         except RpcError as error:
-            self._refuse(_go_text(error))
+            self._refuse(key, Reason.AUTH, _go_text(error))
             return
         if end and end != FROM_KEY and end <= key:
-            self._refuse(EMPTY_RANGE)
+            self._refuse(key, Reason.INVALID, EMPTY_RANGE)
             return
         watch_id = request.watch_id or self._free_id()
         if watch_id in self._watchers:
-            self._refuse(DUPLICATE_ID)
+            self._refuse(key, Reason.INVALID, DUPLICATE_ID)
             return
         filters = request.filters
         selector = (
@@ -217,17 +218,26 @@ class _WatchStream:
         self._next_id += 1
         return self._next_id - 1
 
-    def _refuse(self, reason: str) -> None:
-        self._send(
-            rpc.WatchResponse(watch_id=-1, created=True, canceled=True, cancel_reason=reason)
-        )
+    def _refuse(self, key: bytes, reason: Reason, text: str) -> None:
+        self._hub.cancellations.note(reason, 1, self._peer, self._user, key)
+        self._send(rpc.WatchResponse(watch_id=-1, created=True, canceled=True, cancel_reason=text))
 
-    def _cancel(self, watch_id: int) -> None:
+    def _cancel_for_client(self, watch_id: int) -> None:
         watcher = self._watchers.pop(watch_id, None)
         if watcher is None:
             return
+        self._cancel([watcher], Reason.CLIENT)
         self._hub.remove(watcher)
         self._send(rpc.WatchResponse(watch_id=watch_id, canceled=True))
+
+    def _cancel(self, watchers: list[Watcher], reason: Reason) -> None:
+        """Every watch ends here: it gets no more events, and counts under its first reason."""
+        active = [each for each in watchers if each.active]
+        for watcher in active:
+            watcher.active = False
+        if active:
+            key = active[0].selector[0]
+            self._hub.cancellations.note(reason, len(active), self._peer, self._user, key)
 
     def _send(self, response: rpc.WatchResponse, *, with_revision: bool = True) -> None:
         control = response.created or response.canceled
@@ -260,17 +270,16 @@ class _WatchStream:
         self._access.audit_loss(self._stream, "watch", self._login, error)
         if error.code != Code.PERMISSION_DENIED:
             # A login may help. After this code clients open a new stream, log in, and resume.
-            self.end(Code.UNAVAILABLE, error.message)
+            self.end(Reason.AUTH, error.message)
             return
-        for watcher in watchers:
-            watcher.active = False
+        self._cancel(watchers, Reason.AUTH)
         if len(watchers) == len(self._watchers) and drops_cancel_reason(self._stream):
-            self.end(Code.UNAVAILABLE, error.message)
+            self.end(Reason.AUTH, error.message)
             return
-        self._cancel_revoked(watchers, _go_text(error))
+        self._report_revoked(watchers, _go_text(error))
 
-    def _cancel_revoked(self, watchers: list[Watcher], reason: str) -> None:
-        """Cancel a batch of inactive watchers now, and the rest in later loop iterations."""
+    def _report_revoked(self, watchers: list[Watcher], reason: str) -> None:
+        """Report a batch of cancelled watchers now, and the rest in later loop iterations."""
         for _ in range(min(len(watchers), TOGETHER)):
             watcher = watchers.pop()
             if self._watchers.get(watcher.id) is watcher:
@@ -281,7 +290,7 @@ class _WatchStream:
                 # No revision: a client that resumed from it would miss the events not sent yet.
                 self._send(response, with_revision=False)
         if watchers:
-            asyncio.get_running_loop().call_soon(self._cancel_revoked, watchers, reason)
+            asyncio.get_running_loop().call_soon(self._report_revoked, watchers, reason)
 
     # Progress
 
@@ -332,7 +341,7 @@ class _WatchStream:
 
     def compacted(self, watcher: Watcher, compact_revision: int) -> None:
         """Report that the watcher's history is compacted; its id stays in use until cancelled."""
-        watcher.active = False
+        self._cancel([watcher], Reason.COMPACTED)
         self._send(
             rpc.WatchResponse(
                 watch_id=watcher.id, canceled=True, compact_revision=compact_revision
@@ -347,9 +356,10 @@ class _WatchStream:
         """Resume the watchers: the client has caught up."""
         self._hub.wake()
 
-    def end(self, code: int, text: str) -> None:
-        """End the stream with an error."""
-        self._stream.finish(code, text)
+    def end(self, reason: Reason, text: str) -> None:
+        """End the stream with the code after which clients open another."""
+        self._cancel(list(self._watchers.values()), reason)
+        self._stream.finish(Code.UNAVAILABLE, text)
         self.closed()
 
     def closed(self) -> None:
@@ -361,8 +371,10 @@ class _WatchStream:
 
     def _forget_watchers(self) -> None:
         """Remove a batch of watchers from the hub now, and the rest in later loop iterations."""
-        for _ in range(min(len(self._watchers), TOGETHER)):
-            self._hub.remove(self._watchers.popitem()[1])
+        batch = [self._watchers.popitem()[1] for _ in range(min(len(self._watchers), TOGETHER))]
+        self._cancel(batch, Reason.STREAM_CLOSED)
+        for watcher in batch:
+            self._hub.remove(watcher)
         if self._watchers:
             asyncio.get_running_loop().call_soon(self._forget_watchers)
 

@@ -39,6 +39,7 @@ from pykvd.store.mvcc.errors import CorruptStoreError
 from pykvd.store.mvcc.integrity.page_format import Records
 from pykvd.store.mvcc.record import MAIN_SHIFT, keys_of
 from pykvd.store.mvcc.store import Event, Events, Store, StoredEvents
+from pykvd.store.watch.cancellations import Cancellations
 from pykvd.store.watch.responses import Responses, encode_event, encode_events, responses
 from pykvd.store.watch.watcher import Group, Watcher, WatcherSet
 
@@ -99,6 +100,7 @@ class Hub:
         self._compacted = -2
         #: Events sent, counted for every watcher.
         self.events_sent = 0
+        self.cancellations = Cancellations()
         #: Latencies in seconds: of event responses (per response and per event, averaged over those
         #: sent together), of responses to requests, and of progress notifications.
         self.response_seconds = Histogram(DISK_BOUNDS)
