@@ -1,4 +1,4 @@
-"""Makes the paths of a `Config` absolute."""
+"""The paths of a `Config`: checked, made absolute, held."""
 
 import os
 import re
@@ -6,12 +6,15 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
+from pykvd.common.directories import MEMBER_FOLDER, is_member_folder
 from pykvd.common.held import Holder
 from pykvd.common.logs import STREAMS
 from pykvd.config.catalog import OPTIONS
 from pykvd.config.config import Config
+from pykvd.config.errors import ConfigError
 from pykvd.config.options import PATH
 from pykvd.config.urls import URL
+from pykvd.config.values import quote
 
 
 def with_absolute_paths(config: Config) -> Config:
@@ -25,6 +28,15 @@ def with_absolute_paths(config: Config) -> Config:
     changes["log_outputs"] = [o if o in STREAMS else _absolute(o) for o in config.log_outputs]
     changes["auth_token"] = re.sub("(?<=-key=)[^,]+", _absolute_key, config.auth_token)
     return replace(config, **{k: v for k, v in changes.items() if v != getattr(config, k)})
+
+
+def check_data_dir(config: Config) -> None:
+    """Raise NotADirectoryError for a file, and ConfigError for a part of a data directory."""
+    named = f"data-dir {quote(config.data_dir)}"
+    if os.path.isfile(config.data_dir):
+        raise NotADirectoryError(f"{named}: not a directory")
+    if is_member_folder(config.data_dir):
+        raise ConfigError(f"{named}: {MEMBER_FOLDER}")
 
 
 def held_log_outputs(config: Config, holder: Holder) -> list[str | Path]:

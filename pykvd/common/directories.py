@@ -1,0 +1,34 @@
+"""Which data directory a name means, and names that cannot be meant."""
+
+import os
+import re
+
+#: A URL, also after `Path` has dropped a slash, or a host and port. `tenant:42` is a name.
+_ADDRESS = (
+    r"[a-z][a-z0-9+]*://|(https?|unixs?):"
+    r"|((localhost|[\w-]+(\.[\w-]+)+|\[[\w:.%]+\]):\d+|[\w-]*:\d?2379)(,|$)"
+)
+MEMBER_FOLDER = "it is the folder `member` of a data directory: name its parent"
+
+
+def directory_meant(argument: str, name: str) -> str:
+    """Expand `~` in a program's `argument`; raises ValueError for the address of a server."""
+    if _has(name, "member", "daemon"):
+        return name  # 0.5 took any text as it was
+    if re.match(_ADDRESS, name, re.IGNORECASE):
+        # Without the text: a URL may have a password.
+        raise ValueError(
+            f"{argument} is the address of a server: use pykvd.Client for that, or put ./ before "
+            "the name of a directory"
+        )
+    return os.path.expanduser(name)
+
+
+def is_member_folder(path: str) -> bool:
+    """Whether a start here would make an empty store inside one of pykvd or etcd."""
+    is_named_so = os.path.basename(os.path.abspath(path)) == "member"
+    return is_named_so and _has(path, "db", "snap") and not _has(path, "member")
+
+
+def _has(path: str, *folders: str) -> bool:
+    return any(os.path.isdir(os.path.join(path, each)) for each in folders)

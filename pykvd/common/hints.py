@@ -1,0 +1,149 @@
+"""The next step after a usual mistake, for pykvctl, the server and programs.
+
+Errors keep etcd's texts, which scripts compare. So a hint is found by that text, and added to it.
+"""
+
+import re
+
+#: Words that are no commands of pykvctl, and the command that is meant.
+_COMMANDS = {
+    "delete|remove": "del KEY",
+    "list|keys": "get '' --prefix --keys-only",
+    "status": "endpoint status",
+    "health": "endpoint health",
+    "restore": "snapshot restore FILE",
+    "save": "snapshot save FILE",
+}
+#: Flags of etcd's v2 client, and their replacements.
+_V2_FLAGS = {
+    "--peers|--endpoint": "--endpoints",
+    "-o|--output": "--write-out",
+    "-u|--username": "--user",
+    "--cert-file": "--cert",
+    "--key-file": "--key",
+    "--ca-file": "--cacert",
+    "--timeout": "--dial-timeout",
+    "--total-timeout": "--command-timeout",
+    "--no-sync": "nothing: the member list is never fetched",
+    "-r|--recursive": "--prefix",
+    "--quorum": "nothing: reads always use a quorum, unless --consistency=s",
+}
+_ADDRESS = r"([\w.:\[\]-]*:\d+)"
+_SCHEME = r"a URL begins with http:// or https://, as in http://\1"
+
+#: A pattern in a message, and its hint, in which \1 is the pattern's group. The first match counts.
+HINTS = {
+    # pykvctl's command line
+    **{
+        f'unknown command "({words})" for "pykvctl"': f"type `pykvctl {meant}`"
+        for words, meant in _COMMANDS.items()
+    },
+    'unknown command "(del|delete|rm)" for "pykvctl member"': "type `pykvctl member remove ID`",
+    r'for "pykvctl backup"\s+Its commands': (
+        "to write a backup into a file, type `pykvctl snapshot save FILE`"
+    ),
+    **{
+        rf"unknown (?:flag:|shorthand flag: '.' in) ({old})(?![\w-])": (
+            rf"\1 is of etcd v2; now it is {new}"
+        )
+        for old, new in _V2_FLAGS.items()
+    },
+    r"unknown shorthand flag: '[\d.]'": (
+        "an argument that begins with a dash must follow --, as in `pykvctl put n -- -5`"
+    ),
+    "bad number of arguments$": "type `pykvctl watch KEY`, or `pykvctl watch PREFIX --prefix`",
+    "unsupported output format": "the formats are simple, json, table, fields and protobuf",
+    r"bad TTL \(": "the TTL is a whole number of seconds, as in `pykvctl lease grant 10`",
+    # Connections; the words about TLS are pykvctl's, as a server has other flags
+    r"unknown service etcdserverpb\.(KV|Watch|Lease|Cluster|Maintenance|Auth)\b": (
+        "this looks like a peer port (usually 2380): use the client port (usually 2379)"
+    ),
+    "server preface: EOF": "if this is a TLS port, use https:// and --cacert",
+    "authentication handshake failed: EOF": "the server does not speak TLS here; use http://",
+    "authentication handshake failed: .*unknown authority": (
+        "name the CA of the server's certificate with --cacert"
+    ),
+    "server preface: .*certificate required": (
+        "the server asks for a client certificate: --cert and --key"
+    ),
+    f'parse "{_ADDRESS}": first path segment': _SCHEME,
+    f"URL scheme must be .* unixs: {_ADDRESS}$": _SCHEME,
+    # A store that refuses
+    r"(alarm:|Alarm\(s\): .*)CORRUPT": (
+        "CORRUPT: members hold different data and refuse to work; find out which with `pykvctl "
+        "endpoint hashkv --cluster`, and replace it; if the alarm stays, `pykvctl alarm disarm`"
+    ),
+    r"(alarm:|Alarm\(s\): .*)NOSPACE": (
+        "NOSPACE: the store is at its quota and refuses writes; `pykvctl doctor` says whether "
+        "`pykvctl defrag --cluster` is enough, or history or keys must go first; if the alarm "
+        "then stays, `pykvctl alarm disarm`"
+    ),
+    "database space exceeded(?!\nway out)": (
+        "`pykvctl doctor` says what is full, and how to make room"
+    ),
+    # Starting a server
+    "is not a valid flag|--config is ignored": (
+        "name a file of options with --config-file FILE; a switch takes its value as --flag=false"
+    ),
+    "listen tcp .*: address already in use": (
+        "stop the process that has this port, or choose another: a second server needs its own "
+        "--listen-client-urls, --listen-peer-urls and --data-dir"
+    ),
+    "data-dir .*: not a directory|: it is no directory": (
+        "if this file is a snapshot, make a directory of it first: "
+        "`pykvctl snapshot restore FILE --data-dir DIR`"
+    ),
+    # Adding a member
+    "error validating peerURLs": (
+        "first run `pykvctl member add NAME --peer-urls URL` on the cluster, then start this "
+        "member with the settings that it prints"
+    ),
+    "cluster ID mismatch": (
+        "if one of the two members is new, it has founded a cluster of its own: stop it, move its "
+        "data directory away, and start it with --initial-cluster-state=existing and the other "
+        "settings that `pykvctl member add` has printed"
+    ),
+    r"failed to publish|not serving after .*no leader: (\d+) of \1 ": (
+        "a majority of the members must run, and reach this one: check that its "
+        "--listen-peer-urls has the address and port of its --initial-advertise-peer-urls"
+    ),
+    # Restoring
+    "not empty or could not be read$": (
+        "name a new directory with --data-dir, or stop the server and move this directory away"
+    ),
+    'couldn\'t find local name "([^"]*)"': (
+        r"list the member with its peer URL, as in --initial-cluster \1=http://localhost:2380"
+    ),
+    # In a program
+    "embedded server is not running$": "call its start(), or use it in a `with` block",
+}
+
+# For mistakes that no message tells apart.
+USE_OPEN = "for a directory, use pykvd.open(path)"
+ONE_VALUE = "only the first word after the key was stored: put quotes around a value with spaces"
+USE_PREFIX = "/ and * are plain characters; for all keys that begin so, type `pykvctl {} --prefix`"
+
+
+def hint_for(message: str) -> str:
+    """The hint for a message; empty if there is none."""
+    for pattern, hint in HINTS.items():
+        if found := re.search(pattern, message):
+            return found.expand(hint)
+    return ""
+
+
+def with_hint(message: str, hint: str = "") -> str:
+    """A message of our own followed by `hint`, by default by that of the table."""
+    hint = hint or hint_for(message)
+    return f"{message}; hint: {hint}" if hint and hint not in message else message
+
+
+def hint_field(message: str) -> dict[str, str]:
+    """The hint as a field of a log line, if there is one."""
+    return {"hint": hint} if (hint := hint_for(message)) else {}
+
+
+def note_hint(error: BaseException) -> None:
+    """Have the traceback of an error show the hint; its text stays."""
+    if hint := hint_for(str(error)):
+        error.add_note(f"hint: {hint}")
