@@ -16,6 +16,7 @@ from pykvd.common.logs import get_logger
 from pykvd.common.logs.repeats import Repeats
 from pykvd.common.oserrors import opening
 from pykvd.common.shield import shield
+from pykvd.config.paths import check_data_dir
 from pykvd.raft import InvariantError
 from pykvd.server.bootstrap import directory_of
 from pykvd.server.rejoining import may_rejoin, set_aside, stay_out
@@ -106,6 +107,7 @@ class Lifecycle:
 
     async def _live(self) -> BaseException:
         try:
+            check_data_dir(self._config)
             while isinstance(error := await self._run(), OthersLostError) or self._rejoins(error):
                 await self._replace(error)
         except Exception as raised:  # noqa: BLE001 - the owner reports it

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING
 from pykvd.api.v3.in_process import ForkedError, new_peer
 from pykvd.client.transport import CallError
 from pykvd.common import clocks
+from pykvd.common.hints import with_hint
 from pykvd.common.status import Code, RpcError
 
 if TYPE_CHECKING:
@@ -49,7 +50,7 @@ class InProcessTransport:
         services = self._host.in_process
         if services is None:
             why = f": {self._host.failure}" if self._host.failure else ""
-            raise CallError(Code.UNAVAILABLE, NOT_RUNNING + why, sent=False)
+            raise CallError(Code.UNAVAILABLE, with_hint(NOT_RUNNING + why), sent=False)
         self._check_caller(services)
         if deadline <= clocks.monotonic():
             raise CallError(Code.DEADLINE_EXCEEDED, DEADLINE, sent=False)

@@ -6,9 +6,12 @@ import asyncio
 import contextlib
 import os
 import warnings
+from dataclasses import replace
 from typing import TYPE_CHECKING, Self
 
 from pykvd.cluster.autopilot.changes import PAIRING_WAIT_PERIODS
+from pykvd.common.directories import directory_meant
+from pykvd.common.hints import note_hint, with_hint
 from pykvd.common.hostport import join_host_port
 from pykvd.common.shield import shield
 from pykvd.config.paths import with_absolute_paths
@@ -70,7 +73,8 @@ class Server:
         self.config: Config = self._settings.config
         """The configuration that the server runs with."""
         if self._embedded:
-            self.config = with_absolute_paths(self.config)
+            data_dir = directory_meant("data_dir", self.config.data_dir)
+            self.config = with_absolute_paths(replace(self.config, data_dir=data_dir))
             embedding.warn_of_options(self.config)
         #: Replaces `PeerNetwork` as the network between the members.
         self.network_type: Callable[..., PeerNetwork] | None = None
@@ -226,7 +230,8 @@ class Server:
                     await self.stop()
             if late:
                 text = f"the server is not serving after {allowed:g} s: {late}"
-                raise TimeoutError(text) from None
+                raise TimeoutError(with_hint(text)) from None
+            note_hint(error)
             raise
 
     async def wait_ready(self) -> None:

@@ -14,6 +14,7 @@ from pykvd.common.corruption import DamagedError
 from pykvd.common.errors import RpcError
 from pykvd.common.formats import NewerFormatError
 from pykvd.common.held import Holder
+from pykvd.common.hints import hint_field
 from pykvd.common.levels import HIGHEST
 from pykvd.common.logs import get_logger
 from pykvd.common.logs.unhandled import new_event_loop
@@ -120,7 +121,7 @@ async def _serve(server: Server, beside: Beside | None, on_failure: Callable[[st
         if not (server.failure or isinstance(error, _EXPECTED)):
             raise
         event = "the member has failed" if server.failure else "failed to start"
-        _log.fatal(event, error=_describe(error))
+        _log.fatal(event, error=_describe(error), **hint_field(str(error)))
         return 1
     finally:
         companion.cancel()

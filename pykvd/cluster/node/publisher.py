@@ -6,6 +6,7 @@ from pykvd.cluster.node.feature_level import FeatureLevel, random_identity
 from pykvd.cluster.node.local_member import LocalMember
 from pykvd.cluster.node.write.proposals import Proposals
 from pykvd.common.errors import RpcError
+from pykvd.common.hints import hint_field
 from pykvd.common.levels import HIGHEST
 from pykvd.common.logs import get_logger
 from pykvd.common.logs.repeats import Repeats
@@ -72,7 +73,8 @@ class Publisher:
                     raise
                 # An earlier failure only means that a snapshot or a new leader dropped it: retry.
                 if now() >= deadline and repeats.wants(error.message):
-                    _log.warn("failed to publish local member to cluster", error=error.message)
+                    text = "failed to publish local member to cluster"
+                    _log.warn(text, error=error.message, **hint_field(text))
 
     def _warn_of_new_name(self) -> None:
         """Warn if the cluster knows this member by another name, which will be replaced."""

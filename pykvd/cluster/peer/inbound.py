@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 from pykvd.cluster.peer import wire
 from pykvd.cluster.peer.handler import peer_fields
 from pykvd.common.errors import Code, RpcError
+from pykvd.common.hints import hint_field
 from pykvd.common.logs import get_logger
 from pykvd.raft import MessageKind
 from pykvd.store.announcement import is_foreign, refusal
@@ -91,7 +92,8 @@ class PeerValidator:
             del self._refused[next(iter(self._refused))]
         self._refused[handshake.sender] = error.message
         fields = peer_fields(self._handler.name_of, handshake.sender)
-        _log.warn("refused a peer", **fields, urls=handshake.urls, reason=error.message)
+        hint = hint_field(error.message)
+        _log.warn("refused a peer", **fields, urls=handshake.urls, reason=error.message, **hint)
 
 
 class Inbox:

@@ -15,6 +15,7 @@ from pykvd.cluster.peer.send_queue import SendQueue
 from pykvd.cluster.peer.state import PeerContext, PeerStatistics
 from pykvd.common.corruption import NO_DATA
 from pykvd.common.errors import Code, RpcError
+from pykvd.common.hints import hint_field
 from pykvd.common.logs import get_logger
 from pykvd.common.logs.repeats import Repeats
 from pykvd.common.oserrors import reason
@@ -295,7 +296,7 @@ class Peer:
         if self.totals.error != text:
             self.totals.error = text
             if self._repeats.wants(text):
-                _log.warn("peer is unreachable", **self.fields(), error=text)
+                _log.warn("peer is unreachable", **self.fields(), error=text, **hint_field(text))
 
     def fields(self) -> dict[str, str]:
         """The peer, as fields of a log line."""
