@@ -9,7 +9,7 @@ from pykvctl.errors import CommandError, ExitCode, ReportedError, RequestError, 
 from pykvctl.options.command import Group
 from pykvctl.options.global_flags import given_globally
 from pykvctl.session import Session
-from pykvctl.terminal.hints import hint_flags
+from pykvctl.terminal.hints import hint_after_failure
 from pykvctl.terminal.streams import Streams, encode
 from pykvd.common.flags.commands import FlagError, Line
 
@@ -55,7 +55,7 @@ def _dispatch(words: Sequence[str], streams: Streams, environ: Mapping[str, str]
         similar = f"\n\nDid you mean this?\n\t--{error.similar}\n" if error.similar else ""
         streams.error_line(f"Error: {error}{similar}")
         streams.error_line(f"Run '{path} --help' for usage.")
-        hint_flags(streams, words)
+        hint_after_failure(streams)
         return ExitCode.ERROR
     if line.params["help"] or isinstance(line.command, Group):
         show_usage(streams, environ, line)
@@ -106,6 +106,7 @@ def _run_and_explain(line: Line, session: Session) -> int:
     found = session.why_unanswered()
     if found:
         session.streams.error_line(found.text)
+    hint_after_failure(session.streams)
     return status
 
 

@@ -28,7 +28,7 @@ from pykvctl.options.global_flags import (
     variable_of,
 )
 from pykvctl.output import Printer, make_printer
-from pykvctl.terminal.hints import hint, hint_tls
+from pykvctl.terminal.hints import hint, hint_about
 from pykvctl.terminal.logline import log_line
 from pykvctl.terminal.prompt import read_password
 from pykvctl.terminal.streams import Streams
@@ -238,7 +238,7 @@ class Session:
         reasons = {k: v for client in self._clients for k, v in client.unreachable().items()}
         if reasons and not self._has_told:
             hint(self.streams, f"no answer from {_listed(reasons)}")
-            hint_tls(self.streams, reasons.values())
+            hint_about(self.streams, reasons.values())
 
     def hint_at_endpoints(self, whom: str, example: str = "URL") -> None:
         """Say how to name another endpoint: the flag is refused while its variable is set."""
@@ -295,7 +295,7 @@ class Session:
     def _tell_waiting(self, reasons: dict[str, str]) -> None:
         self._has_told = True
         self.streams.error_line(f"Still waiting for an answer from {_listed(reasons)}")
-        hint_tls(self.streams, reasons.values())
+        hint_about(self.streams, reasons.values())
 
     def close(self) -> None:
         """Release connections."""

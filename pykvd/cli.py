@@ -14,6 +14,7 @@ import click
 
 from pykvd.common.flags.commands import HELP, Group, Line
 from pykvd.common.held import Holder
+from pykvd.common.hints import hint_field, hint_for
 from pykvd.common.interpreter import GC_THRESHOLDS
 from pykvd.common.logs import STREAMS, get_logger, open_log
 from pykvd.common.optional import remedy
@@ -106,6 +107,10 @@ def _start(given: dict[str, object], **fixed: Any) -> int:
     if given.get("version"):
         return _print(version_text())
     with open_log(background=True):
+        source = click.get_current_context().get_parameter_source("config")
+        if source is click.ParameterSource.COMMANDLINE:
+            text = "--config is ignored, as in etcd"
+            _log.warn(text, **hint_field(text))
         config = configure(Config, given, os.environ)
     return _serve(replace(config, **fixed) if fixed else config)
 
@@ -164,12 +169,14 @@ def _report(error: ConfigError) -> None:
     if isinstance(error, UsageError):
         suggestion = f"Did you mean --{error.similar}? " if error.similar else ""
         sys.stderr.write(f"{error}\n{suggestion}`pykvd --help` lists all flags.\n")
+        if hint := hint_for(str(error)):
+            sys.stderr.write(f"hint: {hint}\n")
         return
     with open_log():
         if isinstance(error, ShadowedVariableError):
             _log.fatal(error.event, **error.fields)
         else:
-            _log.warn(error.event, **error.fields)
+            _log.warn(error.event, **error.fields, **hint_field(str(error)))
 
 
 def version_text() -> str:

@@ -21,7 +21,6 @@ backup = Group(
     "backup",
     short_help="Lists, checks and restores what servers archived by --backup-to",
     help="The `backup` of etcd v2 copied a directory: `pykvctl snapshot save` does that now.",
-    epilog="To write a backup into a file, use `pykvctl snapshot save FILE`.",
     extra={"restore": "pykvctl.commands.backup_restore:restore"},
 )
 

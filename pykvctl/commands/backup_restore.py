@@ -14,6 +14,7 @@ from pykvctl.commands.backup import (
     progress_of_objects,
 )
 from pykvctl.commands.needed_quota import tell_quota_of_member
+from pykvctl.commands.snapshot_file import hint_at_start
 from pykvctl.errors import BadArgumentsError
 from pykvctl.options.command import command, flag
 from pykvctl.options.new_member import new_member
@@ -152,6 +153,7 @@ def restore(
             f"The new cluster begins at revision {done.bumped_to}{beyond}; older revisions count "
             "as compacted"
         )
+    hint_at_start(session, member["name"], directory, wal_dir)
 
 
 def moment(at: str, revision: int, *, latest: bool) -> int | None:

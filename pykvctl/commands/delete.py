@@ -8,6 +8,7 @@ from pykvctl.connection.ranges import key_range
 from pykvctl.errors import BadArgumentsError
 from pykvctl.options.command import command, flag
 from pykvctl.session import Session
+from pykvctl.terminal.hints import hint_at_prefix
 from pykvd.common.flags.values import BOOL
 from pykvd.common.gotext.quoting import quote
 from pykvd.common.methods import DELETE_RANGE
@@ -59,4 +60,7 @@ def delete(
         time.sleep(SECOND_THOUGHTS_S)
     client = session.client
 
-    session.printer.delete(client.unary(DELETE_RANGE, request, session.timeout_s))
+    answer = client.unary(DELETE_RANGE, request, session.timeout_s)
+    session.printer.delete(answer)
+    if not answer.deleted:
+        hint_at_prefix(session.streams, "del", args[0], is_range=bool(request.range_end))

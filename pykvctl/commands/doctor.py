@@ -8,7 +8,7 @@ from pykvctl.options.command import command, flag
 from pykvctl.session import Session
 from pykvctl.tasks.examination import Examination
 from pykvctl.terminal.fancy import present
-from pykvctl.terminal.hints import hint_tls
+from pykvctl.terminal.hints import hint_about
 from pykvd.common.flags.values import DURATION
 from pykvd.common.gotext.durations import SECOND
 from pykvd.common.gotext.quoting import visible
@@ -56,7 +56,7 @@ def doctor(session: Session, args: list[str], window: int) -> None:
         value=verdict.value,
         draw=lambda console: _draw(console, verdict),
     )
-    hint_tls(session.streams, (finding.text for _, finding in verdict.findings))
+    hint_about(session.streams, (finding.text for _, finding in verdict.findings))
     if verdict.status in STATUSES:
         raise ReportedError(STATUSES[verdict.status])
 

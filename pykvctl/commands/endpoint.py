@@ -13,7 +13,7 @@ from pykvctl.options.command import Group, flag
 from pykvctl.output.printer import EndpointHash, EndpointHealth, EndpointStatus
 from pykvctl.output.rows import alarm_name
 from pykvctl.session import Session
-from pykvctl.terminal.hints import hint_alarms
+from pykvctl.terminal.hints import hint_about
 from pykvd.client.errors import PermissionDenied
 from pykvd.common.flags.values import INT
 from pykvd.common.methods import ALARM, HASH_KV, RANGE, STATUS
@@ -40,7 +40,7 @@ def health(session: Session, args: list[str], cluster: bool) -> None:  # noqa: A
         ]
         results = [check.result() for check in as_completed(checks)]
     session.printer.endpoint_health(results)
-    hint_alarms(session.streams, (result.error for result in results))
+    hint_about(session.streams, (result.error for result in results))
     if not all(result.healthy for result in results):
         raise CommandError("unhealthy cluster")
 
@@ -95,7 +95,7 @@ def status(session: Session, args: list[str], cluster: bool) -> None:  # noqa: A
         else:
             results.append(EndpointStatus(item.text, answer))
     session.printer.endpoint_status(results)
-    hint_alarms(session.streams, (text for result in results for text in result.status.errors))
+    hint_about(session.streams, (text for result in results for text in result.status.errors))
     if len(results) < len(endpoints):
         raise ReportedError
 

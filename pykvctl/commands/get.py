@@ -7,6 +7,7 @@ from pykvctl.connection.ranges import key_range
 from pykvctl.errors import BadArgumentsError, CommandError, ExitCode
 from pykvctl.options.command import command, flag
 from pykvctl.session import Session
+from pykvctl.terminal.hints import hint_at_prefix
 from pykvd.common.flags.values import BOOL, INT, STRING
 from pykvd.common.gotext.quoting import quote
 from pykvd.common.methods import RANGE, RANGE_STREAM
@@ -163,3 +164,5 @@ def get(
     if print_value_only and printer.name != "simple":
         raise BadArgumentsError("print-value-only is only for `--write-out=simple`")
     printer.get(answer, value_only=print_value_only)
+    if not answer.count:
+        hint_at_prefix(session.streams, "get", args[0], is_range=bool(request.range_end))

@@ -6,9 +6,11 @@ from typing import BinaryIO
 from pykvctl.errors import BadArgumentsError
 from pykvctl.options.command import command, flag
 from pykvctl.session import Session
+from pykvctl.terminal.hints import hint
 from pykvd.client.requests import MAX_TTL, set_ttl
 from pykvd.common.flags.values import BOOL, INT, STRING
 from pykvd.common.gotext.numbers import parse_int
+from pykvd.common.hints import ONE_VALUE
 from pykvd.common.methods import PUT
 from pykvd.pb import rpc_pb2 as rpc
 
@@ -81,3 +83,5 @@ def put(session: Session, /, args: list[str], **flags: object) -> None:
     client = session.client
 
     session.printer.put(client.unary(PUT, request, session.timeout_s))
+    if len(args) > 2:
+        hint(session.streams, ONE_VALUE)

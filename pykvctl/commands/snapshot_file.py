@@ -3,6 +3,7 @@
 They do not need a server, so they ignore `--endpoints`.
 """
 
+import shlex
 from pathlib import Path
 from typing import Any
 
@@ -13,7 +14,9 @@ from pykvctl.options.command import command, flag, lock_timeout
 from pykvctl.options.new_member import new_member
 from pykvctl.session import Session
 from pykvctl.terminal.fancy import progress_of_bytes
+from pykvctl.terminal.hints import hint
 from pykvd.common.flags.values import BOOL, STRING, UINT
+from pykvd.common.gotext.quoting import visible
 
 _CALLER = "pykvctl/commands/snapshot_file.py"
 
@@ -123,3 +126,17 @@ def restore(
             report("a snapshot of etcd has no v2 keys: if it had --enable-v2, use --from-data-dir")
         is_converted = file.is_dir() or is_etcd(file)
     tell_quota_of_member(session, directory, is_converted=is_converted)
+    hint_at_start(session, member["name"], directory, wal_dir)
+
+
+def hint_at_start(session: Session, name: str, directory: Path, wal_dir: str) -> None:
+    """On a terminal, say what a restore has written and how to start it."""
+    from pykvd.offline.application import is_applications  # noqa: PLC0415 - as above
+
+    words = ["pykvd", "--name", name, "--data-dir", str(directory)]
+    words += ["--wal-dir", wal_dir] if wal_dir else []
+    how = f"`{shlex.join(words)}` and the member's usual flags"
+    if is_applications(directory):
+        how = f"pykvd.open({str(directory)!r})"
+    text = f"wrote {directory}, and changed no running server; start it with {how}"
+    hint(session.streams, visible(text))

@@ -18,6 +18,7 @@ from pykvctl.errors import (
 )
 from pykvctl.options.command import command, flag
 from pykvctl.session import Session
+from pykvctl.terminal.hints import hint_at_prefix
 from pykvctl.terminal.programs import run_program
 from pykvctl.terminal.words import split_words
 from pykvd.common.flags.commands import FlagError
@@ -109,6 +110,7 @@ def watch(
         request = order.request(prefix=prefix, rev=rev, prev_kv=prev_kv, progress=progress_notify)
     except RangeConflictError as error:
         raise BadArgumentsError(str(error)) from None
+    hint_at_prefix(session.streams, "watch", order.keys[0], is_range=bool(request.range_end))
     with Watch(session.client, request) as started:
         _print_updates(session, started, order.command)
     raise CommandError("watch is canceled by the server", ExitCode.INTERRUPTED)

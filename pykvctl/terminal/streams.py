@@ -7,6 +7,7 @@ the process may be ended by a signal at any time, and a reader of a pipe wants e
 import os
 import sys
 import threading
+from collections import deque
 from typing import BinaryIO, TextIO, cast
 
 
@@ -17,6 +18,8 @@ class Streams:
         self.stdin = stdin
         self.stdout = stdout
         self.stderr = stderr
+        #: The last lines of standard error, by which a failure gets its hint.
+        self.last_errors: deque[str] = deque(maxlen=8)
         self._lock = threading.Lock()
 
     def write(self, data: bytes) -> None:
@@ -32,6 +35,7 @@ class Streams:
     def error_line(self, text: str) -> None:
         """Write a line to standard error; ignores a full disk, as the exit status is enough."""
         with self._lock:
+            self.last_errors.append(text)
             try:
                 self.stderr.write(encode(text) + b"\n")
                 self.stderr.flush()

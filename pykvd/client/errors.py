@@ -10,6 +10,7 @@ from __future__ import annotations
 
 from typing import ClassVar
 
+from pykvd.common.hints import note_hint
 from pykvd.common.status import NOT_A_NUMBER, OVERFLOW, Code
 
 
@@ -609,4 +610,7 @@ BY_TEXT |= {
 def from_status(code: int, message: str, *, maybe_applied: bool = False) -> EtcdError:
     """The exception for a status."""
     kind = BY_TEXT.get(message) or _BY_CODE.get(code, EtcdError)
-    return kind(message, code=code, maybe_applied=maybe_applied)
+    error = kind(message, code=code, maybe_applied=maybe_applied)
+    if kind is Unimplemented:
+        note_hint(error)
+    return error

@@ -14,6 +14,7 @@ from inspect import Parameter, Signature
 from typing import TYPE_CHECKING, Any, Generic, NamedTuple, NoReturn, TypeVar, dataclass_transform
 
 from pykvd.common.gotext.numbers import NumberError, parse_size, parse_uint
+from pykvd.common.hints import with_hint
 from pykvd.config.errors import ConfigError
 from pykvd.config.urls import URL, format_urls, parse_urls
 from pykvd.config.values import format_duration, parse_bool, parse_duration, parse_integer
@@ -276,7 +277,7 @@ def _checked(name: str, kind: Kind[Any], default: object, given: object) -> obje
             return () if not given and kind.name == "urls" else kind.parse(given)
         return _typed(kind, default, given)
     except ValueError as error:
-        raise ConfigError(f"{name} is {given!r}: {error}") from None
+        raise ConfigError(with_hint(f"{name} is {given!r}: {error}")) from None
     except TypeError as error:
         # Not the value itself, which may be a password.
         got = type(given).__name__

@@ -18,6 +18,7 @@ from pykvd.client.log import logger
 from pykvd.client.threads import make_thread
 from pykvd.common import clocks
 from pykvd.common.held import Holder
+from pykvd.common.hints import with_hint
 from pykvd.common.unix_sockets import connect_unix
 from pykvd.common.version import VERSION
 from pykvd.daemon import spawning
@@ -109,7 +110,7 @@ class Attachment:
         except OSError as error:
             kind = TimeoutError if isinstance(error, TimeoutError) else OpenError
             reason = "it is no directory" if isinstance(error, FileExistsError) else error
-            raise kind(f"cannot open {self.files.directory}: {reason}") from None
+            raise kind(with_hint(f"cannot open {self.files.directory}: {reason}")) from None
 
     def _hold_store(self) -> None:
         self._holder.hold(self.files.directory)
@@ -293,7 +294,7 @@ class Attachment:
             if not data:
                 return
             *lines, unread = (unread + data).split(b"\n")
-            for answer in filter(None, map(_parse, lines)):
+            for answer in [each for line in lines if (each := _parse(line))]:
                 if isinstance(answer, Waiting):
                     waiting_for = answer.reason
                 yield answer

@@ -8,6 +8,7 @@ They cannot show the effect of a real `kill -9` between two instructions.
 from __future__ import annotations
 
 import json
+import os
 import threading
 import time
 from dataclasses import replace
@@ -16,6 +17,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Self, TypeAlias
 
 from pykvd.common import clocks, durable
+from pykvd.common.directories import directory_meant
 from pykvd.config.config import Config
 from pykvd.config.urls import URL
 from pykvd.embedded.background import BackgroundServer
@@ -142,16 +144,19 @@ class BackgroundCluster:
         home = data_dir
         if home is None:
             self._remove, home = temporary_directory(self)
+        elif not any(Path(home).glob("*/member")):
+            home = directory_meant("data_dir", os.fspath(home))
+        home = Path(home).absolute()
         if config is None:
             config = quick(Config(unsafe_no_fsync=data_dir is None))
         reserved: Sequence[Sequence[ReservedPort]] = [()] * size
         if not ports:
-            reserved = _reserve(Path(home), size)
+            reserved = _reserve(home, size)
             ports = [(client.number, peer.number) for client, peer in reserved]
             config = replace(config, socket_reuse_port=True)
         self.members: tuple[ClusterMember, ...] = tuple(
             ClusterMember(each, pair)
-            for each, pair in zip(_configs(config, Path(home), ports), reserved, strict=True)
+            for each, pair in zip(_configs(config, home, ports), reserved, strict=True)
         )
         """All members, also stopped ones."""
 

@@ -22,10 +22,22 @@ ACCEPTED = {
 ACCEPTED["tests/integration/pykvctl/test_terminal.py::test_alarms_come_with_the_way_out"] = (
     "the hint for NOSPACE gives other advice"
 )
+ACCEPTED["tests/integration/pykvctl/test_terminal.py::test_flags_of_v2_are_explained"] = (
+    "a failure has its hint also in a pipe"
+)
 
 #: For a difference in one step of a test whose other steps should run: a file, a text in it, and
 #: what to put behind that text.
 INSERTED = [
+    # A command that fails may add one last line to standard error.
+    (
+        "tests/integration/pykvctl/transcript.py",
+        'in the form of a transcript."""',
+        (
+            r'; stderr = __import__("re").sub(rb"(?<=\n)hint: .*\n\Z", b"", stderr)'
+            " if status else stderr"
+        ),
+    ),
     # A removed member stays out until this file is deleted.
     (
         "tests/integration/embedding/test_lifecycle.py",

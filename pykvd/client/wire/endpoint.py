@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from typing import NamedTuple
 
+from pykvd.common.hints import USE_OPEN, with_hint
 from pykvd.common.hostport import MissingPortError, join_host_port, split_host_port
 
 DEFAULT_PORT = 2379
@@ -75,7 +76,8 @@ class Endpoint(NamedTuple):
         if not host and address[-1:].isdigit():
             host = "localhost"
         if not _is_host(host):
-            raise EndpointError(f"endpoint {text!r} is not a host and a port")
+            why = f"endpoint {text!r} is not a host and a port"
+            raise EndpointError(with_hint(why, USE_OPEN) if "/" in host else why)
         # The zone of an IPv6 address is the name of an interface, and keeps its case.
         name, percent, zone = host.partition("%")
         return cls(text, name.lower() + percent + zone, port or default or 0, secure=secure)

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import os
 from typing import TYPE_CHECKING, Final
 
 from pykvd.client.transport import CallError
 from pykvd.client.wire.limits import GONE
 from pykvd.common import clocks
+from pykvd.common.hints import USE_OPEN, with_hint
 from pykvd.common.racing import PartlyRefusedError
 from pykvd.common.status import Code
 
@@ -56,6 +58,8 @@ def dial_reason(error: BaseException, *, secure: bool) -> str:
 def dial_failure(error: OSError, endpoint: Endpoint, deadline: float, *, secure: bool) -> CallError:
     """The error of a call that got no connection."""
     text = f"cannot connect to {endpoint.text}: {dial_reason(error, secure=secure)}"
+    if endpoint.text.endswith(".pykvd") or os.path.isdir(endpoint.text):
+        text = with_hint(text, USE_OPEN)
     # A timeout at the caller's deadline is less informative than an earlier failure.
     late = isinstance(error, TimeoutError) and clocks.monotonic() >= deadline
     code = Code.DEADLINE_EXCEEDED if late else Code.UNAVAILABLE

@@ -152,7 +152,7 @@ class Group(Command, click.Group):
 
     A unique beginning of a command's name is enough. `lazy` maps names to `module:attribute`, which
     is imported when it is needed. `extra` is the same for commands that etcd does not have: they
-    never change what a shortened name means. `epilog` is advice for a word that is like no command.
+    never change what a shortened name means.
     """
 
     allow_interspersed_args = True
@@ -225,7 +225,6 @@ class Group(Command, click.Group):
             text += "\n\t".join(["\n\nDid you mean this?", *similar]) + "\n"
         elif line.parent:
             text += "\n\t".join(["\n\nIts commands are:", *self.names()]) + "\n"
-            text += f"\n{self.epilog}" if self.epilog else ""
         return FlagError(text, line)
 
     def make_context(

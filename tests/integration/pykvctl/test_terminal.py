@@ -107,7 +107,7 @@ def test_flags_of_v2_are_explained() -> None:
     assert hint + b"\r\n" in on_pty(words, {"TERM": "dumb"}, status=1)
     _, err, _ = run_cli(words, {})
     assert err.startswith(b"Error: unknown flag: --peers\n")
-    assert hint not in err
+    assert err.endswith(hint + b"\n")
 
 
 @in_tmux

@@ -5,6 +5,7 @@ and `[exit N]`. Lines behind `# ` between steps are remarks. `[no newline]` tell
 did not end with one; bytes that are no UTF-8 stand as `\\xNN`.
 """
 
+import re
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -51,7 +52,9 @@ def read_transcript(name: str) -> list[Step]:
 
 
 def outcome_of(stdout: bytes, stderr: bytes, status: int) -> Outcome:
-    """The outcome of a run in the form of a transcript."""
+    """The outcome of a run in the form of a transcript, without the hint that ends a failure."""
+    if status:
+        stderr = re.sub(rb"(?<=\n)hint: .*\n\Z", b"", stderr)
     return Outcome(_lines(stdout), _lines(stderr), status)
 
 

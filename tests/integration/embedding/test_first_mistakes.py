@@ -1,0 +1,204 @@
+"""A newcomer's mistakes with the server, as a command and in a program, get the next step."""
+
+import socket
+import subprocess
+import sys
+from contextlib import contextmanager
+from pathlib import Path
+
+import pytest
+
+import pykvd
+from pykvd.client import errors
+from pykvd.config import ConfigError
+from tests.harness import wait_until
+from tests.harness.ports import free_port
+
+
+def url():
+    return f"http://127.0.0.1:{free_port()}"
+
+
+@pytest.fixture(autouse=True)
+def _own_folders(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("HOME", str(tmp_path / "home"))
+
+
+@pytest.fixture
+def first():
+    peer = url()
+    config = pykvd.Config(
+        listen_peer_urls=peer, initial_advertise_peer_urls=peer, initial_cluster=f"default={peer}"
+    )
+    with pykvd.serve(config, data_dir="first", port=None) as server:
+        yield server
+
+
+@contextmanager
+def command(*flags):
+    client = url()
+    own = [f"--listen-client-urls={client}", f"--advertise-client-urls={client}"]
+    words = [sys.executable, "-m", "pykvd", *own, f"--listen-peer-urls={url()}", *flags]
+    with open("log", "w") as log, subprocess.Popen(words, stderr=log) as process:
+        try:
+            yield process
+        finally:
+            process.kill()
+
+
+def refusal(*flags):
+    """The error of a start, and its hint."""
+    with command(*flags) as process:
+        assert process.wait(60) == 1
+    return Path("log").read_text().rsplit("hint", 1)
+
+
+def wait_for_line(*parts):
+    def is_there():
+        return any(all(p in line for p in parts) for line in Path("log").read_text().splitlines())
+
+    wait_until(is_there, f"a line with {parts}", 60)
+
+
+def wait_for_error(call, text):
+    """On a busy machine, a short timeout may end before the call has learnt the reason."""
+
+    def has_it():
+        with pytest.raises((ValueError, errors.Unavailable)) as caught:
+            call()
+        return text in str(caught.value)
+
+    wait_until(has_it, f"an error with {text}", 60)
+
+
+def newcomer(first, peer):
+    return (
+        "--name=new",
+        f"--listen-peer-urls={peer}",
+        f"--initial-advertise-peer-urls={peer}",
+        f"--initial-cluster=default={first.config.listen_peer_urls[0]},new={peer}",
+        "--initial-cluster-state=existing",
+    )
+
+
+@pytest.mark.parametrize(
+    ("flags", "error", "step"),
+    [
+        ("--listen-client-urls 127.0.0.1:1", "first path segment", "http://127.0.0.1:1"),
+        ("--initial-cluster default=localhost:1", "URL scheme", "http://localhost:1"),
+        ("--config x.yml", "is not a valid flag", "--config-file"),
+        ("--data-dir backup.db", "not a directory", "pykvctl snapshot restore"),
+    ],
+)
+def test_wrong_flags(flags, error, step):
+    Path("backup.db").touch()
+    text, hint = refusal(*flags.split())
+    assert error in text
+    assert step in hint
+
+
+def test_the_flag_that_etcd_ignores():
+    with command("--config=x.yml"):
+        wait_for_line("--config is ignored", "--config-file")
+
+
+def test_a_second_server(first):
+    text, hint = refusal(f"--listen-peer-urls={first.config.listen_peer_urls[0]}")
+    assert "address already in use" in text
+    assert "--listen-peer-urls" in hint
+
+
+def test_a_start_before_member_add(first):
+    text, hint = refusal(*newcomer(first, url()))
+    assert "member count is unequal" in text
+    assert "pykvctl member add" in hint
+
+
+@pytest.mark.parametrize("is_alone", [False, True])
+def test_a_new_member_that_has_founded_a_cluster(first, is_alone):
+    first.client().cluster.add([peer := url()], learner=True)
+    alone = [f"--initial-cluster=new={peer}"] * is_alone
+    with command(*newcomer(first, peer), "--initial-cluster-state=new", *alone):
+        wait_for_line("cluster ID mismatch", "data directory away", "state=existing")
+
+
+def test_a_new_member_that_listens_elsewhere(first):
+    first.client().cluster.add([peer := url()], learner=True)
+    with command(*newcomer(first, peer), f"--listen-peer-urls={url()}", "--election-timeout=500"):
+        wait_for_line("failed to publish", "--listen-peer-urls")
+
+
+@pytest.mark.usefixtures("first")
+def test_the_folder_member_is_no_data_directory():
+    before = set(Path("first/member").iterdir())
+    assert "name its parent" in refusal("--data-dir=first/member/")[-1]
+    with pytest.raises(ConfigError, match="parent"):
+        pykvd.serve(data_dir="first/member", port=None).start()
+    with pytest.raises(pykvd.OpenError, match="parent"):
+        pykvd.open("first/member")
+    assert set(Path("first/member").iterdir()) == before
+
+
+def test_stores_that_earlier_releases_made_in_odd_places_stay_in_use():
+    with pykvd.serve(data_dir="outer", port=None), pykvd.serve(data_dir="./~", port=None) as old:
+        old.client().put("k", "v")
+    with pykvd.serve(data_dir="~", port=None) as server:
+        assert server.client().get("k")
+    Path("~/member").rename("outer/member/member")
+    with pykvd.serve(data_dir="outer/member", port=None) as server:
+        assert server.client().get("k")
+
+
+def test_every_entrance_expands_the_home_and_refuses_an_address(tmp_path):
+    for make in (
+        lambda path: pykvd.serve(data_dir=path, port=None),
+        lambda path: pykvd.serve(pykvd.Config(data_dir=path), port=None),
+        lambda path: pykvd.Server(data_dir=Path(path), port=None),
+    ):
+        assert make("~/x").config.data_dir == str(tmp_path / "home/x")
+        with pytest.raises(ValueError, match=r"pykvd\.Client"):
+            make("http://127.0.0.1:1")
+    with pykvd.serve_cluster(1, data_dir="~/x"):
+        assert [each.name for each in tmp_path.iterdir()] == ["home"]
+
+
+def test_a_config_without_a_scheme():
+    with pytest.raises(ConfigError, match=r"contain colon; hint: .*http://127.0.0.1:1"):
+        pykvd.Config(listen_client_urls="127.0.0.1:1")
+
+
+def test_a_snapshot_in_place_of_a_directory():
+    Path("backup.db").touch()
+    with pytest.raises(NotADirectoryError, match="snapshot restore"):
+        pykvd.serve(data_dir="backup.db", port=None).start()
+    with pytest.raises(pykvd.OpenError, match="snapshot restore"):
+        pykvd.open("backup.db")
+
+
+@pytest.mark.parametrize("name", ["app.pykvd", "data", "./app", "/var/lib/app"])
+def test_a_client_of_a_directory(name, monkeypatch):
+    def unknown(*_, **__):
+        raise socket.gaierror(socket.EAI_NONAME, "unknown")
+
+    monkeypatch.setattr(socket, "getaddrinfo", unknown)
+    Path("data").mkdir()
+
+    def get():
+        with pykvd.Client(name, timeout=0.2) as client:
+            client.get("k")
+
+    wait_for_error(get, "use pykvd.open")
+
+
+def test_a_client_of_the_peer_port(first):
+    with (
+        pykvd.Client(str(first.config.listen_peer_urls[0]), timeout=60) as client,
+        pytest.raises(errors.Unimplemented, match="peer port"),
+    ):
+        client.get("k")
+
+
+def test_a_server_that_was_not_started():
+    client = pykvd.serve(port=None).client()
+    wait_for_error(lambda: client.put("k", "v", timeout=0.2), "start(), or use it in a `with`")

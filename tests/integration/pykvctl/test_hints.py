@@ -1,0 +1,154 @@
+"""A newcomer's mistakes with pykvctl: etcdctl's text and status, and one line of help."""
+
+import io
+import re
+import shlex
+from pathlib import Path
+
+import pytest
+
+import pykvd
+from pykvctl.commands import ROOT
+from pykvctl.dispatch import run
+from pykvctl.terminal.streams import Streams
+from tests.harness.ports import free_port
+from tests.integration.pykvctl.runner import run_cli
+
+
+class Terminal(io.BytesIO):
+    def isatty(self):
+        return True
+
+
+@pytest.fixture(scope="module")
+def member(tmp_path_factory):
+    config = pykvd.Config(listen_peer_urls=f"http://127.0.0.1:{free_port()}")
+    with pykvd.serve(config, data_dir=tmp_path_factory.mktemp("data"), port=0) as server:
+        server.client().put("/app/a", "1")
+        server.client().put("/folder/", "1")
+        yield server
+
+
+@pytest.fixture
+def ctl(member, tmp_path, monkeypatch):
+    """Runs a line; returns its status and the lines of standard error."""
+    monkeypatch.chdir(tmp_path)
+
+    def call(line, stderr=io.BytesIO, endpoint=member.endpoint):
+        streams = Streams(io.BytesIO(), io.BytesIO(), stderr())
+        words = ["--endpoints", endpoint, "--command-timeout=60s", *shlex.split(line)]
+        return run(words, streams, {}), streams.stderr.getvalue().decode().splitlines()
+
+    return call
+
+
+def the_hint(lines):
+    [hint] = [each for each in lines if each.startswith("hint: ")]
+    return hint
+
+
+@pytest.mark.parametrize("stderr", [io.BytesIO, Terminal])
+@pytest.mark.parametrize(
+    ("line", "status", "error", "step"),
+    [
+        ("backup nightly.db", 1, "unknown command", "`pykvctl snapshot save FILE`"),
+        ("member delete X", 1, "unknown command", "`pykvctl member remove ID`"),
+        ("put n -5", 1, "unknown shorthand flag: '5' in -5", "`pykvctl put n -- -5`"),
+        ("delete k", 1, "unknown command", "`pykvctl del KEY`"),
+        ("list", 1, "unknown command", "--prefix --keys-only`"),
+        ("status", 1, "unknown command", "`pykvctl endpoint status`"),
+        ("health", 1, "unknown command", "`pykvctl endpoint health`"),
+        ("restore s.db", 1, "unknown command", "`pykvctl snapshot restore FILE`"),
+        ("watch", 128, "bad number of arguments", "`pykvctl watch KEY`"),
+        ("get k -w yaml", 4, "unsupported output format", "simple, json, table"),
+        ("lease grant 10s", 128, "strconv.ParseInt", "seconds"),
+        ("member add n --peer-urls 127.0.0.1:1", 1, "first path segment", "http://127.0.0.1:1"),
+        ("member update 1 --peer-urls localhost:1", 1, "URL scheme", "http://localhost:1"),
+        ("del k -r", 1, "unknown shorthand flag", "--prefix"),
+    ],
+)
+def test_a_failure_names_the_next_step(ctl, stderr, line, status, error, step):
+    got, lines = ctl(line, stderr)
+    assert got == status
+    assert error in lines[0]
+    assert step in the_hint(lines) == lines[-1]
+    for command in re.findall("`pykvctl (.*?)`", lines[-1]):
+        ROOT.read(shlex.split(command))
+
+
+@pytest.mark.parametrize(
+    ("line", "step"),
+    [
+        ("hosts aply", "\tapply"),
+        ("backup verfy", "\tverify"),
+        ("del /app/ \N{EN DASH}prefix", "type --prefix"),
+    ],
+)
+def test_an_error_that_names_the_step_needs_no_hint(ctl, line, step):
+    status, lines = ctl(line)
+    assert status
+    assert step in "".join(lines)
+    assert "hint: " not in "".join(lines)
+
+
+@pytest.mark.parametrize(
+    ("line", "step"),
+    [
+        ("put greeting hello world", "quotes"),
+        ("get /app/", "`pykvctl get /app/ --prefix`"),
+        ("get /app/*", "`pykvctl get /app/ --prefix`"),
+        ("get /app/* --prefix", "`pykvctl get /app/ --prefix`"),
+        ("del '/my app/'", "`pykvctl del '/my app/' --prefix`"),
+    ],
+)
+def test_a_success_has_a_hint_only_on_a_terminal(ctl, line, step):
+    assert ctl(line) == (0, [])
+    status, lines = ctl(line, Terminal)
+    assert status == 0
+    assert step in the_hint(lines)
+
+
+@pytest.mark.parametrize(
+    "line", ["put k v", "get none", "get /folder/", "get /no/ --prefix", "get /x/ /y/", "del none"]
+)
+def test_no_hint_without_a_mistake(ctl, line):
+    assert ctl(line, Terminal) == (0, [])
+
+
+def test_a_watch_of_a_folder(ctl):
+    assert "`pykvctl watch /app/ --prefix`" in ctl("watch /app/ --rev=-1", Terminal)[1][0]
+
+
+@pytest.mark.parametrize("stderr", [io.BytesIO, Terminal])
+@pytest.mark.parametrize("line", ["get k", "watch k", "member list", "endpoint health"])
+def test_the_peer_port(ctl, member, line, stderr):
+    status, lines = ctl(line, stderr, str(member.config.listen_peer_urls[0]))
+    assert status
+    assert "peer port" in the_hint(lines)
+
+
+def test_a_full_store(tmp_path):
+    with pykvd.serve(pykvd.Config(quota_backend_bytes=1), data_dir=tmp_path, port=0) as full:
+        words = ["put", "k", "v", "--command-timeout=60s"]
+        lines = run_cli(words, {"ETCDCTL_ENDPOINTS": full.endpoint})[1].decode().splitlines()
+    assert lines[-2] == "Error: etcdserver: mvcc: database space exceeded"
+    assert "`pykvctl doctor`" in the_hint(lines)
+
+
+def test_restores(ctl):
+    assert ctl("snapshot save s.db")[0] == 0
+    assert all(each.startswith("{") for each in ctl("snapshot restore s.db")[1])
+    assert "--data-dir" in the_hint(ctl("snapshot restore s.db")[1])
+    assert "wrote default.etcd" in the_hint(ctl("snapshot restore s.db --replace", Terminal)[1])
+
+    named = "snapshot restore s.db --name n1 --wal-dir 'my log'"
+    flag = re.search(r"--initial-cluster \S+", the_hint(ctl(named)[1]))[0]
+    said = the_hint(ctl(f"{named} {flag}", Terminal)[1])
+    config = pykvd.Config.from_args(shlex.split(re.search("`pykvd (.*?)`", said)[1]), {})
+    with pykvd.serve(config, port=None) as restored:
+        assert restored.client().get("/app/a")
+
+    Path("app/daemon").mkdir(parents=True)
+    Path("app/daemon/pid").touch()
+    said = the_hint(ctl("snapshot restore s.db --data-dir app", Terminal)[1])
+    assert "pykvd.open('app')" in said
