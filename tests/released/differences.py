@@ -29,6 +29,12 @@ ACCEPTED["tests/integration/pykvctl/test_terminal.py::test_flags_of_v2_are_expla
 #: For a difference in one step of a test whose other steps should run: a file, a text in it, and
 #: what to put behind that text.
 INSERTED = [
+    # No difference of ours: Django's reload may cut an answer short.
+    (
+        "tests/integration/daemon/test_applications.py",
+        "suppress(OSError, HTTPException",
+        ", json.JSONDecodeError",
+    ),
     # A command that fails may add one last line to standard error.
     (
         "tests/integration/pykvctl/transcript.py",
