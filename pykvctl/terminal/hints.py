@@ -12,9 +12,9 @@ from pykvd.common.hints import USE_PREFIX, hint_for
 
 
 def hint_after_failure(streams: Streams) -> None:
-    """Print the hint for the last error that has one, unless it was just printed."""
+    """Print the hint for the last errors, unless it was just printed."""
     said = list(streams.last_errors)
-    text = next(filter(None, map(hint_for, reversed(said))), "")
+    text = hint_for("\n".join(said))
     if text and (line := f"hint: {text}") not in said:
         streams.error_line(line)
 

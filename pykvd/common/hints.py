@@ -78,7 +78,7 @@ HINTS = {
         "`pykvctl defrag --cluster` is enough, or history or keys must go first; if the alarm "
         "then stays, `pykvctl alarm disarm`"
     ),
-    "database space exceeded(?!\nway out)": (
+    r"(?s)database space exceeded(?!.*\n(way out|No room in the quota))": (
         "`pykvctl doctor` says what is full, and how to make room"
     ),
     # Starting a server
@@ -127,7 +127,7 @@ USE_PREFIX = "/ and * are plain characters; for all keys that begin so, type `py
 def hint_for(message: str) -> str:
     """The hint for a message; empty if there is none."""
     for pattern, hint in HINTS.items():
-        if found := re.search(pattern, message):
+        if found := re.search(pattern, message, re.MULTILINE):
             return found.expand(hint)
     return ""
 

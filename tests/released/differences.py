@@ -26,6 +26,8 @@ ACCEPTED["tests/integration/pykvctl/test_terminal.py::test_flags_of_v2_are_expla
     "a failure has its hint also in a pipe"
 )
 
+_WITHOUT_HINT = r'__import__("re").sub(rb"(?<=\n)hint: .*\n\Z", b"", {0}) if status else {0}'
+
 #: For a difference in one step of a test whose other steps should run: a file, a text in it, and
 #: what to put behind that text.
 INSERTED = [
@@ -39,10 +41,17 @@ INSERTED = [
     (
         "tests/integration/pykvctl/transcript.py",
         'in the form of a transcript."""',
-        (
-            r'; stderr = __import__("re").sub(rb"(?<=\n)hint: .*\n\Z", b"", stderr)'
-            " if status else stderr"
-        ),
+        f"; stderr = {_WITHOUT_HINT.format('stderr')}",
+    ),
+    (
+        "tests/integration/pykvctl/test_bad_input.py",
+        "out, err, status = run_cli(words, environ or {})",
+        f"; err = {_WITHOUT_HINT.format('err')}",
+    ),
+    (
+        "tests/unit/pykvctl/test_command_line.py",
+        "out, err), environ or {})",
+        f"; err = io.BytesIO({_WITHOUT_HINT.format('err.getvalue()')})",
     ),
     # A removed member stays out until this file is deleted.
     (

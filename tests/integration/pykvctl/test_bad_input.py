@@ -23,6 +23,7 @@ from tests.harness.listener import listening
 from tests.harness.models import model_settings
 from tests.integration.pykvctl.conftest import environment
 from tests.integration.pykvctl.runner import run_cli
+from tests.integration.pykvctl.transcript import without_hint
 
 PROGRAM = [sys.executable, "-m", "pykvctl"]
 DEAD = "--endpoints=127.0.0.1:1"
@@ -39,7 +40,7 @@ def server() -> Iterator[Server]:
 def failure(words: list[str], environ: dict[str, str] | None = None) -> tuple[str, int]:
     """The error line and the status of a command that prints nothing else but log lines."""
     out, err, status = run_cli(words, environ or {})
-    *logged, last = err.decode("utf-8", "surrogateescape").splitlines()
+    *logged, last = without_hint(err).decode("utf-8", "surrogateescape").splitlines()
     assert out == b""
     assert all(line.startswith('{"level":') for line in logged)
     return last, status

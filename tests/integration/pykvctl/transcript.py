@@ -52,10 +52,14 @@ def read_transcript(name: str) -> list[Step]:
 
 
 def outcome_of(stdout: bytes, stderr: bytes, status: int) -> Outcome:
-    """The outcome of a run in the form of a transcript, without the hint that ends a failure."""
-    if status:
-        stderr = re.sub(rb"(?<=\n)hint: .*\n\Z", b"", stderr)
+    """The outcome of a run in the form of a transcript."""
+    stderr = without_hint(stderr) if status else stderr
     return Outcome(_lines(stdout), _lines(stderr), status)
+
+
+def without_hint(stderr: bytes) -> bytes:
+    """Drop the one last line that pykvctl may add to a failure."""
+    return re.sub(rb"(?<=\n)hint: .*\n\Z", b"", stderr)
 
 
 def _lines(data: bytes) -> list[str]:

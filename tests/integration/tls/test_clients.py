@@ -13,6 +13,7 @@ import pytest
 from tests.harness.certificates import CertificateAuthority
 from tests.harness.listener import listening
 from tests.harness.server import ServerError
+from tests.integration.pykvctl.transcript import without_hint
 from tests.integration.tls.processes import (
     SecureServer,
     key_flags,
@@ -237,4 +238,4 @@ def test_a_server_that_ends_connections_while_they_are_used(papers: Papers) -> N
         flags = ["--insecure-skip-tls-verify", "--insecure-transport=false", "--command-timeout=1s"]
         done = run("pykvctl", f"--endpoints={address}", *flags, "get", "k", check=False)
     assert done.returncode == 1
-    assert done.stderr.splitlines()[-1].startswith("Error: ")
+    assert without_hint(done.stderr.encode()).splitlines()[-1].startswith(b"Error: ")

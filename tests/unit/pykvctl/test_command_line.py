@@ -11,6 +11,7 @@ from pykvctl.options.command import Command, Group
 from pykvctl.terminal.streams import Streams
 from pykvd.common.flags.commands import FlagError
 from pykvd.common.flags.values import BOOL, INT, LIST, STRING, Option
+from tests.integration.pykvctl.transcript import without_hint
 
 FLAGS = Command(
     "any",
@@ -207,7 +208,8 @@ def test_version_ignores_format_and_arguments() -> None:
     ],
 )
 def test_refusals_without_a_server(words: str, text: str, status: int) -> None:
-    assert cli(*words.split()) == ("", f"Error: {text}\n", status)
+    out, err, got = cli(*words.split())
+    assert (out, without_hint(err.encode()).decode(), got) == ("", f"Error: {text}\n", status)
 
 
 def test_a_flag_and_its_variable_exclude_each_other() -> None:
@@ -222,7 +224,7 @@ def test_variables_are_read_and_odd_ones_reported() -> None:
     _, err, status = cli("get", "k", environ=environ)
     assert '"msg":"unrecognized environment variable"' in err
     assert '"environment-variable":"ETCDCTL_NOSUCH"}' in err
-    assert err.endswith("Error: unsupported output format\n")
+    assert err.splitlines()[-2] == "Error: unsupported output format"
     assert status == 4
 
 
