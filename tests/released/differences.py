@@ -59,6 +59,11 @@ INSERTED = [
         "alone = replace(removed.config, join=(), bootstrap_expect=0)",
         '; __import__("os").unlink(f"{alone.data_dir}/member/left")',
     ),
+    (
+        "tests/integration/embedding/test_lifecycle.py",
+        "pykvd.serve(alone):\n        pass",
+        '\n    __import__("pathlib").Path(alone.data_dir, "member/left").unlink(missing_ok=True)',
+    ),
     # It fakes a downtime in a private file, which now counts only without the newer one.
     (
         "tests/integration/daemon/test_settings.py",
