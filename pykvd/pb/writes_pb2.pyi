@@ -1,5 +1,6 @@
 from pykvd.pb import rpc_pb2 as _rpc_pb2
 from google.protobuf.internal import containers as _containers
+from google.protobuf.internal import enum_type_wrapper as _enum_type_wrapper
 from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
 from collections.abc import Iterable as _Iterable, Mapping as _Mapping
@@ -20,7 +21,15 @@ class Ticket(_message.Message):
     def __init__(self, epoch: _Optional[int] = ..., since: _Optional[int] = ...) -> None: ...
 
 class WriteRequest(_message.Message):
-    __slots__ = ("epoch", "since", "writer", "sequence", "doubted", "request", "leases", "increment")
+    __slots__ = ("epoch", "since", "writer", "sequence", "doubted", "request", "leases", "increment", "pick")
+    class Pick(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
+        __slots__ = ()
+        NONE: _ClassVar[WriteRequest.Pick]
+        BY_KEY: _ClassVar[WriteRequest.Pick]
+        BY_MOD_REVISION: _ClassVar[WriteRequest.Pick]
+    NONE: WriteRequest.Pick
+    BY_KEY: WriteRequest.Pick
+    BY_MOD_REVISION: WriteRequest.Pick
     EPOCH_FIELD_NUMBER: _ClassVar[int]
     SINCE_FIELD_NUMBER: _ClassVar[int]
     WRITER_FIELD_NUMBER: _ClassVar[int]
@@ -29,6 +38,7 @@ class WriteRequest(_message.Message):
     REQUEST_FIELD_NUMBER: _ClassVar[int]
     LEASES_FIELD_NUMBER: _ClassVar[int]
     INCREMENT_FIELD_NUMBER: _ClassVar[int]
+    PICK_FIELD_NUMBER: _ClassVar[int]
     epoch: int
     since: int
     writer: bytes
@@ -37,4 +47,5 @@ class WriteRequest(_message.Message):
     request: bytes
     leases: _containers.RepeatedCompositeFieldContainer[_rpc_pb2.LeaseGrantRequest]
     increment: bool
-    def __init__(self, epoch: _Optional[int] = ..., since: _Optional[int] = ..., writer: _Optional[bytes] = ..., sequence: _Optional[int] = ..., doubted: _Optional[bool] = ..., request: _Optional[bytes] = ..., leases: _Optional[_Iterable[_Union[_rpc_pb2.LeaseGrantRequest, _Mapping]]] = ..., increment: _Optional[bool] = ...) -> None: ...
+    pick: WriteRequest.Pick
+    def __init__(self, epoch: _Optional[int] = ..., since: _Optional[int] = ..., writer: _Optional[bytes] = ..., sequence: _Optional[int] = ..., doubted: _Optional[bool] = ..., request: _Optional[bytes] = ..., leases: _Optional[_Iterable[_Union[_rpc_pb2.LeaseGrantRequest, _Mapping]]] = ..., increment: _Optional[bool] = ..., pick: _Optional[_Union[WriteRequest.Pick, str]] = ...) -> None: ...

@@ -3,7 +3,9 @@
 from collections.abc import Callable
 from typing import Final
 
-from pykvd.api.v3.decode import decode
+from google.protobuf.message import DecodeError
+
+from pykvd.api.v3.decode import decode, malformed
 from pykvd.api.v3.kv import KVService
 from pykvd.api.v3.lease import LeaseService
 from pykvd.common import methods
@@ -11,6 +13,9 @@ from pykvd.common.errors import Code, Failure, RpcError
 from pykvd.net.transport import Call, UnaryHandler
 from pykvd.pb.writes_pb2 import Ticket, WriteRequest
 from pykvd.store.apply.applier import Applier
+from pykvd.store.apply.picking import is_template
+from pykvd.store.mvcc.decoding import decode_brief_txn
+from pykvd.store.mvcc.operations import TxnOp
 
 WRITER_BYTES: Final = 16
 #: Most leases of one write; all are granted in one step.
@@ -61,11 +66,22 @@ def _check(path: str, write: WriteRequest) -> None:
         raise _invalid(f"writer must have {WRITER_BYTES} bytes")
     if write.increment and path != methods.PUT.path:
         raise _invalid("only a Put can increment")
+    if write.pick and not (path == methods.TXN.path and _can_pick(write)):
+        raise _invalid("pick needs a known order, and a Txn of the form that writes.proto gives")
     if leases := write.leases:
         if len(leases) > LEASES_MAX:
             raise Failure.TOO_MANY_OPS.error()
         if path not in (methods.PUT.path, methods.TXN.path) or not all(each.ID for each in leases):
             raise _invalid("only a Put or a Txn can bring leases, and each needs an ID")
+
+
+def _can_pick(write: WriteRequest) -> bool:
+    try:
+        request = decode_brief_txn(write.request)
+    except DecodeError as error:
+        raise malformed(error) from None
+    is_known = write.pick in (WriteRequest.BY_KEY, WriteRequest.BY_MOD_REVISION)
+    return is_known and isinstance(request, TxnOp) and is_template(request)
 
 
 def _invalid(text: str) -> RpcError:

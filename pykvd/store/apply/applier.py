@@ -24,6 +24,7 @@ from pykvd.store.apply.commands import Command, Request
 from pykvd.store.apply.header import HeaderEncoder
 from pykvd.store.apply.migration import MigrationState
 from pykvd.store.apply.permissions import Permissions
+from pykvd.store.apply.picking import Picker
 from pykvd.store.apply.quota_check import QuotaCheck
 from pykvd.store.apply.quotas import Quotas
 from pykvd.store.apply.receipts import Receipts
@@ -84,6 +85,7 @@ class Applier:
         self.cluster = ClusterState(store.backend.set)
         self.auth = AuthStore(store.backend.set)
         self.receipts = Receipts(store.backend.set)
+        self.picker = Picker(store)
         self.tokens: Tokens = tokens or SimpleTokens(DEFAULT_TTL, clock)
         self.permissions = permissions = Permissions(self.auth, self.lessor)
         self.auth_commands = AuthCommands(self.auth, self.tokens)
@@ -183,6 +185,7 @@ class Applier:
         self.filling.load(meta)
         self.quotas.load(meta)
         self.receipts.load(meta)
+        self.picker.forget()
 
     @property
     def key_count(self) -> int:

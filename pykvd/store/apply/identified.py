@@ -9,9 +9,10 @@ from pykvd.common.steps import Work
 from pykvd.pb.writes_pb2 import WriteRequest
 from pykvd.store.apply.applier import Applier, Outcome
 from pykvd.store.apply.commands import Command, Request
+from pykvd.store.apply.picking import check_permissions
 from pykvd.store.apply.receipts import LARGE_BYTES, forgotten
 from pykvd.store.auth.identity import Identity
-from pykvd.store.mvcc.operations import PutOp
+from pykvd.store.mvcc.operations import PutOp, TxnOp
 from pykvd.store.mvcc.record import parse
 
 Run = Callable[[Command, Request, Identity | None], Outcome]
@@ -34,6 +35,40 @@ def start_identified(
     answer = applier.receipts.find(write, user)
     if answer is not None:
         return applier.header.at(answer.revision) + answer.body
+    if write.pick:
+        assert isinstance(request, TxnOp)
+        return _pick(applier, run, write, request, caller, user)
+    return _start(applier, run, write, command, request, caller, user)
+
+
+def _pick(
+    applier: Applier,
+    run: Run,
+    write: WriteRequest,
+    template: TxnOp,
+    caller: Identity | None,
+    user: bytes,
+) -> Work[bytes]:
+    if applier.auth.enabled:
+        check_permissions(applier.auth, caller, template)
+    request = yield from applier.picker.pick(template, write.pick)
+    if applier.filling.active:
+        applier.picker.forget()
+    outcome = _start(applier, run, write, Command.TXN, request, caller, user)
+    if isinstance(outcome, bytes):
+        return outcome
+    return (yield from outcome)
+
+
+def _start(
+    applier: Applier,
+    run: Run,
+    write: WriteRequest,
+    command: Command,
+    request: Request,
+    caller: Identity | None,
+    user: bytes,
+) -> Outcome:
     granted: list[int] = []
     try:
         if write.increment:
