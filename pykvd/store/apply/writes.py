@@ -69,6 +69,9 @@ class Writer:
         if held != lease:
             if held:
                 self._lessor.detach(held, key)
+                # A lock whose key is rewritten is held while the lease in the key's name lives.
+                if self._lessor.emptied[-1:] == [held] and key.endswith(b"/%x" % held):
+                    self._lessor.emptied.pop()
             if lease:
                 self._lessor.attach(lease, key)
 
