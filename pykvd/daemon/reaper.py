@@ -44,6 +44,8 @@ async def reap(server: Server, home: Path) -> None:
         for path, records in (await asyncio.to_thread(_of_the_dead, home)).items():
             if not (node := server._running and server._running.node):
                 return
+            # Its last write may bring a lease, and still wait for the disk.
+            await node.proposals.execute(Command.TXN, rpc.TxnRequest(), ITSELF)
             if ends := list(_ends(node.applier, records)):
                 await asyncio.gather(*(node.proposals.execute(*end, ITSELF) for end in ends))
                 _log.info("freed what a process held when it ended", count=len(ends))
