@@ -8,8 +8,10 @@ watch stream.
 from __future__ import annotations
 
 import _thread
+import os
 import sys
 import threading
+from functools import partial
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
@@ -17,8 +19,11 @@ if TYPE_CHECKING:
 
 WAKE = 0.25
 """Seconds that a caller sleeps at most: an exception from another thread does not wake it."""
+SPARE = 0.02
+"""Seconds that a thread of `run_aside` waits for more work, so that a loop of locks starts few."""
 
 _real_threads: set[int] = set()
+_spares: list[_Spare] = []
 
 
 def _is_patched() -> bool:
@@ -52,7 +57,7 @@ def make_thread(work: Callable[[], None], name: str = "pykvd-client") -> threadi
 def run_aside(
     work: Callable[[], None], seconds: float | None = None, then: Callable[[], None] = lambda: None
 ) -> None:
-    """Run `work` in a new thread, where no signal's handler raises, and wait at most `seconds`.
+    """Run `work` in another thread, where no signal's handler raises, and wait at most `seconds`.
 
     Unlike `Thread.start` and `Event.wait`, this may be interrupted anywhere. `then` follows in that
     thread, and is not waited for.
@@ -76,11 +81,53 @@ def run_aside(
                 _real_threads.discard(threading.get_native_id())
                 vars(threading).get("_active", {}).pop(ident, None)  # logging lists it for ever
 
-    if _start(run):
+    if _start_or_reuse(run) if is_real else _start(run):
         while not done.acquire(timeout=seconds or WAKE) and seconds is None:
             pass
     else:
         work()  # a lock must be released also at the exit, or without a thread to spare
+
+
+class _Spare:
+    """One wait of a real thread for work. Wherever `offer` is interrupted, it works or ends."""
+
+    def __init__(self) -> None:
+        self._pid = os.getpid()
+        self._offers: list[Callable[[], None] | None] = []
+        """The first one counts; None is that of the thread as it ends."""
+        self._wake = _thread.allocate_lock()
+        self._wake.acquire()
+
+    def offer(self, work: Callable[[], None]) -> bool:
+        if self._pid != os.getpid() or sys.is_finalizing():
+            return False
+        self._offers.append(work)
+        if is_taken := self._offers[0] is work:
+            self._wake.release()
+        return is_taken
+
+    def wait(self) -> Callable[[], None] | None:
+        _spares.append(self)
+        self._wake.acquire(timeout=SPARE)
+        _spares.remove(self)
+        self._offers.append(None)
+        return self._offers[0]
+
+
+def _serve(works: list[Callable[[], None] | None]) -> None:
+    # In a list, so that nothing refers to work that is done.
+    while works[0]:
+        works[0]()
+        works[0] = None
+        if not _is_patched():
+            works[0] = _Spare().wait()
+
+
+def _start_or_reuse(work: Callable[[], None]) -> bool:
+    for spare in _spares[::-1]:
+        if spare.offer(work):
+            return True
+    return _start(partial(_serve, [work]))
 
 
 def _start(run: Callable[[], None]) -> bool:

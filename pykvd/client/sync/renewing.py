@@ -38,6 +38,8 @@ class Renewer(PerProcess):
         self._lost: WeakValueDictionary[int, threading.Event] = WeakValueDictionary()
         self._changed = threading.Lock()
         """Released to wake the thread."""
+        self._closing = threading.Lock()
+        """Released to end the thread's rest."""
         self._running = threading.Lock()
         """Held by the one thread that renews."""
         self._thread: threading.Thread | None = None
@@ -68,6 +70,8 @@ class Renewer(PerProcess):
         self._check_process()
         self._closed = True
         self._wake()
+        with contextlib.suppress(RuntimeError):
+            self._closing.release()
         thread = self._thread
         if thread is not None and thread is not threading.current_thread():
             thread.join(CLOSE_TIMEOUT)
@@ -84,7 +88,9 @@ class Renewer(PerProcess):
         while self._has_work() and self._running.acquire(blocking=False):
             try:
                 self._thread = threading.current_thread()
-                self._changed = threading.Lock()  # of this thread's kind, if gevent has patched
+                # Of this thread's kind, if gevent has patched.
+                self._changed, self._closing = threading.Lock(), threading.Lock()
+                self._closing.acquire()
                 self._renew()
             except ClientClosed:
                 return
@@ -94,8 +100,10 @@ class Renewer(PerProcess):
     def _renew(self) -> None:
         while not self._closed:
             seconds = self._keeper.wait_seconds()
-            if seconds is None:
-                if not self._changed.acquire(timeout=LINGER):
-                    return
-            elif not (seconds and self._changed.acquire(timeout=seconds)):
+            if seconds != 0 and self._changed.acquire(timeout=seconds or LINGER):
+                # Rest, so that a loop of locks does not wake it twice for each.
+                self._closing.acquire(timeout=LINGER)
+            elif seconds is None:
+                return
+            else:
                 self._runner.run(self._keeper.renew_due())
