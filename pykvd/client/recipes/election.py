@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Generic
 
 from pykvd.client import errors
 from pykvd.client.cancellation import finished, undo
+from pykvd.client.recipes import line
 from pykvd.client.recipes.contender import ContenderKey
 from pykvd.client.recipes.holding import Hold
 from pykvd.client.recipes.line import Line, find
@@ -14,7 +15,6 @@ from pykvd.client.recipes.waiting import only
 from pykvd.client.requests import watch_request
 from pykvd.client.txn import never
 from pykvd.client.watching import Watcher
-from pykvd.common import contenders
 
 if TYPE_CHECKING:
     from pykvd.client.engine import Engine
@@ -175,7 +175,7 @@ class Observation:
         self._watcher = Watcher(self._engine, request, None)
 
     def _follow(self, watcher: Watcher) -> Plan[None]:
-        look = None if self._leased else self._engine.clock() + contenders.LOOK_S
+        look = None if self._leased else self._engine.clock() + line.LOOK_S
         try:
             events = yield from watcher.fill(look)
         except errors.Compacted:  # only the present leader matters

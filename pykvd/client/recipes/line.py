@@ -1,37 +1,79 @@
-"""The contenders of a lock or an election, who wait in the order in which their keys were made."""
+"""The contenders of a lock or an election, who wait in the order in which their keys were made.
+
+Keys without a lease are data: every client and service creates a contender's key with one. But
+a plain put takes a key off its lease, and its owner goes on holding. So a rewritten key still
+counts while the lease in its name lives.
+"""
 
 from __future__ import annotations
 
 import contextlib
+import re
 from typing import TYPE_CHECKING
 
-from pykvd.client import errors
+from pykvd.client import errors, leases
 from pykvd.client.cancellation import bounded
 from pykvd.client.log import logger
-from pykvd.client.recipes.waiting import blocks, only
+from pykvd.client.recipes.waiting import blocks, only, read
 from pykvd.client.requests import watch_request
 from pykvd.client.values import RangeResult
 from pykvd.client.watching import Watcher
-from pykvd.common import contenders
+from pykvd.pb import rpc_pb2 as rpc
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
     from pykvd.client.engine import Engine
     from pykvd.client.steps import Plan
+    from pykvd.client.values import KeyValue
+
+#: Seconds after which a waiter logs the key that blocks it.
+LONG_WAIT_S = 10.0
+#: Seconds between looks at a contender's key without a lease, whose end causes no event.
+LOOK_S = 1.0
+#: Keys that are read at once to get past data.
+PAGE = 256
 
 
 def find(
     engine: Engine, name: bytes, deadline: float | None = None, *, before: int = 0
 ) -> Plan[RangeResult]:
     """The oldest contender, or the last one that was created `before` a revision."""
-    search, answer = contenders.search(name, before), None
+    request = rpc.RangeRequest(
+        key=name + b"/",
+        range_end=name + b"0",  # "0" is the byte after "/"
+        sort_target=rpc.RangeRequest.CREATE,
+        sort_order=rpc.RangeRequest.DESCEND if before else rpc.RangeRequest.ASCEND,
+        max_create_revision=max(before - 1, 0),
+        limit=1,
+    )
     while True:
-        try:
-            method, request = search.send(answer)
-        except StopIteration as done:
-            return RangeResult.of(done.value)
-        answer = yield from engine.call(method, request, bounded(engine, deadline))
+        page = yield from read(engine, request, deadline)
+        for pair in page.kvs:
+            counts = bool(pair.lease)
+            if not counts and (lease := _former_lease(pair)):
+                asked = leases.time_to_live(engine, lease, bounded(engine, deadline), keys=False)
+                counts = (yield from asked).ttl >= 0
+            if counts:
+                return RangeResult(page.revision, [pair], page.count, more=False)
+        if len(page.kvs) < request.limit:
+            return RangeResult(page.revision, [], 0, more=False)
+        # The keys of one transaction share a revision, so pages overlap and may have to grow.
+        last = page.kvs[-1].create_revision
+        if last == page.kvs[0].create_revision:
+            request.limit += PAGE
+        if before:
+            request.max_create_revision = last
+        else:
+            request.min_create_revision = last
+
+
+def _former_lease(pair: KeyValue) -> int:
+    """The lease with which a contender may have created this key; 0 if none did."""
+    digits = pair.key.rpartition(b"/")[2]
+    if pair.version == 1 or not re.fullmatch(rb"-?[0-9a-f]{1,16}", digits):
+        return 0
+    return (int(digits, 16) + 2**63) % 2**64 - 2**63  # some clients print it without a sign
 
 
 class Line:
@@ -45,7 +87,7 @@ class Line:
         )("%s", text)
         """Reports a long wait."""
         self._ahead = b""
-        self._log_at: float | None = engine.clock() + contenders.LONG_WAIT_S
+        self._log_at: float | None = engine.clock() + LONG_WAIT_S
 
     @property
     def has_waited(self) -> bool:
@@ -62,7 +104,7 @@ class Line:
             found = yield from find(self._engine, self._name, deadline, before=revision)
             if (ahead := only(found)) is None:
                 return self.has_waited
-            look = None if ahead.lease else self._engine.clock() + contenders.LOOK_S
+            look = None if ahead.lease else self._engine.clock() + LOOK_S
             yield from self.behind(ahead.key, found.revision, deadline, look)
 
     def behind(

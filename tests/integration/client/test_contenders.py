@@ -9,7 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from pykvd.client import Client, ElectionNoLeader, put
-from pykvd.common import contenders
+from pykvd.client.recipes import line
 from pykvd.pb.v3lock_pb2 import LockRequest
 from tests import harness
 from tests.harness import PYKVD, methods, running, wait_until
@@ -21,7 +21,7 @@ def store_data(client, name):
 
 
 def test_data_is_no_contender(client, name, monkeypatch):
-    monkeypatch.setattr(contenders, "PAGE", 2)
+    monkeypatch.setattr(line, "PAGE", 2)
     store_data(client, name)
     other = client.lock(name)
     with client.lock(name, timeout=10):
@@ -47,7 +47,7 @@ def test_data_is_no_leader(client, name):
 
 
 def test_a_key_blocks_until_it_has_no_lease(client, name, caplog, monkeypatch):
-    monkeypatch.setattr(contenders, "LONG_WAIT_S", 0.01)
+    monkeypatch.setattr(line, "LONG_WAIT_S", 0.01)
     caplog.set_level(logging.WARNING, "pykvd.client")
     client.put(key := f"{name}/state", "secret", ttl=600)
     with pytest.raises(TimeoutError, match=re.escape(key)), client.election(name, timeout=0.2):
@@ -62,7 +62,7 @@ def test_a_key_blocks_until_it_has_no_lease(client, name, caplog, monkeypatch):
 
 
 def test_a_holder_that_rewrites_its_key_holds_while_its_lease_lives(client, name, monkeypatch):
-    monkeypatch.setattr(contenders, "LOOK_S", 0.02)
+    monkeypatch.setattr(line, "LOOK_S", 0.02)
     other = client.lock(name)
     with ThreadPoolExecutor(1) as pool:
         with client.lock(name) as lock:
@@ -74,7 +74,7 @@ def test_a_holder_that_rewrites_its_key_holds_while_its_lease_lives(client, name
 
 
 def test_an_observer_leaves_a_leader_whose_key_stays(client, name, monkeypatch):
-    monkeypatch.setattr(contenders, "LOOK_S", 0.02)
+    monkeypatch.setattr(line, "LOOK_S", 0.02)
     election = client.election(name, value="me", timeout=20)
     with ThreadPoolExecutor(1) as pool, election.observe() as observer:
         with election:
