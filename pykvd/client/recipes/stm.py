@@ -2,17 +2,21 @@
 
 The levels of isolation are those of etcd's Go client. At all but `read_committed` what is committed
 is serializable; they differ in what a run sees that is not committed, and in whether writes
-conflict too. A run whose commit is refused is repeated with the values that the failed transaction
-returned.
+conflict too.
+
+A run whose commit is refused is repeated after a random pause, which grows. That alone would favour
+newcomers. So a caller that has lost often also repeats at once, with the values that the failed
+transaction returned: it needs one call where the others need two.
 """
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final, Literal, NamedTuple, get_args
 
-from pykvd.client import arguments
+from pykvd.client import arguments, retry
 from pykvd.client.recipes.waiting import only
 from pykvd.client.requests import put_request
+from pykvd.client.steps import Pause
 from pykvd.client.txn import Draft, commit, delete, get, mod_revision
 from pykvd.client.values import KeyValue, RangeResult, TxnResult
 from pykvd.pb import rpc_pb2 as rpc
@@ -37,6 +41,8 @@ Isolation = Literal["serializable_snapshot", "serializable", "repeatable_reads",
 Within a run a key that was read stays the same at every level.
 """
 MAX_REVISION: Final = arguments.INT64_MAX
+PATIENCE: Final = 3
+"""Pauses after which a caller makes one more run between two pauses."""
 
 
 class Read(NamedTuple):
@@ -74,9 +80,12 @@ class Memory:
         self._writes: dict[bytes, tuple[bytes | None, rpc.RequestOp]] = {}
         self._known: dict[bytes, Read] = {}
         """The keys that the last run read, as of the revision at which its commit was refused."""
+        self._began = 0.0
+        self._pauses = self._runs_at_once = 0
 
     def begin(self) -> Plan[None]:
         """Start a run: prefetch keys in one request."""
+        self._began = self._engine.clock()
         if self._known:
             self._reads.update((key, self._known[key]) for key in self._prefetch)
         elif self._prefetch:
@@ -117,7 +126,16 @@ class Memory:
         if not done.succeeded:
             self._known = dict(zip(self._reads, _reads(done), strict=True))
             self._reads, self._writes = {}, {}
+            yield from self._back_off()
         return done.succeeded
+
+    def _back_off(self) -> Plan[None]:
+        if self._runs_at_once:
+            self._runs_at_once -= 1
+            return
+        self._pauses += 1
+        self._runs_at_once, self._known = self._pauses // PATIENCE, {}
+        yield Pause(retry.after_conflict(2 * self._pauses, self._engine.clock() - self._began))
 
     def _read(self, key: bytes) -> Plan[Read]:
         if key not in self._reads:
