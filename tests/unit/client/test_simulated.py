@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from pykvd.client import EtcdError, LeaseLost, Unavailable, put
+from pykvd.client import AsyncClient, EtcdError, LeaseLost, Unavailable, put
 from pykvd.client.cancellation import GRACE
 from tests.harness.models import new_seed
 from tests.unit.client.simulated.network import Faults
@@ -19,8 +19,6 @@ from tests.unit.client.simulated.world import MEMBERS, Interrupted, World
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
-
-    from pykvd.client import AsyncClient
 
 SEEDS = (*range(12), 1836839508)  # the last: a timeout while the double barrier was left
 NEW_RUNS = 50
@@ -37,10 +35,10 @@ GIVING_UP = (EtcdError, TimeoutError)
         *(pytest.param(None, id=f"new{n}", marks=pytest.mark.long) for n in range(NEW_RUNS)),
     ]
 )
-def world(request: pytest.FixtureRequest) -> World:
+def world(request: pytest.FixtureRequest, make_world) -> World:
     seed = new_seed() if request.param is None else request.param
     print(f"seed {seed}")  # shown if the test fails
-    return World(seed)
+    return make_world(seed)
 
 
 async def hold_lock(client: AsyncClient, lease: Any, limit: float | None) -> None:
@@ -176,7 +174,9 @@ def test_a_lock_has_one_holder_at_a_time(world: World) -> None:
 @pytest.mark.parametrize("work", WORKS)
 @pytest.mark.parametrize("own", [True, False], ids=["own lease", "caller's lease"])
 @pytest.mark.parametrize("again", [0, 1, 2], ids=["once", "twice", "twice later"])
-def test_nothing_is_left_wherever_a_task_is_cancelled(work: str, own: bool, again: int) -> None:
+def test_nothing_is_left_wherever_a_task_is_cancelled(
+    make_world, work: str, own: bool, again: int
+) -> None:
     async def cancelled(world: World, nth: int) -> bool:
         async with world.client() as client:
             lease = None if own else await client.lease(100_000)
@@ -196,7 +196,7 @@ def test_nothing_is_left_wherever_a_task_is_cancelled(work: str, own: bool, agai
             return task.cancelled()
 
     for nth in range(1, 100):
-        if not any((world := World(seed)).run(cancelled(world, nth)) for seed in range(3)):
+        if not any((world := make_world(seed)).run(cancelled(world, nth)) for seed in range(3)):
             break
     assert nth > 2
 
@@ -254,7 +254,8 @@ def test_what_was_sent_may_have_been_applied() -> None:
     world = World(0)
 
     async def run() -> None:
-        async with world.client() as client:
+        # One member: another would only be asked for a ticket.
+        async with AsyncClient(MEMBERS[0]) as client:
             lease = await client.lease(60)
             world.network.faults = Faults(silent=1.0, latest=0.1)
             for call in (lambda: lease.revoke(timeout=0.5), lambda: client.lease(60, timeout=0.5)):

@@ -18,12 +18,6 @@ if TYPE_CHECKING:
 
     from tests.simulation.simulator.loop import Scheduler
 
-REQUESTS = {
-    method.path: method.request
-    for method in vars(methods).values()
-    if isinstance(method, methods.Method)
-}
-
 
 class Faults(NamedTuple):
     """How likely each fault is, for each message; delays are in seconds."""
@@ -47,10 +41,10 @@ class Faults(NamedTuple):
 class Network:
     """All members with the state that they share, and the state of each connection."""
 
-    def __init__(self, scheduler: Scheduler, rng: random.Random) -> None:
+    def __init__(self, scheduler: Scheduler, rng: random.Random, *, identifies: bool) -> None:
         self._scheduler = scheduler
         self._rng = rng
-        self.store = Store(lambda: scheduler.now)
+        self.store = Store(lambda: scheduler.now, identifies=identifies)
         self.faults = Faults()
         self.frozen: set[str] = set()
         """Members that take everything and answer nothing."""
@@ -115,15 +109,14 @@ class SimulatedTransport:
             raise CallError(Code.CANCELLED, "closed", sent=False)
         network, reply = self._network, self._loop.create_future()
         fate = network.fate()
-        message = REQUESTS[path].FromString(request)
-        name = type(message).__name__.removesuffix("Request")
+        name = path.rpartition("/")[2]
         network.note(f"{name} to {self._endpoint} {fate}")
         if fate == "refused":
             raise CallError(Code.UNAVAILABLE, "connection refused", sent=False)
 
         def apply() -> None:
             try:
-                answer: object = network.store.call(message).SerializeToString()
+                answer: object = network.store.call(path, request)
             except CallError as failure:
                 answer = failure
             network.note(f"{name} applied {fate} -> {network.store.revision}")

@@ -6,7 +6,7 @@ import asyncio
 import os
 import random
 import time
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from typing import TYPE_CHECKING, Any, TypeVar
 
 import pytest
@@ -30,11 +30,11 @@ LONGEST = 10_000.0
 class World:
     """One cluster, one event loop, and the chance that both draw from."""
 
-    def __init__(self, seed: int) -> None:
+    def __init__(self, seed: int, *, identifies: bool = False) -> None:
         self.rng = random.Random(seed)
         self.scheduler = Scheduler()
         self.loop = ProcessLoop(self.scheduler, rate=1.0, offset=0.0, stepped=lambda: None)
-        self.network = Network(self.scheduler, self.rng)
+        self.network = Network(self.scheduler, self.rng, identifies=identifies)
         self.store = self.network.store
         self._used: set[int] = set()
 
@@ -43,9 +43,9 @@ class World:
         return AsyncClient(MEMBERS, **options)
 
     def run(self, work: Coroutine[Any, Any, T]) -> T:
-        """Its result, and let time pass until then."""
+        """Its result, and let time pass until then. A world runs once."""
         tasks: list[asyncio.Task[T]] = []
-        with self._sources():
+        with self._sources(), closing(self.store.machine):
             self.loop.run(lambda: tasks.append(self.loop.create_task(work)))
             while not tasks[0].done():
                 assert self.scheduler.now < LONGEST, "stuck"
