@@ -1,85 +1,24 @@
-"""`pykvd.open` beside a plain server, `pykvd.serve`, sqlite3 and diskcache.
+"""`pykvd.open` beside Redis, a plain server and `pykvd.serve`. All sync each write."""
 
-All stores sync each write.
-"""
-
-import multiprocessing
-import sqlite3
 import subprocess
 import sys
 import threading
 import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ProcessPoolExecutor
-from contextlib import ExitStack, closing, contextmanager
+from contextlib import ExitStack, contextmanager
 from statistics import median
 from tempfile import TemporaryDirectory
-from typing import NamedTuple
 
 import click
-import diskcache
 
 import pykvd
-from benchmarks.command import Measurement
+from benchmarks.command import Measurement, require
+from benchmarks.embedded_tasks import SECONDS, SPAWN, STORES, VALUE, rates
 from benchmarks.report import Readings
 from pykvd.common.dialling import accepts_connections
 
-SECONDS = 0.5
-CONTENDERS = 4
-SPAWN = multiprocessing.get_context("spawn")
 Figures = Iterator[tuple[str, float]]
-
-
-class Store(NamedTuple):
-    """The measured calls; `locked_put` takes a lock, writes, and releases it."""
-
-    get: Callable[[], object]
-    put: Callable[[], object]
-    locked_put: Callable[[], object]
-
-
-def value() -> bytes:
-    """256 new bytes: SQLite does not write a row that stays the same."""
-    return b"%256d" % time.time_ns()
-
-
-@contextmanager
-def with_pykvd(path: str) -> Iterator[Store]:
-    def locked_put() -> None:
-        with db.lock("lock"):
-            db.put("k", value())
-
-    with pykvd.open(path) as db:
-        yield Store(lambda: db.get("k"), lambda: db.put("k", value()), locked_put)
-
-
-@contextmanager
-def with_sqlite(path: str) -> Iterator[Store]:
-    def put() -> None:
-        db.execute("REPLACE INTO kv VALUES ('k', ?)", (value(),))
-
-    def locked_put() -> None:
-        db.execute("BEGIN IMMEDIATE")
-        put()
-        db.execute("COMMIT")
-
-    with closing(sqlite3.connect(path, timeout=60, isolation_level=None)) as db:
-        db.executescript("PRAGMA journal_mode=WAL; PRAGMA synchronous=FULL")
-        db.execute("CREATE TABLE IF NOT EXISTS kv (k PRIMARY KEY, v) WITHOUT ROWID")
-        yield Store(lambda: db.execute("SELECT v FROM kv WHERE k='k'").fetchone(), put, locked_put)
-
-
-@contextmanager
-def with_diskcache(path: str) -> Iterator[Store]:
-    def locked_put() -> None:
-        with diskcache.Lock(cache, "lock", expire=60):
-            cache.set("k", value())
-
-    with diskcache.Cache(path, sqlite_synchronous=2) as cache:
-        yield Store(lambda: cache.get("k"), lambda: cache.set("k", value()), locked_put)
-
-
-STORES = {"open": with_pykvd, "sqlite3": with_sqlite, "diskcache": with_diskcache}
 
 
 def durations(call: Callable[[], object], seconds: float = SECONDS) -> list[float]:
@@ -90,24 +29,6 @@ def durations(call: Callable[[], object], seconds: float = SECONDS) -> list[floa
         call()
         found.append(time.monotonic() - start)
     return found
-
-
-def contend(name: str, path: str, together: threading.Barrier) -> list[float]:
-    with STORES[name](path) as store:
-        together.wait(60)
-        return durations(store.locked_put)
-
-
-def calls(name: str, path: str) -> Figures:
-    with STORES[name](path) as store:
-        yield "durable put", median(durations(store.put))
-        yield "get", median(durations(store.get))
-        with SPAWN.Manager() as manager, ProcessPoolExecutor(CONTENDERS, SPAWN) as pool:
-            together = manager.Barrier(CONTENDERS)
-            runs = [pool.submit(contend, name, path, together) for _ in range(CONTENDERS)]
-            turns = [each for run in runs for each in run.result()]
-    yield f"{CONTENDERS} processes lock, put and unlock: one turn", SECONDS / len(turns)
-    yield f"the same for {SECONDS} s: longest wait", max(turns)
 
 
 def starts(root: str) -> Figures:
@@ -139,7 +60,7 @@ def starts(root: str) -> Figures:
 
 def median_put(endpoint: str) -> float:
     with pykvd.Client(endpoint) as client:
-        return median(durations(lambda: client.put("k", value())))
+        return median(durations(lambda: client.put("k", VALUE)))
 
 
 @contextmanager
@@ -173,11 +94,18 @@ def busy_threads(root: str) -> Figures:
     db.wait_stopped()
 
 
-@click.command("embedded", Measurement, help=__doc__, columns=list(STORES))
+@click.command(
+    "embedded",
+    Measurement,
+    help=__doc__,
+    columns=list(STORES),
+    side_by_side=True,
+    needs="redis-server",
+)
 def command(name: str) -> Readings:
-    with TemporaryDirectory() as root:
-        own = list(starts(root)) if name == "open" else []
-        for row, seconds in calls(name, f"{root}/{name}"):
-            yield row, {"time, ms": seconds * 1e3}
-        for row, seconds in [*own, *busy_threads(root)] if own else ():
-            yield row, {"time with pykvd, ms": seconds * 1e3}
+    require("strace")
+    yield from rates(name)
+    if name == "open":
+        with TemporaryDirectory() as root:
+            for row, seconds in [*starts(root), *busy_threads(root)]:
+                yield row, {"time with pykvd, ms": seconds * 1e3}

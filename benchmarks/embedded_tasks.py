@@ -1,0 +1,157 @@
+"""An application's everyday tasks with `pykvd.open` and with Redis; both sync each write."""
+
+import multiprocessing
+import subprocess
+import sys
+import threading
+import time
+from collections.abc import Iterator
+from concurrent.futures import ProcessPoolExecutor
+from contextlib import closing, contextmanager
+from tempfile import TemporaryDirectory
+
+import redis
+
+import pykvd
+from benchmarks.report import Readings
+from benchmarks.slowness import slow_disk
+from pykvd.client import put
+from pykvd.common.dialling import accepts_connections
+
+SECONDS = 0.5
+PROCESSES = 8
+VALUE = b"v" * 256
+SPAWN = multiprocessing.get_context("spawn")
+#: The seconds that are added to each sync.
+DISKS = {"tasks a second, fast disk": 0.0, "tasks a second, syncs of 2 ms": 0.002}
+#: The task, its processes, and the items that wait in its queue.
+ROWS = {
+    "get": ("get", 1, 0),
+    "put": ("put", 1, 0),
+    "put with `ttl`": ("put_with_ttl", 1, 0),
+    f"counter, {PROCESSES} processes": ("count", PROCESSES, 0),
+    "lock and unlock": ("lock", 1, 0),
+    f"job of a queue, {PROCESSES} processes": ("job", PROCESSES, 100),
+    "job, with 100 waiting": ("job", 1, 100),
+    "job, with 100 000 waiting": ("job", 1, 100_000),
+}
+_OPEN = "import pykvd, sys; db = pykvd.open(sys.argv[1]); print(flush=True); sys.stdin.read()"
+
+
+class _Pykvd:
+    """The tasks; a job is put, claimed and finished."""
+
+    def __init__(self, root: str) -> None:
+        self.db = pykvd.open(f"{root}/data")
+
+    @staticmethod
+    @contextmanager
+    def serving(root: str, launcher: list[str]) -> Iterator[None]:
+        command = [*launcher, sys.executable, "-c", f"{_OPEN}; db.wait_stopped()", f"{root}/data"]
+        with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as first:
+            if not (first.stdout and first.stdout.readline()):
+                raise OSError("the daemon did not start")
+            yield
+
+    def get(self, _: str) -> None:
+        self.db.get("k")
+
+    def put(self, key: str) -> None:
+        self.db.put(key, VALUE)
+
+    def put_with_ttl(self, key: str) -> None:
+        self.db.put(key, VALUE, ttl=600)
+
+    def count(self, key: str) -> None:
+        self.db.increment(key)
+
+    def lock(self, key: str) -> None:
+        with self.db.lock(key):
+            pass
+
+    def fill(self, key: str, numbers: range) -> None:
+        self.db.txn().then(*(put(f"{key}/{10**18 + each}", VALUE) for each in numbers)).commit()
+
+    def job(self, key: str) -> None:
+        self.db.queue(key).put(VALUE)
+        with self.db.queue(key).claim(timeout=60):
+            pass
+
+
+class _Redis:
+    """The same with redis-py."""
+
+    def __init__(self, root: str) -> None:
+        self.db = redis.Redis(unix_socket_path=f"{root}/socket")
+
+    @staticmethod
+    @contextmanager
+    def serving(root: str, launcher: list[str]) -> Iterator[None]:
+        command = [*launcher, "redis-server", "--port", "0", "--unixsocket", f"{root}/socket"]
+        command += ["--dir", root, "--save", "", "--appendonly", "yes", "--appendfsync", "always"]
+        with subprocess.Popen(command, stdout=subprocess.DEVNULL) as server:
+            try:
+                while not accepts_connections(f"{root}/socket", 1):
+                    if server.poll() is not None:
+                        raise OSError("redis-server did not start")
+                    time.sleep(0.01)
+                yield
+            finally:
+                server.terminate()
+
+    def get(self, _: str) -> None:
+        self.db.get("k")
+
+    def put(self, key: str) -> None:
+        self.db.set(key, VALUE)
+
+    def put_with_ttl(self, key: str) -> None:
+        self.db.set(key, VALUE, ex=600)
+
+    def count(self, key: str) -> None:
+        self.db.incr(key)
+
+    def lock(self, key: str) -> None:
+        with self.db.lock(key, timeout=60):
+            pass
+
+    def fill(self, key: str, numbers: range) -> None:
+        self.db.rpush(key, *[VALUE] * len(numbers))
+
+    def job(self, key: str) -> None:
+        self.db.rpush(key, VALUE)
+        self.db.blmove(key, "claimed", 60)
+        self.db.lrem("claimed", 1, VALUE.decode())
+
+
+STORES: dict[str, type[_Pykvd | _Redis]] = {"open": _Pykvd, "Redis": _Redis}
+
+
+def _rate(name: str, root: str, row: str, together: threading.Barrier) -> float:
+    with closing((store := STORES[name](root)).db):
+        task, done = getattr(store, ROWS[row][0]), 0
+        task(row)
+        together.wait(60)
+        start = time.monotonic()
+        while (seconds := time.monotonic() - start) < SECONDS:
+            task(row)
+            done += 1
+        return done / seconds
+
+
+def rates(name: str) -> Readings:
+    """All rows on both disks."""
+    with SPAWN.Manager() as manager, ProcessPoolExecutor(PROCESSES, SPAWN) as pool:
+        for title, sync in DISKS.items():
+            with (
+                TemporaryDirectory() as root,
+                STORES[name].serving(root, slow_disk(sync)),
+                closing((store := STORES[name](root)).db),
+            ):
+                store.put("k")
+                for row, (_, processes, waiting) in ROWS.items():
+                    for first in range(0, waiting, 100):
+                        store.fill(row, range(first, first + 100))
+                    together = manager.Barrier(processes)
+                    runs = [pool.submit(_rate, name, root, row, together) for _ in range(processes)]
+                    yield row, {title: sum(run.result() for run in runs)}
