@@ -13,22 +13,14 @@ import os
 from flask import Flask
 
 import pykvd
-from pykvd.client import STM
 
 app = Flask(__name__)
 db = pykvd.open("app.pykvd")
 config = db.mirror("config/", decode=bytes.decode)  # reads of it stay in this process
 
 
-def count_visit(stm: STM) -> int:
-    """Runs again if another worker has counted meanwhile."""
-    visits = int(stm.get("visits") or 0) + 1
-    stm.put("visits", str(visits))
-    return visits
-
-
 @app.get("/")
 def index() -> dict[str, object]:
     """Greet the visitor."""
     greeting = config.get("greeting", "Hello")
-    return {"greeting": greeting, "visits": db.stm(count_visit), "worker": os.getpid()}
+    return {"greeting": greeting, "visits": db.increment("visits"), "worker": os.getpid()}

@@ -3,7 +3,7 @@
     python work_queue.py
 
 The first worker is killed in the middle of an item. The second does the others, and gets that one
-when the claim has expired.
+when the claim has ended. After a third death or exception the item would be set aside.
 """
 
 import multiprocessing
@@ -17,7 +17,7 @@ def work(name: str, dies_at: bytes | None) -> None:
     """Take items until none is left."""
     with pykvd.open("app.pykvd") as db:
         while db.count("mails/", prefix=True):
-            with db.queue("mails").claim(ttl=5) as item:
+            with db.queue("mails").claim(ttl=5, attempts=3, retry_delay=10) as item:
                 if item == dies_at:
                     os.kill(os.getpid(), signal.SIGKILL)
                 print(f"{name} sent {item.decode()}", flush=True)
@@ -31,3 +31,6 @@ if __name__ == "__main__":
         worker = multiprocessing.Process(target=work, args=arguments)
         worker.start()
         worker.join()
+    with pykvd.open("app.pykvd") as db:
+        for failed in db.queue("mails").failed():
+            print(f"could not send {failed.value.decode()}")

@@ -6,10 +6,9 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from pykvd.client import errors, leases, methods
-from pykvd.client.cancellation import UNDO_TIMEOUT, undo
+from pykvd.client.cancellation import bounded, undo
 from pykvd.client.identity import Extension
 from pykvd.client.requests import puts_of, ttl_of
-from pykvd.client.steps import Detach
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.pb.writes_pb2 import WriteRequest
 
@@ -67,30 +66,30 @@ def _revoke(engine: Engine, lease_ids: Iterable[int], error: Exception | None) -
 
 
 def hold(
-    engine: Engine, request: rpc.TxnRequest, fields: WriteRequest, timeout: float | None
+    engine: Engine, request: rpc.TxnRequest, fields: WriteRequest, deadline: float | None
 ) -> Plan[rpc.TxnResponse]:
     """Make a Txn with the leases of `fields`, for a caller that renews them: a lock, a claim.
 
-    If the outcome stays unknown, the leases are revoked in the background. The same writer does
+    If the outcome stays unknown, the leases are revoked as `undo` says. The same writer does
     that, so no delayed attempt can grant them afterwards. Raises Unimplemented as `Extension` says.
     """
     writer, doubts = engine.writers.take(), list[bool]()
-    extension = Extension(fields, writer)
+    extension, timeout = Extension(fields, writer), bounded(engine, deadline)
     try:
         tell = partial(doubts.append, True)
         return (yield from engine.call(methods.TXN, request, timeout, None, tell, extension))
     except GeneratorExit:
         raise
-    except BaseException:
+    except BaseException as failure:
         if doubts:
-            yield Detach(_revoke_as(engine, writer, fields))
+            yield from undo(engine, partial(_revoke_as, engine, writer, fields), failure, deadline)
         raise
     finally:
         if not doubts:
             engine.writers.idle.append(writer)
 
 
-def _revoke_as(engine: Engine, writer: Writer, fields: WriteRequest) -> Plan[None]:
+def _revoke_as(engine: Engine, writer: Writer, fields: WriteRequest, timeout: float) -> Plan[None]:
     for lease in fields.leases:
         request, extension = rpc.LeaseRevokeRequest(ID=lease.ID), Extension(WriteRequest(), writer)
-        yield from engine.call(methods.REVOKE, request, UNDO_TIMEOUT, extension=extension)
+        yield from engine.call(methods.REVOKE, request, timeout, extension=extension)

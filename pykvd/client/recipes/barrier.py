@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import time
 from functools import partial
 from typing import TYPE_CHECKING, Generic
 
 from pykvd.client import errors
 from pykvd.client.cancellation import bounded, finished, undo
 from pykvd.client.recipes.contender import ContenderKey, new_token
+from pykvd.client.recipes.keys import timed_keys
 from pykvd.client.recipes.session import L
 from pykvd.client.recipes.waiting import blocks, commit, only, read, until_deleted, until_put
 from pykvd.client.requests import range_request
@@ -144,8 +144,9 @@ class DoubleBarrier(Generic[L]):
     def _come_in(self, lease_id: int, deadline: float | None) -> Plan[ContenderKey]:
         if len((yield from self._entered(deadline))) >= self._count:
             raise errors.TooManyClients
+        keys = timed_keys(self._waiters)
         while True:
-            key = self._waiters + b"/%d" % time.time_ns()
+            key = next(keys)
             shared = self.session.given
             entry = ContenderKey(
                 self._engine, self._name, key, new_token(), lease_id, shared=shared

@@ -19,6 +19,7 @@ from pykvd.client.recipes.waiting import commit, only, read
 from pykvd.client.requests import range_request
 from pykvd.client.txn import Draft, create_revision, delete, get, mod_revision, put, value
 from pykvd.client.values import RangeResult
+from pykvd.pb import rpc_pb2 as rpc
 
 if TYPE_CHECKING:
     from pykvd.client.engine import Engine
@@ -92,6 +93,10 @@ class ContenderKey:
             if done is not None:
                 return done
             yield from line.behind(self.key, self._changed, deadline)
+
+    def put_request(self) -> rpc.PutRequest:
+        """The request that creates it, for a write that is applied once."""
+        return rpc.PutRequest(key=self.key, value=self._content, lease=self._lease_id)
 
     def exists(self) -> Condition:
         """A condition that holds as long as the key that we created exists."""

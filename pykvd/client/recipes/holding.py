@@ -73,6 +73,8 @@ class Hold(Generic[L]):
 
     def revoke(self) -> Plan[bool]:
         """Revoke the recipe's own lease; False if the key was gone, which `watch` may not know."""
+        if self._session.ends_with_key:
+            return (yield from self._session.end())
         deadline = self._engine.deadline(None)
         try:
             revision = yield from self._seen(deadline)

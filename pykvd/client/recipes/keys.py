@@ -2,37 +2,56 @@
 
 from __future__ import annotations
 
+import os
 import time
+from itertools import count
 from typing import TYPE_CHECKING
 
 from pykvd.client import errors
 from pykvd.client.recipes.waiting import commit, only, read
 from pykvd.client.requests import range_request
-from pykvd.client.txn import Draft, mod_revision, put, version
+from pykvd.client.txn import Draft, delete, get, mod_revision, put, version
 
 if TYPE_CHECKING:
+    from collections.abc import Iterator
+
     from pykvd.client.engine import Engine
     from pykvd.client.steps import Plan
+    from pykvd.client.values import KeyValue
 
 SEQUENCE_DIGITS = 16
 
+_made = count()
 
-def create_unique(engine: Engine, prefix: bytes, content: bytes) -> Plan[None]:
-    """Make a key `<prefix>/<nanoseconds of the clock>`."""
-    until = engine.deadline(None)
+
+def timed_keys(prefix: bytes) -> Iterator[bytes]:
+    """Keys `<prefix>/<nanoseconds of the clock>` to try; they differ also if the clock stands."""
+    yield b"%b/%d" % (prefix, time.time_ns() + next(_made))
+    while True:
+        yield b"%b/%d" % (prefix, time.time_ns() + int.from_bytes(os.urandom(4)))
+
+
+def create_unique(
+    engine: Engine, prefix: bytes, value: bytes, source: KeyValue | None = None
+) -> Plan[bool]:
+    """Make one of `timed_keys`. That deletes `source`; False, and no key, if it is gone."""
+    until, keys = engine.deadline(None), timed_keys(prefix)
     while True:
         _check_time(engine, until)
-        key = prefix + b"/%d" % time.time_ns()
-        if (yield from commit(engine, Draft().when(version(key) == 0).then(put(key, content)))):
-            return
+        key = next(keys)
+        draft = Draft().when(version(key) == 0).then(put(key, value))
+        if (made := (yield from _create(engine, draft, source))) is not None:
+            return made
 
 
-def create_next(engine: Engine, prefix: bytes, value: bytes) -> Plan[bytes]:
+def create_next(
+    engine: Engine, prefix: bytes, value: bytes, source: KeyValue | None = None
+) -> Plan[bool]:
     """Create a key `<prefix>/<number>`, numbered one above the last existing key.
 
     The transaction also writes `__<prefix>`, and requires that it has not changed since the last
     number was read. So concurrent callers never get the same number, even if keys are removed
-    meanwhile.
+    meanwhile. For `source` and the result see `create_unique`.
     """
     last_key = range_request(prefix, prefix=True, sort_by="key", descending=True, limit=1)
     guard = b"__" + prefix
@@ -44,8 +63,18 @@ def create_next(engine: Engine, prefix: bytes, value: bytes) -> Plan[bytes]:
         number = int(last.key.rpartition(b"/")[2]) + 1 if last else 0
         key = prefix + b"/%0*d" % (SEQUENCE_DIGITS, number)
         draft = Draft().when(mod_revision(guard) < found.revision + 1)
-        if (yield from commit(engine, draft.then(put(guard, b""), put(key, value)))):
-            return key
+        draft.then(put(guard, b""), put(key, value))
+        if (made := (yield from _create(engine, draft, source))) is not None:
+            return made
+
+
+def _create(engine: Engine, draft: Draft, source: KeyValue | None) -> Plan[bool | None]:
+    """None if another key has to be tried."""
+    if source:
+        draft.when(version(source.key) > 0).then(delete(source.key))
+        draft.otherwise(get(source.key, keys_only=True))
+    done = yield from commit(engine, draft)
+    return done.succeeded if done or (source and not done.responses[0]) else None
 
 
 def _check_time(engine: Engine, until: float) -> None:

@@ -10,6 +10,7 @@ import os
 import socket
 from typing import TYPE_CHECKING, Generic
 
+from pykvd.client import errors, leases
 from pykvd.client.cancellation import finished, undo
 from pykvd.client.recipes.contender import ContenderKey, new_token
 from pykvd.client.recipes.holding import Hold
@@ -18,6 +19,9 @@ from pykvd.client.recipes.session import L
 from pykvd.client.recipes.waiting import only
 from pykvd.client.txn import get, never
 from pykvd.client.values import RangeResult
+from pykvd.common.keyrange import prefix_end
+from pykvd.pb import rpc_pb2 as rpc
+from pykvd.pb.writes_pb2 import WriteRequest
 
 if TYPE_CHECKING:
     from pykvd.client.recipes.session import Session
@@ -65,16 +69,13 @@ class Mutex(Generic[L]):
         """
         entry = None
         try:
-            lease = yield from self.session.begin(deadline)
-            entry = ContenderKey(
-                self._engine,
-                self._name,
-                self._prefix + b"%x" % lease.id,
-                _holder(),
-                lease.id,
-                shared=self.session.given,
-            )
-            if not (yield from self._take(entry, deadline, blocking=blocking)):
+            if entered := (yield from self._enter_with_lease(deadline)):
+                entry, is_alone = entered
+                won = is_alone or (yield from self._wait(entry, deadline, blocking=blocking))
+            else:
+                entry = self._new_entry((yield from self.session.begin(deadline)).id)
+                won = yield from self._take(entry, deadline, blocking=blocking)
+            if not won:
                 yield from self._give_up(entry, None, deadline)
                 return False
         except GeneratorExit:
@@ -91,7 +92,7 @@ class Mutex(Generic[L]):
     def release(self, *, check: bool = False) -> Plan[bool]:
         """Release the lock; False if the servers say that it was lost before.
 
-        Under its own lease that takes `check`, which costs a read, to cover a deleted key.
+        Under its own lease that takes `check`, which may cost a read, to cover a deleted key.
         """
         entry, self._entry = self._entry, None
         if entry is None or self.hold is None:
@@ -115,7 +116,30 @@ class Mutex(Generic[L]):
         """A condition that holds while this contender has the lock."""
         return self._entry.exists() if self._entry and self.acquired else never(self._prefix)
 
+    def _new_entry(self, lease_id: int) -> ContenderKey:
+        key, shared = self._prefix + b"%x" % lease_id, self.session.given
+        return ContenderKey(self._engine, self._name, key, _holder(), lease_id, shared=shared)
+
+    def _enter_with_lease(self, deadline: float | None) -> Plan[tuple[ContenderKey, bool] | None]:
+        """Make lease and key in one write, if possible. Returns the key, and if it is alone."""
+        if self.session.given:
+            return None
+        entry = self._new_entry(lease_id := leases.new_id())
+        request = rpc.TxnRequest()
+        request.success.add(request_put=entry.put_request())
+        count = request.success.add().request_range
+        count.key, count.range_end, count.count_only = self._prefix, prefix_end(self._prefix), True
+        try:
+            done = yield from self.session.begin_with(lease_id, request, WriteRequest(), deadline)
+        except errors.Unimplemented:
+            return None
+        if done is None:
+            return None
+        entry.revision = done.header.revision
+        return entry, done.responses[-1].response_range.count == 1
+
     def _take(self, entry: ContenderKey, deadline: float | None, *, blocking: bool) -> Plan[bool]:
+        """Compete under a lease that exists."""
         owner = get(self._prefix, prefix=True, sort_by="create_revision", limit=1)
         done = yield from entry.enter(deadline, owner)
         if done is None:
@@ -127,11 +151,14 @@ class Mutex(Generic[L]):
         first = only(oldest)
         if first is None or first.create_revision == entry.revision:
             return True
+        if first.lease and not blocking:
+            return False
+        return (yield from self._wait(entry, deadline, blocking=blocking))
+
+    def _wait(self, entry: ContenderKey, deadline: float | None, *, blocking: bool) -> Plan[bool]:
         if blocking:
             yield from self.line.wait(entry.revision, deadline)
-        elif first.lease or only(
-            (yield from find(self._engine, self._name, deadline, before=entry.revision))
-        ):
+        elif only((yield from find(self._engine, self._name, deadline, before=entry.revision))):
             return False
         yield from entry.check(deadline)
         return True

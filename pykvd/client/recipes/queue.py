@@ -1,46 +1,47 @@
 """Queues of many writers and many readers: first in first out, and by priority.
 
 `take` deletes an item and returns it: it is delivered once, or never if the caller dies at that
-moment. A `Claim` hides an item under a lease and deletes it when the work is done: it is delivered
-again if the worker dies. Claims are keys `__claims/<key of the item>`.
+moment. `claim.Claim` delivers it at least once. For the item `<queue>/<name>` there may be:
+
+- `__claims/<queue>/<name>`, with a lease, while a worker has it or its retry is delayed;
+- `__claims/<queue>/attempts/<name>`, whose version counts its attempts;
+- `__failed/<queue>/<name>/<revision>` in its place, once it is set aside.
 """
 
 from __future__ import annotations
 
-import contextlib
-from typing import TYPE_CHECKING, Final, Generic
+from functools import partial
+from typing import TYPE_CHECKING, Final
 
-from pykvd.client import arguments, errors
-from pykvd.client.cancellation import bounded, finished
+from pykvd.client import arguments, errors, methods
+from pykvd.client.cancellation import finished
+from pykvd.client.identity import Extension
+from pykvd.client.recipes.items import Items
 from pykvd.client.recipes.keys import create_next, create_unique
-from pykvd.client.recipes.session import L
-from pykvd.client.recipes.waiting import commit, only, read, until_put
+from pykvd.client.recipes.waiting import commit, read
 from pykvd.client.requests import range_request
-from pykvd.client.txn import Draft, create_revision, delete, get, mod_revision, put
-from pykvd.client.values import RangeResult
+from pykvd.client.txn import Draft, create_revision, delete, put
+from pykvd.client.values import DeleteResult, KeyValue
+from pykvd.pb.writes_pb2 import WriteRequest
 
 if TYPE_CHECKING:
     from pykvd.client.engine import Engine
-    from pykvd.client.recipes.session import Session
-    from pykvd.client.requests import SortBy
     from pykvd.client.steps import Plan
-    from pykvd.client.values import KeyValue
+    from pykvd.client.values import TxnResult
 
 MAX_PRIORITY: Final = 65_535
-CLAIMS: Final = b"__claims/"
-LOOK_PAUSE: Final = 1.0
-"""Seconds between checks of the claims while all items are claimed."""
-PAGE: Final = 16
-"""Items that are read at once to find one without a claim; doubled while all have one."""
 
 
-class Items:
-    """The keys of a queue in the order in which they are taken."""
+class BaseQueue:
+    """What both kinds of queue do alike."""
 
-    def __init__(self, engine: Engine, prefix: bytes, order: SortBy) -> None:
+    def __init__(self, engine: Engine, prefix: bytes, order: WriteRequest.Pick) -> None:
         self.engine = engine
-        self.prefix = prefix
         self.order = order
+        self.prefix = prefix
+        self.claims = b"__claims/" + prefix
+        self.attempts = self.claims + b"attempts/"
+        self.aside = b"__failed/" + prefix
 
     def take(self, deadline: float | None) -> Plan[bytes]:
         """Remove the first item and return it, and wait for one if there is none.
@@ -49,44 +50,58 @@ class Items:
             TimeoutError: none came by the deadline, or others were always faster.
 
         """
-        first = range_request(self.prefix, prefix=True, sort_by=self.order, limit=1)
-        while True:
-            found = yield from read(self.engine, first, deadline)
-            item = only(found)
-            if item is None:
-                item = yield from self.wait(found.revision + 1, deadline)
-            if (yield from self._remove(item, deadline)):
-                return item.value
-            if deadline is not None and self.engine.clock() >= deadline:
-                raise TimeoutError("no item in time: others were faster")
+        items = Items(self.engine, self.prefix, self.order)
+        return items.first(partial(self._take, items, deadline), deadline)
 
-    def wait(self, revision: int, deadline: float | None) -> Plan[KeyValue]:
-        """Wait for an item that is put at a revision or later; raises TimeoutError."""
-        return until_put(
-            self.engine, self.prefix, revision, deadline, "no item came in time", prefix=True
-        )
+    def failed(self, limit: int) -> Plan[list[KeyValue]]:
+        """The items that were set aside."""
+        request = range_request(self.aside, prefix=True, limit=limit)
+        return (yield from read(self.engine, request)).kvs
 
-    def _remove(self, item: KeyValue, deadline: float | None) -> Plan[bool]:
-        """Delete an item; False if it is gone. If the caller gives up, the item is put back."""
-        removed: list[bool] = []
+    def _name_of_failed(self, item: object) -> bytes:
+        if not isinstance(item, KeyValue):
+            raise TypeError(f"item: expected one of failed(), got {type(item).__name__}")
+        if not item.key.startswith(self.aside):
+            raise ValueError(f"item: {item.key!r} is not a failed item of this queue")
+        return item.key.removeprefix(self.aside)
 
-        def remove() -> Plan[bool]:
-            draft = Draft().when(mod_revision(item.key) == item.mod_revision)
-            done = yield from commit(self.engine, draft.then(delete(item.key)))
-            if done.succeeded:
-                removed.append(True)
-            return done.succeeded
+    def _take(self, items: Items, deadline: float | None) -> Plan[bytes | None]:
+        try:
+            return (yield from self._remove(self._pick(items), deadline))
+        except errors.Unimplemented:
+            pass
+        if free := (yield from items.candidates(deadline)):
+            return (yield from self._remove(items.try_each(free, self._deleting, None), deadline))
+        return None
+
+    def _deleting(self, name: bytes) -> Draft:
+        return Draft().then(delete(self.prefix + name, prev_kv=True))
+
+    def _pick(self, items: Items) -> Plan[TxnResult | None]:
+        template, extension = self._deleting(b"").request, Extension(WriteRequest(pick=self.order))
+        answer = yield from self.engine.call(methods.TXN, template, extension=extension)
+        return items.picked(template, answer)
+
+    def _remove(self, write: Plan[TxnResult | None], deadline: float | None) -> Plan[bytes | None]:
+        """The item that a write deletes. If the caller gives up, the item is put back."""
+        removed: list[KeyValue] = []
+
+        def remove() -> Plan[bytes | None]:
+            done = yield from write
+            if done and isinstance(done.responses[0], DeleteResult):
+                removed.extend(done.responses[0].previous)
+            return removed[0].value if removed else None
 
         def give_back(timeout: float) -> Plan[None]:
             while removed:
-                removed.pop()
+                item = removed.pop()
                 draft = Draft().when(create_revision(item.key) == 0)
                 try:
                     yield from commit(self.engine, draft.then(put(item.key, item.value)), timeout)
                 except errors.Unavailable as error:
                     # A second put could bring back what another client has taken after the first.
                     if not error.maybe_applied:
-                        removed.append(True)
+                        removed.append(item)
                     raise
 
         try:
@@ -97,121 +112,39 @@ class Items:
             raise TimeoutError("no item in time: the servers are slow") from None
 
 
-class Queue:
+class Queue(BaseQueue):
     """First in, first out. Items are the values of `<name>/<time>`."""
 
     def __init__(self, engine: Engine, name: bytes) -> None:
         # With the slash, since etcd's recipe lets the queue `jobs` consume `jobs-config` too.
-        self.items = Items(engine, name.removesuffix(b"/") + b"/", "mod_revision")
-        self._engine = engine
+        super().__init__(engine, name.removesuffix(b"/") + b"/", WriteRequest.BY_MOD_REVISION)
         self._name = name
 
-    def put(self, value: bytes) -> Plan[None]:
+    def put(self, value: bytes) -> Plan[bool]:
         """Add an item."""
-        yield from create_unique(self._engine, self._name, value)
+        return create_unique(self.engine, self._name, value)
+
+    def put_back(self, item: KeyValue) -> Plan[bool]:
+        """Move a failed item to the end; False if it is gone."""
+        self._name_of_failed(item)
+        return create_unique(self.engine, self._name, item.value, item)
 
 
-class PriorityQueue:
+class PriorityQueue(BaseQueue):
     """The smallest priority first; of equal ones the oldest.
 
     Items are the values of `<name>/<priority in five digits>/<number>`.
     """
 
     def __init__(self, engine: Engine, name: bytes) -> None:
-        self._engine = engine
-        self._prefix = name + b"/"
-        self.items = Items(engine, self._prefix, "key")
+        super().__init__(engine, name + b"/", WriteRequest.BY_KEY)
 
-    def put(self, value: bytes, priority: int) -> Plan[None]:
+    def put(self, value: bytes, priority: int) -> Plan[bool]:
         """Add an item."""
         arguments.integer("priority", priority, 0, MAX_PRIORITY)
-        yield from create_next(self._engine, self._prefix + b"%05d" % priority, value)
+        return create_next(self.engine, self.prefix + b"%05d" % priority, value)
 
-
-class Claim(Generic[L]):
-    """One item that stays in the queue, hidden from other claims, until it is done."""
-
-    def __init__(self, items: Items, session: Session[L]) -> None:
-        self._items = items
-        self._engine = items.engine
-        self.session = session
-        self._item: KeyValue | None = None
-
-    @property
-    def acquired(self) -> bool:
-        """Whether it has an item."""
-        return self._item is not None
-
-    def abandon(self) -> Plan[None]:
-        """Leave the item to others."""
-        self._item = None
-        yield from self.session.give_up(None, None)
-
-    def begin(self, deadline: float | None) -> Plan[bytes]:
-        """Claim the first item that is free, waiting for one; raises TimeoutError."""
-        try:
-            lease = yield from self.session.begin(deadline)
-            while self._item is None:
-                self._item = yield from self._claim(lease.id, deadline)
-        except GeneratorExit:
-            raise
-        except BaseException as failure:
-            yield from self.session.give_up(failure, deadline)
-            raise
-        return self._item.value
-
-    def end(self, *, done: bool) -> Plan[None]:
-        """Delete the item if it is done, else leave it to others."""
-        item, self._item = self._item, None
-        try:
-            if done and item is not None:
-                draft = Draft().when(mod_revision(item.key) == item.mod_revision)
-                yield from commit(self._engine, draft.then(delete(item.key)), guarded=True)
-        except GeneratorExit:
-            raise
-        except BaseException as failure:
-            yield from self.session.give_up(failure, None)
-            raise
-        yield from self.session.end_quietly()
-
-    def _claim(self, lease_id: int, deadline: float | None) -> Plan[KeyValue | None]:
-        """Try one item, or wait for a change if there is none to try."""
-        item, revision = yield from self._find(deadline)
-        if item is None:
-            now = self._engine.clock()
-            look = now + LOOK_PAUSE
-            if deadline is not None and now >= deadline:
-                raise TimeoutError("no item came in time that others do not work on")
-            with contextlib.suppress(TimeoutError):
-                yield from self._items.wait(
-                    revision + 1, look if deadline is None else min(look, deadline)
-                )
-            return None
-        claim = CLAIMS + item.key
-        draft = Draft().when(
-            mod_revision(item.key) == item.mod_revision, create_revision(claim) == 0
-        )
-        draft.then(put(claim, b"", lease=lease_id))
-        timeout = bounded(self._engine, deadline)
-        return item if (yield from commit(self._engine, draft, timeout)) else None
-
-    def _find(self, deadline: float | None) -> Plan[tuple[KeyValue | None, int]]:
-        """Return the first unclaimed item, and the revision of that read."""
-        prefix, limit = self._items.prefix, PAGE
-        while True:
-            draft = Draft().then(
-                get(CLAIMS + prefix, prefix=True, keys_only=True),
-                get(prefix, prefix=True, sort_by=self._items.order, limit=limit),
-            )
-            done = yield from commit(
-                self._engine, draft, bounded(self._engine, deadline), guarded=True
-            )
-            claims, items = done.responses
-            assert isinstance(claims, RangeResult)
-            assert isinstance(items, RangeResult)
-            claimed = {claim.key for claim in claims}
-            free = (item for item in items if CLAIMS + item.key not in claimed)
-            item = next(free, None)
-            if item is not None or not items.more:
-                return item, done.revision
-            limit *= 2
+    def put_back(self, item: KeyValue) -> Plan[bool]:
+        """Move a failed item behind those of its priority; False if it is gone."""
+        priority = self._name_of_failed(item).partition(b"/")[0]
+        return create_next(self.engine, self.prefix + priority, item.value, item)

@@ -6,14 +6,17 @@ import contextlib
 from functools import partial
 from typing import TYPE_CHECKING, Generic, Protocol, TypeVar
 
-from pykvd.client import arguments, errors, leases
+from pykvd.client import arguments, errors, expiring, leases
 from pykvd.client.cancellation import bounded, undo
+from pykvd.client.requests import MAX_TTL
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
     from pykvd.client.engine import Engine
     from pykvd.client.steps import Plan, Signal
+    from pykvd.pb import rpc_pb2 as rpc
+    from pykvd.pb.writes_pb2 import WriteRequest
 
 
 class KeptLease(Protocol):
@@ -64,6 +67,8 @@ class Session(Generic[L]):
         self._make = make
         #: When our own lease was requested; it lives at least its time to live from then.
         self.granted_at = 0.0
+        self.ends_with_key = False
+        """Whether servers end our own lease when the recipe's key is deleted."""
 
     @property
     def inherited(self) -> bool:
@@ -85,6 +90,40 @@ class Session(Generic[L]):
             lease = self._make(*(yield from leases.grant(self.engine, self.ttl, 0, timeout)))
             self.adopt(lease)
         return lease
+
+    def begin_with(
+        self, lease_id: int, request: rpc.TxnRequest, fields: WriteRequest, deadline: float | None
+    ) -> Plan[rpc.TxnResponse | None]:
+        """Get our own lease by the Txn that puts its key; raises Unimplemented, as `hold` does.
+
+        None says that it holds nothing: no operation ran, or the lease has ended already.
+        """
+        engine, self.granted_at = self.engine, self.engine.clock()
+        fields.leases.add(ID=lease_id, TTL=arguments.integer("ttl", self.ttl, 1, MAX_TTL))
+        lease = self._make(lease_id, self.ttl)
+        if engine.on_hold:  # first, since the process may die before the answer
+            engine.on_hold(lease_id, 0, lease.lost.is_set)
+        try:
+            answer = yield from expiring.hold(engine, request, fields, deadline)
+            if not answer.responses:
+                return None
+            self.lease, self.ends_with_key = lease, True
+            # The answer to a repeat is that of the first attempt, however long ago.
+            if engine.clock() - self.granted_at > self.ttl / leases.RENEWALS:
+                yield from leases.renew_once(engine, lease_id, bounded(engine, deadline))
+        except errors.LeaseNotFound:
+            self._leave()
+            return None
+        finally:
+            if self.lease is not lease:
+                lease.lost.set()
+        lease.keep_alive()
+        return answer
+
+    def emptied(self) -> None:
+        """Note that the lease has lost its key, which may save revoking it."""
+        if self.ends_with_key:
+            self._leave()
 
     def adopt(self, lease: L) -> None:
         """Keep a new lease alive as our own."""
@@ -120,5 +159,5 @@ class Session(Generic[L]):
         if self.given or lease is None or lease.inherited:
             return None
         lease.let_go()
-        self.lease = None
+        self.lease, self.ends_with_key = None, False
         return lease.id

@@ -11,7 +11,7 @@ import contextlib
 from typing import TYPE_CHECKING, Any, Self
 
 from pykvd.client import arguments, errors
-from pykvd.client.recipes import barrier, election, mutex, queue
+from pykvd.client.recipes import barrier, claim, election, mutex, queue
 from pykvd.client.recipes.blocks import Block
 from pykvd.client.recipes.turns import Turns
 from pykvd.client.sync.turn import Turn, watched_exit
@@ -90,7 +90,9 @@ class Lock:
     @property
     def lease(self) -> Lease | None:
         """The lease of the lock; watch its `lost`."""
-        return self._mutex.session.lease
+        session = self._mutex.session
+        session.ends_with_key = False  # the caller may give it further keys
+        return session.lease
 
     def held(self) -> Condition:
         """A condition for transactions that holds while the caller has the lock."""
@@ -365,9 +367,17 @@ class Claim:
     """
 
     def __init__(
-        self, runner: Runner, items: queue.Items, session: Session[Lease], timeout: float | None
+        self,
+        runner: Runner,
+        items: queue.BaseQueue,
+        session: Session[Lease],
+        timeout: float | None,
+        attempts: int | None = None,
+        retry_delay: float = 0,
     ) -> None:
-        self._turns = Turns(lambda: Turn(runner, queue.Claim(items, session.another())))
+        self._turns = Turns(
+            lambda: Turn(runner, claim.Claim(items, session.another(), attempts, retry_delay))
+        )
         self._timeout = timeout
 
     def __enter__(self) -> bytes:
@@ -402,16 +412,38 @@ class Queue:
         It is delivered at most once: an item is lost if the process, or the connection, dies at
         that moment. Raises TimeoutError.
         """
-        return self._runner.settle(self._queue.items.take(arguments.deadline(timeout)))
+        return self._runner.settle(self._queue.take(arguments.deadline(timeout)))
 
-    def claim(self, *, timeout: float | None = None, ttl: int = 60) -> Claim:
+    def claim(
+        self,
+        *,
+        timeout: float | None = None,
+        ttl: int = 60,
+        attempts: int | None = None,
+        retry_delay: float = 0,
+    ) -> Claim:
         """Work on the oldest item that is free: `with queue.claim() as item:`.
 
-        It is delivered at least once: again, `ttl` seconds after a worker died, or at once after an
-        exception. Entering waits for an item and raises TimeoutError. `get`, and clients in other
-        languages, take claimed items too.
+        It is delivered at least once: again if the block raises or the worker dies. `get`, and
+        clients in other languages, take claimed items too.
+
+        Args:
+            timeout: seconds that entering waits for an item, before it raises TimeoutError.
+            ttl: seconds after a worker's death until its item is free.
+            attempts: how often an item is delivered before it is set aside; see `failed`.
+            retry_delay: the least seconds after an exception until the item is free. Those
+                behind it go first meanwhile.
+
         """
-        return Claim(self._runner, self._queue.items, self._session(ttl), timeout)
+        return Claim(self._runner, self._queue, self._session(ttl), timeout, attempts, retry_delay)
+
+    def failed(self, *, limit: int = 0) -> list[KeyValue]:
+        """The items that `claim` has set aside, or `limit` of them; delete a key to drop one."""
+        return self._runner.run(self._queue.failed(limit))
+
+    def put_back(self, item: KeyValue) -> bool:
+        """Move an item of `failed` to the end, with new attempts; False if it is gone."""
+        return self._runner.run(self._queue.put_back(item))
 
 
 class PriorityQueue:
@@ -430,8 +462,23 @@ class PriorityQueue:
 
     def get(self, timeout: float | None = None) -> bytes:
         """Remove the first item and return it; as `Queue.get`."""
-        return self._runner.settle(self._queue.items.take(arguments.deadline(timeout)))
+        return self._runner.settle(self._queue.take(arguments.deadline(timeout)))
 
-    def claim(self, *, timeout: float | None = None, ttl: int = 60) -> Claim:
+    def claim(
+        self,
+        *,
+        timeout: float | None = None,
+        ttl: int = 60,
+        attempts: int | None = None,
+        retry_delay: float = 0,
+    ) -> Claim:
         """Work on the first item that is free; as `Queue.claim`."""
-        return Claim(self._runner, self._queue.items, self._session(ttl), timeout)
+        return Claim(self._runner, self._queue, self._session(ttl), timeout, attempts, retry_delay)
+
+    def failed(self, *, limit: int = 0) -> list[KeyValue]:
+        """The items that `claim` has set aside; as `Queue.failed`."""
+        return self._runner.run(self._queue.failed(limit))
+
+    def put_back(self, item: KeyValue) -> bool:
+        """Move an item of `failed` behind those of its priority; as `Queue.put_back`."""
+        return self._runner.run(self._queue.put_back(item))

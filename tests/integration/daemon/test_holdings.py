@@ -67,6 +67,25 @@ def test_a_kill_frees_what_is_held_and_nothing_else(path):
     wait_until(lambda: not list(path.glob(f"daemon/{PREFIX}*")), "the files' removal")
 
 
+DIES_BEFORE_THE_ANSWER = """
+from pykvd.client import expiring
+
+def hold(*arguments, write=expiring.hold):
+    yield from write(*arguments)
+    print(flush=True)
+    input()
+
+expiring.hold = hold
+"""
+
+
+def test_a_lock_is_freed_although_its_process_never_saw_the_answer(path):
+    with pykvd.open(path) as db:
+        with holder(DIES_BEFORE_THE_ANSWER + LOCK, path):
+            assert held(db)
+        wait_until(lambda: not held(db), "the release", 20)
+
+
 def test_only_death_counts_also_for_the_next_daemon(path):
     reads = "import glob\nfor name in glob.glob(path + '/daemon/holdings*'): open(name).close()"
     with holder(f"{LOCK}db.close()\n{reads}", path) as process, pykvd.open(path, timeout=60) as db:

@@ -1,0 +1,187 @@
+"""Finds the first free item of a queue, and runs a transaction on it.
+
+A member picks the item while it applies the write (ADR 20). With etcd's calls the client reads
+candidates first. Either way a worker writes only if it has a reason to expect an item.
+An item's *name* is its key without the queue's prefix.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from functools import lru_cache
+from typing import TYPE_CHECKING, Final, NamedTuple, TypeVar
+
+from pykvd.client import errors, retry, txn
+from pykvd.client.cancellation import bounded
+from pykvd.client.recipes.waiting import commit, until_put
+from pykvd.client.steps import Pause
+from pykvd.client.txn import Draft, get, mod_revision, nested
+from pykvd.client.values import RangeResult, TxnResult
+from pykvd.pb.writes_pb2 import WriteRequest
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from pykvd.client.engine import Engine
+    from pykvd.client.steps import Plan
+    from pykvd.client.txn import Operation
+    from pykvd.client.values import KeyValue
+    from pykvd.pb import rpc_pb2 as rpc
+
+T = TypeVar("T")
+
+LOOK_PAUSE: Final = 1.0
+"""Seconds between checks of the claims while no item is free."""
+PAGE: Final = 16
+"""Items that are read at once to find a free one."""
+WINDOW = 256
+"""With etcd's calls: items that are taken for each sorting of the whole queue."""
+CANDIDATES: Final = 8
+"""With etcd's calls: items that one transaction tries, if workers compete."""
+CROWD_MAX: Final = 6
+_MISSED: Final = "no item came in time"
+
+
+@dataclass
+class _Hints:
+    """What a client has learned about a queue. Wrong hints only cost time."""
+
+    has_more: bool = False
+    crowd: int = 0
+    """Rises when another worker was faster, and falls with each item."""
+    write_seconds: float = 0.0
+    window: Operation | None = None
+    """Reads the oldest items only. Later puts sort behind them."""
+
+
+@lru_cache(maxsize=1024)
+def _hints(_client: object, _prefix: bytes) -> _Hints:
+    """Not in the queue's object, which programs make anew for each item."""
+    return _Hints()
+
+
+class _Look(NamedTuple):
+    free: list[KeyValue]
+    """Without values."""
+    items: RangeResult
+    revision: int
+
+
+class Items:
+    """One search in the keys below `prefix`. It passes those whose name is below `claims`."""
+
+    def __init__(
+        self, engine: Engine, prefix: bytes, order: WriteRequest.Pick, claims: bytes = b""
+    ) -> None:
+        self._engine = engine
+        self._prefix = prefix
+        self._by_key = order == WriteRequest.BY_KEY
+        self._claims = claims
+        namespace = engine.namespace
+        self._hints = _hints(engine.writers, namespace.enter(prefix) if namespace else prefix)
+        self._seen: _Look | None = None
+
+    def first(self, attempt: Callable[[], Plan[T | None]], deadline: float | None) -> Plan[T]:
+        """Make an attempt whenever an item seems free, until one has a result; or TimeoutError."""
+        hints, clock = self._hints, self._engine.clock
+        while True:
+            self._seen = None
+            if not hints.has_more:
+                yield from self._until_free(deadline)
+            began = clock()
+            if (result := (yield from attempt())) is not None:
+                hints.crowd = max(hints.crowd - 1, 0)
+                return result
+            hints.has_more, hints.write_seconds = False, clock() - began
+            hints.crowd = min(hints.crowd + 2, CROWD_MAX)
+            if deadline is not None and clock() >= deadline:
+                raise TimeoutError("no item in time: others were faster")
+
+    def picked(self, template: rpc.TxnRequest, answer: rpc.TxnResponse) -> TxnResult | None:
+        """The result of a write with `pick`; None if no item was free."""
+        self._hints.has_more = len(answer.responses) > len(template.success)
+        del answer.responses[len(template.success) :]
+        return txn.txn_result(template, answer) if answer.responses else None
+
+    def candidates(self, deadline: float | None) -> Plan[list[KeyValue]]:
+        """With etcd's calls: the first free items, in order."""
+        if self._by_key:
+            free = (self._seen or (yield from self._look(self._page(), deadline))).free
+        elif self._seen and not self._seen.items.more:
+            free = sorted(self._seen.free, key=lambda item: item.mod_revision)
+        else:
+            free = yield from self._oldest(deadline)
+        self._hints.has_more = len(free) > 1
+        return free[: CANDIDATES if self._hints.crowd else 1]
+
+    def try_each(
+        self, candidates: list[KeyValue], make: Callable[[bytes], Draft], timeout: float | None
+    ) -> Plan[TxnResult | None]:
+        """In one write, run `make(name)` for the first candidate that is still free."""
+        others: list[Operation] = []
+        for item in reversed(candidates):
+            draft = make(item.key.removeprefix(self._prefix))
+            draft.when(mod_revision(item.key) == item.mod_revision).otherwise(*others)
+            others = [nested(draft)]
+        done = yield from commit(self._engine, draft, timeout)
+        while not done and done.responses and isinstance(done.responses[0], TxnResult):
+            done, self._hints.crowd = done.responses[0], CROWD_MAX
+        return done or None
+
+    def _until_free(self, deadline: float | None) -> Plan[None]:
+        engine, hints = self._engine, self._hints
+        while not (seen := (yield from self._look(self._page(), deadline))).free:
+            if deadline is not None and engine.clock() >= deadline:
+                raise TimeoutError(_MISSED + (" that others do not work on" if seen.items else ""))
+            if (yield from self._until_put(seen.revision + 1, deadline)):
+                if not hints.crowd:
+                    return
+                # All idle workers see the put. After random pauses most find the item taken.
+                pause = retry.after_conflict(hints.crowd, hints.write_seconds)
+                yield Pause(pause if deadline is None else min(pause, engine.left(deadline)))
+        self._seen = seen
+
+    def _until_put(self, revision: int, deadline: float | None) -> Plan[bool]:
+        """False if it is time to look at the claims again."""
+        look = self._engine.clock() + LOOK_PAUSE
+        until = min(look, deadline or look) if self._claims else deadline
+        try:
+            yield from until_put(self._engine, self._prefix, revision, until, _MISSED, prefix=True)
+        except TimeoutError as error:
+            if not self._claims or isinstance(error, errors.EtcdError):
+                raise
+            return False
+        return True
+
+    def _oldest(self, deadline: float | None) -> Plan[list[KeyValue]]:
+        window = self._hints.window
+        if window and (free := (yield from self._look(window, deadline)).free):
+            return free
+        whole = get(self._prefix, prefix=True, sort_by="mod_revision", limit=WINDOW, keys_only=True)
+        seen, window = (yield from self._look(whole, deadline)), None
+        if keys := [item.key for item in seen.items]:
+            end = max(keys) + b"\0"
+            window = get(min(keys), end, sort_by="mod_revision", limit=PAGE, keys_only=True)
+            window.request_range.max_mod_revision = seen.items[-1].mod_revision
+        self._hints.window = window
+        return seen.free
+
+    def _page(self) -> Operation:
+        return get(self._prefix, prefix=True, limit=PAGE, keys_only=True)
+
+    def _look(self, read: Operation, deadline: float | None) -> Plan[_Look]:
+        """Read items, and beyond the limit if all are claimed."""
+        draft = Draft().then(read)
+        if self._claims:
+            draft.then(get(self._claims, prefix=True, keys_only=True))
+        while True:
+            timeout = bounded(self._engine, deadline)
+            done = yield from txn.commit(self._engine, draft.request, timeout)
+            if not done:
+                raise errors.DataLoss("the server has refused a read without a condition")
+            items, *claims = (each for each in done.responses if isinstance(each, RangeResult))
+            taken = {claim.key.removeprefix(self._claims) for each in claims for claim in each}
+            free = [item for item in items if item.key.removeprefix(self._prefix) not in taken]
+            if free or not (items.more and taken):
+                return _Look(free, items, done.revision)
+            draft.request.success[0].request_range.limit += len(taken)

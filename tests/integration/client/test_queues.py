@@ -1,0 +1,142 @@
+"""Queues with failing items on real servers: with auth, in a namespace, beside release 0.5.0."""
+
+import subprocess
+import sys
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+
+import pytest
+
+import pykvd
+from pykvd.client import PermissionDenied, delete, get, methods, put, value
+from pykvd.client.errors import InvalidArgument
+from pykvd.client.identity import Extension
+from pykvd.pb import rpc_pb2 as rpc
+from pykvd.pb.writes_pb2 import WriteRequest
+from tests.harness import running
+from tests.harness.releases import released
+
+
+def fail(queue, **options):
+    with suppress(ZeroDivisionError), queue.claim(timeout=30, **options) as item:
+        raise ZeroDivisionError
+    return item
+
+
+def lock_up(root, *prefixes):
+    root.auth.add_role("app")
+    for prefix in prefixes:
+        root.auth.grant_permission("app", "readwrite", prefix, prefix=True)
+    for user in ("root", "app"):
+        root.auth.add_user(user, "secret")
+        root.auth.grant_role(user, user)
+    root.auth.enable()
+
+
+@pytest.fixture(scope="module")
+def locked(kind):
+    with running(kind, ["--bcrypt-cost=4"]) as server:
+        with pykvd.Client(server.endpoint) as root:
+            lock_up(root, "app/", "narrow/", "__claims/narrow/")
+        yield server
+
+
+@pytest.fixture
+def app(make, locked):
+    return make(locked.endpoint, user="app", password="secret")
+
+
+@pytest.mark.parametrize(("which", "rest"), [("queue", ()), ("priority_queue", (7,))])
+def test_an_item_is_set_aside_listed_and_put_back(app, name, which, rest):
+    view = app.namespace(f"app/{name}")
+    queue = getattr(view, which)("q")
+    for item in ("bad", "slow", "good"):
+        queue.put(item, *rest)
+    assert [fail(queue, attempts=2) for _ in range(2)] == [b"bad", b"bad"]
+    assert fail(queue, retry_delay=600) == b"slow"
+    (aside,) = queue.failed()
+    with pytest.raises(ValueError, match="not a failed item of this queue"):
+        view.queue("other").put_back(aside)
+    assert (queue.put_back(aside), queue.put_back(aside), queue.failed()) == (True, False, [])
+    for expected in (b"good", b"bad"):
+        with queue.claim(timeout=30, attempts=1) as item:
+            assert item == expected
+    assert view.count("q/", prefix=True) == view.count("__claims/", prefix=True) == 1
+
+
+def test_an_item_that_cannot_be_set_aside_does_not_stop_the_queue(app, name, caplog):
+    queue = app.queue(f"narrow/{name}")
+    for item in ("bad", "good"):
+        queue.put(item)
+    assert fail(queue, attempts=1, ttl=600) == b"bad"
+    assert "cannot move" in caplog.text
+    with queue.claim(timeout=30) as item:
+        assert item == b"good"
+
+
+def test_workers_that_compete_get_each_item_once(app, name):
+    view = app.namespace(f"app/{name}")
+    view.txn().then(*(put(f"q/{number}", str(number)) for number in range(24))).commit()
+
+    def work(_):
+        with view.queue("q").claim(timeout=50, attempts=1) as item:
+            return int(item)
+
+    with ThreadPoolExecutor(6) as pool:
+        assert sorted(pool.map(work, range(24))) == list(range(24))
+    assert not app.count(f"app/{name}", prefix=True)
+
+
+OLD_WORKER = """
+import sys, pykvd
+with pykvd.Client(sys.argv[1]) as client:
+    client.queue("shared").put("c")
+    with client.queue("shared").claim(timeout=30, ttl=600) as item:
+        print(pykvd.__version__, item.decode(), flush=True)
+        sys.stdin.read()
+"""
+
+
+def test_release_0_5_shares_a_queue(server, tmp_path):
+    released("0.5.0", tmp_path, ("pykvd",))
+    command, pipe = [sys.executable, "-c", OLD_WORKER, server.endpoint], subprocess.PIPE
+    with pykvd.Client(server.endpoint) as client:
+        queue = client.queue("shared")
+        for item in "ab":
+            queue.put(item)
+        assert fail(queue, attempts=3, retry_delay=600) == b"a"
+        with subprocess.Popen(command, cwd=tmp_path, stdin=pipe, stdout=pipe) as old:
+            assert old.stdout.readline() == b"0.5.0 b\n"
+            assert fail(queue) == b"c"
+
+
+def pick(client, order=WriteRequest.BY_KEY, **txn):
+    extension = Extension(WriteRequest(pick=order))
+    call = client._engine.call(methods.TXN, rpc.TxnRequest(**txn), extension=extension)
+    return client._runner.run(call)
+
+
+def test_a_member_checks_form_and_permissions_before_it_picks(tmp_path):
+    options = {"listen_client_urls": [], "listen_peer_urls": [], "bcrypt_cost": 4}
+    with (
+        pykvd.serve(pykvd.Config(data_dir=tmp_path / "data", **options)) as server,
+        pykvd.Client(transport=server.transport(), user="root", password="secret") as root,
+        pykvd.Client(transport=server.transport(), user="app", password="secret") as app,
+    ):
+        take = delete("q/")
+        for wrong in (
+            {"order": 9, "success": [take]},
+            {"success": [get("q/")]},
+            {"success": [take], "failure": [take]},
+            {"success": [take], "compare": [value("c/") == ""]},
+            {"success": [delete("q/", prefix=True)]},
+            {"success": [take, put("q/", "")]},
+            {"success": [take, rpc.RequestOp()]},
+            {"success": [take] * 5},
+        ):
+            with pytest.raises(InvalidArgument):
+                pick(root, **wrong)
+        lock_up(root)
+        root.auth.grant_permission("app", "readwrite", "q/")
+        with pytest.raises(PermissionDenied):  # not "empty", which would tell something
+            pick(app, success=[take])

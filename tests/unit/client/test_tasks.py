@@ -1,0 +1,261 @@
+"""What locks, queues and `stm` cost, and what becomes of failing items; on virtual time."""
+
+import asyncio
+import time
+from contextlib import suppress
+from unittest.mock import patch
+
+import pytest
+
+from pykvd.client import EtcdError, LeaseLost, put
+from pykvd.client.recipes import items
+from tests.unit.client.simulated.network import Faults
+from tests.unit.client.simulated.world import World
+
+
+@pytest.fixture
+def world(make_world):
+    return make_world(1)
+
+
+def running(world):
+    """Decorates a scenario, and runs it with a client."""
+
+    async def run(scenario):
+        async with world.client() as client:
+            await scenario(client)
+
+    return lambda scenario: world.run(run(scenario))
+
+
+async def work(queue, *, fails=False, timeout=100, **options):  # noqa: ASYNC109
+    with suppress(ZeroDivisionError):
+        async with queue.claim(timeout=timeout, **options) as item:
+            if fails:
+                raise ZeroDivisionError
+    return item
+
+
+def test_a_free_lock_costs_two_writes_and_a_job_three():
+    world = World(1, identifies=True)
+
+    @running(world)
+    async def _(client):
+        async with client.lock("x"):
+            pass
+        assert (world.store.writes, world.store.reads) == (2, [])
+        for backlog in (1, 1, 10):
+            world.store.writes, world.store.reads = 0, []
+            for _ in range(backlog):
+                await client.queue("q").put("")
+            for _ in range(backlog):
+                await work(client.queue("q"), attempts=3)
+            assert (world.store.writes, len(world.store.reads)) == (3 * backlog, 2)
+        assert not world.store.leases
+        assert not world.store.keys(b"_")
+
+
+def test_a_delayed_attempt_takes_nothing_after_its_caller_gave_up():
+    world = World(1, identifies=True)
+
+    @running(world)
+    async def _(client):
+        await client.put("ticket", "")
+        fates = iter(["silent"])
+        world.network.fate, world.network.lateness = lambda: next(fates, ""), lambda: 5
+        with pytest.raises(TimeoutError):
+            await asyncio.wait_for(client.lock("x", ttl=600).acquire(), 0.05)
+        await asyncio.sleep(30)
+        assert [event.kv.key for event in world.store.history] == [b"ticket"]
+        assert not world.store.leases
+
+
+def test_a_late_answer_gives_no_lock_that_has_expired():
+    world = World(1, identifies=True)
+
+    @running(world)
+    async def _(client):
+        await client.put("ticket", "")
+        fates = iter(["answer_lost"])
+        world.network.fate = lambda: next(fates, "refused" if world.loop.time() < 5 else "")
+        assert await (lock := client.lock("x", ttl=2)).acquire()
+        assert world.store.keys(b"x/") == [lock.key]
+
+
+@pytest.mark.parametrize("shares_lease", [False, True])
+def test_the_end_of_a_block_notices_a_deleted_key(world, shares_lease):
+    async def hold(client):
+        async with client.lock("x", on_lost="raise") as lock:
+            if shares_lease:
+                await client.put("x-data", "", lease=lock.lease)
+            await client.delete(lock.key)
+
+    @running(world)
+    async def _(client):
+        with pytest.raises(LeaseLost):
+            await hold(client)
+        assert not world.store.keys(b"x")
+
+
+def test_a_failing_item_waits_and_lets_others_pass(world):
+    @running(world)
+    async def _(client):
+        queue = client.queue("q")
+        for item in "abc":
+            await queue.put(item)
+        assert await work(queue, fails=True) == b"a"
+        assert await work(queue, fails=True, retry_delay=29.5) == b"a"
+        failed_at = world.loop.time()
+        assert [await work(queue) for _ in range(3)] == [b"b", b"c", b"a"]
+        assert 29.5 < world.loop.time() - failed_at < 32
+        assert not world.store.leases
+
+
+def test_a_death_is_an_attempt(world):
+    @running(world)
+    async def _(client):
+        queue = client.queue("q")
+        await queue.put("deadly")
+        for _ in range(2):
+            async with world.client() as dying:
+                assert await dying.queue("q").claim(ttl=5, attempts=2).__aenter__() == b"deadly"
+        with pytest.raises(TimeoutError):
+            await work(queue, attempts=2, timeout=10)
+        assert [item.value for item in await queue.failed()] == [b"deadly"]
+        assert not world.store.keys(b"__claims/")
+        assert not world.store.leases
+
+
+@pytest.mark.parametrize("fails", [False, True])
+def test_a_worker_that_lost_its_claim_leaves_the_next_one_alone(world, fails):
+    @running(world)
+    async def _(client):
+        queue = client.queue("q")
+        await queue.put("a")
+        with suppress(ZeroDivisionError):
+            async with queue.claim(attempts=1):
+                await client.delete("__claims/", prefix=True)
+                await queue.claim().__aenter__()
+                if fails:
+                    raise ZeroDivisionError
+        assert (len(world.store.keys(b"__")), len(world.store.keys(b"q/"))) == (1, fails)
+
+
+def test_an_item_inherits_no_attempts_with_its_key(world):
+    @running(world)
+    async def _(client):
+        queue = client.priority_queue("q")
+        await queue.put("old", 1)
+        await work(queue, fails=True, attempts=2)
+        await queue.get()
+        for item in (b"new", b"newer"):
+            await queue.put(item, 1)
+            assert [await work(queue, fails=True, attempts=2) for _ in range(2)] == [item] * 2
+        assert len(await queue.failed()) == 2
+
+
+def test_a_backlog_keeps_the_order_of_its_puts_and_is_seldom_sorted(world, monkeypatch):
+    monkeypatch.setattr(items, "WINDOW", 20)
+    names = [b"%02d" % number for number in world.rng.sample(range(60), 60)]
+    groups = [sorted(names[at : at + 3]) for at in range(0, 60, 3)]
+
+    @running(world)
+    async def _(client):
+        for group in groups:
+            await client.txn().then(*(put(b"q/" + name, name) for name in group[::-1])).commit()
+        queue = client.queue("q")
+        for group in groups:
+            assert [await queue.get(), await work(queue), await work(queue)] == group
+        assert sum(read.key == b"q/" for read in world.store.reads if read.sort_target) <= 3
+
+
+def test_idle_workers_do_not_write_and_few_fight_for_an_item(world):
+    done, each = [], 3 if world.store.identifies else 5
+
+    async def worker():
+        async with world.client() as client:
+            while len(done) < 160:
+                with suppress(TimeoutError):
+                    done.append(await work(client.queue("q"), timeout=3))
+
+    @running(world)
+    async def _(client):
+        workers = asyncio.gather(*(worker() for _ in range(8)))
+        await asyncio.sleep(10)
+        assert not world.store.writes
+        for _ in range(60):
+            await client.queue("q").put("")
+            await asyncio.sleep(0.7)
+        assert world.store.writes < 60 * each * 1.8
+        world.store.writes = 100
+        await client.txn().then(*(put(f"q/{number}", "") for number in range(100))).commit()
+        await workers
+        assert world.store.writes < 100 * each * 1.1
+        assert len(done) == 160
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_each_item_is_done_or_set_aside_on_a_bad_network(make_world, seed):
+    world, runs = make_world(seed), []
+
+    async def worker(queue):
+        while world.store.keys(b"q/"):
+            with suppress(EtcdError, TimeoutError, ZeroDivisionError):
+                async with queue.claim(timeout=5, ttl=5, attempts=3, retry_delay=2) as item:
+                    runs.append(int(item))
+                    _ = 1 / (int(item) % 2)
+
+    @running(world)
+    async def _(client):
+        queue = client.queue("q")
+        for number in range(8):
+            await queue.put(str(number))
+        world.network.faults = Faults(late=0.1, answer_lost=0.1, silent=0.05, request_lost=0.05)
+        await asyncio.gather(*(worker(queue) for _ in range(3)))
+        world.network.faults = Faults()
+        await asyncio.sleep(60)
+        aside = [int(item.value) for item in await queue.failed()]
+        assert len(aside) == len(set(aside))
+        assert {*aside, *(number for number in runs if number % 2)} == set(range(8))
+        assert max(map(runs.count, runs)) <= 3
+        assert not world.store.keys(b"__claims/")
+
+
+def test_a_frozen_clock_stops_no_queue_and_no_barrier(world):
+    @running(world)
+    async def _(client):
+        with patch.object(time, "time_ns", lambda: 10**18):
+            for item in "abc":
+                await client.queue("q").put(item)
+            await asyncio.gather(*(client.double_barrier("b", 2).enter(5) for _ in range(2)))
+        assert [await client.queue("q").get() for _ in range(3)] == [b"a", b"b", b"c"]
+
+
+def contend(callers, total, seed=1, latency=0.002):
+    """The runs of each success of `stm`, by caller, while all count up to `total`."""
+    world, runs = World(seed, identifies=True), [[] for _ in range(callers)]
+    world.network.faults = Faults(latency=latency)
+
+    async def caller(client, mine):
+        async def count(stm):
+            mine[-1] += 1
+            stm.put("n", str(int(await stm.get("n") or 0) + 1))
+
+        while sum(map(len, runs)) < total:
+            mine.append(0)
+            await client.stm(count)
+
+    @running(world)
+    async def _(client):
+        await asyncio.gather(*(caller(client, mine) for mine in runs))
+        assert await client.get_text("n") == str(total)
+
+    return runs
+
+
+def test_stm_backs_off():
+    assert sum(map(sum, contend(64, 192))) < 10 * 192
+
+
+def test_stm_gives_each_of_its_tireless_callers_a_share():
+    assert min(map(len, contend(4, 400))) > 40
