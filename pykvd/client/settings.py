@@ -54,7 +54,6 @@ def make_engine(
         login = arguments.text("user", user), arguments.text("password", password)
     if sync_interval is not None:
         arguments.seconds("sync_interval", sync_interval)
-    is_custom = endpoints == [IN_PROCESS] and transport is not None
     return Engine(
         Pool(endpoints, waits=wait_for_server, logs=True),
         login=login,
@@ -62,7 +61,7 @@ def make_engine(
         max_request_bytes=arguments.integer("max_request_bytes", max_request_bytes, 1),
         sync_interval=sync_interval,
         signal=signal,
-        identifies=not is_custom or getattr(transport, "carries_any_method", False) is True,
+        identifies=transport is None or getattr(transport, "carries_any_method", False) is True,
     )
 
 

@@ -39,6 +39,9 @@ class GrpcioTransport:
     `no_proxy`. Raises ValueError for TLS settings that grpcio does not have.
     """
 
+    carries_any_method: bool = True
+    """Lets the client give its writes an identity."""
+
     def __init__(
         self,
         endpoint: Endpoint,

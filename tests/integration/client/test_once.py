@@ -3,6 +3,7 @@
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
+from unittest.mock import Mock
 from urllib.request import ProxyHandler, build_opener
 
 import pytest
@@ -123,6 +124,14 @@ def test_an_endpoint_that_loses_the_service_gets_no_repeat_without_identity(loss
         assert caught.value.maybe_applied
         assert db.increment("n", ttl=600) == 1
         assert db.get("n").lease
+
+
+@pytest.mark.parametrize("as_factory", [False, True])
+def test_a_transport_of_an_older_program_sees_only_etcds_methods(lossy, as_factory):
+    lossy.carries_any_method, lossy.unary = False, Mock(wraps=lossy.unary)
+    with Client(transport=(lambda *_: lossy) if as_factory else lossy) as db:
+        assert db.increment("n", ttl=600) == 1
+    assert all(each.args[0].startswith("/etcdserverpb.") for each in lossy.unary.call_args_list)
 
 
 def test_each_task_is_one_entry_and_leases_do_not_pile_up(db):
