@@ -7,7 +7,7 @@ from pykvctl.connection.client import seconds
 from pykvctl.errors import BadArgumentsError
 from pykvctl.options.command import command, flag
 from pykvctl.session import Session
-from pykvd.client import counters
+from pykvd.client.services import counters
 from pykvd.common.flags.values import INT
 from pykvd.pb import rpc_pb2 as rpc
 

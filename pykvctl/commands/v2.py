@@ -15,7 +15,7 @@ from pykvctl.connection.ranges import prefix_end
 from pykvctl.errors import ExitCode, ReportedError, RequestError
 from pykvctl.options.command import command, flag
 from pykvctl.session import Session
-from pykvd.client.requests import set_ttl
+from pykvd.client.inputs.requests import set_ttl
 from pykvd.common.flags.values import BOOL, INT, LIST, STRING, Option
 from pykvd.common.methods import TXN
 from pykvd.pb import kv_pb2 as kvpb

@@ -11,8 +11,8 @@ from pykvctl.connection.dialling import reason_of
 from pykvctl.connection.endpoints import parse_endpoint
 from pykvctl.connection.transport import FlagStream
 from pykvctl.errors import RequestError, UnreachedError
+from pykvd.client.core.steps import Open, Plan, Receive, Send, Step
 from pykvd.client.errors import EtcdError, NoLeader
-from pykvd.client.steps import Open, Plan, Receive, Send, Step
 from pykvd.client.transport import CallError
 from pykvd.common.status import Code
 

@@ -17,12 +17,12 @@ from pykvctl.connection.endpoints import Endpoint, parse_endpoint
 from pykvctl.connection.transport import FlagTransport, uses_tls
 from pykvctl.errors import CommandError, RequestError
 from pykvctl.options.global_flags import GlobalFlags
-from pykvd.client.arguments import MAX_REQUEST_BYTES, MAX_SECONDS
-from pykvd.client.engine import Engine, later_message
+from pykvd.client.core.engine import Engine, later_message
+from pykvd.client.core.pool import Pool
+from pykvd.client.core.steps import Plan, Send
 from pykvd.client.errors import EtcdError
-from pykvd.client.pool import Pool
-from pykvd.client.requests import puts_of, ttl_of
-from pykvd.client.steps import Plan, Send
+from pykvd.client.inputs.arguments import MAX_REQUEST_BYTES, MAX_SECONDS
+from pykvd.client.inputs.requests import puts_of, ttl_of
 from pykvd.client.sync.runner import Runner
 from pykvd.client.transport import CallError, Metadata, decode
 from pykvd.client.wire.proxy import Router
@@ -126,7 +126,7 @@ class Client:
     def transports(self) -> "list[AsyncTransport]":
         """The transports of the endpoints; raises CommandError for invalid endpoints."""
         from pykvctl.connection.tls import tls_settings  # noqa: PLC0415
-        from pykvd.client.settings import locate  # noqa: PLC0415  # seldom used
+        from pykvd.client.inputs.settings import locate  # noqa: PLC0415  # seldom used
         from pykvd.client.wire.asynchronous import AsyncioTransport  # noqa: PLC0415
 
         tls = tls_settings(self.flags)
@@ -185,7 +185,7 @@ class Client:
                 text = f"trying to send message larger than max ({size} vs. {self._send_limit})"
                 raise RequestError("ResourceExhausted", text)
             if any(map(ttl_of, puts_of(request))):
-                from pykvd.client import expiring  # noqa: PLC0415  # slow to import
+                from pykvd.client.services import expiring  # noqa: PLC0415  # slow to import
 
                 plan = expiring.write(self.engine, method, request, timeout)
             else:
@@ -237,7 +237,7 @@ class Client:
         self, lease_id: int, timeout_s: float | None, left_s: float = math.inf
     ) -> rpc.LeaseKeepAliveResponse:
         """Renew a lease that ends in `left_s`; the TTL is 0 if it is gone. Raises RequestError."""
-        from pykvd.client.leases import keep_alive  # noqa: PLC0415  # slow to import, and seldom used
+        from pykvd.client.services.leases import keep_alive  # noqa: PLC0415  # slow to import, and seldom used
 
         timeout = seconds(timeout_s)
         renewed = keep_alive(self.engine, lease_id, timeout, left_s)

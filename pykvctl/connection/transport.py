@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING
 
 from pykvctl.connection.dialling import reworded
 from pykvctl.errors import CommandError
-from pykvd.client.arguments import MAX_SECONDS
 from pykvd.client.errors import NoSpace
+from pykvd.client.inputs.arguments import MAX_SECONDS
 from pykvd.client.transport import CallError
 from pykvd.client.wire.limits import Times
 from pykvd.common.gotext.durations import SECOND

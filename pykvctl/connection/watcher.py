@@ -8,8 +8,8 @@ from typing import Self
 from pykvctl.connection.client import Client
 from pykvctl.errors import RequestError
 from pykvd.client.errors import Compacted, FutureRevision, NoLeader
+from pykvd.client.services.watching import BaseWatcher, Progress
 from pykvd.client.transport import CallError
-from pykvd.client.watching import BaseWatcher, Progress
 from pykvd.pb import rpc_pb2 as rpc
 
 

@@ -12,12 +12,12 @@ from functools import partial
 from pykvctl.connection.client import Client
 from pykvctl.errors import CommandError, RequestError
 from pykvctl.terminal.interrupts import LOOK_UP_S, interruptible, uninterrupted
+from pykvd.client.core.steps import Plan
 from pykvd.client.errors import PermissionDenied, SessionExpired
-from pykvd.client.leases import Keeper
 from pykvd.client.recipes.election import Candidacy, Observation
 from pykvd.client.recipes.session import Session
 from pykvd.client.recipes.waiting import first_created, until_deleted
-from pykvd.client.steps import Plan
+from pykvd.client.services.leases import Keeper
 from pykvd.client.sync.lease import Lease
 from pykvd.client.sync.renewing import Renewer
 from pykvd.common.methods import LEASE_GRANT, RANGE, TXN

@@ -13,7 +13,7 @@ from typing import Any
 from pykvd.backup.rebuilding import Progress, read_through, rebuild
 from pykvd.backup.restore_point import INEXACT, Moment, Restored, no_progress, rebuild_moment
 from pykvd.backup.selection import Selection, selected
-from pykvd.client.requests import span
+from pykvd.client.inputs.requests import span
 from pykvd.config.backup import Keep
 from pykvd.config.urls import parse_members
 from pykvd.offline.restore import Target, make_member, restored_cluster_id

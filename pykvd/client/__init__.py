@@ -12,7 +12,8 @@ with Client("127.0.0.1:2379") as client:
 It works with pykvd and with etcd. Both clients have the same methods; those of `AsyncClient` are
 awaited. Failures are the exceptions of `pykvd.client.errors`. `docs/client.md` is the guide.
 
-Inside, `engine` and related modules decide what to send, without any I/O; `sync` and `aio` send it.
+Inside, `inputs` checks arguments. `services` and `core` decide what to send, without any I/O, and
+`sync` and `aio` send it. `runtime` has the threads and the handling of forks.
 `transport` is the interface of transports, and `wire` implements it on sockets.
 """
 

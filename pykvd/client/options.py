@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, TypedDict
 
 if TYPE_CHECKING:
-    from pykvd.client.requests import SortBy
+    from pykvd.client.inputs.requests import SortBy
 
 
 class RangeOptions(TypedDict, total=False):

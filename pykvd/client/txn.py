@@ -15,16 +15,19 @@ import copy
 import warnings
 from typing import TYPE_CHECKING, Any, Final, Self, overload
 
-from pykvd.client import arguments, errors, expiring, methods, requests
-from pykvd.client.steps import mapped
+from pykvd.client import errors
+from pykvd.client.core import methods
+from pykvd.client.core.steps import mapped
+from pykvd.client.inputs import arguments, requests
+from pykvd.client.services import expiring
 from pykvd.client.values import TxnResult
 from pykvd.pb import rpc_pb2 as rpc
 
 if TYPE_CHECKING:
-    from pykvd.client.arguments import Data, HasId
-    from pykvd.client.engine import Engine
-    from pykvd.client.requests import SortBy
-    from pykvd.client.steps import Plan
+    from pykvd.client.core.engine import Engine
+    from pykvd.client.core.steps import Plan
+    from pykvd.client.inputs.arguments import Data, HasId
+    from pykvd.client.inputs.requests import SortBy
 
 Condition = rpc.Compare
 """A comparison, as `version(key) == 0` makes it."""

@@ -5,8 +5,9 @@ from __future__ import annotations
 import asyncio
 from typing import TYPE_CHECKING, Any, Unpack
 
-from pykvd.client import AsyncClient, arguments
+from pykvd.client import AsyncClient
 from pykvd.client.aio.starting import AwaitableContext
+from pykvd.client.inputs import arguments
 from pykvd.client.wire.asynchronous import AsyncioTransport
 from pykvd.client.wire.endpoint import Endpoint
 from pykvd.common import clocks

@@ -13,9 +13,9 @@ from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple, TypeAlias
 
-from pykvd.client import arguments
-from pykvd.client.log import logger
-from pykvd.client.threads import make_thread
+from pykvd.client.inputs import arguments
+from pykvd.client.runtime.log import logger
+from pykvd.client.runtime.threads import make_thread
 from pykvd.common import clocks
 from pykvd.common.held import Holder
 from pykvd.common.hints import with_hint

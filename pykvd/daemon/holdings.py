@@ -16,8 +16,8 @@ from collections import deque
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
-from pykvd.client.forking import Owner, PerProcess
-from pykvd.client.log import logger
+from pykvd.client.runtime.forking import Owner, PerProcess
+from pykvd.client.runtime.log import logger
 from pykvd.common.forks import close_in_forks
 from pykvd.common.formats import DAEMON_HOLDINGS
 

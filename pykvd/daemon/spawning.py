@@ -10,7 +10,7 @@ import sys
 import time
 from contextlib import suppress
 
-from pykvd.client.threads import make_thread
+from pykvd.client.runtime.threads import make_thread
 from pykvd.daemon.protocol import OpenError
 
 #: Seconds between checks of whether a child has ended.

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, TypedDict, Unpack
 
-from pykvd.client import Client, arguments
+from pykvd.client import Client
+from pykvd.client.inputs import arguments
 from pykvd.client.wire.blocking import BlockingTransport
 from pykvd.client.wire.endpoint import Endpoint
 from pykvd.daemon.attachment import START_TIMEOUT_S, Attachment
@@ -13,7 +14,7 @@ from pykvd.daemon.protocol import stored_settings
 if TYPE_CHECKING:
     import os
 
-    from pykvd.client.engine import Engine
+    from pykvd.client.core.engine import Engine
     from pykvd.client.wire.shared import Connection
     from pykvd.config import Config
 

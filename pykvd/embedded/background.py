@@ -134,7 +134,8 @@ class BackgroundServer:
     def client(self) -> Client:
         """A client in this process: no socket, the same checks. It outlives restarts."""
         transport = self.transport()
-        from pykvd.client import Client, arguments  # noqa: PLC0415 - servers run without it
+        from pykvd.client import Client  # noqa: PLC0415 - servers run without it
+        from pykvd.client.inputs import arguments  # noqa: PLC0415 - servers run without it
 
         limit = arguments.request_limit(self.config.max_request_bytes)
         return Client(transport=transport, max_request_bytes=limit)

@@ -187,7 +187,8 @@ class BackgroundCluster:
 
     def client(self) -> Client:
         """A client of all members, over sockets; `cluster[0].client()` reaches just one."""
-        from pykvd.client import Client, arguments  # noqa: PLC0415 - servers run without it
+        from pykvd.client import Client  # noqa: PLC0415 - servers run without it
+        from pykvd.client.inputs import arguments  # noqa: PLC0415 - servers run without it
 
         limit = arguments.request_limit(self.members[0].config.max_request_bytes)
         return Client(self.endpoints, max_request_bytes=limit)

@@ -161,7 +161,7 @@ class _Salvage:
             if key:
                 yield key, record.id.to_bytes(ID_BYTES), record.framed if is_sound else None
         self._note_gaps()
-        if unchecked and not self._remains.matches_seal:
+        if unchecked and not self._remains.matches_checksum:
             self._lose(
                 f"{unchecked} records of an older format have no checksums of their own: they are "
                 "kept, and any of them may be wrong"

@@ -25,7 +25,7 @@ from pykvd.proxy.upstream import credentials_of
 if TYPE_CHECKING:
     from collections.abc import Coroutine, Iterable
 
-    from pykvd.client.namespace import Namespace
+    from pykvd.client.core.namespace import Namespace
     from pykvd.client.transport import AsyncStream, Metadata
     from pykvd.proxy.upstream import Upstream
 

@@ -12,7 +12,7 @@ from pykvd.api.v3.decode import decode
 from pykvd.api.v3.lazy import HEALTH, HEALTH_WATCH
 from pykvd.api.v3.reflection import ReflectionService
 from pykvd.api.v3.tasks import CallTasks
-from pykvd.client.namespace import Namespace
+from pykvd.client.core.namespace import Namespace
 from pykvd.common import clocks, methods
 from pykvd.common.errors import Code, Failure, RpcError
 from pykvd.net.transport import Server as Listener

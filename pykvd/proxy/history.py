@@ -10,7 +10,7 @@ from pykvd.common.methods import QUOTA_LIST
 from pykvd.pb import pykvd_pb2 as pb
 
 if TYPE_CHECKING:
-    from pykvd.client.namespace import Namespace
+    from pykvd.client.core.namespace import Namespace
     from pykvd.client.transport import Metadata
     from pykvd.proxy.upstream import Answer, Upstream
 

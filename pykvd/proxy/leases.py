@@ -19,7 +19,7 @@ from pykvd.proxy.namespace import outside
 from pykvd.proxy.upstream import metadata_of, unreachable
 
 if TYPE_CHECKING:
-    from pykvd.client.namespace import Namespace
+    from pykvd.client.core.namespace import Namespace
     from pykvd.client.transport import AsyncStream as Sending
     from pykvd.client.transport import Metadata
     from pykvd.net.transport import AsyncStream

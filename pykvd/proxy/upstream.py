@@ -8,9 +8,9 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Final, cast
 
 from pykvd.api.v3.access import GATEWAY
-from pykvd.client import health, retry
-from pykvd.client.pool import Pool
-from pykvd.client.settings import locate
+from pykvd.client.core import health, retry
+from pykvd.client.core.pool import Pool
+from pykvd.client.inputs.settings import locate
 from pykvd.client.transport import CallError, Metadata
 from pykvd.client.wire.asynchronous import AsyncioTransport
 from pykvd.common import clocks
@@ -22,7 +22,7 @@ from pykvd.net.transport.client_connection import DEFAULT_LIMITS
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
 
-    from pykvd.client.steps import Send
+    from pykvd.client.core.steps import Send
     from pykvd.client.transport import AsyncStream
     from pykvd.client.wire.limits import Times
     from pykvd.client.wire.tls import TLS

@@ -15,7 +15,7 @@ from pykvd.proxy.feeds import Batch, Feed, Feeds, not_resumed
 from pykvd.proxy.upstream import metadata_of
 
 if TYPE_CHECKING:
-    from pykvd.client.namespace import Namespace
+    from pykvd.client.core.namespace import Namespace
     from pykvd.net.transport import Stream, StreamReceiver
     from pykvd.proxy.upstream import Upstream
 

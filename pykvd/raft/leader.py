@@ -133,7 +133,7 @@ class Leader(RoleState):
     def _handle_append_response(self, message: Message) -> None:
         if self.peers.handle_append_response(message):
             self._maybe_commit()
-            self._maybe_hand_over(message.sender)
+            self._maybe_transfer(message.sender)
 
     def has_work(self) -> bool:
         """Whether there are messages to make for the peers, or reads to begin."""
@@ -271,9 +271,9 @@ class Leader(RoleState):
         self.transferee = target
         raft.election_elapsed = 0
         self.peers.send_all(target)
-        self._maybe_hand_over(target)
+        self._maybe_transfer(target)
 
-    def _maybe_hand_over(self, peer: int) -> None:
+    def _maybe_transfer(self, peer: int) -> None:
         if peer == self.transferee != NONE and self.peers.match(peer) == self.raft.log.last_index:
             self.raft.logger.info("%x asks %x to campaign", self.raft.id, peer)
             self._send_timeout_now(peer)

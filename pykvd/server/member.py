@@ -65,7 +65,7 @@ class Server:
         timeout: float | None = None,
     ) -> None:
         if timeout is not None:
-            from pykvd.client.arguments import seconds  # noqa: PLC0415 - servers run without it
+            from pykvd.client.inputs.arguments import seconds  # noqa: PLC0415 - servers run without it
 
             seconds("timeout", timeout)
         self.timeout = timeout
@@ -189,7 +189,8 @@ class Server:
 
     def client(self) -> AsyncClient:
         """A client in this process and on this loop: no socket, the same checks."""
-        from pykvd.client import AsyncClient, arguments  # noqa: PLC0415 - servers run without it
+        from pykvd.client import AsyncClient  # noqa: PLC0415 - servers run without it
+        from pykvd.client.inputs import arguments  # noqa: PLC0415 - servers run without it
         from pykvd.server.loop_transport import LoopTransport  # noqa: PLC0415
 
         limit = arguments.request_limit(self.config.max_request_bytes)

@@ -183,7 +183,7 @@ class RunningMember:
                     await self.services.watch.report_progress()
         self._refusing.close()
         if node:
-            await node.hand_over.resign()
+            await node.leader_transfer.resign()
             seconds = node.local.config.request_timeout if grace is None else grace
             await asyncio.gather(*(drain(seconds) for drain in self._draining))
             if self.maintenance:
@@ -333,7 +333,7 @@ class RunningMember:
             self.services, max_message_bytes=message_bytes(self._config.max_request_bytes)
         )
         self._refusing.callback(self.in_process.close)
-        self._closing.push_async_callback(_seal, self.in_process)
+        self._closing.push_async_callback(_refuse_posts, self.in_process)
 
     # Helpers of the phases
 
@@ -415,8 +415,8 @@ class RunningMember:
         return await listen(self._config, listener, urls, self._tls and self._tls.clients)
 
 
-async def _seal(in_process: InProcessServices) -> None:
-    in_process.seal()
+async def _refuse_posts(in_process: InProcessServices) -> None:
+    in_process.refuse_posts()
     await asyncio.sleep(0)  # runs the calls that other threads posted before
 
 

@@ -85,7 +85,7 @@ def make_autopilot(node: Node, config: Config, tls: TlsClient | None) -> Autopil
         raft=node.raft,
         reconfigurer=node.reconfigurer,
         leadership=node.leadership,
-        hand_over=node.hand_over,
+        leader_transfer=node.leader_transfer,
     )
 
 

@@ -2,7 +2,20 @@
 
 #: Private names that have changed, such as {"pykvd.daemon.users": "pykvd.daemon.callers"}. The
 #: words are replaced in the old tests, which then run as before.
-RENAMED: dict[str, str] = {}
+RENAMED: dict[str, str] = {
+    "pykvd.client.cancellation": "pykvd.client.services.cancellation",
+    "pykvd.client.engine": "pykvd.client.core.engine",
+    "pykvd.client.methods": "pykvd.client.core.methods",
+    "pykvd.client.paging": "pykvd.client.services.paging",
+    "pykvd.client.pool": "pykvd.client.core.pool",
+    "pykvd.client.requests": "pykvd.client.inputs.requests",
+    "pykvd.client.retry": "pykvd.client.core.retry",
+    "pykvd.client.steps": "pykvd.client.core.steps",
+    "pykvd.client.watch_multiplexer": "pykvd.client.services.watch_multiplexer",
+    "pykvd.client.watching": "pykvd.client.services.watching",
+    "node.hand_over": "node.leader_transfer",
+    "SEALED_TABLES": "JOINT_TABLES",
+}
 
 #: Tests that must fail, each with its reason: `FILE::TEST`, `FILE::TEST[CASE]`, or a `FILE` that
 #: cannot be imported. If a program can notice the difference, docs/compatibility.md names it too.

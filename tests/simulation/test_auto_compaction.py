@@ -14,7 +14,7 @@ class WrittenEverySecond:
     """A leader whose revision is 1 plus the seconds that have passed; it plays all parts."""
 
     is_leader = True
-    filling = SimpleNamespace(active=False)
+    migration = SimpleNamespace(active=False)
 
     def __init__(self, scheduler: Scheduler) -> None:
         self._scheduler = scheduler

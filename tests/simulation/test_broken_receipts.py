@@ -2,7 +2,7 @@
 
 import pytest
 
-from pykvd.client import identity
+from pykvd.client.core import identity
 from pykvd.cluster.node.node import ApplyError
 from pykvd.store.apply.receipts import Receipts
 from tests.simulation.test_exactly_once import count
@@ -31,7 +31,7 @@ def new_sequence(ticket, writer, *rest):
         ("store.apply.receipts.Receipts.find", nothing, False, "twice|raised"),
         ("store.apply.receipts.Receipts.load", nothing, False, "twice|raised|another state"),
         ("store.apply.receipts.Receipts._drop_receipt", drop_without_trace, True, "twice"),
-        ("client.identity._envelope", new_sequence, False, "twice|raised"),
+        ("client.core.identity._envelope", new_sequence, False, "twice|raised"),
         ("store.apply.applier.Applier.end_unused", nothing, False, "pile up"),
     ],
 )

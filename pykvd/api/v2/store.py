@@ -304,7 +304,7 @@ class V2Store:
         if not self.local.is_leader:
             await asyncio.sleep(EXPIRY_WAIT)
         while lease in self.state.tree.leased:
-            if self._applier.filling.active:  # the source writes the expiry
+            if self._applier.migration.active:  # the source writes the expiry
                 await asyncio.sleep(EXPIRY_WAIT)
                 continue
             try:

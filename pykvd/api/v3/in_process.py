@@ -78,15 +78,15 @@ class InProcessServices:
         self._calls: dict[LocalCall, None] = {}
         self._streams: dict[LocalStream, None] = {}
         self._closed = False
-        self._sealed = False
-        self._sealing = threading.Lock()
+        self._refuses_posts = False
+        self._posting = threading.Lock()
 
     def post(self, step: Callable[[], None]) -> bool:
         """Run a step on the loop, from another thread; returns False if the server has ended."""
-        with self._sealing:
-            if not self._sealed:
+        with self._posting:
+            if not self._refuses_posts:
                 self.loop.call_soon_threadsafe(step)
-            return not self._sealed
+            return not self._refuses_posts
 
     def call(
         self,
@@ -161,11 +161,11 @@ class InProcessServices:
         for stream in list(self._streams):
             stream.refuse(Failure.STOPPED.error())
 
-    def seal(self) -> None:
+    def refuse_posts(self) -> None:
         """End all remaining calls. Steps posted before still run in the next loop iteration."""
         self.close()
         for call in list(self._calls):
             call.abandon()
             call.answered(Failure.STOPPED.error())
-        with self._sealing:
-            self._sealed = True
+        with self._posting:
+            self._refuses_posts = True

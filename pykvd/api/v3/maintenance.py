@@ -13,7 +13,7 @@ import lmdb
 from pykvd.api.v3.access import Access
 from pykvd.api.v3.decode import decode
 from pykvd.api.v3.hashing import hash_kv
-from pykvd.api.v3.migration import FILLING_NOTICE
+from pykvd.api.v3.migration import MIGRATION_NOTICE
 from pykvd.api.v3.tasks import CallTasks
 from pykvd.cluster.node.leader.leader_transfer import LeaderTransfer
 from pykvd.cluster.node.local_member import LocalMember
@@ -66,7 +66,7 @@ class MaintenanceService:
         committer: Committer,
         sweeper: Sweeper,
         compaction_hashes: CompactionHashes,
-        hand_over: LeaderTransfer,
+        leader_transfer: LeaderTransfer,
         scratch: Path,
         snapshot_format: str = "pykvd",
     ) -> None:
@@ -80,7 +80,7 @@ class MaintenanceService:
         self._committer = committer
         self._sweeper = sweeper
         self._compaction_hashes = compaction_hashes
-        self._hand_over = hand_over
+        self._leader_transfer = leader_transfer
         self._scratch = scratch
         self._snapshot_format = snapshot_format
         self._converting = asyncio.Lock()
@@ -147,8 +147,8 @@ class MaintenanceService:
             errors.append(f"memberID:{member} alarm:{_ALARM_NAMES.get(kind, kind)} ")
         if self._backend.altered:
             errors.append(CORRUPT_TEXT)
-        if self._applier.filling.active:
-            errors.append(FILLING_NOTICE)
+        if self._applier.migration.active:
+            errors.append(MIGRATION_NOTICE)
         return errors
 
     def defragment(self, call: Call, _payload: bytes) -> None:
@@ -229,7 +229,7 @@ class MaintenanceService:
         self._access.require_admin(call, "move_leader")
 
         async def work() -> None:
-            await self._hand_over.move_leader(request.targetID)
+            await self._leader_transfer.move_leader(request.targetID)
             call.reply(b"")
 
         self._tasks.run(call, work())

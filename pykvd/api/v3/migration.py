@@ -15,7 +15,7 @@ from pykvd.store.apply.applier import Applier
 from pykvd.store.apply.commands import Command
 
 #: What the log and the status say while the cluster is being filled.
-FILLING_NOTICE = (
+MIGRATION_NOTICE = (
     "being filled by migrate-from: no lease expiry and no automatic compaction "
     "until a client writes or renews a lease"
 )
@@ -42,9 +42,9 @@ class MigrationService:
         self._quota = quota
         self._access = access
         self._tasks = CallTasks()
-        self._filling = applier.filling
-        self._filling.changed = self._log_state
-        if self._filling.active:
+        self._migration = applier.migration
+        self._migration.changed = self._log_state
+        if self._migration.active:
             self._log_state()
 
     def unary(self) -> dict[str, UnaryHandler]:
@@ -71,7 +71,7 @@ class MigrationService:
 
     def _log_state(self) -> None:
         revision = self._applier.store.revision
-        if self._filling.active:
-            _log.warn(FILLING_NOTICE, revision=revision)
+        if self._migration.active:
+            _log.warn(MIGRATION_NOTICE, revision=revision)
         else:
             _log.info("the migration is over: leases expire again", revision=revision)

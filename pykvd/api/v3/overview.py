@@ -52,7 +52,7 @@ class OverviewService:
         *,
         event_log: EventLog,
         statistics_history: StatisticsHistory,
-        hand_over: LeaderTransfer,
+        leader_transfer: LeaderTransfer,
         status: Callable[[], bytes],
     ) -> None:
         self._local = local
@@ -61,7 +61,7 @@ class OverviewService:
         self._access = access
         self._event_log = event_log
         self._statistics_history = statistics_history
-        self._hand_over = hand_over
+        self._leader_transfer = leader_transfer
         self._status = status
         self._tasks = CallTasks()
         peers.serve(STATUS, self._answer)
@@ -159,7 +159,7 @@ class OverviewService:
     async def _lead(self, payload: bytes) -> bytes:
         if not self._local.is_leader:
             raise Failure.NO_LEADER.error()
-        await self._hand_over.move_leader(rpc.MoveLeaderRequest.FromString(payload).targetID)
+        await self._leader_transfer.move_leader(rpc.MoveLeaderRequest.FromString(payload).targetID)
         return b""
 
     def recent(self, call: Call, _payload: bytes) -> bytes:

@@ -96,7 +96,7 @@ def make_services(node: Node, config: Config, scratch: Path, quota: SpaceQuota) 
         access,
         event_log=node.event_log,
         statistics_history=node.statistics_history,
-        hand_over=node.hand_over,
+        leader_transfer=node.leader_transfer,
         status=maintenance.describe,
     )
     timeline = TimelineService(applier, reads, local.machine, access)
@@ -153,7 +153,7 @@ def make_maintenance(
         committer=node.committer,
         sweeper=node.sweeper,
         compaction_hashes=node.compaction_hashes,
-        hand_over=node.hand_over,
+        leader_transfer=node.leader_transfer,
         scratch=scratch,
         snapshot_format=snapshot_format,
     )

@@ -7,17 +7,18 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Self
 
-from pykvd.client import calls, quotas, requests
-from pykvd.client.forking import Owner
-from pykvd.client.snapshots import Snapshot
+from pykvd.client.inputs import requests
+from pykvd.client.runtime.forking import Owner
+from pykvd.client.services import calls, quotas
+from pykvd.client.services.snapshots import Snapshot
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
     from pykvd.client.aio.runner import Runner
-    from pykvd.client.arguments import Data
-    from pykvd.client.calls import AlarmKind, PermissionKind
-    from pykvd.client.engine import Engine
+    from pykvd.client.core.engine import Engine
+    from pykvd.client.inputs.arguments import Data
+    from pykvd.client.services.calls import AlarmKind, PermissionKind
     from pykvd.client.values import (
         Alarm,
         AuthStatus,

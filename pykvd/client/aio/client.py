@@ -6,7 +6,6 @@ import asyncio
 from functools import partial
 from typing import TYPE_CHECKING, Any, Self, TypeVar, Unpack, overload
 
-from pykvd.client import arguments, calls, counters, formats, leases, requests, settings
 from pykvd.client.aio import dialling, recipes, stm
 from pykvd.client.aio.admin import Auth, Cluster, Maintenance, Quotas
 from pykvd.client.aio.lease import Lease
@@ -14,26 +13,28 @@ from pykvd.client.aio.renewing import Renewer
 from pykvd.client.aio.runner import Runner
 from pykvd.client.aio.starting import AwaitableContext
 from pykvd.client.aio.watch import Watch
-from pykvd.client.engine import DEFAULT_TIMEOUT
+from pykvd.client.core.engine import DEFAULT_TIMEOUT
 from pykvd.client.errors import LeaseNotFound
+from pykvd.client.inputs import arguments, formats, requests, settings
 from pykvd.client.recipes.session import Session
 from pykvd.client.recipes.stm import Memory
+from pykvd.client.services import calls, counters, leases
+from pykvd.client.services.watching import Watcher
 from pykvd.client.txn import Draft, commit
-from pykvd.client.watching import Watcher
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping
 
     from pykvd.client.aio.leading import Term
     from pykvd.client.aio.live import Mirror, Registration
-    from pykvd.client.arguments import Data, HasId
-    from pykvd.client.engine import Engine
+    from pykvd.client.core.engine import Engine
+    from pykvd.client.core.steps import Plan
+    from pykvd.client.inputs.arguments import Data, HasId
+    from pykvd.client.inputs.requests import Skip
     from pykvd.client.options import RangeOptions
     from pykvd.client.recipes.blocks import OnLost
     from pykvd.client.recipes.mirror import OnChange
     from pykvd.client.recipes.stm import Isolation
-    from pykvd.client.requests import Skip
-    from pykvd.client.steps import Plan
     from pykvd.client.transport import AsyncTransport
     from pykvd.client.values import DeleteResult, KeyValue, PutResult, RangeResult, TxnResult
     from pykvd.client.wire.limits import Times
@@ -115,7 +116,7 @@ class AsyncClient:
         `options` are those of the constructor, and win over the variables. Raises ValueError with
         the name of a variable that is wrong.
         """
-        from pykvd.client.environment import client_arguments  # noqa: PLC0415 - starts sooner
+        from pykvd.client.inputs.environment import client_arguments  # noqa: PLC0415 - starts sooner
 
         return cls(**client_arguments(environ) | options)
 
@@ -125,7 +126,7 @@ class AsyncClient:
         It shares this client's connections and login; closing it does nothing. `cluster`,
         `maintenance`, `quotas`, `auth`, `leases` and `compact` still concern the whole cluster.
         """
-        from pykvd.client.view import in_namespace  # noqa: PLC0415 - starts sooner
+        from pykvd.client.core.view import in_namespace  # noqa: PLC0415 - starts sooner
 
         view = object.__new__(type(self))
         vars(view).update(vars(self), _engine=in_namespace(self._engine, prefix), _is_view=True)

@@ -5,16 +5,16 @@ from __future__ import annotations
 import contextlib
 from typing import TYPE_CHECKING, Self
 
-from pykvd.client import leases
 from pykvd.client.aio.turn import Turn, watched_exit
 from pykvd.client.errors import LeaseNotFound
-from pykvd.client.forking import Owner
+from pykvd.client.runtime.forking import Owner
+from pykvd.client.services import leases
 
 if TYPE_CHECKING:
     from pykvd.client.aio.renewing import Renewer
     from pykvd.client.aio.runner import Runner
-    from pykvd.client.engine import Engine
-    from pykvd.client.steps import Plan
+    from pykvd.client.core.engine import Engine
+    from pykvd.client.core.steps import Plan
     from pykvd.client.values import LeaseInfo
 
 

@@ -4,18 +4,18 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Protocol, Self, TypeVar
 
-from pykvd.client import arguments
 from pykvd.client.aio.turn import Turn, watched_exit
+from pykvd.client.inputs import arguments
 from pykvd.client.recipes.mirror import MirrorView
 from pykvd.client.recipes.registration import Registrar
 
 if TYPE_CHECKING:
     from pykvd.client.aio.lease import Lease
     from pykvd.client.aio.runner import Runner
-    from pykvd.client.arguments import Data
+    from pykvd.client.core.steps import Plan
+    from pykvd.client.inputs.arguments import Data
     from pykvd.client.recipes.mirror import Replica
     from pykvd.client.recipes.session import Session
-    from pykvd.client.steps import Plan
 
 V = TypeVar("V")
 

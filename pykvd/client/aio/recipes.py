@@ -8,8 +8,9 @@ from __future__ import annotations
 import contextlib
 from typing import TYPE_CHECKING, Any, Self
 
-from pykvd.client import arguments, errors
+from pykvd.client import errors
 from pykvd.client.aio.turn import Turn, watched_exit
+from pykvd.client.inputs import arguments
 from pykvd.client.recipes import barrier, claim, election, mutex, queue
 from pykvd.client.recipes.blocks import Block
 from pykvd.client.recipes.turns import Turns
@@ -19,11 +20,11 @@ if TYPE_CHECKING:
 
     from pykvd.client.aio.lease import Lease
     from pykvd.client.aio.runner import Runner
-    from pykvd.client.arguments import Data
-    from pykvd.client.engine import Engine
+    from pykvd.client.core.engine import Engine
+    from pykvd.client.core.steps import Plan
+    from pykvd.client.inputs.arguments import Data
     from pykvd.client.recipes.blocks import OnLost
     from pykvd.client.recipes.session import Session
-    from pykvd.client.steps import Plan
     from pykvd.client.txn import Condition
     from pykvd.client.values import KeyValue
 

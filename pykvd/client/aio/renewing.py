@@ -8,13 +8,13 @@ from typing import TYPE_CHECKING
 from weakref import WeakValueDictionary
 
 from pykvd.client.errors import ClientClosed
-from pykvd.client.forking import PerProcess
-from pykvd.client.leases import RENEWAL_MIN
+from pykvd.client.runtime.forking import PerProcess
+from pykvd.client.services.leases import RENEWAL_MIN
 
 if TYPE_CHECKING:
     from pykvd.client.aio.lease import Lease
     from pykvd.client.aio.runner import Runner
-    from pykvd.client.leases import Keeper
+    from pykvd.client.services.leases import Keeper
 
 
 class Renewer(PerProcess):

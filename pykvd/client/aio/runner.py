@@ -6,10 +6,7 @@ import asyncio
 import contextlib
 from typing import TYPE_CHECKING, Any, TypeVar, cast
 
-from pykvd.client.cancellation import CLOSE_TIMEOUT
-from pykvd.client.errors import ClientClosed, EtcdError
-from pykvd.client.forking import Owner, PerProcess
-from pykvd.client.steps import (
+from pykvd.client.core.steps import (
     Await,
     Detach,
     Finish,
@@ -20,6 +17,9 @@ from pykvd.client.steps import (
     Send,
     Step,
 )
+from pykvd.client.errors import ClientClosed, EtcdError
+from pykvd.client.runtime.forking import Owner, PerProcess
+from pykvd.client.services.cancellation import CLOSE_TIMEOUT
 from pykvd.client.transport import AsyncStream, CallError
 from pykvd.common import clocks
 from pykvd.common.shield import shield

@@ -8,7 +8,7 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
     from pykvd.client.aio.runner import Runner
-    from pykvd.client.arguments import Data, HasId
+    from pykvd.client.inputs.arguments import Data, HasId
     from pykvd.client.recipes.stm import Memory
 
 T = TypeVar("T")

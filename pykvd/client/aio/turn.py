@@ -12,8 +12,8 @@ from pykvd.client.recipes.turns import BaseTurn, R
 
 if TYPE_CHECKING:
     from pykvd.client.aio.runner import Runner
+    from pykvd.client.core.steps import Plan
     from pykvd.client.recipes.holding import Hold
-    from pykvd.client.steps import Plan
 
 T = TypeVar("T")
 

@@ -6,18 +6,18 @@ from functools import partial
 from typing import TYPE_CHECKING, Generic
 
 from pykvd.client import errors
-from pykvd.client.cancellation import bounded, finished, undo
+from pykvd.client.inputs.requests import range_request
 from pykvd.client.recipes.contender import ContenderKey, new_token
 from pykvd.client.recipes.keys import timed_keys
 from pykvd.client.recipes.session import L
 from pykvd.client.recipes.waiting import blocks, commit, only, read, until_deleted, until_put
-from pykvd.client.requests import range_request
+from pykvd.client.services.cancellation import bounded, finished, undo
 from pykvd.client.txn import Draft, create_revision, delete, mod_revision, put
 
 if TYPE_CHECKING:
-    from pykvd.client.engine import Engine
+    from pykvd.client.core.engine import Engine
+    from pykvd.client.core.steps import Plan
     from pykvd.client.recipes.session import Session
-    from pykvd.client.steps import Plan
     from pykvd.client.txn import Operation
     from pykvd.client.values import KeyValue
     from pykvd.pb import rpc_pb2 as rpc

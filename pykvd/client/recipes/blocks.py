@@ -5,11 +5,12 @@ from __future__ import annotations
 import warnings
 from typing import TYPE_CHECKING, Literal
 
-from pykvd.client import arguments, errors
+from pykvd.client import errors
+from pykvd.client.inputs import arguments
 
 if TYPE_CHECKING:
+    from pykvd.client.core.steps import Plan
     from pykvd.client.recipes.line import Line
-    from pykvd.client.steps import Plan
 
 OnLost = Literal["warn", "raise", "ignore"]
 

@@ -10,20 +10,22 @@ import math
 from functools import partial
 from typing import TYPE_CHECKING, Generic
 
-from pykvd.client import arguments, errors, leases, txn
-from pykvd.client.cancellation import bounded
-from pykvd.client.log import logger
+from pykvd.client import errors, txn
+from pykvd.client.inputs import arguments
 from pykvd.client.recipes.items import Items
 from pykvd.client.recipes.session import L
 from pykvd.client.recipes.waiting import commit
+from pykvd.client.runtime.log import logger
+from pykvd.client.services import leases
+from pykvd.client.services.cancellation import bounded
 from pykvd.client.txn import Draft, create_revision, delete, get, lease_of, mod_revision, put
 from pykvd.client.values import PutResult, RangeResult
 from pykvd.pb.writes_pb2 import WriteRequest
 
 if TYPE_CHECKING:
+    from pykvd.client.core.steps import Plan
     from pykvd.client.recipes.queue import BaseQueue
     from pykvd.client.recipes.session import Session
-    from pykvd.client.steps import Plan
     from pykvd.client.txn import Operation
     from pykvd.client.values import KeyValue, TxnResult
 

@@ -14,17 +14,17 @@ import os
 from typing import TYPE_CHECKING
 
 from pykvd.client import errors
-from pykvd.client.cancellation import bounded, finished
+from pykvd.client.inputs.requests import range_request
 from pykvd.client.recipes.waiting import commit, only, read
-from pykvd.client.requests import range_request
+from pykvd.client.services.cancellation import bounded, finished
 from pykvd.client.txn import Draft, create_revision, delete, get, mod_revision, put, value
 from pykvd.client.values import RangeResult
 from pykvd.pb import rpc_pb2 as rpc
 
 if TYPE_CHECKING:
-    from pykvd.client.engine import Engine
+    from pykvd.client.core.engine import Engine
+    from pykvd.client.core.steps import Plan
     from pykvd.client.recipes.line import Line
-    from pykvd.client.steps import Plan
     from pykvd.client.txn import Condition, Operation
     from pykvd.client.values import KeyValue, TxnResult
 

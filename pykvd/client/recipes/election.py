@@ -5,21 +5,21 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Generic
 
 from pykvd.client import errors
-from pykvd.client.cancellation import finished, undo
+from pykvd.client.inputs.requests import watch_request
 from pykvd.client.recipes import line
 from pykvd.client.recipes.contender import ContenderKey
 from pykvd.client.recipes.holding import Hold
 from pykvd.client.recipes.line import Line, find
 from pykvd.client.recipes.session import L
 from pykvd.client.recipes.waiting import only
-from pykvd.client.requests import watch_request
+from pykvd.client.services.cancellation import finished, undo
+from pykvd.client.services.watching import Watcher
 from pykvd.client.txn import never
-from pykvd.client.watching import Watcher
 
 if TYPE_CHECKING:
-    from pykvd.client.engine import Engine
+    from pykvd.client.core.engine import Engine
+    from pykvd.client.core.steps import Plan
     from pykvd.client.recipes.session import Session
-    from pykvd.client.steps import Plan
     from pykvd.client.txn import Condition
     from pykvd.client.values import KeyValue
 

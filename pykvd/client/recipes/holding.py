@@ -5,18 +5,19 @@ from __future__ import annotations
 import contextlib
 from typing import TYPE_CHECKING, Final, Generic
 
-from pykvd.client import errors, retry
-from pykvd.client.log import logger
+from pykvd.client import errors
+from pykvd.client.core import retry
+from pykvd.client.core.steps import Await
+from pykvd.client.inputs.requests import range_request, watch_request
 from pykvd.client.recipes.session import L
 from pykvd.client.recipes.waiting import read
-from pykvd.client.requests import range_request, watch_request
-from pykvd.client.steps import Await
-from pykvd.client.watching import Watcher
+from pykvd.client.runtime.log import logger
+from pykvd.client.services.watching import Watcher
 
 if TYPE_CHECKING:
+    from pykvd.client.core.steps import Plan
     from pykvd.client.recipes.contender import ContenderKey
     from pykvd.client.recipes.session import Session
-    from pykvd.client.steps import Plan
 
 SHORT_HOLD: Final = 0.1
 """Seconds before a lock's key is watched: most locks are released sooner, and cost no watch."""

@@ -11,10 +11,11 @@ from dataclasses import dataclass
 from functools import lru_cache
 from typing import TYPE_CHECKING, Final, NamedTuple, TypeVar
 
-from pykvd.client import errors, retry, txn
-from pykvd.client.cancellation import bounded
+from pykvd.client import errors, txn
+from pykvd.client.core import retry
+from pykvd.client.core.steps import Pause
 from pykvd.client.recipes.waiting import commit, until_put
-from pykvd.client.steps import Pause
+from pykvd.client.services.cancellation import bounded
 from pykvd.client.txn import Draft, get, mod_revision, nested
 from pykvd.client.values import RangeResult, TxnResult
 from pykvd.pb.writes_pb2 import WriteRequest
@@ -22,8 +23,8 @@ from pykvd.pb.writes_pb2 import WriteRequest
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from pykvd.client.engine import Engine
-    from pykvd.client.steps import Plan
+    from pykvd.client.core.engine import Engine
+    from pykvd.client.core.steps import Plan
     from pykvd.client.txn import Operation
     from pykvd.client.values import KeyValue
     from pykvd.pb import rpc_pb2 as rpc

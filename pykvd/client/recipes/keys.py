@@ -8,15 +8,15 @@ from itertools import count
 from typing import TYPE_CHECKING
 
 from pykvd.client import errors
+from pykvd.client.inputs.requests import range_request
 from pykvd.client.recipes.waiting import commit, only, read
-from pykvd.client.requests import range_request
 from pykvd.client.txn import Draft, delete, get, mod_revision, put, version
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-    from pykvd.client.engine import Engine
-    from pykvd.client.steps import Plan
+    from pykvd.client.core.engine import Engine
+    from pykvd.client.core.steps import Plan
     from pykvd.client.values import KeyValue
 
 SEQUENCE_DIGITS = 16

@@ -8,17 +8,19 @@ from __future__ import annotations
 import contextlib
 from typing import TYPE_CHECKING, Generic
 
-from pykvd.client import arguments, errors, retry
-from pykvd.client.log import logger
+from pykvd.client import errors
+from pykvd.client.core import retry
+from pykvd.client.core.steps import Await, Pause
+from pykvd.client.inputs import arguments
 from pykvd.client.recipes.election import Candidacy
 from pykvd.client.recipes.session import L
-from pykvd.client.steps import Await, Pause
+from pykvd.client.runtime.log import logger
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+    from pykvd.client.core.steps import Plan
     from pykvd.client.recipes.session import Session
-    from pykvd.client.steps import Plan
     from pykvd.client.txn import Condition
 
 

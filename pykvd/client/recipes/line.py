@@ -11,20 +11,21 @@ import contextlib
 import re
 from typing import TYPE_CHECKING
 
-from pykvd.client import errors, leases
-from pykvd.client.cancellation import bounded
-from pykvd.client.log import logger
+from pykvd.client import errors
+from pykvd.client.inputs.requests import watch_request
 from pykvd.client.recipes.waiting import blocks, only, read
-from pykvd.client.requests import watch_request
+from pykvd.client.runtime.log import logger
+from pykvd.client.services import leases
+from pykvd.client.services.cancellation import bounded
+from pykvd.client.services.watching import Watcher
 from pykvd.client.values import RangeResult
-from pykvd.client.watching import Watcher
 from pykvd.pb import rpc_pb2 as rpc
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from pykvd.client.engine import Engine
-    from pykvd.client.steps import Plan
+    from pykvd.client.core.engine import Engine
+    from pykvd.client.core.steps import Plan
     from pykvd.client.values import KeyValue
 
 #: Seconds after which a waiter logs the key that blocks it.

@@ -15,21 +15,24 @@ from collections.abc import Callable, Mapping
 from itertools import groupby
 from typing import TYPE_CHECKING, Any, Final, Generic, NamedTuple, TypeVar
 
-from pykvd.client import arguments, calls, errors, retry
-from pykvd.client.log import logger
-from pykvd.client.paging import FIRST_PAGE
+from pykvd.client import errors
+from pykvd.client.core import retry
+from pykvd.client.core.steps import Await
+from pykvd.client.inputs import arguments
+from pykvd.client.inputs.requests import range_request, watch_request
 from pykvd.client.recipes.waiting import commit
-from pykvd.client.requests import range_request, watch_request
-from pykvd.client.steps import Await
+from pykvd.client.runtime.log import logger
+from pykvd.client.services import calls
+from pykvd.client.services.paging import FIRST_PAGE
+from pykvd.client.services.watching import Watcher
 from pykvd.client.txn import Draft, get
 from pykvd.client.values import RangeResult
-from pykvd.client.watching import Watcher
 
 if TYPE_CHECKING:
     from collections.abc import ItemsView, Iterator, ValuesView
 
-    from pykvd.client.engine import Engine
-    from pykvd.client.steps import Plan, Signal
+    from pykvd.client.core.engine import Engine
+    from pykvd.client.core.steps import Plan, Signal
     from pykvd.client.transport import CallError
     from pykvd.client.values import Event, KeyValue
 

@@ -10,13 +10,14 @@ import os
 import socket
 from typing import TYPE_CHECKING, Generic
 
-from pykvd.client import errors, leases
-from pykvd.client.cancellation import finished, undo
+from pykvd.client import errors
 from pykvd.client.recipes.contender import ContenderKey, new_token
 from pykvd.client.recipes.holding import Hold
 from pykvd.client.recipes.line import Line, find
 from pykvd.client.recipes.session import L
 from pykvd.client.recipes.waiting import only
+from pykvd.client.services import leases
+from pykvd.client.services.cancellation import finished, undo
 from pykvd.client.txn import get, never
 from pykvd.client.values import RangeResult
 from pykvd.common.keyrange import prefix_end
@@ -24,8 +25,8 @@ from pykvd.pb import rpc_pb2 as rpc
 from pykvd.pb.writes_pb2 import WriteRequest
 
 if TYPE_CHECKING:
+    from pykvd.client.core.steps import Plan
     from pykvd.client.recipes.session import Session
-    from pykvd.client.steps import Plan
     from pykvd.client.txn import Condition
 
 

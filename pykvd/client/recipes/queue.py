@@ -13,20 +13,22 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from pykvd.client import arguments, errors, methods
-from pykvd.client.cancellation import finished
-from pykvd.client.identity import Extension
+from pykvd.client import errors
+from pykvd.client.core import methods
+from pykvd.client.core.identity import Extension
+from pykvd.client.inputs import arguments
+from pykvd.client.inputs.requests import range_request
 from pykvd.client.recipes.items import Items
 from pykvd.client.recipes.keys import create_next, create_unique
 from pykvd.client.recipes.waiting import commit, read
-from pykvd.client.requests import range_request
+from pykvd.client.services.cancellation import finished
 from pykvd.client.txn import Draft, create_revision, delete, put
 from pykvd.client.values import DeleteResult, KeyValue
 from pykvd.pb.writes_pb2 import WriteRequest
 
 if TYPE_CHECKING:
-    from pykvd.client.engine import Engine
-    from pykvd.client.steps import Plan
+    from pykvd.client.core.engine import Engine
+    from pykvd.client.core.steps import Plan
     from pykvd.client.values import TxnResult
 
 MAX_PRIORITY: Final = 65_535

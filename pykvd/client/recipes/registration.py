@@ -5,16 +5,18 @@ from __future__ import annotations
 import contextlib
 from typing import TYPE_CHECKING, Generic
 
-from pykvd.client import calls, errors, retry
-from pykvd.client.leases import RENEWALS
-from pykvd.client.log import logger
+from pykvd.client import errors
+from pykvd.client.core import retry
+from pykvd.client.core.steps import Await
+from pykvd.client.inputs.requests import put_request, range_request
 from pykvd.client.recipes.session import L
-from pykvd.client.requests import put_request, range_request
-from pykvd.client.steps import Await
+from pykvd.client.runtime.log import logger
+from pykvd.client.services import calls
+from pykvd.client.services.leases import RENEWALS
 
 if TYPE_CHECKING:
+    from pykvd.client.core.steps import Plan
     from pykvd.client.recipes.session import Session
-    from pykvd.client.steps import Plan
 
 
 class Registrar(Generic[L]):

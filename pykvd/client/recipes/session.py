@@ -6,15 +6,17 @@ import contextlib
 from functools import partial
 from typing import TYPE_CHECKING, Generic, Protocol, TypeVar
 
-from pykvd.client import arguments, errors, expiring, leases
-from pykvd.client.cancellation import bounded, undo
-from pykvd.client.requests import MAX_TTL
+from pykvd.client import errors
+from pykvd.client.inputs import arguments
+from pykvd.client.inputs.requests import MAX_TTL
+from pykvd.client.services import expiring, leases
+from pykvd.client.services.cancellation import bounded, undo
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from pykvd.client.engine import Engine
-    from pykvd.client.steps import Plan, Signal
+    from pykvd.client.core.engine import Engine
+    from pykvd.client.core.steps import Plan, Signal
     from pykvd.pb import rpc_pb2 as rpc
     from pykvd.pb.writes_pb2 import WriteRequest
 

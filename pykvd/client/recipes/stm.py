@@ -13,10 +13,11 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final, Literal, NamedTuple, get_args
 
-from pykvd.client import arguments, retry
+from pykvd.client.core import retry
+from pykvd.client.core.steps import Pause
+from pykvd.client.inputs import arguments
+from pykvd.client.inputs.requests import put_request
 from pykvd.client.recipes.waiting import only
-from pykvd.client.requests import put_request
-from pykvd.client.steps import Pause
 from pykvd.client.txn import Draft, commit, delete, get, mod_revision
 from pykvd.client.values import KeyValue, RangeResult, TxnResult
 from pykvd.pb import rpc_pb2 as rpc
@@ -24,9 +25,9 @@ from pykvd.pb import rpc_pb2 as rpc
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
 
-    from pykvd.client.arguments import Data, HasId
-    from pykvd.client.engine import Engine
-    from pykvd.client.steps import Plan
+    from pykvd.client.core.engine import Engine
+    from pykvd.client.core.steps import Plan
+    from pykvd.client.inputs.arguments import Data, HasId
 
 Isolation = Literal["serializable_snapshot", "serializable", "repeatable_reads", "read_committed"]
 """Which changes of other clients a run may see.

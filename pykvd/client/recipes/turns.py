@@ -8,12 +8,12 @@ from __future__ import annotations
 import weakref
 from typing import TYPE_CHECKING, Any, Generic, Protocol, TypeVar
 
-from pykvd.client.forking import Owner
+from pykvd.client.runtime.forking import Owner
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from pykvd.client.steps import Plan
+    from pykvd.client.core.steps import Plan
 
 
 class Recipe(Protocol):

@@ -4,17 +4,19 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from pykvd.client import errors, methods, requests
-from pykvd.client.cancellation import bounded
+from pykvd.client import errors
+from pykvd.client.core import methods
+from pykvd.client.inputs import requests
+from pykvd.client.services.cancellation import bounded
+from pykvd.client.services.watching import Watcher
 from pykvd.client.txn import txn_result
 from pykvd.client.values import KeyValue, RangeResult
-from pykvd.client.watching import Watcher
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from pykvd.client.engine import Engine
-    from pykvd.client.steps import Plan
+    from pykvd.client.core.engine import Engine
+    from pykvd.client.core.steps import Plan
     from pykvd.client.txn import Draft
     from pykvd.client.values import Event, TxnResult
     from pykvd.pb import rpc_pb2 as rpc

@@ -8,11 +8,13 @@ import threading
 from functools import partial
 from typing import TYPE_CHECKING, Any, Literal, Self, TypeVar, Unpack, overload
 
-from pykvd.client import arguments, calls, counters, formats, leases, requests, settings
-from pykvd.client.engine import DEFAULT_TIMEOUT
+from pykvd.client.core.engine import DEFAULT_TIMEOUT
 from pykvd.client.errors import LeaseNotFound
+from pykvd.client.inputs import arguments, formats, requests, settings
 from pykvd.client.recipes.session import Session
 from pykvd.client.recipes.stm import Memory
+from pykvd.client.services import calls, counters, leases
+from pykvd.client.services.watching import Watcher
 from pykvd.client.sync import dialling, recipes, stm
 from pykvd.client.sync.admin import Auth, Cluster, Maintenance, Quotas
 from pykvd.client.sync.lease import Lease
@@ -20,20 +22,19 @@ from pykvd.client.sync.renewing import Renewer
 from pykvd.client.sync.runner import Runner
 from pykvd.client.sync.watch import Watch
 from pykvd.client.txn import Draft, commit
-from pykvd.client.watching import Watcher
 from pykvd.client.wire.proxy import Router
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Mapping
 
-    from pykvd.client.arguments import Data, HasId
-    from pykvd.client.engine import Engine
+    from pykvd.client.core.engine import Engine
+    from pykvd.client.core.steps import Plan
+    from pykvd.client.inputs.arguments import Data, HasId
+    from pykvd.client.inputs.requests import Skip
     from pykvd.client.options import RangeOptions
     from pykvd.client.recipes.blocks import OnLost
     from pykvd.client.recipes.mirror import OnChange
     from pykvd.client.recipes.stm import Isolation
-    from pykvd.client.requests import Skip
-    from pykvd.client.steps import Plan
     from pykvd.client.sync.leading import Term
     from pykvd.client.sync.live import Mirror, Registration
     from pykvd.client.transport import Transport
@@ -120,7 +121,7 @@ class Client:
         `options` are those of the constructor, and win over the variables. Raises ValueError with
         the name of a variable that is wrong.
         """
-        from pykvd.client.environment import client_arguments  # noqa: PLC0415 - starts sooner
+        from pykvd.client.inputs.environment import client_arguments  # noqa: PLC0415 - starts sooner
 
         return cls(**client_arguments(environ) | options)
 
@@ -130,7 +131,7 @@ class Client:
         It shares this client's connections and login; closing it does nothing. `cluster`,
         `maintenance`, `quotas`, `auth`, `leases` and `compact` still concern the whole cluster.
         """
-        from pykvd.client.view import in_namespace  # noqa: PLC0415 - starts sooner
+        from pykvd.client.core.view import in_namespace  # noqa: PLC0415 - starts sooner
 
         view = object.__new__(type(self))
         vars(view).update(vars(self), _engine=in_namespace(self._engine, prefix), _is_view=True)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from pykvd.client import settings
+from pykvd.client.inputs import settings
 
 if TYPE_CHECKING:
     from collections.abc import Callable

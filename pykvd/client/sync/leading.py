@@ -12,7 +12,7 @@ from pykvd.client.sync.turn import Turn
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from pykvd.client.steps import Plan
+    from pykvd.client.core.steps import Plan
     from pykvd.client.sync.runner import Runner
 
 T = TypeVar("T")

@@ -7,14 +7,14 @@ from __future__ import annotations
 import contextlib
 from typing import TYPE_CHECKING, Self
 
-from pykvd.client import leases
 from pykvd.client.errors import LeaseNotFound
-from pykvd.client.forking import Owner
+from pykvd.client.runtime.forking import Owner
+from pykvd.client.services import leases
 from pykvd.client.sync.turn import Turn, watched_exit
 
 if TYPE_CHECKING:
-    from pykvd.client.engine import Engine
-    from pykvd.client.steps import Plan
+    from pykvd.client.core.engine import Engine
+    from pykvd.client.core.steps import Plan
     from pykvd.client.sync.renewing import Renewer
     from pykvd.client.sync.runner import Runner
     from pykvd.client.values import LeaseInfo

@@ -6,16 +6,16 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Protocol, Self, TypeVar
 
-from pykvd.client import arguments
+from pykvd.client.inputs import arguments
 from pykvd.client.recipes.mirror import MirrorView
 from pykvd.client.recipes.registration import Registrar
 from pykvd.client.sync.turn import Turn, watched_exit
 
 if TYPE_CHECKING:
-    from pykvd.client.arguments import Data
+    from pykvd.client.core.steps import Plan
+    from pykvd.client.inputs.arguments import Data
     from pykvd.client.recipes.mirror import Replica
     from pykvd.client.recipes.session import Session
-    from pykvd.client.steps import Plan
     from pykvd.client.sync.lease import Lease
     from pykvd.client.sync.runner import Runner
 

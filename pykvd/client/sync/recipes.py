@@ -10,7 +10,8 @@ from __future__ import annotations
 import contextlib
 from typing import TYPE_CHECKING, Any, Self
 
-from pykvd.client import arguments, errors
+from pykvd.client import errors
+from pykvd.client.inputs import arguments
 from pykvd.client.recipes import barrier, claim, election, mutex, queue
 from pykvd.client.recipes.blocks import Block
 from pykvd.client.recipes.turns import Turns
@@ -19,11 +20,11 @@ from pykvd.client.sync.turn import Turn, watched_exit
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from pykvd.client.arguments import Data
-    from pykvd.client.engine import Engine
+    from pykvd.client.core.engine import Engine
+    from pykvd.client.core.steps import Plan
+    from pykvd.client.inputs.arguments import Data
     from pykvd.client.recipes.blocks import OnLost
     from pykvd.client.recipes.session import Session
-    from pykvd.client.steps import Plan
     from pykvd.client.sync.lease import Lease
     from pykvd.client.sync.runner import Runner
     from pykvd.client.txn import Condition

@@ -7,13 +7,13 @@ import threading
 from typing import TYPE_CHECKING, Final
 from weakref import WeakValueDictionary
 
-from pykvd.client.cancellation import CLOSE_TIMEOUT
 from pykvd.client.errors import ClientClosed
-from pykvd.client.forking import PerProcess
-from pykvd.client.threads import make_thread
+from pykvd.client.runtime.forking import PerProcess
+from pykvd.client.runtime.threads import make_thread
+from pykvd.client.services.cancellation import CLOSE_TIMEOUT
 
 if TYPE_CHECKING:
-    from pykvd.client.leases import Keeper
+    from pykvd.client.services.leases import Keeper
     from pykvd.client.sync.lease import Lease
     from pykvd.client.sync.runner import Runner
 

@@ -8,10 +8,7 @@ import time
 from collections import deque
 from typing import TYPE_CHECKING, Final, TypeVar, cast
 
-from pykvd.client.cancellation import CLOSE_TIMEOUT
-from pykvd.client.errors import ClientClosed, EtcdError
-from pykvd.client.forking import Owner, PerProcess
-from pykvd.client.steps import (
+from pykvd.client.core.steps import (
     Await,
     Detach,
     Finish,
@@ -22,7 +19,10 @@ from pykvd.client.steps import (
     Send,
     Step,
 )
-from pykvd.client.threads import in_greenlet, make_thread
+from pykvd.client.errors import ClientClosed, EtcdError
+from pykvd.client.runtime.forking import Owner, PerProcess
+from pykvd.client.runtime.threads import in_greenlet, make_thread
+from pykvd.client.services.cancellation import CLOSE_TIMEOUT
 from pykvd.client.transport import CallError, Stream
 from pykvd.common import clocks
 

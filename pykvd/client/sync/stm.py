@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, TypeVar
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from pykvd.client.arguments import Data, HasId
+    from pykvd.client.inputs.arguments import Data, HasId
     from pykvd.client.recipes.stm import Memory
     from pykvd.client.sync.runner import Runner
 

@@ -11,19 +11,19 @@ import sys
 import threading
 from typing import TYPE_CHECKING, Any, TypeVar, cast
 
-from pykvd.client.cancellation import GRACE
+from pykvd.client.core.steps import Await, Pause, Receive
 from pykvd.client.errors import EtcdError
 from pykvd.client.recipes.turns import BaseTurn, R
-from pykvd.client.steps import Await, Pause, Receive
+from pykvd.client.runtime.threads import run_aside
+from pykvd.client.services.cancellation import GRACE
 from pykvd.client.sync.exits import if_exit_is_cut, watched_exit
 from pykvd.client.sync.runner import POLL
-from pykvd.client.threads import run_aside
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+    from pykvd.client.core.steps import Plan, Step
     from pykvd.client.recipes.holding import Hold
-    from pykvd.client.steps import Plan, Step
     from pykvd.client.sync.runner import Runner
 
 __all__ = ["Turn", "watched_exit"]

@@ -7,13 +7,14 @@ from __future__ import annotations
 from collections import deque
 from typing import TYPE_CHECKING, Self
 
-from pykvd.client import arguments, errors
+from pykvd.client import errors
 from pykvd.client.errors import ClientClosed
+from pykvd.client.inputs import arguments
 
 if TYPE_CHECKING:
+    from pykvd.client.services.watching import Watcher
     from pykvd.client.sync.runner import Runner
     from pykvd.client.values import Event
-    from pykvd.client.watching import Watcher
 
 
 class Watch:

@@ -9,7 +9,7 @@ from queue import Empty, SimpleQueue
 
 import grpc
 
-from pykvd.client.threads import in_greenlet
+from pykvd.client.runtime.threads import in_greenlet
 from pykvd.client.transport import CallError, Metadata
 from pykvd.client.wire.endpoint import Endpoint
 from pykvd.client.wire.limits import CLOSED, DEADLINE, Times

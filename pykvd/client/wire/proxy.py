@@ -9,8 +9,8 @@ import sys
 from functools import cache, partial
 from typing import TYPE_CHECKING
 
-from pykvd.client.log import logger
-from pykvd.client.threads import in_greenlet
+from pykvd.client.runtime.log import logger
+from pykvd.client.runtime.threads import in_greenlet
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping

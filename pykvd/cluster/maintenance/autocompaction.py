@@ -101,7 +101,7 @@ class AutoCompactor(PeriodicTask):
     async def _compact(self, revision: int) -> None:
         if revision <= max(0, self._applier.store.compact_revision) or not self._local.is_leader:
             return
-        if self._applier.filling.active:
+        if self._applier.migration.active:
             return  # migrate-from repeats the source's compactions
         mode = f"auto {self._mode} compaction"
         started = clocks.monotonic()

@@ -69,7 +69,7 @@ class Autopilot(PeriodicTask):
         raft: RawNode,
         reconfigurer: Reconfigurer,
         leadership: Leadership,
-        hand_over: LeaderTransfer,
+        leader_transfer: LeaderTransfer,
     ) -> None:
         super().__init__()
         self._local = local
@@ -79,7 +79,7 @@ class Autopilot(PeriodicTask):
         self._raft = raft
         self._reconfigurer = reconfigurer
         self._leadership = leadership
-        self._hand_over = hand_over
+        self._leader_transfer = leader_transfer
         self._tls = tls
         self._wants_vote = bool(config.join)
         self._policy = Policy(
@@ -196,14 +196,14 @@ class Autopilot(PeriodicTask):
         """Have the leader remove this member, if the others keep a majority. Raises RpcError."""
         if self._local.membership.members.keys() <= {self._local.member_id}:
             return
-        await self._hand_over.resign()
+        await self._leader_transfer.resign()
         if self._local.is_leader:
-            self._hand_over.stay()
+            self._leader_transfer.stay()
             raise RpcError(Code.FAILED_PRECONDITION, "pykvd: no other member can lead")
         try:
             await self._peers.ask_leader(LEAVE, self._local.member_id.to_bytes(8, "big"))
         except RpcError:
-            self._hand_over.stay()
+            self._leader_transfer.stay()
             raise
 
     async def _let_go(self, payload: bytes) -> bytes:

@@ -190,7 +190,7 @@ class RoomKeeper(PeriodicTask):
         """Compact the older `part` of the revisions, and wait until their pages are free."""
         oldest, used = max(1, self._store.compact_revision), self._backend.size_in_use
         revision = oldest + math.ceil(part * (self._store.revision - oldest))
-        if revision > oldest and not self._applier.filling.active:
+        if revision > oldest and not self._applier.migration.active:
             _log.info("compacting early, as space is short", revision=revision, size_in_use=used)
             self._sweeper.urgent = revision
             with suppress(RpcError):  # another member may have been first

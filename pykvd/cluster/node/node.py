@@ -217,7 +217,7 @@ class Node:
             applier.quotas, proposals.propose, lambda: local.keeps_leases
         )
         self.leadership = Leadership(local, driver, peers, storage, self.log, event_log.name)
-        self.hand_over = LeaderTransfer(
+        self.leader_transfer = LeaderTransfer(
             local, driver, proposals, self.leadership, self.lease_keeper
         )
         self.ticker = Ticker(local, driver, self.leadership, timings.loop_steps, self._tick)
@@ -308,7 +308,7 @@ class Node:
     async def stop(self) -> None:
         """Finish what was proposed, hand leadership over, write everything, close."""
         if not self.local.stopping:
-            await self.hand_over.resign()
+            await self.leader_transfer.resign()
             self.local.stopping = True
             self.sweeper.stop()
             # What is not applied stays in the log; a large write may wait for a leader for ever.

@@ -104,7 +104,7 @@ class Applier:
         self._writer = Writer(store, self.lessor)
         self.quotas = Quotas(store, header, self.cluster)
         self._quota_check = QuotaCheck(store, self.quotas)
-        self.filling = MigrationState(
+        self.migration = MigrationState(
             store,
             self.lessor,
             self.cluster,
@@ -129,7 +129,7 @@ class Applier:
             Command.PUBLISH: self._publish,
             Command.DOWNGRADE: self._downgrade,
             Command.LEVEL: self._raise_level,
-            Command.FILL: lambda request: self._begin(self.filling.fill(request)),
+            Command.FILL: lambda request: self._begin(self.migration.fill(request)),
             Command.QUOTA_SET: self.quotas.set,
             Command.QUOTA_DELETE: self.quotas.delete,
             Command.QUOTA_COUNT: self.quotas.count,
@@ -182,7 +182,7 @@ class Applier:
             int.from_bytes(key, "big") for key, _ in backend.table(REMOVED_TABLE)
         }
         self.cluster.load(meta)
-        self.filling.load(meta)
+        self.migration.load(meta)
         self.quotas.load(meta)
         self.receipts.load(meta)
         self.picker.forget()
@@ -221,8 +221,8 @@ class Applier:
             self._quota_check.unmetered = self._is_unmetered(caller)
         if self.auth.enabled and command in self._checks:
             self._checks[command](caller, request)
-        if self.filling.active and command is not Command.FILL:
-            return self.filling.run_other(command, request, caller, handler)
+        if self.migration.active and command is not Command.FILL:
+            return self.migration.run_other(command, request, caller, handler)
         return handler(request)
 
     def _with_header(self, work: Work[bytes]) -> Work[bytes]:
@@ -323,7 +323,7 @@ class Applier:
     def in_large_write(self) -> bool:
         """Whether the write in progress is known to be large (`large_writes.py`)."""
         is_large = max(self.store.changes, self._expected) > self.large_changes
-        return is_large and self.cluster.level >= Level.V0_3 and not self.filling.active
+        return is_large and self.cluster.level >= Level.V0_3 and not self.migration.active
 
     def _show(self) -> Work[None]:
         """End a write that was made in steps, so that its revision becomes visible."""
@@ -500,7 +500,7 @@ class Applier:
 
     def _raise_level(self, request: LevelRequest) -> bytes:
         response = self.cluster.raise_level(request)
-        self.filling.follow_level()
+        self.migration.follow_level()
         return response
 
     def _publish(self, request: rpc.Member) -> bytes:

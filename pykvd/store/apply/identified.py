@@ -52,7 +52,7 @@ def _pick(
     if applier.auth.enabled:
         check_permissions(applier.auth, caller, template)
     request = yield from applier.picker.pick(template, write.pick)
-    if applier.filling.active:
+    if applier.migration.active:
         applier.picker.forget()
     outcome = _start(applier, run, write, Command.TXN, request, caller, user)
     if isinstance(outcome, bytes):

@@ -29,8 +29,8 @@ from pykvd.store.mvcc.tables import LEASE, LEASE_ID, LEASE_TABLE, META_TABLE
 
 #: Table `meta`: the session, and the revision up to which the store is a copy. A release that does
 #: not know the entry leaves it in place, so it only counts at that revision.
-FILLING_KEY: Final = b"filling"
-FILLING: Final = Struct(">Qq")
+MIGRATION_KEY: Final = b"filling"
+MIGRATION_FORMAT: Final = Struct(">Qq")
 #: Table `meta`: followed by a number, a part of the next changes.
 _PART_KEY: Final = b"filling_part/"
 #: protobuf's limit for a message.
@@ -72,7 +72,9 @@ class MigrationState:
 
     def load(self, meta: Mapping[bytes, bytes]) -> None:
         """Read the table `meta` of a store that is loaded."""
-        self._session, self._marked = FILLING.unpack(meta.get(FILLING_KEY, bytes(FILLING.size)))
+        self._session, self._marked = MIGRATION_FORMAT.unpack(
+            meta.get(MIGRATION_KEY, bytes(MIGRATION_FORMAT.size))
+        )
         self._parts = [value for key, value in sorted(meta.items()) if key.startswith(_PART_KEY)]
         self.follow_level()
 
@@ -213,7 +215,7 @@ class MigrationState:
                 self._reset_lease(lease.id, lease.ttl)
         self._drop_parts()
         self._marked = 0
-        self._store.backend.set(META_TABLE, FILLING_KEY, None)
+        self._store.backend.set(META_TABLE, MIGRATION_KEY, None)
         self._activate(active=False)
 
     def _reset_lease(self, lease_id: int, ttl: int) -> None:
@@ -233,7 +235,9 @@ class MigrationState:
 
     def _save(self) -> None:
         self._marked = self._store.revision
-        self._store.backend.set(META_TABLE, FILLING_KEY, FILLING.pack(self._session, self._marked))
+        self._store.backend.set(
+            META_TABLE, MIGRATION_KEY, MIGRATION_FORMAT.pack(self._session, self._marked)
+        )
 
     def _drop_parts(self) -> None:
         for number in range(len(self._parts)):

@@ -8,9 +8,10 @@ from contextlib import suppress
 import pytest
 
 import pykvd
-from pykvd.client import PermissionDenied, delete, get, methods, put, value
+from pykvd.client import PermissionDenied, delete, get, put, value
+from pykvd.client.core import methods
+from pykvd.client.core.identity import Extension
 from pykvd.client.errors import InvalidArgument
-from pykvd.client.identity import Extension
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.pb.writes_pb2 import WriteRequest
 from tests.harness import running

@@ -12,7 +12,7 @@ import pytest
 
 from pykvd.client import AsyncClient, Client, Compacted, PermissionDenied, put
 from pykvd.client.errors import EtcdError
-from pykvd.client.watch_multiplexer import BACKLOG_BYTES
+from pykvd.client.services.watch_multiplexer import BACKLOG_BYTES
 from tests.harness import Server, frozen, wait_until
 
 if TYPE_CHECKING:

@@ -68,7 +68,7 @@ def test_a_kill_frees_what_is_held_and_nothing_else(path):
 
 
 DIES_BEFORE_THE_ANSWER = """
-from pykvd.client import expiring
+from pykvd.client.services import expiring
 
 def hold(*arguments, write=expiring.hold):
     yield from write(*arguments)

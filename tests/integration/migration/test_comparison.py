@@ -4,7 +4,8 @@ import pytest
 
 import pykvd
 from pykvctl.tasks.comparison import compare_keys
-from pykvd.client import AsyncClient, calls, paging, txn
+from pykvd.client import AsyncClient, txn
+from pykvd.client.services import calls, paging
 
 KEYS = [f"k{number:03}" for number in range(300)]
 VALUE = bytes(100)

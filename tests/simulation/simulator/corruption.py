@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, NamedTuple
 from pykvd.store.datadir.directory import Directory, State
 from pykvd.store.datadir.storage import StorageMismatchError
 from pykvd.store.mvcc.errors import StoreDamagedError
-from pykvd.store.mvcc.integrity.table_checksum import CHECKSUMS_KEY, SEALED_TABLES
+from pykvd.store.mvcc.integrity.table_checksum import CHECKSUMS_KEY, JOINT_TABLES
 from pykvd.store.mvcc.tables import META_TABLE, RECORD_TABLE
 from pykvd.store.wal import WalDamaged, WalNotFound
 from tests.simulation.simulator.emptied import begin_with_nothing
@@ -62,7 +62,7 @@ class _Found(NamedTuple):
         """What has a checksum in the format of `whole` (docs/guarantees.md)."""
         if any(each[:2] == (META_TABLE, CHECKSUMS_KEY) for each in whole.store):
             return self.store
-        return [each for each in self.store if each[0] in (RECORD_TABLE, *SEALED_TABLES)]
+        return [each for each in self.store if each[0] in (RECORD_TABLE, *JOINT_TABLES)]
 
     def lacks(self, whole: _Found) -> str:
         """What is missing although something in the directory proves that it was there."""

@@ -265,7 +265,7 @@ def _replace_without_a_plan(patch: pytest.MonkeyPatch) -> None:
 
 
 @fault("hung leader stays", "a leader whose log does not sync keeps leading")
-def _never_hand_over(patch: pytest.MonkeyPatch) -> None:
+def _never_transfer(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(Succession, "next_move", lambda *_: None)
 
 

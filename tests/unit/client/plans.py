@@ -3,7 +3,7 @@
 from collections.abc import Callable
 from typing import TypeVar
 
-from pykvd.client.steps import Await, Detach, Finish, Pause, Plan, Step
+from pykvd.client.core.steps import Await, Detach, Finish, Pause, Plan, Step
 
 T = TypeVar("T")
 

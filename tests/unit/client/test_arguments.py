@@ -3,7 +3,7 @@
 import pytest
 
 from pykvd.client import Client, create_revision, get, nested, put, value, version
-from pykvd.client.requests import span
+from pykvd.client.inputs.requests import span
 
 
 @pytest.fixture

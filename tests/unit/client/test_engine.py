@@ -6,10 +6,13 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from pykvd.client import calls, errors, leases, methods, requests
-from pykvd.client.engine import Engine
-from pykvd.client.pool import Pool
-from pykvd.client.steps import REQUIRE_LEADER, Open, Pause, Receive, Send, Step
+from pykvd.client import errors
+from pykvd.client.core import methods
+from pykvd.client.core.engine import Engine
+from pykvd.client.core.pool import Pool
+from pykvd.client.core.steps import REQUIRE_LEADER, Open, Pause, Receive, Send, Step
+from pykvd.client.inputs import requests
+from pykvd.client.services import calls, leases
 from pykvd.client.transport import CallError
 from pykvd.common.status import Code
 from pykvd.pb import rpc_pb2 as rpc
@@ -20,7 +23,7 @@ if TYPE_CHECKING:
 
     from google.protobuf.message import Message
 
-    from pykvd.client.methods import Method
+    from pykvd.client.core.methods import Method
 
 LOST = CallError(Code.UNAVAILABLE, "connection lost")
 REFUSED = CallError(Code.UNAVAILABLE, "nobody there", sent=False)

@@ -3,8 +3,8 @@
 import pytest
 
 from pykvd.client import errors
+from pykvd.client.core.retry import translate
 from pykvd.client.errors import BY_TEXT, EtcdError, from_status
-from pykvd.client.retry import translate
 from pykvd.client.transport import CallError
 from pykvd.common.errors import Failure
 from pykvd.common.status import Code

@@ -5,12 +5,13 @@ import threading
 
 import pytest
 
-from pykvd.client import errors, methods
+from pykvd.client import errors
 from pykvd.client.aio import runner as aio
-from pykvd.client.engine import Engine
-from pykvd.client.leases import Keeper
-from pykvd.client.pool import PROBE_TIMEOUT, REST_MAX, Pool
-from pykvd.client.steps import REQUIRE_LEADER, Detach, Open, Pause, Send
+from pykvd.client.core import methods
+from pykvd.client.core.engine import Engine
+from pykvd.client.core.pool import PROBE_TIMEOUT, REST_MAX, Pool
+from pykvd.client.core.steps import REQUIRE_LEADER, Detach, Open, Pause, Send
+from pykvd.client.services.leases import Keeper
 from pykvd.client.sync import runner as sync
 from pykvd.client.transport import CallError
 from pykvd.common.status import Code

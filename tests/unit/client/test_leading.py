@@ -4,8 +4,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from pykvd.client.engine import Engine
-from pykvd.client.pool import Pool
+from pykvd.client.core.engine import Engine
+from pykvd.client.core.pool import Pool
 from pykvd.client.recipes.leading import Leadership
 from pykvd.client.recipes.session import Session
 from tests.unit.client.plans import Clock, play

@@ -2,7 +2,7 @@
 
 import pytest
 
-from pykvd.client.paging import turn_page
+from pykvd.client.services.paging import turn_page
 from pykvd.pb.kv_pb2 import KeyValue
 from pykvd.pb.rpc_pb2 import RangeRequest
 

@@ -3,7 +3,7 @@
 from hypothesis import given
 from hypothesis import strategies as st
 
-from pykvd.client.pool import REST_MAX, REST_MIN, Pool
+from pykvd.client.core.pool import REST_MAX, REST_MIN, Pool
 
 
 def test_round_robin() -> None:

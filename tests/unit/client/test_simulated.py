@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from pykvd.client import AsyncClient, EtcdError, LeaseLost, Unavailable, put
-from pykvd.client.cancellation import GRACE
+from pykvd.client.services.cancellation import GRACE
 from tests.harness.models import new_seed
 from tests.unit.client.simulated.network import Faults
 from tests.unit.client.simulated.world import MEMBERS, Interrupted, World

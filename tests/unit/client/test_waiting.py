@@ -6,10 +6,10 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from pykvd.client.engine import Engine
-from pykvd.client.pool import Pool
+from pykvd.client.core.engine import Engine
+from pykvd.client.core.pool import Pool
+from pykvd.client.core.steps import Open, Receive, Send, Step
 from pykvd.client.recipes.waiting import until_deleted, until_put
-from pykvd.client.steps import Open, Receive, Send, Step
 from pykvd.pb import kv_pb2
 from pykvd.pb import rpc_pb2 as rpc
 from tests.unit.client.plans import Clock, play

@@ -10,13 +10,14 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from pykvd.client import errors, watch_multiplexer
-from pykvd.client.engine import Engine
-from pykvd.client.pool import Pool
-from pykvd.client.requests import watch_request
-from pykvd.client.steps import Await, Detach, Open, Receive, Step
+from pykvd.client import errors
+from pykvd.client.core.engine import Engine
+from pykvd.client.core.pool import Pool
+from pykvd.client.core.steps import Await, Detach, Open, Receive, Step
+from pykvd.client.inputs.requests import watch_request
+from pykvd.client.services import watch_multiplexer
+from pykvd.client.services.watching import Watcher
 from pykvd.client.transport import CallError
-from pykvd.client.watching import Watcher
 from pykvd.common.status import Code
 from pykvd.pb import kv_pb2
 from pykvd.pb import rpc_pb2 as rpc

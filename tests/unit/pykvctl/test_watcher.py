@@ -4,8 +4,8 @@ from typing import cast
 
 from pykvctl.connection.client import Client
 from pykvctl.connection.watcher import Watch, WatchUpdate
-from pykvd.client.engine import Engine
-from pykvd.client.pool import Pool
+from pykvd.client.core.engine import Engine
+from pykvd.client.core.pool import Pool
 from pykvd.pb import kv_pb2 as kvpb
 from pykvd.pb import rpc_pb2 as rpc
 

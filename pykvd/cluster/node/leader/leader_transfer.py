@@ -13,7 +13,7 @@ from pykvd.common.logs import get_logger
 from pykvd.store.apply.commands import Command
 
 #: Seconds that a stopping leader waits for another member to take over.
-HAND_OVER_S = 0.5
+RESIGN_S = 0.5
 
 _log = get_logger("node")
 
@@ -62,7 +62,7 @@ class LeaderTransfer:
         if local.stopping or local.removed or self._deserted or not local.is_leader:
             return
         try:
-            async with asyncio.timeout(None if local.alone else HAND_OVER_S):
+            async with asyncio.timeout(None if local.alone else RESIGN_S):
                 # The checkpoint overtakes the backlog, which no other member could take over.
                 while local.alone and self._proposals.queued:  # noqa: ASYNC110 - seldom, and short
                     await asyncio.sleep(self._pause)

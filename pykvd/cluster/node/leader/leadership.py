@@ -139,9 +139,9 @@ class Leadership:
             failed = {each for each, at in self._led.items() if now - at < PAUSE * self._timeout}
             self._succession = Succession(self._local.member_id, self._timeout, failed)
         if move := self._succession.next_move(self._report(), answered, len(voters), now):
-            self._hand_over(move)
+            self._transfer(move)
 
-    def _hand_over(self, move: Move) -> None:
+    def _transfer(self, move: Move) -> None:
         log = _log.info if move.reason is Reason.PRIORITY else _log.warn
         log(f"handing leadership to {self._name(move.to)}", reason=move.reason.value)
         self._raft.transfer_leader(move.to)

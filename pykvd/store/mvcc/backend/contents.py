@@ -2,7 +2,7 @@
 
 Every access to the file's content goes through here, in a transaction of the caller. A file gets
 the checksums of format 3 in the commit that gives it that number. Its older records keep what they
-have, the seal of all records, until a defragmentation writes them anew.
+have, one checksum for all of them, until a defragmentation writes them anew.
 """
 
 from __future__ import annotations
@@ -26,20 +26,20 @@ from pykvd.store.mvcc.integrity.record_checksum import (
 from pykvd.store.mvcc.integrity.store_checksum import (
     NO_DIGEST,
     RECORDS_DIFFER,
-    SEAL_KEY,
     STEP_BYTES,
     STEP_RECORDS,
+    STORE_CHECKSUM_KEY,
     StoreChecksum,
-    stored_seal,
+    stored_checksum,
 )
 from pykvd.store.mvcc.integrity.table_checksum import (
     CHECKSUMS_KEY,
-    SEALED_TABLES,
-    TABLE_SEAL_KEY,
+    JOINT_CHECKSUM_KEY,
+    JOINT_TABLES,
     Checksums,
     TableCheck,
-    resealed,
-    stored_table_seal,
+    joint_checksum,
+    stored_joint_checksum,
     table_differs,
     table_sum,
 )
@@ -68,7 +68,9 @@ PUT_SLICE = 200
 #: LMDB's errors for pages that make no sense.
 BAD_PAGES = (lmdb.CorruptedError, lmdb.PageNotFoundError, lmdb.IncompatibleError)
 #: The entries of `meta` that describe this file alone, and that no caller writes.
-_OWN_KEYS = frozenset((META_TABLE, key) for key in (SEAL_KEY, TABLE_SEAL_KEY, CHECKSUMS_KEY))
+_OWN_KEYS = frozenset(
+    (META_TABLE, key) for key in (STORE_CHECKSUM_KEY, JOINT_CHECKSUM_KEY, CHECKSUMS_KEY)
+)
 
 
 class Records(NamedTuple):
@@ -260,18 +262,18 @@ class Contents:
 
     # Checking what is not asked for
 
-    def seal(self, txn: Transaction) -> StoreChecksum | None:
-        """The seal that all records should have; None if a release without seals wrote last."""
-        meta = self._meta(txn, SEAL_KEY, DIGEST_KEY, CHECKSUMS_KEY)
-        seal = stored_seal(meta, txn.stat(self._kv)["entries"])
-        if seal is None and CHECKSUMS_KEY in meta:
+    def store_checksum(self, txn: Transaction) -> StoreChecksum | None:
+        """The checksum that the records should have; None if a release without it wrote last."""
+        meta = self._meta(txn, STORE_CHECKSUM_KEY, DIGEST_KEY, CHECKSUMS_KEY)
+        checksum = stored_checksum(meta, txn.stat(self._kv)["entries"])
+        if checksum is None and CHECKSUMS_KEY in meta:
             raise self.damaged(RECORDS_DIFFER)
-        return seal
+        return checksum
 
     def sum_slice(
         self, txn: Transaction, first: int, last: int, limit: int
     ) -> tuple[StoreChecksum, int]:
-        """Check up to `limit` records from `first` on; their seal, and the id to continue with."""
+        """Check up to `limit` records from `first` on; their checksum, and the next id."""
         run = next(self.runs(txn, first, last, limit, STEP_BYTES), None)
         if run is None:
             return StoreChecksum(), last + 1
@@ -281,7 +283,7 @@ class Contents:
 
     def check_tables(self, txn: Transaction) -> Iterator[None]:
         """Check all small tables; yields after each step."""
-        check = TableCheck(self._meta(txn, CHECKSUMS_KEY, TABLE_SEAL_KEY, APPLIED_KEY))
+        check = TableCheck(self._meta(txn, CHECKSUMS_KEY, JOINT_CHECKSUM_KEY, APPLIED_KEY))
         for name in SMALL_TABLES:
             for part in self._parts(txn, name):
                 check.add(name, part)
@@ -303,57 +305,57 @@ class Contents:
     ) -> tuple[list[int], list[int]]:
         """Write records, removals, table entries, and the checksums of all that.
 
-        Returns the removed ids, ascending, and their parts of the seal. If the transaction fails,
+        Returns the removed ids, sorted, and their parts of the sum. If the transaction fails,
         the caller must put `checked_from` back.
         """
         entries = {key: value for key, value in changes.items() if key not in _OWN_KEYS}
-        meta = self._meta(txn, SEAL_KEY, DIGEST_KEY, FORMAT_KEY)
+        meta = self._meta(txn, STORE_CHECKSUM_KEY, DIGEST_KEY, FORMAT_KEY)
         meta |= {
             key: value or b"" for (table, key), value in entries.items() if table == META_TABLE
         }
-        seal, checksums = self.seal(txn), self._checksums(txn)
-        if seal is None:
-            seal = StoreChecksum()
+        checksum, checksums = self.store_checksum(txn), self._checksums(txn)
+        if checksum is None:
+            checksum = StoreChecksum()
             for found in self._sums(txn):
-                seal = seal.plus(found)
+                checksum = checksum.plus(found)
         if checksums is None and self.checked_from != NEVER:
             raise self.damaged(table_differs(META_TABLE))
         if checksums is None and int(meta.get(FORMAT_KEY) or 1) >= Level.V0_4:
             checksums = self._begin_checksums(txn)
-        seal = self._append(txn, records, seal)
+        checksum = self._append(txn, records, checksum)
         removed, parts = self._remove(txn, sorted(deleted))
-        seal = seal.without(StoreChecksum(len(removed), sum(parts)))
-        encoded = seal.encode(meta.get(DIGEST_KEY) or NO_DIGEST)
-        if encoded != meta.get(SEAL_KEY):
-            entries[META_TABLE, SEAL_KEY] = encoded
+        checksum = checksum.without(StoreChecksum(len(removed), sum(parts)))
+        encoded = checksum.encode(meta.get(DIGEST_KEY) or NO_DIGEST)
+        if encoded != meta.get(STORE_CHECKSUM_KEY):
+            entries[META_TABLE, STORE_CHECKSUM_KEY] = encoded
         if checksums:
             self._write_summed(txn, entries, checksums)
         elif entries:
-            self._write_sealed(txn, entries)
+            self._write_with_joint_checksum(txn, entries)
         return removed, parts
 
     def _begin_checksums(self, txn: Transaction) -> Checksums:
         for _ in self.check_tables(txn):
             pass
-        txn.delete(TABLE_SEAL_KEY, db=self.tables[META_TABLE])
+        txn.delete(JOINT_CHECKSUM_KEY, db=self.tables[META_TABLE])
         newest = self.newest(txn)
         self.checked_from = newest and newest + 1
         sums = {name: table_sum(name, self.table(txn, name)) for name in SMALL_TABLES}
         return Checksums(self.checked_from, sums)
 
-    def _append(self, txn: Transaction, records: Records, seal: StoreChecksum) -> StoreChecksum:
+    def _append(self, txn: Transaction, records: Records, checksum: StoreChecksum) -> StoreChecksum:
         cursor = txn.cursor(self._kv)
         for start in range(0, len(records.ids), PUT_SLICE):
             ids = records.ids[start : start + PUT_SLICE]
             values = records.values[start : start + PUT_SLICE]
             keys = list(map(int.to_bytes, ids, repeat(ID_BYTES)))
             old = bisect_left(ids, self.checked_from)
-            seal = seal.changed(ids, values[:old])
+            checksum = checksum.changed(ids, values[:old])
             values[old:] = with_checksums(keys[old:], values[old:])
             _, added = cursor.putmulti(list(zip(keys, values, strict=True)), append=True)
             if added != len(ids):
                 raise self.damaged(f"it has a record after {record_name(ids[0])}, which is new")
-        return seal
+        return checksum
 
     def _remove(self, txn: Transaction, ids: list[int]) -> tuple[list[int], list[int]]:
         keys = list(map(int.to_bytes, ids, repeat(ID_BYTES)))
@@ -386,21 +388,23 @@ class Contents:
             checksums.sums[table] += sign * table_sum(table, entry)
         txn.put(CHECKSUMS_KEY, checksums.encode(), db=self.tables[META_TABLE])
 
-    def _write_sealed(self, txn: Transaction, entries: Changes) -> None:
+    def _write_with_joint_checksum(self, txn: Transaction, entries: Changes) -> None:
         """Write table entries to a file of format 1 or 2."""
-        count = sum(txn.stat(self.tables[table])["entries"] for table in SEALED_TABLES)
-        seal = stored_table_seal(self._meta(txn, TABLE_SEAL_KEY, APPLIED_KEY), count)
-        if seal is None:
-            seal = StoreChecksum()
-            for table in SEALED_TABLES:
-                seal = resealed(seal, table, self.table(txn, table))
+        count = sum(txn.stat(self.tables[table])["entries"] for table in JOINT_TABLES)
+        checksum = stored_joint_checksum(self._meta(txn, JOINT_CHECKSUM_KEY, APPLIED_KEY), count)
+        if checksum is None:
+            checksum = StoreChecksum()
+            for table in JOINT_TABLES:
+                checksum = joint_checksum(checksum, table, self.table(txn, table))
         for table, sign, entry in self._replace(txn, entries):
-            seal = resealed(seal, table, entry, sign)
+            checksum = joint_checksum(checksum, table, entry, sign)
         meta = self.tables[META_TABLE]
-        if seal.records:
-            txn.put(TABLE_SEAL_KEY, seal.encode(txn.get(APPLIED_KEY, db=meta) or b""), db=meta)
+        if checksum.records:
+            txn.put(
+                JOINT_CHECKSUM_KEY, checksum.encode(txn.get(APPLIED_KEY, db=meta) or b""), db=meta
+            )
         else:
-            txn.delete(TABLE_SEAL_KEY, db=meta)
+            txn.delete(JOINT_CHECKSUM_KEY, db=meta)
 
 
 def _take(pairs: Iterable[tuple[bytes, bytes]], size: int) -> tuple[list[bytes], list[bytes], int]:

@@ -24,7 +24,7 @@ from pykvd.store.mvcc.integrity.page_format import (
 )
 from pykvd.store.mvcc.integrity.pages import Pages
 from pykvd.store.mvcc.integrity.record_checksum import CHECKSUM_BYTES, is_intact
-from pykvd.store.mvcc.integrity.store_checksum import StoreChecksum, stored_seal
+from pykvd.store.mvcc.integrity.store_checksum import StoreChecksum, stored_checksum
 from pykvd.store.mvcc.integrity.table_checksum import CHECKSUMS_KEY, Checksums, TableCheck
 from pykvd.store.mvcc.integrity.verify import NEVER
 from pykvd.store.mvcc.record import ID_BYTES
@@ -66,7 +66,7 @@ class SalvageReader:
         self.tables_checked = bool(checksums) or META_TABLE in self.tables
         tree = self._trees.get(RECORD_TABLE)
         self._count = tree.entries if tree else None
-        self._written = stored_seal(meta, tree.entries) if tree else None
+        self._written = stored_checksum(meta, tree.entries) if tree else None
         self._found = StoreChecksum()
         #: After `records`: the bounds of the ids in each part from which some may be missing.
         self.gaps: list[tuple[int, int]] = []
@@ -97,8 +97,8 @@ class SalvageReader:
         return Pages(file, descriptor, size, current or metas[0]), {}
 
     @property
-    def matches_seal(self) -> bool | None:
-        """After `records`: whether they are those that were written; None without a seal."""
+    def matches_checksum(self) -> bool | None:
+        """After `records`: whether they are those that were written; None without a checksum."""
         return self._written and self._written == self._found
 
     def records(self) -> Iterator[Remnant]:
@@ -137,9 +137,9 @@ class SalvageReader:
             except StoreDamagedError:
                 is_count_exact = False  # free pages have records that were removed
             yield from map(self._counted, self._orphans(with_free=not is_count_exact))
-        if self.matches_seal or (is_count_exact and self._found.records == self._count):
+        if self.matches_checksum or (is_count_exact and self._found.records == self._count):
             self.gaps.clear()
-        if self.matches_seal is False and not self.gaps:
+        if self.matches_checksum is False and not self.gaps:
             # The count is right and the ids are not: a pointer may lead to a stale record.
             self.gaps = damaged or ([(0, NEVER)] if all_checked else [])
 

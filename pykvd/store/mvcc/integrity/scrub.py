@@ -26,8 +26,8 @@ class Scrub:
         #: How many slices the tables were worth.
         self.table_slices = sum(2 for _ in contents.check_tables(txn))
         self._next, self._last = 0, contents.newest(txn)
-        #: Invariant: the seal of the records from `_next` to `_last`, as they were written.
-        self._left = contents.seal(txn)
+        #: Invariant: the checksum of the records from `_next` to `_last`, as they were written.
+        self._left = contents.store_checksum(txn)
 
     def step(self, txn: Transaction) -> bool:
         """Check the next slice; returns whether it was the last. Raises CorruptStoreError."""
@@ -42,7 +42,7 @@ class Scrub:
         return True
 
     def removed(self, ids: list[int], parts: list[int]) -> None:
-        """Note the records that a commit has removed: ascending ids, and parts of the seal."""
+        """Note the records that a commit has removed: ascending ids, and parts of the checksum."""
         if self._left:
             ahead = parts[bisect_left(ids, self._next) : bisect_right(ids, self._last)]
             self._left = self._left.without(StoreChecksum(len(ahead), sum(ahead)))

@@ -13,7 +13,7 @@ from google_crc32c import value as crc32c
 
 from pykvd.store.mvcc.tables import DIGEST_KEY
 
-SEAL_KEY = b"seal"
+STORE_CHECKSUM_KEY = b"seal"
 RECORDS_DIFFER = "stored records differ from their checksum"
 #: Records and bytes that are summed at once: a millisecond or two, and few reads of the disk.
 STEP_RECORDS = 2000
@@ -39,29 +39,31 @@ class StoreChecksum(NamedTuple):
     def decode(cls, data: bytes, records: int, digest: bytes) -> "StoreChecksum | None":
         """Read back what `encode` wrote; None if it is not for a file with these two values.
 
-        A program that does not know the seal changes one of them when it writes or removes records.
+        A program without this checksum changes one of them when it writes or removes records.
         """
         if len(data) < _FORMAT.size or data[_FORMAT.size :] != digest:
             return None
-        seal = cls(*_FORMAT.unpack_from(data))
-        return seal if seal.records == records else None
+        checksum = cls(*_FORMAT.unpack_from(data))
+        return checksum if checksum.records == records else None
 
     def changed(
         self, ids: Sequence[int], values: Iterable[bytes], sign: int = 1
     ) -> "StoreChecksum":
-        """The seal with these ids and the CRCs of `values`, or without them if `sign` is -1."""
+        """The checksum with these ids and the CRCs of `values`, or without them if `sign` is -1."""
         added = sign * (sum(ids) + sum(map(crc32c, values)))
         return StoreChecksum(self.records + sign * len(ids), (self.total + added) & _MASK)
 
     def plus(self, other: "StoreChecksum") -> "StoreChecksum":
-        """The seal with the records of another."""
+        """The checksum with the records of another."""
         return StoreChecksum(self.records + other.records, (self.total + other.total) & _MASK)
 
     def without(self, other: "StoreChecksum") -> "StoreChecksum":
-        """The seal without the records of another."""
+        """The checksum without the records of another."""
         return StoreChecksum(self.records - other.records, (self.total - other.total) & _MASK)
 
 
-def stored_seal(meta: Mapping[bytes, bytes], records: int) -> StoreChecksum | None:
-    """The seal in the table `meta` of a file with this many records; None if it has none."""
-    return StoreChecksum.decode(meta.get(SEAL_KEY, b""), records, meta.get(DIGEST_KEY) or NO_DIGEST)
+def stored_checksum(meta: Mapping[bytes, bytes], records: int) -> StoreChecksum | None:
+    """The checksum in the table `meta` of a file with this many records; None if it has none."""
+    return StoreChecksum.decode(
+        meta.get(STORE_CHECKSUM_KEY, b""), records, meta.get(DIGEST_KEY) or NO_DIGEST
+    )

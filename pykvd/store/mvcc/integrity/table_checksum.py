@@ -1,8 +1,8 @@
 """The checksums of the small tables: sums over their entries, which each commit updates.
 
-From format 3 on each table has one (`Checksums`). Older formats have one for leases, users and
-roles together. That is stored with the applied index, so that it is void once a program without
-seals has run.
+From format 3 on each table has one (`Checksums`). Older formats have a joint checksum for leases,
+users and roles. That is stored with the applied index, so that it is void once a program that does
+not know it has run.
 """
 
 from collections.abc import Iterable, Mapping
@@ -25,8 +25,8 @@ from pykvd.store.mvcc.tables import (
 )
 
 #: Table `meta`, formats 1 and 2.
-TABLE_SEAL_KEY = b"table_seal"
-SEALED_TABLES = (LEASE_TABLE, AUTH_TABLE, USER_TABLE, ROLE_TABLE)
+JOINT_CHECKSUM_KEY = b"table_seal"
+JOINT_TABLES = (LEASE_TABLE, AUTH_TABLE, USER_TABLE, ROLE_TABLE)
 TABLES_DIFFER = "stored leases, users or roles differ from their checksum"
 #: Table `meta`, from format 3 on.
 CHECKSUMS_KEY = b"checksums"
@@ -73,18 +73,22 @@ def table_differs(table: str) -> str:
     return f"its table {table} differs from its checksum"
 
 
-def resealed(seal: StoreChecksum, table: str, entries: Entries, sign: int = 1) -> StoreChecksum:
-    """The seal of formats 1 and 2 with these entries, or without them if `sign` is -1."""
-    if table not in SEALED_TABLES:
-        return seal
+def joint_checksum(
+    checksum: StoreChecksum, table: str, entries: Entries, sign: int = 1
+) -> StoreChecksum:
+    """The joint checksum with these entries, or without them if `sign` is -1."""
+    if table not in JOINT_TABLES:
+        return checksum
     pairs = list(entries)
     ids = [crc32c(table.encode() + key) for key, _ in pairs]
-    return seal.changed(ids, (value for _, value in pairs), sign)
+    return checksum.changed(ids, (value for _, value in pairs), sign)
 
 
-def stored_table_seal(meta: Mapping[bytes, bytes], entries: int) -> StoreChecksum | None:
-    """The seal in the table `meta` of a file with this many sealed entries; None if it has none."""
-    return StoreChecksum.decode(meta.get(TABLE_SEAL_KEY, b""), entries, meta.get(APPLIED_KEY, b""))
+def stored_joint_checksum(meta: Mapping[bytes, bytes], entries: int) -> StoreChecksum | None:
+    """The joint checksum in `meta`, if it is there and covers this many entries."""
+    return StoreChecksum.decode(
+        meta.get(JOINT_CHECKSUM_KEY, b""), entries, meta.get(APPLIED_KEY, b"")
+    )
 
 
 class TableCheck:
@@ -93,20 +97,20 @@ class TableCheck:
     def __init__(self, meta: Mapping[bytes, bytes]) -> None:
         self._meta = meta
         self._sums = dict.fromkeys(SMALL_TABLES, 0)
-        self._seal = StoreChecksum()
+        self._checksum = StoreChecksum()
 
     def add(self, table: str, entries: Entries) -> None:
         """Add some entries of a table, `meta` too."""
         if CHECKSUMS_KEY in self._meta:
             self._sums[table] += table_sum(table, entries)
         else:
-            self._seal = resealed(self._seal, table, entries)
+            self._checksum = joint_checksum(self._checksum, table, entries)
 
     def differing(self) -> list[str]:
         """The tables that have changed; all that share a checksum, if one of them has."""
         if CHECKSUMS_KEY not in self._meta:
-            written = stored_table_seal(self._meta, self._seal.records)
-            return [] if written in (None, self._seal) else list(SEALED_TABLES)
+            written = stored_joint_checksum(self._meta, self._checksum.records)
+            return [] if written in (None, self._checksum) else list(JOINT_TABLES)
         stored = Checksums.decode(self._meta[CHECKSUMS_KEY])
         if stored is None:
             return [META_TABLE]

@@ -20,7 +20,7 @@ from pykvd.store.mvcc.integrity.store_checksum import (
     NO_DIGEST,
     RECORDS_DIFFER,
     StoreChecksum,
-    stored_seal,
+    stored_checksum,
 )
 from pykvd.store.mvcc.integrity.table_checksum import CHECKSUMS_KEY, Checksums, TableCheck
 from pykvd.store.mvcc.record import ID_BYTES, record_name
@@ -172,8 +172,8 @@ def checked(
     """
     checksums = Checksums.decode(meta.get(CHECKSUMS_KEY, b""))
     checked_from = checksums.checked_from if checksums else NEVER
-    written, found = stored_seal(meta, count), StoreChecksum()
-    # 0.1.0 and 0.2.0 write no seal; their digest will do until a compaction.
+    written, found = stored_checksum(meta, count), StoreChecksum()
+    # 0.1.0 and 0.2.0 write no checksum; their digest will do until a compaction.
     recount = _recount(file, meta) if written is None else None
     for ids, stored in batches:
         old = bisect_left(ids, checked_from)

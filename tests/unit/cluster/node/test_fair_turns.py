@@ -268,7 +268,7 @@ async def test_confirmed_reads_take_turns_when_they_exceed_a_slice(node):
 async def test_a_stop_finishes_the_backlog(node):
     node.log.held = None
     greedy = [put(node, GREEDY, LARGE) for _ in range(30)]
-    await node.hand_over.resign()
+    await node.leader_transfer.resign()
     assert all(each.done and not each.error for each in greedy)
 
 

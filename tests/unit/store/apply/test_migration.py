@@ -12,7 +12,7 @@ from pykvd.pb.kv_pb2 import Event, KeyValue
 from pykvd.pb.migration_pb2 import Changes, FillRequest
 from pykvd.pb.pykvd_pb2 import LevelRequest
 from pykvd.store.apply.commands import Command
-from pykvd.store.apply.migration import FILLING, FILLING_KEY
+from pykvd.store.apply.migration import MIGRATION_FORMAT, MIGRATION_KEY
 from pykvd.store.auth.identity import ITSELF
 from pykvd.store.mvcc.hash import hash_kv
 from pykvd.store.mvcc.record import TOMBSTONE, parse
@@ -95,7 +95,7 @@ def test_after_the_end_leases_have_their_whole_ttl(
 
 
 def test_a_mark_that_an_older_release_has_left_behind_does_not_count(machine: Machine) -> None:
-    machine.disk.store.backend.set("meta", FILLING_KEY, FILLING.pack(1, 1))
+    machine.disk.store.backend.set("meta", MIGRATION_KEY, MIGRATION_FORMAT.pack(1, 1))
     restart(machine)
     assert machine.applier.lessor.expired(LATER, 10) == [LEASE]
 
@@ -103,11 +103,11 @@ def test_a_mark_that_an_older_release_has_left_behind_does_not_count(machine: Ma
 def test_the_mark_of_a_restored_store_counts_from_level_2_on() -> None:
     machine = Machine()
     try:
-        machine.disk.store.backend.set("meta", FILLING_KEY, FILLING.pack(0, 1))
+        machine.disk.store.backend.set("meta", MIGRATION_KEY, MIGRATION_FORMAT.pack(0, 1))
         restart(machine)
-        assert not machine.applier.filling.active
+        assert not machine.applier.migration.active
         machine.apply(Command.LEVEL, LevelRequest(level=2, identity="ab" * 16))
-        assert machine.applier.filling.active
+        assert machine.applier.migration.active
     finally:
         machine.close()
 
@@ -186,5 +186,5 @@ def content(machine: Machine) -> object:
     leased = machine.applier.lessor.leases[LEASE].keys
     restart(machine)
     store = machine.disk.store
-    marks = [key for key, _ in store.backend.table("meta") if key.startswith(FILLING_KEY)]
+    marks = [key for key, _ in store.backend.table("meta") if key.startswith(MIGRATION_KEY)]
     return hash_kv(store.backend.environment, store.revision, -1), store.revision, leased, marks

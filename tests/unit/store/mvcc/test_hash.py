@@ -99,7 +99,7 @@ def test_the_hash_is_the_same_before_and_after_the_sweep(disk: Disk, history, co
 
 def test_the_whole_hash_sees_tables_too(disk: Disk) -> None:
     disk.backend.set("alarm", b"x", None)
-    disk.commit()  # the first commit also writes the seal
+    disk.commit()  # the first commit also writes the checksum
     before = disk.run(disk.backend.read(hash_all))
     disk.backend.set("alarm", b"x", b"")
     disk.commit()

@@ -113,7 +113,7 @@ def test_a_commit_does_not_hold_all_removed_values_in_memory(disk):
     finally:
         tracemalloc.stop()
     assert peak < KEYS * VALUE_BYTES / 4
-    disk.run(back_up(disk))  # checks the seal
+    disk.run(back_up(disk))  # checks the checksum
 
 
 def test_a_start_holds_few_large_values_in_memory(disk):

@@ -45,7 +45,7 @@ def take(disk: Disk, step: str) -> None:
             store.compact(store.revision)
         disk.commit()
         if step == "old":
-            # A release without seals has compacted: it removes the records that are not needed.
+            # A release without checksums has compacted: it removes the records that are not needed.
             needed = store.index.live
             ids = [each for each, _ in backend.scan(0, 1 << 95)]
             with backend.environment._env.begin(
@@ -100,7 +100,7 @@ def test_only_a_changed_lease_user_or_role_is_refused(steps, corrupt) -> None:
         for index, ((table, key, value), step) in enumerate(steps):
             applied = b"%d" % index
             if step == "old":
-                # A release without seals writes the tables together with the applied index.
+                # A release without checksums writes the tables together with the applied index.
                 disk.commit()
                 file = disk.backend.environment
                 with file._env.begin(write=True) as txn:

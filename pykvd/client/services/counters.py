@@ -5,10 +5,13 @@ from __future__ import annotations
 from itertools import count
 from typing import TYPE_CHECKING, NamedTuple
 
-from pykvd.client import arguments, errors, expiring, leases, methods, retry
-from pykvd.client.identity import Extension
-from pykvd.client.requests import MAX_TTL
-from pykvd.client.steps import Pause
+from pykvd.client import errors
+from pykvd.client.core import methods, retry
+from pykvd.client.core.identity import Extension
+from pykvd.client.core.steps import Pause
+from pykvd.client.inputs import arguments
+from pykvd.client.inputs.requests import MAX_TTL
+from pykvd.client.services import expiring, leases
 from pykvd.client.txn import Draft, mod_revision, put
 from pykvd.common.counters import added
 from pykvd.common.status import RpcError
@@ -16,8 +19,8 @@ from pykvd.pb import rpc_pb2 as rpc
 from pykvd.pb.writes_pb2 import WriteRequest
 
 if TYPE_CHECKING:
-    from pykvd.client.engine import Engine
-    from pykvd.client.steps import Plan
+    from pykvd.client.core.engine import Engine
+    from pykvd.client.core.steps import Plan
 
 
 class Count(NamedTuple):

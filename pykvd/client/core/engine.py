@@ -11,14 +11,16 @@ import math
 import threading
 from typing import TYPE_CHECKING, Final
 
-from pykvd.client import arguments, errors, health, identity, methods, retry
-from pykvd.client.attempts import Attempts
-from pykvd.client.forking import PerProcess
-from pykvd.client.log import logger
-from pykvd.client.steps import Detach, Open, Pause, Receive, Send, mapped
-from pykvd.client.threads import in_greenlet
+from pykvd.client import errors
+from pykvd.client.core import health, identity, methods, retry
+from pykvd.client.core.attempts import Attempts
+from pykvd.client.core.steps import Detach, Open, Pause, Receive, Send, mapped
+from pykvd.client.inputs import arguments
+from pykvd.client.runtime.forking import PerProcess
+from pykvd.client.runtime.log import logger
+from pykvd.client.runtime.threads import in_greenlet
+from pykvd.client.services.watch_multiplexer import Watches
 from pykvd.client.transport import CallError, decode
-from pykvd.client.watch_multiplexer import Watches
 from pykvd.common import clocks
 from pykvd.common.methods import IDENTIFIED
 from pykvd.common.status import Code
@@ -29,10 +31,10 @@ if TYPE_CHECKING:
 
     from google.protobuf.message import Message
 
-    from pykvd.client.methods import Method, Req, Resp
-    from pykvd.client.namespace import Namespace
-    from pykvd.client.pool import Pool
-    from pykvd.client.steps import Plan, Signal
+    from pykvd.client.core.methods import Method, Req, Resp
+    from pykvd.client.core.namespace import Namespace
+    from pykvd.client.core.pool import Pool
+    from pykvd.client.core.steps import Plan, Signal
     from pykvd.client.transport import AsyncStream, Metadata, Stream
 
 DEFAULT_TIMEOUT: Final = 10.0
@@ -48,7 +50,7 @@ LOGIN_PAUSE: Final = 0.01
 class Engine(PerProcess):
     """Makes plans for calls. Holds the endpoints, the login and the watches, no connection."""
 
-    #: Set in the engines of `pykvd.client.view`.
+    #: Set in the engines of `pykvd.client.core.view`.
     namespace: Namespace | None = None
     #: Is told what should end with this process: a lease, the revision that created one of its keys
     #: or 0 for all of it, and a function that says whether that has ended. Set by `pykvd.open`.

@@ -7,9 +7,12 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final, Literal
 
-from pykvd.client import arguments, errors, expiring, methods, requests, retry
-from pykvd.client.paging import turn_page
-from pykvd.client.steps import Pause, mapped
+from pykvd.client import errors
+from pykvd.client.core import methods, retry
+from pykvd.client.core.steps import Pause, mapped
+from pykvd.client.inputs import arguments, requests
+from pykvd.client.services import expiring
+from pykvd.client.services.paging import turn_page
 from pykvd.client.values import (
     Alarm,
     AuthStatus,
@@ -28,8 +31,8 @@ from pykvd.pb import rpc_pb2 as rpc
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-    from pykvd.client.engine import Engine
-    from pykvd.client.steps import Plan
+    from pykvd.client.core.engine import Engine
+    from pykvd.client.core.steps import Plan
 
 AlarmKind = Literal["NOSPACE", "CORRUPT"]
 PermissionKind = Literal["read", "write", "readwrite"]

@@ -4,15 +4,15 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from pykvd.client import arguments
-from pykvd.client.engine import Engine
-from pykvd.client.pool import Pool
+from pykvd.client.core.engine import Engine
+from pykvd.client.core.pool import Pool
+from pykvd.client.inputs import arguments
 from pykvd.client.wire.endpoint import Endpoint, clean
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
-    from pykvd.client.steps import Signal
+    from pykvd.client.core.steps import Signal
     from pykvd.client.wire.tls import TLS
 
 DEFAULT_ENDPOINT = "127.0.0.1:2379"

@@ -4,16 +4,16 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from pykvd.client import methods
-from pykvd.client.engine import later_message
+from pykvd.client.core import methods
+from pykvd.client.core.engine import later_message
+from pykvd.client.core.retry import translate
 from pykvd.client.errors import DataLoss, EtcdError
-from pykvd.client.retry import translate
 from pykvd.client.transport import CallError, decode
 from pykvd.pb import rpc_pb2 as rpc
 
 if TYPE_CHECKING:
-    from pykvd.client.engine import Engine
-    from pykvd.client.steps import Plan
+    from pykvd.client.core.engine import Engine
+    from pykvd.client.core.steps import Plan
     from pykvd.client.transport import AsyncStream, Stream
 
 DIGEST_BYTES = 32

@@ -4,14 +4,15 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from pykvd.client import arguments, methods
-from pykvd.client.steps import mapped
+from pykvd.client.core import methods
+from pykvd.client.core.steps import mapped
+from pykvd.client.inputs import arguments
 from pykvd.client.values import Quota
 from pykvd.pb import quota_pb2 as pb
 
 if TYPE_CHECKING:
-    from pykvd.client.engine import Engine
-    from pykvd.client.steps import Plan
+    from pykvd.client.core.engine import Engine
+    from pykvd.client.core.steps import Plan
 
 
 def set_request(

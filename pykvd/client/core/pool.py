@@ -10,7 +10,7 @@ import math
 from typing import TYPE_CHECKING, Final
 
 from pykvd.client.errors import NoLeader
-from pykvd.client.log import logger
+from pykvd.client.runtime.log import logger
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterable

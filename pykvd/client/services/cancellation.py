@@ -12,13 +12,13 @@ import threading
 from typing import TYPE_CHECKING, Final, Generic, TypeVar
 
 from pykvd.client import errors
-from pykvd.client.steps import Await, Detach, Finish
+from pykvd.client.core.steps import Await, Detach, Finish
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from pykvd.client.engine import Engine
-    from pykvd.client.steps import Plan
+    from pykvd.client.core.engine import Engine
+    from pykvd.client.core.steps import Plan
 
 T = TypeVar("T")
 

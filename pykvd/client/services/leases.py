@@ -7,12 +7,14 @@ import os
 import sys
 from typing import TYPE_CHECKING, Final
 
-from pykvd.client import arguments, errors, methods, retry
-from pykvd.client.cancellation import UNDO_TIMEOUT, finished
-from pykvd.client.log import logger
-from pykvd.client.requests import MAX_TTL
-from pykvd.client.retry import translate
-from pykvd.client.steps import REQUIRE_LEADER, Detach, Open, Pause, Receive, mapped
+from pykvd.client import errors
+from pykvd.client.core import methods, retry
+from pykvd.client.core.retry import translate
+from pykvd.client.core.steps import REQUIRE_LEADER, Detach, Open, Pause, Receive, mapped
+from pykvd.client.inputs import arguments
+from pykvd.client.inputs.requests import MAX_TTL
+from pykvd.client.runtime.log import logger
+from pykvd.client.services.cancellation import UNDO_TIMEOUT, finished
 from pykvd.client.transport import CallError, decode
 from pykvd.client.values import LeaseInfo
 from pykvd.common.status import Code
@@ -21,8 +23,8 @@ from pykvd.pb import rpc_pb2 as rpc
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
-    from pykvd.client.engine import Engine
-    from pykvd.client.steps import Plan
+    from pykvd.client.core.engine import Engine
+    from pykvd.client.core.steps import Plan
     from pykvd.client.transport import Metadata
 
 LATE_GRANTS: Final = (0.0, 0.1, 0.4, 1.5, 6.0)

@@ -5,20 +5,22 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING
 
-from pykvd.client import errors, leases, methods
-from pykvd.client.cancellation import bounded, undo
-from pykvd.client.identity import Extension
-from pykvd.client.requests import puts_of, ttl_of
+from pykvd.client import errors
+from pykvd.client.core import methods
+from pykvd.client.core.identity import Extension
+from pykvd.client.inputs.requests import puts_of, ttl_of
+from pykvd.client.services import leases
+from pykvd.client.services.cancellation import bounded, undo
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.pb.writes_pb2 import WriteRequest
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
 
-    from pykvd.client.engine import Engine
-    from pykvd.client.identity import Writer
-    from pykvd.client.methods import Method, Req, Resp
-    from pykvd.client.steps import Plan
+    from pykvd.client.core.engine import Engine
+    from pykvd.client.core.identity import Writer
+    from pykvd.client.core.methods import Method, Req, Resp
+    from pykvd.client.core.steps import Plan
 
 
 def write(

@@ -19,9 +19,10 @@ import threading
 from collections import deque
 from typing import TYPE_CHECKING, Final
 
-from pykvd.client import errors, methods
-from pykvd.client.retry import NO_LOGIN, translate
-from pykvd.client.steps import REQUIRE_LEADER, Await, Open, Receive
+from pykvd.client import errors
+from pykvd.client.core import methods
+from pykvd.client.core.retry import NO_LOGIN, translate
+from pykvd.client.core.steps import REQUIRE_LEADER, Await, Open, Receive
 from pykvd.client.transport import CallError, decode
 from pykvd.common.status import Code
 from pykvd.pb import rpc_pb2 as rpc
@@ -29,10 +30,10 @@ from pykvd.pb import rpc_pb2 as rpc
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from pykvd.client.engine import Engine
-    from pykvd.client.steps import Plan, Signal
+    from pykvd.client.core.engine import Engine
+    from pykvd.client.core.steps import Plan, Signal
+    from pykvd.client.services.watching import AnyWatcher
     from pykvd.client.transport import AsyncStream, Metadata, Stream
-    from pykvd.client.watching import AnyWatcher
 
 BACKLOG_BYTES: Final = 1 << 20
 """The most bytes of messages that are buffered for one watch while its consumer is busy."""

@@ -5,18 +5,19 @@ from __future__ import annotations
 import math
 from typing import TYPE_CHECKING, Any, Final
 
-from pykvd.client import errors, health, retry
-from pykvd.client.retry import Verdict
-from pykvd.client.steps import REQUIRE_LEADER, Pause
+from pykvd.client import errors
+from pykvd.client.core import health, retry
+from pykvd.client.core.retry import Verdict
+from pykvd.client.core.steps import REQUIRE_LEADER, Pause
 from pykvd.client.transport import CallError
 from pykvd.common.status import Code
 
 if TYPE_CHECKING:
     from google.protobuf.message import Message
 
-    from pykvd.client.engine import Engine
-    from pykvd.client.methods import Method
-    from pykvd.client.steps import Plan
+    from pykvd.client.core.engine import Engine
+    from pykvd.client.core.methods import Method
+    from pykvd.client.core.steps import Plan
     from pykvd.client.transport import Metadata
 
 ATTEMPT_MIN: Final = 1.0

@@ -7,8 +7,9 @@ from collections import deque
 from functools import lru_cache
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from pykvd.client import errors, retry
-from pykvd.client.steps import Send
+from pykvd.client import errors
+from pykvd.client.core import retry
+from pykvd.client.core.steps import Send
 from pykvd.client.transport import CallError, decode
 from pykvd.common.methods import IDENTIFIED, WRITES_BEGIN
 from pykvd.common.status import ANSWER_DROPPED, FINAL_REFUSALS, FORGOTTEN, Code
@@ -17,10 +18,10 @@ from pykvd.pb import writes_pb2 as pb
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from pykvd.client.attempts import Attempts
-    from pykvd.client.engine import Engine
-    from pykvd.client.methods import Method, Req, Resp
-    from pykvd.client.steps import Plan
+    from pykvd.client.core.attempts import Attempts
+    from pykvd.client.core.engine import Engine
+    from pykvd.client.core.methods import Method, Req, Resp
+    from pykvd.client.core.steps import Plan
 
 TICKET_S: Final = 10.0
 """Seconds that an endpoint's ticket, or its lack of the service, is relied on."""

@@ -5,18 +5,18 @@ from __future__ import annotations
 import copy
 from typing import TYPE_CHECKING, Any, cast
 
-from pykvd.client import arguments
-from pykvd.client.namespace import Namespace
-from pykvd.client.steps import mapped
+from pykvd.client.core.namespace import Namespace
+from pykvd.client.core.steps import mapped
+from pykvd.client.inputs import arguments
 from pykvd.pb import rpc_pb2 as rpc
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from pykvd.client.engine import Engine
-    from pykvd.client.identity import Extension
-    from pykvd.client.methods import Method, Req, Resp
-    from pykvd.client.steps import Plan
+    from pykvd.client.core.engine import Engine
+    from pykvd.client.core.identity import Extension
+    from pykvd.client.core.methods import Method, Req, Resp
+    from pykvd.client.core.steps import Plan
 
 
 def in_namespace(engine: Engine, prefix: arguments.Data) -> Engine:

@@ -11,14 +11,15 @@ from __future__ import annotations
 import re
 from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
 
-from pykvd.client import arguments, errors
-from pykvd.client.forking import Owner
+from pykvd.client import errors
+from pykvd.client.inputs import arguments
+from pykvd.client.runtime.forking import Owner
 from pykvd.client.values import Event
 from pykvd.pb import rpc_pb2 as rpc
 
 if TYPE_CHECKING:
-    from pykvd.client.engine import Engine
-    from pykvd.client.steps import Plan
+    from pykvd.client.core.engine import Engine
+    from pykvd.client.core.steps import Plan
     from pykvd.client.transport import CallError
     from pykvd.pb import kv_pb2
 

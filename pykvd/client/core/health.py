@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from pykvd.client import methods, retry
-from pykvd.client.pool import PROBE_TIMEOUT
-from pykvd.client.steps import REQUIRE_LEADER, Send
+from pykvd.client.core import methods, retry
+from pykvd.client.core.pool import PROBE_TIMEOUT
+from pykvd.client.core.steps import REQUIRE_LEADER, Send
 from pykvd.client.transport import CallError
 from pykvd.pb import rpc_pb2 as rpc
 
@@ -15,8 +15,8 @@ if TYPE_CHECKING:
 
     from google.protobuf.message import Message
 
-    from pykvd.client.pool import Pool
-    from pykvd.client.steps import Plan
+    from pykvd.client.core.pool import Pool
+    from pykvd.client.core.steps import Plan
     from pykvd.client.transport import Metadata
 
 _LED: Final = (

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final, Literal
 
-from pykvd.client import arguments
+from pykvd.client.inputs import arguments
 from pykvd.common.keyrange import FROM_KEY, prefix_end
 from pykvd.pb import rpc_pb2 as rpc
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
 
-    from pykvd.client.arguments import Data, HasId
+    from pykvd.client.inputs.arguments import Data, HasId
 
 MAX_TTL: Final = 9_000_000_000
 _TTL_MARK: Final = -(1 << 62)

@@ -1,0 +1,1 @@
+"""How a call reaches a member, without I/O. Read `steps`, then `engine` and `attempts`."""

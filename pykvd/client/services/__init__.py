@@ -1,0 +1,1 @@
+"""The calls of each service, as plans for the engine. Read `calls` first."""
