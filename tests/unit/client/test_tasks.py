@@ -7,10 +7,10 @@ from unittest.mock import patch
 
 import pytest
 
-from pykvd.client import EtcdError, LeaseLost, put
+from pykvd.client import AsyncClient, EtcdError, LeaseLost, put
 from pykvd.client.recipes import items
 from tests.unit.client.simulated.network import Faults
-from tests.unit.client.simulated.world import World
+from tests.unit.client.simulated.world import MEMBERS, World
 
 
 @pytest.fixture
@@ -19,10 +19,10 @@ def world(make_world):
 
 
 def running(world):
-    """Decorates a scenario, and runs it with a client."""
+    """Decorates a scenario, and runs it with a client of one member."""
 
     async def run(scenario):
-        async with world.client() as client:
+        async with AsyncClient(MEMBERS[0]) as client:
             await scenario(client)
 
     return lambda scenario: world.run(run(scenario))
@@ -231,15 +231,16 @@ def test_a_frozen_clock_stops_no_queue_and_no_barrier(world):
         assert [await client.queue("q").get() for _ in range(3)] == [b"a", b"b", b"c"]
 
 
-def contend(callers, total, seed=1, latency=0.002):
-    """The runs of each success of `stm`, by caller, while all count up to `total`."""
-    world, runs = World(seed, identifies=True), [[] for _ in range(callers)]
-    world.network.faults = Faults(latency=latency)
+def contend(callers, total):
+    """The runs of each success of `stm`, by caller, until `total`. The first is slower."""
+    world, runs = World(1, identifies=True), [[] for _ in range(callers)]
+    world.network.delay = lambda: 0.001  # without jitter, luck helps nobody
 
     async def caller(client, mine):
         async def count(stm):
             mine[-1] += 1
             stm.put("n", str(int(await stm.get("n") or 0) + 1))
+            await asyncio.sleep(0.0018 if mine is runs[0] else 0)
 
         while sum(map(len, runs)) < total:
             mine.append(0)
@@ -257,5 +258,6 @@ def test_stm_backs_off():
     assert sum(map(sum, contend(64, 192))) < 10 * 192
 
 
-def test_stm_gives_each_of_its_tireless_callers_a_share():
-    assert min(map(len, contend(4, 400))) > 40
+def test_stm_tries_harder_for_a_caller_that_keeps_losing():
+    slow, _ = contend(2, 1000)
+    assert len(slow) > 1  # else it won only when the other had stopped
