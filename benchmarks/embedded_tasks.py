@@ -19,6 +19,8 @@ from pykvd.client import put
 from pykvd.common.dialling import accepts_connections
 
 SECONDS = 0.5
+#: A new daemon imports the rest of the server in its first seconds.
+SETTLE_S = 3
 PROCESSES = 8
 VALUE = b"v" * 256
 SPAWN = multiprocessing.get_context("spawn")
@@ -51,6 +53,7 @@ class _Pykvd:
         with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as first:
             if not (first.stdout and first.stdout.readline()):
                 raise OSError("the daemon did not start")
+            time.sleep(SETTLE_S)
             yield
 
     def get(self, _: str) -> None:
