@@ -49,7 +49,7 @@ def _advise(file: Path, advice: int) -> None:
         return
     madvise = ctypes.CDLL(None).madvise
     madvise.argtypes = (ctypes.c_void_p, ctypes.c_size_t, ctypes.c_int)
-    name = b" " + os.fsencode(file.resolve())
+    name = b" " + os.fsencode(os.path.realpath(file))  # `resolve` would give a held path again
     for line in Path("/proc/self/maps").read_bytes().splitlines():
         if line.endswith(name):
             start, end = (int(each, 16) for each in line.split()[0].split(b"-"))

@@ -5,11 +5,13 @@ import errno
 import os
 import threading
 import tracemalloc
+from contextlib import closing
 from itertools import pairwise
 from pathlib import Path
 
 import pytest
 
+from pykvd.common.held import Holder
 from pykvd.store.datadir import compaction_hashes, sweeper
 from pykvd.store.datadir.committer import Committer
 from pykvd.store.mvcc.backend import environment, export, read_ahead
@@ -68,7 +70,10 @@ def test_the_file_is_read_ahead_only_during_scans(disk, monkeypatch, work, owner
     seen, original = [], getattr(owner, name)
     monkeypatch.setattr(read_ahead, "LARGE_BYTES", 0)
     monkeypatch.setattr(owner, name, lambda *a: seen.append(reads_ahead(disk)) or original(*a))
-    disk.run(work(disk))
+    scanning = disk.backend.environment.scanning
+    with closing(Holder()) as holder:
+        scanning.file = holder.hold(scanning.file)  # as in a running member
+        disk.run(work(disk))
     assert seen[0]
     assert not reads_ahead(disk)
 
