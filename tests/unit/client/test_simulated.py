@@ -257,6 +257,7 @@ def test_what_was_sent_may_have_been_applied() -> None:
         # One member: another would only be asked for a ticket.
         async with AsyncClient(MEMBERS[0]) as client:
             lease = await client.lease(60)
+            await client.put("x", "")  # gets the ticket
             world.network.faults = Faults(silent=1.0, latest=0.1)
             for call in (lambda: lease.revoke(timeout=0.5), lambda: client.lease(60, timeout=0.5)):
                 with pytest.raises(Unavailable) as late:
