@@ -38,12 +38,22 @@ ACCEPTED["tests/integration/pykvctl/test_terminal.py::test_alarms_come_with_the_
 ACCEPTED["tests/integration/pykvctl/test_terminal.py::test_flags_of_v2_are_explained"] = (
     "a failure has its hint also in a pipe"
 )
+_CUT_OFF = "client/test_failures.py::test_a_write_cut_off_after_it_was_sent_is_not_repeated"
+ACCEPTED |= {
+    f"tests/integration/{name}": "the write is repeated, and applied once"
+    for name in (
+        "pykvctl/test_http_proxy.py::test_a_write_whose_answer_the_proxy_loses_is_not_repeated[pykvd]",
+        *(f"{_CUT_OFF}[pykvd-{a}-{b}]" for a in ("sync", "async") for b in ("put", "txn", "queue")),
+    )
+}
 
 _WITHOUT_HINT = r'__import__("re").sub(rb"(?<=\n)hint: .*\n\Z", b"", {0}) if status else {0}'
 
 #: For a difference in one step of a test whose other steps should run: a file, a text in it, and
 #: what to put behind that text.
 INSERTED = [
+    # It calls every method, also the new `put_back`.
+    ("tests/unit/client/test_any_argument.py", '"work": print,', ' "item": None,'),
     # No difference of ours: Django's reload may cut an answer short.
     (
         "tests/integration/daemon/test_applications.py",
