@@ -94,7 +94,8 @@ def may_be_applied(failure: CallError) -> bool:
     # A call that the server refused with its own text was not carried out.
     words = errors.BY_TEXT.get(failure.message)
     worded = words is not None and not issubclass(words, errors.Unavailable | errors.Cancelled)
-    return failure.sent and failure.code in _UNCERTAIN and not worded
+    is_refused = failure.message in _REFUSED
+    return failure.sent and failure.code in _UNCERTAIN and not (worded or is_refused)
 
 
 def translate(failure: CallError, *, repeatable: bool) -> errors.EtcdError:

@@ -44,14 +44,16 @@ def test_no_change_is_answered_before_its_line(tmp_path):
         client.put("first", "v")
         assert '"key":"first"' in pipe.read()
         pipe.fill()
-        with pytest.raises(EtcdError):
-            client.put("held", "v", timeout=1)
+        # With two endpoints it is repeated after a second, and that answer must wait too.
+        with Client([server.endpoint, server.url]) as twice, pytest.raises(EtcdError):
+            twice.put("held", "v", timeout=1.5)
         with pytest.raises(EtcdError):
             client.auth.add_role("late", timeout=1)
         assert client.get("held")
         Doctor(server).finds("logs", "have waited for")
-        with pytest.raises(EtcdError, match="audit log of this member cannot be written"):
+        with pytest.raises(EtcdError, match="audit log of this member cannot be written") as no:
             client.put("refused", "v")
+        assert not no.value.maybe_applied
         with running(PYKVD) as other, Client([server.endpoint, other.endpoint]) as both:
             both.put("refused", "v")
             both.put("refused", "v")

@@ -104,6 +104,10 @@ class WriteAudit:
         """Collect the changes of a revision (`Applier.listeners`)."""
         self._changes.append((self.cause, revision, events))
 
+    def repeated(self) -> None:
+        """Hold this answer too: it may be that of an earlier attempt, whose lines still wait."""
+        self.changed(0, [])
+
     def applied(self, origin: int) -> Iterator[None]:
         """Write or begin the lines of a batch of the member `origin`; yields now and then."""
         changes, self._changes = self._changes, []

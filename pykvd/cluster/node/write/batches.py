@@ -203,6 +203,8 @@ class Batches:
             self._running = each
             if self._write_audit:
                 self._write_audit.cause = Cause(each.command, each.caller, each)
+                if each.write is not None and each.write.doubted:
+                    self._write_audit.repeated()
             try:
                 if each.write is None:
                     outcome = run(each.command, each.request, each.caller)
