@@ -22,8 +22,9 @@ from pykvd.backup.operations import (
     verify,
 )
 from pykvd.backup.restore_point import Restored
+from pykvd.common.formats import BUMP_REVISION
 from pykvd.offline.restore import RestoreError, Target
-from pykvd.store.archive import BUMP_REVISION, ArchiveError, StoreError
+from pykvd.store.archive import ArchiveError, StoreError
 from pykvd.store.archive.history import Stretch
 
 __all__ = [

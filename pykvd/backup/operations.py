@@ -14,13 +14,14 @@ from pykvd.backup.rebuilding import Progress, read_through, rebuild
 from pykvd.backup.restore_point import INEXACT, Moment, Restored, no_progress, rebuild_moment
 from pykvd.backup.selection import Selection, selected
 from pykvd.client.inputs.requests import span
+from pykvd.common.formats import BUMP_REVISION
 from pykvd.config.backup import Keep
 from pykvd.config.urls import parse_members
 from pykvd.offline.restore import Target, make_member, restored_cluster_id
 from pykvd.offline.store_check import check_store
 from pykvd.pb.kv_pb2 import KeyValue
 from pykvd.server.bootstrap import new_cluster
-from pykvd.store.archive import BUMP_REVISION, FORMAT, PARENT_KEY, ArchiveError, NewerArchiveError
+from pykvd.store.archive import FORMAT, PARENT_KEY, ArchiveError, NewerArchiveError
 from pykvd.store.archive.catalog import Catalog
 from pykvd.store.archive.history import RestorableHistory, Stretch
 from pykvd.store.archive.names import History, Name

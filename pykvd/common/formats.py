@@ -16,7 +16,7 @@ SNAPSHOT = 4
 BACKUP = 2
 """In the name and the head of every object of an archive."""
 BUMP_REVISION = 1_000_000_000
-"""A restore raises the revision by a multiple of this; archives recognise a restore by that."""
+"""A restored cluster starts at the restored revision plus a multiple of this."""
 DAEMON_HOLDINGS = 1
 """In the names `daemon/holdings-*`; a daemon leaves those with another number alone."""
 DAEMON_LEASES = 1

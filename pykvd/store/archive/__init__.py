@@ -12,8 +12,6 @@ from pykvd.common import formats
 FORMAT = formats.BACKUP
 #: In the table `meta` of a restored store: the number of the history that it replaces, in hex.
 PARENT_KEY = b"backup_parent"
-#: A restored cluster starts at the restored revision plus a multiple of this.
-BUMP_REVISION = formats.BUMP_REVISION
 
 
 class ArchiveError(Exception):

@@ -9,7 +9,7 @@ did not.
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import groupby
 
-from pykvd.store.archive import BUMP_REVISION
+from pykvd.common.formats import BUMP_REVISION
 from pykvd.store.archive.changes import (
     TABLES,
     Changes,

@@ -79,6 +79,8 @@ def identified(method: Method[Any, Any], request: Message, **rest: Any) -> Row:
     path = IDENTIFIED[method.path]
 
     def act(client: Client, who: Metadata) -> Outcome:
+        if isinstance(refusal := client.attempt(BEGIN), Failure):
+            return refusal
         wait_until(lambda: client.call(BEGIN).epoch, "level 4")
         write = WriteRequest(epoch=client.call(BEGIN).epoch, writer=os.urandom(16))
         write.request = request.SerializeToString()

@@ -81,7 +81,7 @@ def test_the_manual_is_written_once_all_rounds_are_there(monkeypatch, tmp_path):
         own = rows.get(self.name, {"": ["start, s"]}).items()
         found = {
             name: {row: dict.fromkeys(titles, value) for row, titles in own}
-            for name, value in zip(names, (3, 1, 2), strict=True)
+            for name, value in zip(names, (3, 1, 2)[: len(names)], strict=True)
         }
         return found, ["gone"] * ((self.name, number) in failing)
 

@@ -12,14 +12,15 @@ import pytest
 import pykvd
 from pykvd.client import EtcdError, put
 from pykvd.common.version import VERSION
+from tests.harness import wait_until
 from tests.harness.releases import RELEASES, REPOSITORY, newest_in_ci, released
-from tests.integration.daemon.processes import kill, output, python, running, starts
+from tests.integration.daemon.processes import http_get, kill, output, python, running, starts
 
 RECORDED = REPOSITORY / "tests" / "data" / "daemon_1"
 WITH_DAEMON = list(RELEASES)[list(RELEASES).index("0.5.0") :]
 TTL = 3_000_000_000
 HOLDER = """
-db = pykvd.open(path, pykvd.Config(max_txn_ops=7), timeout=60)
+db = pykvd.open(path, pykvd.Config(**{}), timeout=60)
 print(flush=True)
 for _ in sys.stdin:
     print(db.get_text("k"), flush=True)
@@ -70,7 +71,9 @@ def test_a_directory_passes_between_releases(path, tmp_path, release, direction,
         VERSION: {},
         release: {"cwd": tmp_path, "env": os.environ | {"PYTHONPATH": str(tmp_path / release)}},
     }
-    holder = python(HOLDER, path)
+    # The old release cannot restart a store at a higher level.
+    settings = {"max_txn_ops": 7} | ({"hold_level": True} if direction == "back" else {})
+    holder = python(HOLDER.format(settings), path)
     with running(*holder, **of[first]) as user:
         assert user.stdout.readline()
         pykvctl = sys.executable, "-m", "pykvctl", f"--endpoints={path}", "--command-timeout=60s"
@@ -85,7 +88,7 @@ def test_a_directory_passes_between_releases(path, tmp_path, release, direction,
             print(file=other.stdin, flush=True)
             assert other.stdout.readline() == user.communicate("\n")[0] == "v\n"
     stored = json.loads((path / "daemon" / "settings.json").read_text())
-    assert (starts(path), stored["release"], stored["settings"]) == (2, second, {"max_txn_ops": 7})
+    assert (starts(path), stored["release"], stored["settings"]) == (2, second, settings)
 
 
 @pytest.mark.interop
@@ -100,3 +103,18 @@ def test_0_5_without_a_config_follows_a_handover(path, tmp_path):
         with pykvd.open(path, pykvd.Config(max_txn_ops=7)) as db:
             db.put("k", "v")
         assert (user.stdout.readline(), starts(path)) == ("b'v'\n", 2)
+
+
+@pytest.mark.interop
+def test_a_store_of_0_5_rises_to_level_4_with_all_that_it_has(path, tmp_path):
+    released("0.5.0", tmp_path / "old")
+    old = {"cwd": tmp_path, "env": os.environ | {"PYTHONPATH": str(tmp_path / "old")}}
+    code = "db = pykvd.open(path); db.put('n', '41', ttl=600); db.queue('q').put('a')"
+    output(*python(f"{code}; db.queue('q').put('b'); db.wait_stopped()", path), **old)
+    with pykvd.open(path) as db:
+        wait_until(lambda: "pykvd_feature_level 4" in http_get(path, "/metrics"), "level 4")
+        assert (db.increment("n"), [db.get("n").lease]) == (42, db.leases())
+        assert [db.queue("q").get(), db.queue("q").get()] == [b"a", b"b"]
+    db.wait_stopped()
+    code = "try: pykvd.open(path)\nexcept pykvd.OpenError as error: print(error)"
+    assert "written by a newer pykvd" in output(*python(code, path), **old)

@@ -32,6 +32,7 @@ help get
 version
 put /a/k 1
 put /a/k 2
+increment n --ttl 60
 get /a/k -w json
 get /a/k -w fields
 get /a/k -w protobuf
