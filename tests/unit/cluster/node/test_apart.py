@@ -121,9 +121,9 @@ async def test_what_cannot_be_applied_stops_the_member_at_that_entry(tmp_path: P
     assert [str(each) for each in failures] == [str(failure)]
     await node.stop()
 
-    # Without the fault the whole entry is applied, once.
+    # Without the fault the whole entry is applied, once. The next may have reached the log too.
     node, failures = await start_node(tmp_path)
-    assert node.store.revision == 5
+    assert node.store.revision == 5 + (node.store.get(b"later") is not None)
     assert all(node.store.get(key) for key in (b"before", b"beside", b"poison", b"behind"))
     assert not failures
     await node.stop()
