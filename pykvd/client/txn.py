@@ -40,6 +40,9 @@ _FIELDS: Final = {
     rpc.Compare.MOD: "mod_revision",
     rpc.Compare.LEASE: "lease",
 }
+_RESPONSES: Final[dict[str | None, str]] = {
+    f"request_{kind}": f"response_{kind}" for kind in ("range", "put", "delete_range", "txn")
+}
 
 
 def _always_true(_: Condition) -> bool:
@@ -255,11 +258,7 @@ def commit(engine: Engine, request: rpc.TxnRequest, timeout: float | None) -> Pl
 def txn_result(request: rpc.TxnRequest, answer: rpc.TxnResponse) -> TxnResult:
     """Convert the answer; raises DataLoss unless it has one response for each operation."""
     asked = request.success if answer.succeeded else request.failure
-    kinds = [operation.WhichOneof("request") for operation in asked]
-    if [f"request_{_kind(response)}" for response in answer.responses] != kinds:
+    kinds = [_RESPONSES.get(operation.WhichOneof("request")) for operation in asked[:]]
+    if [response.WhichOneof("response") for response in answer.responses[:]] != kinds:
         raise errors.DataLoss("the server's answer does not belong to the transaction")
     return TxnResult.of(answer)
-
-
-def _kind(response: rpc.ResponseOp) -> str:
-    return (response.WhichOneof("response") or "").removeprefix("response_")

@@ -182,7 +182,7 @@ class AsyncClient:
             timeout: seconds.
 
         """
-        request = requests.range_request(key, revision=revision, serializable=serializable)
+        request = requests.key_request(key, revision, serializable=serializable)
         return await self._runner.run(calls.get(self._engine, request, timeout))
 
     @overload

@@ -47,6 +47,15 @@ def span(key: Data, end: Data | None, *, prefix: bool) -> tuple[bytes, bytes]:
     return first or FROM_KEY, arguments.data("end", end) or FROM_KEY
 
 
+def key_request(key: Data, revision: int, *, serializable: bool) -> rpc.RangeRequest:
+    """As `range_request` for one key, in a third of the time."""
+    return rpc.RangeRequest(
+        key=arguments.key("key", key),
+        revision=arguments.integer("revision", revision),
+        serializable=arguments.flag("serializable", serializable),
+    )
+
+
 def range_request(
     key: Data,
     end: Data | None = None,

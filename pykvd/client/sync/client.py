@@ -187,7 +187,7 @@ class Client:
             timeout: seconds.
 
         """
-        request = requests.range_request(key, revision=revision, serializable=serializable)
+        request = requests.key_request(key, revision, serializable=serializable)
         return self._runner.run(calls.get(self._engine, request, timeout))
 
     @overload

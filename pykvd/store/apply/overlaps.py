@@ -13,7 +13,7 @@ from sortedcontainers import SortedSet
 
 from pykvd.common.errors import Failure
 from pykvd.common.steps import STEP, Budget, Work, finish
-from pykvd.store.mvcc.operations import DeleteOp, Op, PutOp, TxnOp
+from pykvd.store.mvcc.operations import DeleteOp, Op, PutOp, RangeOp, TxnOp
 
 #: What a branch costs apart from its operations, in items of a budget.
 _BRANCH: Final = 16
@@ -28,8 +28,10 @@ def check_overlaps(ops: list[Op], single_keys: bool) -> None:
     """
     if single_keys:
         _check_single_keys(ops)
-    elif len(ops) > 1 or (ops and isinstance(ops[0], TxnOp)):
-        finish(overlaps_in_steps(ops, Budget(STEP)))
+        return
+    writes: list[Op] = [op for op in ops if not isinstance(op, RangeOp)]
+    if len(writes) > 1 or (writes and isinstance(writes[0], TxnOp)):
+        finish(overlaps_in_steps(writes, Budget(STEP)))
 
 
 def overlaps_in_steps(ops: list[Op], budget: Budget) -> Work[None]:
