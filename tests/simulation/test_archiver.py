@@ -53,6 +53,11 @@ def test_also_in_format_1(seed: int) -> None:
     assert run_archive(seed, old_format=True).counts["restored"]
 
 
+@pytest.mark.long
+def test_a_deposed_leader_writes_on_at_the_revision_where_its_successor_began() -> None:
+    assert run_archive(9951727).counts["covered time"]
+
+
 @pytest.mark.parametrize("block", seeds(10, short=1))
 def test_with_right_clocks_every_covered_time_restores(block: int) -> None:
     """In blocks, because a damaged archive may cover no time."""

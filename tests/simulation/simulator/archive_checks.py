@@ -230,7 +230,10 @@ class Restores:
         """With right clocks, a time between any two objects restores if whole ones lead there."""
         # As for revisions: between simultaneous histories of format 1 the operator has to choose.
         old = [each for each in lineage if each.id.format == 1]
-        is_forked = any(later.oldest.last < each.newest.last for each, later in pairwise(old))
+        is_forked = any(
+            later.oldest.last < each.newest.last or later.oldest.until < each.newest.until
+            for each, later in pairwise(old)
+        )
         for history in lineage:
             chosen = catalog.only(history.id.short) if is_forked and history in old else catalog
             covered = [self._covered(*each) for each in self._reach(history)]
