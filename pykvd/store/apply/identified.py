@@ -35,87 +35,77 @@ def start_identified(
     answer = applier.receipts.find(write, user)
     if answer is not None:
         return applier.header.at(answer.revision) + answer.body
+    first = _FirstAttempt(applier, run, write, caller, user)
     if write.pick:
         assert isinstance(request, TxnOp)
-        return _pick(applier, run, write, request, caller, user)
-    return _start(applier, run, write, command, request, caller, user)
+        return first.pick(request)
+    return first.start(command, request)
 
 
-def _pick(
-    applier: Applier,
-    run: Run,
-    write: WriteRequest,
-    template: TxnOp,
-    caller: Identity | None,
-    user: bytes,
-) -> Work[bytes]:
-    if applier.auth.enabled:
-        check_permissions(applier.auth, caller, template)
-    request = yield from applier.picker.pick(template, write.pick)
-    if applier.migration.active:
-        applier.picker.forget()
-    outcome = _start(applier, run, write, Command.TXN, request, caller, user)
-    if isinstance(outcome, bytes):
-        return outcome
-    return (yield from outcome)
+class _FirstAttempt:
+    """Applies a write that has no receipt yet, and leaves one."""
 
+    def __init__(
+        self, applier: Applier, run: Run, write: WriteRequest, caller: Identity | None, user: bytes
+    ) -> None:
+        self._applier = applier
+        self._run = run
+        self._write = write
+        self._caller = caller
+        self._user = user
+        self._granted: list[int] = []
 
-def _start(
-    applier: Applier,
-    run: Run,
-    write: WriteRequest,
-    command: Command,
-    request: Request,
-    caller: Identity | None,
-    user: bytes,
-) -> Outcome:
-    granted: list[int] = []
-    try:
-        if write.increment:
-            assert isinstance(request, PutOp)
-            request = _incremented(applier, request, caller)
-        if write.leases and not (isinstance(request, PutOp) and request.ignore_lease):
-            for lease in write.leases:
-                applier.grant(lease, bound=True)
-                granted.append(lease.ID)
-        outcome = run(command, request, caller)
-    except RpcError as error:
-        _refused(applier, write, user, granted, error)
-        raise
-    if isinstance(outcome, bytes):
-        return _applied(applier, write, user, granted, outcome)
-    return _rest(applier, write, user, granted, outcome)
+    def pick(self, template: TxnOp) -> Work[bytes]:
+        applier = self._applier
+        if applier.auth.enabled:
+            check_permissions(applier.auth, self._caller, template)
+        request = yield from applier.picker.pick(template, self._write.pick)
+        if applier.migration.active:
+            applier.picker.forget()
+        outcome = self.start(Command.TXN, request)
+        if isinstance(outcome, bytes):
+            return outcome
+        return (yield from outcome)
 
+    def start(self, command: Command, request: Request) -> Outcome:
+        write = self._write
+        try:
+            if write.increment:
+                assert isinstance(request, PutOp)
+                request = _incremented(self._applier, request, self._caller)
+            if write.leases and not (isinstance(request, PutOp) and request.ignore_lease):
+                for lease in write.leases:
+                    self._applier.grant(lease, bound=True)
+                    self._granted.append(lease.ID)
+            outcome = self._run(command, request, self._caller)
+        except RpcError as error:
+            self._refused(error)
+            raise
+        return self._applied(outcome) if isinstance(outcome, bytes) else self._finish(outcome)
 
-def _rest(
-    applier: Applier, write: WriteRequest, user: bytes, granted: list[int], work: Work[bytes]
-) -> Work[bytes]:
-    try:
-        response = yield from work
-    except RpcError as error:
-        _refused(applier, write, user, granted, error)
-        raise
-    return _applied(applier, write, user, granted, response)
+    def _finish(self, work: Work[bytes]) -> Work[bytes]:
+        try:
+            response = yield from work
+        except RpcError as error:
+            self._refused(error)
+            raise
+        return self._applied(response)
 
+    def _applied(self, response: bytes) -> bytes:
+        applier = self._applier
+        if self._granted:
+            applier.end_unused(self._granted)
+        # A header has a tag and a length of one byte each. No receipt keeps a body that is cut.
+        body_at = 2 + response[1]
+        body = response[body_at : body_at + LARGE_BYTES]
+        applier.receipts.add(self._write, self._user, 0, applier.store.revision, body)
+        return response
 
-def _applied(
-    applier: Applier, write: WriteRequest, user: bytes, granted: list[int], response: bytes
-) -> bytes:
-    if granted:
-        applier.end_unused(granted)
-    # A header has a tag and a length of one byte each. No receipt keeps a body that is cut here.
-    body_at = 2 + response[1]
-    body = response[body_at : body_at + LARGE_BYTES]
-    applier.receipts.add(write, user, 0, applier.store.revision, body)
-    return response
-
-
-def _refused(
-    applier: Applier, write: WriteRequest, user: bytes, granted: list[int], error: RpcError
-) -> None:
-    applier.end_unused(granted)
-    if error.message in FINAL_REFUSALS:
-        applier.receipts.add(write, user, error.code, 0, error.message.encode())
+    def _refused(self, error: RpcError) -> None:
+        applier = self._applier
+        applier.end_unused(self._granted)
+        if error.message in FINAL_REFUSALS:
+            applier.receipts.add(self._write, self._user, error.code, 0, error.message.encode())
 
 
 def _incremented(applier: Applier, request: PutOp, caller: Identity | None) -> PutOp:
