@@ -1,5 +1,6 @@
 """What a process holds ends with the process, and never before."""
 
+import asyncio
 import os
 import signal
 import subprocess
@@ -8,7 +9,10 @@ from contextlib import contextmanager
 import pytest
 
 import pykvd
+from pykvd.daemon import reaper
 from pykvd.daemon.holdings import PREFIX, RECORD, RECORDS
+from pykvd.pb import rpc_pb2 as rpc
+from pykvd.store.apply.commands import Command
 from tests.harness import wait_until
 from tests.integration.daemon.processes import BIN, kill, python, running, starts
 
@@ -84,6 +88,26 @@ def test_a_lock_is_freed_although_its_process_never_saw_the_answer(path):
         with holder(DIES_BEFORE_THE_ANSWER + LOCK, path):
             assert held(db)
         wait_until(lambda: not held(db), "the release", 20)
+
+
+def test_a_last_write_that_is_not_applied_yet_is_freed_too(tmp_path, monkeypatch):
+    async def at_once(function, *arguments):
+        return function(*arguments)
+
+    async def run():
+        config = pykvd.Config(data_dir=tmp_path / "data", listen_client_urls=[])
+        async with pykvd.Server(config) as server:
+            node = server._running.node
+            grant = node.proposals.execute(
+                Command.LEASE_GRANT, rpc.LeaseGrantRequest(ID=7, TTL=600)
+            )
+            with monkeypatch.context() as patch:
+                patch.setattr(asyncio, "to_thread", at_once)
+                await asyncio.gather(grant, reaper.reap(server, tmp_path))
+            assert not node.applier.lessor.leases
+
+    (tmp_path / f"{PREFIX}dead").write_bytes(RECORD.pack(7, 0))
+    asyncio.run(run())
 
 
 def test_only_death_counts_also_for_the_next_daemon(path):
