@@ -48,7 +48,7 @@ groups:
         annotations:
           check: clusters
           summary: "The --join of {{ $labels.instance }} reaches another cluster at {{ $labels.address }}."
-          description: Correct --join, or choose one cluster, stop the members of the other, move their data directories away and start them again.
+          description: Correct --join or --initial-cluster, or choose one cluster, stop the members of the other, move their data directories away and start them again.
 
       - alert: PykvdEvenVoters
         expr: max by (job) (pykvd_cluster_voters) % 2 == 0
