@@ -70,8 +70,9 @@ def hold(
     with uninterrupted():
         try:
             with interruptible():
+                asked = engine.clock()
                 granted = client.unary(LEASE_GRANT, rpc.LeaseGrantRequest(TTL=ttl), None)
-                session.adopt(make(granted.ID, granted.TTL))
+                session.adopt(make(granted.ID, granted.TTL, asked))
                 held = _win(client, name, session, value, lost, tell)
                 use(held)
         except KeyboardInterrupt:

@@ -40,9 +40,9 @@ class Renewer(PerProcess):
             event = self._lost[lease_id] = asyncio.Event()
         return event
 
-    def keep(self, lease: Lease) -> None:
-        """Renew a lease from now on."""
-        self._keeper.add(lease.id, lease.ttl, lease.lost.set)
+    def keep(self, lease: Lease, since: float) -> None:
+        """Renew a lease from now on; its time to live counts from `since`."""
+        self._keeper.add(lease.id, lease.ttl, lease.lost.set, since)
         self._changed.set()
         if self._task is None or self._task.done():
             self._start()

@@ -58,9 +58,9 @@ class Session(Generic[L]):
     """Grants, renews and revokes the lease of one contender."""
 
     def __init__(
-        self, engine: Engine, ttl: int, given: L | None, make: Callable[[int, int], L]
+        self, engine: Engine, ttl: int, given: L | None, make: Callable[[int, int, float], L]
     ) -> None:
-        """`make` turns the id and the time to live of a granted lease into an object."""
+        """`make` turns the id, the time to live and `granted_at` of a lease into an object."""
         self.engine = engine
         self.given = given is not None
         """Whether the lease is the caller's, and stays when the recipe is over."""
@@ -89,7 +89,8 @@ class Session(Generic[L]):
         if lease is None or not (self.given or lease.alive):
             self.lease, self.granted_at = None, self.engine.clock()
             timeout = bounded(self.engine, deadline)
-            lease = self._make(*(yield from leases.grant(self.engine, self.ttl, 0, timeout)))
+            granted = yield from leases.grant(self.engine, self.ttl, 0, timeout)
+            lease = self._make(*granted, self.granted_at)
             self.adopt(lease)
         return lease
 
@@ -102,7 +103,7 @@ class Session(Generic[L]):
         """
         engine, self.granted_at = self.engine, self.engine.clock()
         fields.leases.add(ID=lease_id, TTL=arguments.integer("ttl", self.ttl, 1, MAX_TTL))
-        lease = self._make(lease_id, self.ttl)
+        lease = self._make(lease_id, self.ttl, self.granted_at)
         if engine.on_hold:  # first, since the process may die before the answer
             engine.on_hold(lease_id, 0, lease.lost.is_set)
         try:
@@ -121,6 +122,11 @@ class Session(Generic[L]):
                 lease.lost.set()
         lease.keep_alive()
         return answer
+
+    def share_lease(self) -> L | None:
+        """The lease for the caller, who may give it further keys; so it will need a revocation."""
+        self.ends_with_key = False
+        return self.lease
 
     def emptied(self) -> None:
         """Note that the lease has lost its key, which may save revoking it."""

@@ -196,12 +196,12 @@ class Renewal:
 
     __slots__ = ("batch", "confirmed", "due", "expires", "lease_id", "lost", "on_lost", "ttl")
 
-    def __init__(self, lease_id: int, ttl: int, now: float, on_lost: Callable[[], None]) -> None:
+    def __init__(self, lease_id: int, ttl: int, since: float, on_lost: Callable[[], None]) -> None:
         self.lease_id = lease_id
         self.lost = False
         self.on_lost = on_lost
-        self.renewed(ttl, now)
-        #: Whether a server has renewed it; until then `expires` is late by the grant's latency.
+        self.renewed(ttl, since)
+        #: Whether a server has renewed it; until then `expires` may be too late.
         self.confirmed = False
 
     def renewed(self, ttl: int, now: float) -> None:
@@ -239,9 +239,17 @@ class Keeper:
         self._failures = 0
         """Consecutive failures."""
 
-    def add(self, lease_id: int, ttl: int, on_lost: Callable[[], None]) -> Renewal:
-        """Renew a lease from now on; `on_lost` is called once if it is found to be gone."""
-        renewal = Renewal(lease_id, ttl, self._engine.clock(), on_lost)
+    def add(self, lease_id: int, ttl: int, on_lost: Callable[[], None], since: float) -> Renewal:
+        """Renew a lease that lives at least `ttl` seconds from `since`.
+
+        `on_lost` is called once if it is found to be gone.
+        """
+        known = self._renewals.get(lease_id)
+        if known and (known.ttl, known.on_lost) == (ttl, on_lost) and known.expires >= since + ttl:
+            return known
+        renewal = Renewal(lease_id, ttl, since, on_lost)
+        # Others may have renewed an old lease, so servers get time to say whether it lives.
+        renewal.expires = max(renewal.expires, self._engine.clock() + ttl / RENEWALS)
         self._renewals[lease_id] = renewal
         return renewal
 
@@ -272,8 +280,10 @@ class Keeper:
         size = max(renewal.batch for renewal in due)
         batch = [renewal for renewal in due if renewal.batch == size][: size or 1]
         metadata: Metadata | None = None
+        # Leases that are not due yet wait for this round too.
+        waiting = [*batch, *(each for each in list(self._renewals.values()) if each.batch)]
+        expires = min(renewal.expires for renewal in waiting)
         try:
-            expires = min(renewal.expires for renewal in batch)
             metadata = yield from self._engine.metadata(expires)
             now = self._engine.clock()
             yield from self._renew(batch, metadata, now + _patience(expires - now))
@@ -283,7 +293,7 @@ class Keeper:
                 self._engine.forget_token(metadata)
             self._failures += 1
             seconds = retry.pause(self._failures, len(self._engine.pool))
-            if seconds:
+            if (seconds := min(seconds, expires - self._engine.clock())) > 0:
                 yield Pause(seconds)
         else:
             self._failures = 0

@@ -435,22 +435,23 @@ class Client:
         return self._grant(plan)
 
     def _grant(self, plan: Plan[tuple[int, int]]) -> Lease:
-        return self._lease(*self._runner.run(plan))
+        asked = self._engine.clock()
+        return self._lease(*self._runner.run(plan), asked)
 
     def existing_lease(self, id: int, *, timeout: float | None = None) -> Lease:  # noqa: A002
         """A lease that another client granted; raises LeaseNotFound."""
-        number = arguments.lease(id, "id")
+        number, asked = arguments.lease(id, "id"), self._engine.clock()
         info = self._runner.run(leases.time_to_live(self._engine, number, timeout, keys=False))
         if info.ttl < 0:
             raise LeaseNotFound
-        return self._lease(number, info.granted_ttl)
+        return self._lease(number, info.granted_ttl, asked + min(info.ttl - info.granted_ttl, 0))
 
     def leases(self, *, timeout: float | None = None) -> list[int]:
         """The ids of all leases."""
         return self._runner.run(leases.all_leases(self._engine, timeout))
 
-    def _lease(self, lease_id: int, ttl: int) -> Lease:
-        return Lease(self._runner, self._engine, self._leases, lease_id, ttl)
+    def _lease(self, lease_id: int, ttl: int, since: float) -> Lease:
+        return Lease(self._runner, self._engine, self._leases, lease_id, ttl, since)
 
     def _session(self, ttl: int, lease: Lease | None = None) -> Session[Lease]:
         return Session(self._engine, ttl, lease, self._lease)

@@ -27,7 +27,13 @@ class Lease:
     """
 
     def __init__(
-        self, runner: Runner, engine: Engine, renewer: Renewer, lease_id: int, ttl: int
+        self,
+        runner: Runner,
+        engine: Engine,
+        renewer: Renewer,
+        lease_id: int,
+        ttl: int,
+        since: float | None = None,
     ) -> None:
         self._runner = runner
         self._engine = engine
@@ -36,6 +42,8 @@ class Lease:
         """The lease's id, which other clients can pass as `lease=` or to `existing_lease`."""
         self.ttl = ttl
         """The time to live after each renewal, in seconds."""
+        #: It lives at least `ttl` from this time, which is before the request that granted it.
+        self._since = engine.clock() if since is None else since
         self._owner = Owner()
         self._block: Turn[_Block] | None = None
         self.lost = renewer.lost_event(lease_id)
@@ -58,7 +66,7 @@ class Lease:
         """Renew it in the background until it is revoked or the client is closed."""
         self._owner.check("lease")
         self._runner.check()
-        self._renewer.keep(self)
+        self._renewer.keep(self, self._since)
 
     def refresh(self, *, timeout: float | None = None) -> int:
         """Renew it once; returns its new time to live. Raises LeaseNotFound."""

@@ -53,9 +53,9 @@ class Renewer(PerProcess):
             event = self._lost[lease_id] = threading.Event()
         return event
 
-    def keep(self, lease: Lease) -> None:
-        """Renew a lease from now on."""
-        self._keeper.add(lease.id, lease.ttl, lease.lost.set)
+    def keep(self, lease: Lease, since: float) -> None:
+        """Renew a lease from now on; its time to live counts from `since`."""
+        self._keeper.add(lease.id, lease.ttl, lease.lost.set, since)
         self._wake()
         if not self._running.locked():
             make_thread(self._run, "pykvd-leases").start()

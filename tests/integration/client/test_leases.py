@@ -81,3 +81,22 @@ def test_a_lease_survives_a_restart(make: Making, own_server: Server, name: str)
         assert client.get(name, timeout=20)
         assert lease.alive
     assert client.get(name) is None
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("way", ["own", "existing", "again and again"])
+def test_a_lease_that_is_kept_late_is_renewed_in_time(client: Client, name: str, way: str) -> None:
+    lease, witness = client.lease(7), client.lease(8)
+    client.put(name, "", lease=lease)
+    wait_until(lambda: lease.info().ttl < 2, "the last third of its time")
+    kept = client.existing_lease(lease.id) if way == "existing" else lease
+    kept.keep_alive()
+
+    def is_over():
+        if way == "again and again":
+            kept.keep_alive()
+        return witness.info().ttl < 0
+
+    wait_until(is_over, "an expiry")
+    assert client.get(name)
+    assert kept.alive

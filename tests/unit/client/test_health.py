@@ -120,7 +120,7 @@ def test_refused_leases_among_many(granted_after, expected):
         return rpc.LeaseKeepAliveResponse(ID=step.stream.pop(), TTL=6).SerializeToString()
 
     for lease in range(600):
-        keeper.add(lease, 6, lambda lease=lease: lost.append(lease))
+        keeper.add(lease, 6, lambda lease=lease: lost.append(lease), began)
     while clock.now < began + 10:
         clock.now += keeper.wait_seconds()
         play(keeper.renew_due(), member, clock)
@@ -141,8 +141,22 @@ def test_renewals_log_in_once_auth_is_enabled():
         anonymous = CallError(Code.INVALID_ARGUMENT, errors.UserEmpty.text)
         return Renewals() if ("token", "new") in step.metadata else anonymous
 
-    renewal = keeper.add(1, 6, lambda: None)
+    renewal = keeper.add(1, 6, lambda: None, clock.now)
     clock.now += 2
     for _ in range(2):
         play(keeper.renew_due(), member, clock)
     assert renewal.confirmed
+
+
+def test_a_silent_renewal_of_a_long_lease_does_not_cost_a_short_one():
+    clock = Clock()
+    keeper = Keeper(Engine(Pool("ab"), clock=clock))
+
+    def silent(step):
+        clock.now = step.deadline
+        return TimeoutError()
+
+    keeper.add(1, 60, pytest.fail, clock.now - 20)
+    short = keeper.add(2, 3, pytest.fail, clock.now)
+    play(keeper.renew_due(), silent, clock)
+    assert clock.now <= short.due

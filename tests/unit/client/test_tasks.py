@@ -82,6 +82,41 @@ def test_a_late_answer_gives_no_lock_that_has_expired():
         assert world.store.keys(b"x/") == [lock.key]
 
 
+def test_a_cut_off_holder_counts_its_time_from_its_request():
+    world = World(1, identifies=True)
+
+    @running(world)
+    async def _(client):
+        await client.put("ticket", "")
+        fates, asked = iter(["answer_lost"]), world.loop.time()
+        world.network.fate = lambda: next(fates, "refused" if world.loop.time() < 6 else "")
+        assert await (lock := client.lock("x", ttl=30)).acquire()
+        world.network.fate = lambda: "refused"
+        await asyncio.sleep(asked + 30.02 - world.loop.time())
+        assert not lock.locked
+
+
+@pytest.mark.parametrize("way", ["own", "existing", "again and again", "renewed by another"])
+def test_a_lease_that_is_kept_late_is_renewed_in_time(world, way):
+    @running(world)
+    async def _(client):
+        lease = await client.lease(30)
+        await asyncio.sleep(28)
+        if way == "existing":
+            lease = await client.existing_lease(lease.id)
+        elif way == "renewed by another":
+            world.store.renew(lease.id)
+            await asyncio.sleep(20)
+            world.network.faults = Faults(latency=0.5)
+        lease.keep_alive()
+        for _ in range(100):
+            await asyncio.sleep(1)
+            if way == "again and again":
+                lease.keep_alive()
+        assert lease.alive
+        assert await lease.refresh() == 30
+
+
 @pytest.mark.parametrize("shares_lease", [False, True])
 def test_the_end_of_a_block_notices_a_deleted_key(world, shares_lease):
     async def hold(client):

@@ -87,6 +87,10 @@ class Store:
             return ticket.SerializeToString()
         if path == methods.MEMBER_LIST.path:
             return applier.present_header()
+        if path == methods.LEASE_TIME_TO_LIVE.path:
+            number = rpc.LeaseTimeToLiveRequest.FromString(data).ID
+            left, ttl = int(self._ends[number] - self.now()), self.leases[number].ttl
+            return rpc.LeaseTimeToLiveResponse(TTL=left, grantedTTL=ttl).SerializeToString()
         if path == methods.RANGE.path:
             self.reads.append(read := rpc.RangeRequest.FromString(data))
             done = self.machine.txn(rpc.TxnRequest(success=[rpc.RequestOp(request_range=read)]))
