@@ -91,9 +91,7 @@ class Lock:
     @property
     def lease(self) -> Lease | None:
         """The lease of the lock; watch its `lost`."""
-        session = self._mutex.session
-        session.ends_with_key = False  # the caller may give it further keys
-        return session.lease
+        return self._mutex.session.share_lease()
 
     def held(self) -> Condition:
         """A condition for transactions that holds while the caller has the lock."""
@@ -393,22 +391,15 @@ class Claim:
             turn.run(turn.recipe.end(done=kind is None))
 
 
-class Queue:
-    """First in, first out; made by `Client.queue`."""
+class _Taking:
+    """The calls that both kinds of queue share."""
 
-    def __init__(
-        self, runner: Runner, name: Data, session: Callable[[int], Session[Lease]]
-    ) -> None:
-        self._runner = runner
-        self._session = session
-        self._queue = queue.Queue(session(1).engine, arguments.key("name", name))
-
-    def put(self, value: Data) -> None:
-        """Add an item."""
-        self._runner.run(self._queue.put(arguments.data("value", value)))
+    _runner: Runner
+    _session: MakeSession
+    _queue: queue.Queue | queue.PriorityQueue
 
     def get(self, timeout: float | None = None) -> bytes:
-        """Remove the oldest item and return it, waiting for one if there is none.
+        """Remove the first item and return it, waiting for one if there is none.
 
         It is delivered at most once: an item is lost if the process, or the connection, dies at
         that moment. Raises TimeoutError.
@@ -423,7 +414,7 @@ class Queue:
         attempts: int | None = None,
         retry_delay: float = 0,
     ) -> Claim:
-        """Work on the oldest item that is free: `with queue.claim() as item:`.
+        """Work on the first item that is free: `with queue.claim() as item:`.
 
         It is delivered at least once: again if the block raises or the worker dies. `get`, and
         clients in other languages, take claimed items too.
@@ -443,43 +434,33 @@ class Queue:
         return self._runner.run(self._queue.failed(limit))
 
     def put_back(self, item: KeyValue) -> bool:
-        """Move an item of `failed` to the end, with new attempts; False if it is gone."""
+        """Add an item of `failed` as `put` would, with new attempts; False if it is gone."""
         return self._runner.run(self._queue.put_back(item))
 
 
-class PriorityQueue:
+class Queue(_Taking):
+    """First in, first out; made by `Client.queue`."""
+
+    _queue: queue.Queue
+
+    def __init__(self, runner: Runner, name: Data, session: MakeSession) -> None:
+        self._runner, self._session = runner, session
+        self._queue = queue.Queue(session(1).engine, arguments.key("name", name))
+
+    def put(self, value: Data) -> None:
+        """Add an item."""
+        self._runner.run(self._queue.put(arguments.data("value", value)))
+
+
+class PriorityQueue(_Taking):
     """The smallest priority first; made by `Client.priority_queue`."""
 
-    def __init__(
-        self, runner: Runner, name: Data, session: Callable[[int], Session[Lease]]
-    ) -> None:
-        self._runner = runner
-        self._session = session
+    _queue: queue.PriorityQueue
+
+    def __init__(self, runner: Runner, name: Data, session: MakeSession) -> None:
+        self._runner, self._session = runner, session
         self._queue = queue.PriorityQueue(session(1).engine, arguments.key("name", name))
 
     def put(self, value: Data, priority: int) -> None:
         """Add an item with a priority from 0 (first) to 65535."""
         self._runner.run(self._queue.put(arguments.data("value", value), priority))
-
-    def get(self, timeout: float | None = None) -> bytes:
-        """Remove the first item and return it; as `Queue.get`."""
-        return self._runner.settle(self._queue.take(arguments.deadline(timeout)))
-
-    def claim(
-        self,
-        *,
-        timeout: float | None = None,
-        ttl: int = 60,
-        attempts: int | None = None,
-        retry_delay: float = 0,
-    ) -> Claim:
-        """Work on the first item that is free; as `Queue.claim`."""
-        return Claim(self._runner, self._queue, self._session(ttl), timeout, attempts, retry_delay)
-
-    def failed(self, *, limit: int = 0) -> list[KeyValue]:
-        """The items that `claim` has set aside; as `Queue.failed`."""
-        return self._runner.run(self._queue.failed(limit))
-
-    def put_back(self, item: KeyValue) -> bool:
-        """Move an item of `failed` behind those of its priority; as `Queue.put_back`."""
-        return self._runner.run(self._queue.put_back(item))
