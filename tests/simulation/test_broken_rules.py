@@ -13,6 +13,7 @@ import pytest
 from pykvd.cluster.node.read.reads import ReadQueue
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.raft.core import Raft
+from pykvd.raft.forwarding import Inbox
 from pykvd.raft.leader import Leader
 from pykvd.raft.log import RaftLog
 from pykvd.store.datadir.committer import Committer
@@ -191,9 +192,10 @@ def test_reads_without_a_quorum_are_stale(monkeypatch: pytest.MonkeyPatch) -> No
 
     def answer_at_once(self: Leader) -> None:
         reads = self.raft.reads
-        for confirmed in reads.confirm(reads.start_round(self.raft.log.commit)):
-            for request in confirmed.requests:
-                self._answer_read(request.sender, request.context, confirmed.index)
+        number = reads.start_round(self.raft.log.commit)
+        for voter in self.raft.conf.voters:
+            reads.acknowledge(voter, number)
+        self._confirm_reads()
 
     monkeypatch.setattr(Leader, "_start_reads", answer_at_once)
     busy = PLAIN | {"clients": 5, "think_seconds": 0.02, "seconds": 12.0, "fault_interval": 1.0}
@@ -239,23 +241,9 @@ def test_an_applied_index_outside_of_its_transaction_is_wrong_after_a_crash(
 @pytest.mark.long
 def test_applying_a_command_twice_is_noticed(monkeypatch: pytest.MonkeyPatch) -> None:
     """Proposals that the network doubles become entries of their own."""
-    monkeypatch.setattr(
-        "tests.simulation.simulator.network.Network.send",
-        _without_once(monkeypatch),
-    )
+    monkeypatch.setattr(Inbox, "admit", lambda _, message: bool(message.entries))
     failure = first_failure(("bad network",))
     assert "took effect twice" in failure or "nobody asked for" in failure
-
-
-def _without_once(monkeypatch: pytest.MonkeyPatch) -> Callable[..., None]:
-    from tests.simulation.simulator.network import Network
-
-    send = Network.send
-
-    def send_often(self: Network, *arguments: object, once: bool = False, **more: object) -> None:
-        send(self, *arguments, **more)  # type: ignore[arg-type]
-
-    return send_often
 
 
 @pytest.mark.long  # it takes many seeds
