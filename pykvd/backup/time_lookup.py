@@ -62,7 +62,9 @@ class Locator:
                 if dated and since <= time_ns <= until:
                     # A label that was only raised to this time yields to the one that has it.
                     is_raised = min(before.until, name.until) < since == time_ns
-                    places.append((is_raised, history, run, position + (time_ns == until), name))
+                    is_raised |= position == 0 and min(name.until, time_ns) < until
+                    count = max(1, position + (time_ns == until))
+                    places.append((is_raised, history, run, count, name))
         if not places:
             return None
         _, history, run, count, name = min(reversed(places), key=lambda each: each[0])

@@ -41,7 +41,8 @@ def _of_history(history: RestorableHistory, periods: dict[Name, Period]) -> Iter
             first, since = base.first, base.since or base.until
             if before and first <= before.last:
                 first, since = before.last, before.until
-            span = (first, base.last, min(since, base.until), base.until)
+            until = min(base.until, periods[base].since)
+            span = (first, base.last, min(since, until), until)
             yield Stretch(history.id, *span, gap=True, keys_only=True)
         for dated, group in groupby(run, lambda each: periods[each.name].dated):
             names, sizes = zip(*group, strict=True)

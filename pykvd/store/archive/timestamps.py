@@ -19,7 +19,7 @@ from itertools import groupby, pairwise
 from math import inf
 from typing import NamedTuple
 
-from pykvd.store.archive.history import Lineage
+from pykvd.store.archive.history import Lineage, Run
 from pykvd.store.archive.names import Name, ObjectKind
 from pykvd.store.mvcc.timeline import RESOLUTION_NS, TOLERANCE_NS
 
@@ -28,7 +28,7 @@ NEAR_NS = 60 * RESOLUTION_NS
 
 
 class Period(NamedTuple):
-    """The time from the object `before` in a run to the next; an instant for a run's first."""
+    """The time from the object `before` in a run to the next; a run's first is its own `before`."""
 
     before: Name
     since: int
@@ -43,12 +43,14 @@ def periods_of(lineage: Lineage, now_ns: int) -> dict[Name, Period]:
     periods = {}
     for history in lineage:
         previous = {b.name: a.name for run in history.runs for a, b in pairwise(run)}
+        starts = {run[0].name: _start_of(run, times) for run in history.runs}
         marked_from = inf  # the first position of the marked logs that end here or later
         for name, _ in reversed(history.objects):
             if name.kind is ObjectKind.LOG and not 0 < name.since <= name.until + TOLERANCE_NS:
                 marked_from = min(marked_from, name.span[0])
             before = previous.get(name, name)
-            since, until = times[before] or before.until, times[name] or name.until
+            since = starts.get(name) or times[before] or before.until
+            until = times[name] or name.until
             is_trusted = None not in (times[before], times[name])
             is_marked = marked_from < name.span[1] or marked_from <= before.span[1]
             is_marked |= any(e.kind is ObjectKind.SNAPSHOT and not e.since for e in (before, name))
@@ -56,6 +58,16 @@ def periods_of(lineage: Lineage, now_ns: int) -> dict[Name, Period]:
             dated = is_trusted and not is_marked and not is_disputed
             periods[name] = Period(before, since, until, dated)
     return periods
+
+
+def _start_of(run: Run, times: dict[Name, int | None]) -> int | None:
+    """The first label of a run, or that of a snapshot which was raised to it by up to a second."""
+    first = times[run[0].name]
+    if first is None:
+        return None
+    tied = (name for name, _ in run if name.kind is ObjectKind.SNAPSHOT and times[name] == first)
+    labels = (each.until for each in tied if each.since and first - each.until <= RESOLUTION_NS)
+    return min(labels, default=first)
 
 
 def _disputed(times: dict[Name, int | None]) -> Iterator[tuple[int, int]]:

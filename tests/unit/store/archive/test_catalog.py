@@ -526,6 +526,22 @@ def test_a_skewed_label_disputes_the_times_by_which_it_goes_back() -> None:
         plan_at(labelled(100, 235, 237, 239, 232, 233, 336), 236)
 
 
+@pytest.mark.parametrize("earlier", [log(4, 5, 90, 101, A), snapshot(5, 101, history=A)])
+def test_a_run_begins_at_the_label_of_a_snapshot_that_was_overtaken(earlier):
+    """A snapshot takes its label before it waits for the store's commit (seed 9960854)."""
+    overtaken = snapshot(5, 100, history=A)._replace(end=6)
+    found = catalog(earlier, overtaken, log(5, 9, 101, 110, A))
+    assert plan_at(found, 100).revision == 5
+    assert [(e.since // S, e.until // S) for e in found.stretches() if e.dated] == [(100, 110)]
+    with pytest.raises(ArchiveError, match="does not hold"):
+        plan_at(found, 99)
+
+
+def test_an_overtaken_snapshot_yields_to_an_earlier_run_that_has_the_time():
+    found = catalog(snapshot(4, 90, history=A), log(4, 5, 90, 101, A), snapshot(9, 100, history=A))
+    assert [plan_at(found, at).revision for at in (100, 101)] == [4, 5]
+
+
 @pytest.mark.parametrize(("term", "dated"), [(2, [100, 200, 500]), (1, [100, 200])])
 def test_the_example_of_the_rule_for_times(term, dated):
     names = [snapshot(1, 100, history=A)._replace(term=1)]
