@@ -74,6 +74,8 @@ class Disk:
     """An errno, and the operations that get it: those of `LossyFiles.check`, and "store"."""
     failed: str = ""
     """The operation at which the present process got that error last, if any."""
+    finish_sync: Callable[[], None] | None = None
+    """Ends the sync that is under way now."""
     _number: int = 0
 
     def __post_init__(self) -> None:
@@ -254,9 +256,16 @@ class SimulatedWalWriter:
             batch = []
         seconds = self._disk.sync_seconds()
         self._loop.call_later(seconds, self.sync_seconds.observe, seconds)
-        self._loop.call_later(seconds, self._end, batch)
+        timer = self._loop.call_later(seconds, self._end, batch)
+
+        def finish() -> None:
+            timer.cancel()
+            self._loop.call_soon(self._end, batch)
+
+        self._disk.finish_sync = finish
 
     def _end(self, batch: list[tuple[Sequence[Record], Callable[[], None]]]) -> None:
+        self._disk.finish_sync = None
         if self._busy and "log" in self._disk.hung:
             self._loop.call_later(HUNG_LOOK_SECONDS, self._end, batch)
             return

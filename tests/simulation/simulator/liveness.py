@@ -137,6 +137,10 @@ class LivenessWorld(World):
         # A transfer to a broken member holds writes until the leader gives it up.
         free = healed + ELECTION_SECONDS * bool(leader and leader.node.raft.status().transferee)
         self.faults.heal(self._majority)
+        for process in self._majority:
+            # A slow sync that went on would be a fault after the healing.
+            if process.disk.finish_sync:
+                process.disk.finish_sync()
         for process in self._others:
             kind = self._rng.choice(BROKEN)
             self.note("m%d stays broken: %s", process.id, kind)
