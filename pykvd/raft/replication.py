@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from pykvd.raft.core import Raft
     from pykvd.raft.types import Entry
 
-#: A larger probe is sent without its entries. Each answer to a heartbeat repeats the probe, and the
+#: A larger probe is sent without its entries. An unanswered probe is repeated at each tick, and the
 #: copies would fill a slow link.
 PROBE_BYTES: Final = 64 << 10
 
@@ -263,14 +263,14 @@ class Replication:
         if progress is None:
             return
         progress.recent_active = True
-        progress.probe_sent = False
         if progress.match >= self.raft.log.last_index and (
             progress.state is not ProgressState.PROBE
         ):
             return
         # Reads cause many heartbeats in a tick, and appends are in flight during most of them.
-        if for_reads and peer in self.checked and progress.state is ProgressState.REPLICATE:
+        if for_reads and peer in self.checked:
             return
+        progress.probe_sent = False
         self.checked.add(peer)
         if not self.send_append(peer, even_if_empty=True) and (
             progress.state is ProgressState.REPLICATE

@@ -19,6 +19,13 @@ def test_a_healed_majority_makes_progress(seed):
     run_world(LivenessWorld(seed))
 
 
+@pytest.mark.parametrize(
+    "seed", [9960113, 9960937], ids=["slow leader of five", "slow sync at the healing"]
+)
+def test_runs_that_once_missed_a_bound(seed):
+    run_world(LivenessWorld(seed))
+
+
 @pytest.mark.long
 @pytest.mark.parametrize("chunk", range(24))
 def test_a_healed_majority_makes_progress_in_new_runs(chunk):

@@ -132,8 +132,13 @@ class RaftDriver:
             self.owner.iteration_done()
 
     def process_soon(self) -> None:
-        """The same, after the other input of this loop iteration."""
-        if not self._armed:
+        """The same; while rounds of reads overlap, after the other input of this loop iteration.
+
+        The slower this member is, the more requests then share the next round.
+        """
+        if not self.raft.reads_overlap():
+            self.process()
+        elif not self._armed:
             self._armed = True
             self._loop.call_soon(self._process_later)
 

@@ -200,7 +200,7 @@ class Node:
         )
 
         # Reads
-        self.read_queue = ReadQueue(raft, driver.process, scheduler)
+        self.read_queue = ReadQueue(raft, driver.process_soon, scheduler)
         self.reads = LocalReads(local, self.read_queue, self.applying, store, committer)
         self.large_writes = LargeWrites(local, raft, peers, applier, self.read_queue, self.applying)
 

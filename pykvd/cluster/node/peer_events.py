@@ -47,11 +47,7 @@ class PeerEvents:
             self.local.handover_term = self.driver.raft.term
         if messages and messages[-1].commit > self.event_log.heard:
             self.event_log.heard = messages[-1].commit
-        if self.driver.raft.reads_overlap():
-            # The slower this member is, the more requests then share the next round.
-            self.driver.process_soon()
-        else:
-            self.driver.process()
+        self.driver.process_soon()
 
     def unreachable(self, peer_id: int) -> None:
         """Tell Raft that messages to a member were probably lost."""

@@ -390,7 +390,8 @@ def test_a_run_is_the_same_whatever_the_hash_seed() -> None:
     assert len(outputs) == 1
 
 
-def test_rounds_of_reads_probe_a_follower_once_a_tick() -> None:
+@pytest.mark.parametrize("streaming", [True, False])
+def test_rounds_of_reads_probe_a_follower_once_a_tick(streaming: bool) -> None:
     """An append in flight is no sign of a loss, however many heartbeats reads need."""
     node = make(voters=(1, 2))
     node.campaign()
@@ -399,6 +400,8 @@ def test_rounds_of_reads_probe_a_follower_once_a_tick() -> None:
         node.step(Message(kind, to=1, sender=2, term=1))
         run(node)
     node.step(Message(MessageKind.APPEND_RESPONSE, to=1, sender=2, term=1, index=1))
+    if not streaming:
+        node.report_unreachable(2)
     node.propose(b"in flight")
     run(node)
 

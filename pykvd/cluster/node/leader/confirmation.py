@@ -28,7 +28,7 @@ class Confirmation:
     def __init__(self, local: LocalMember, driver: RaftDriver) -> None:
         self._local = local
         self._raft = driver.raft
-        self._process = driver.process
+        self._process = driver.process_soon
         self._timeout = local.config.election_timeout
         self._now = asyncio.get_running_loop().time
         self._started = self._now()
