@@ -40,7 +40,7 @@ class Lease:
         """The lease's id, which other clients can pass as `lease=` or to `existing_lease`."""
         self.ttl = ttl
         """The time to live after each renewal, in seconds."""
-        #: It lives at least `ttl` from this time, which is before the request that granted it.
+        #: The lease lives at least `ttl` from this time, which is before the grant was sent.
         self._since = engine.clock() if since is None else since
         self._owner = Owner()
         self._block: Turn[_Block] | None = None

@@ -201,7 +201,7 @@ class Renewal:
         self.lost = False
         self.on_lost = on_lost
         self.renewed(ttl, since)
-        #: Whether a server has renewed it; until then `expires` may be too late.
+        #: Whether a server has renewed the lease; until then `expires` may be too late.
         self.confirmed = False
 
     def renewed(self, ttl: int, now: float) -> None:
@@ -209,7 +209,7 @@ class Renewal:
         self.ttl, self.confirmed = ttl, True
         self.due = now + ttl / RENEWALS
         self.expires = now + ttl
-        #: The most renewals on its next stream; 0 if this one was refused.
+        #: The most renewals on this lease's next stream; 0 if its renewal was refused.
         self.batch = sys.maxsize
 
     def refused(self, suspects: int, now: float) -> None:
