@@ -174,7 +174,8 @@ class Follower(RoleState):
 
     def has_work(self) -> bool:
         """Whether reads wait and there is a leader to ask."""
-        return self.raft.reads.can_start() and self.raft.leader != NONE
+        reads = self.raft.reads
+        return bool(reads.waiting) and reads.has_room() and self.raft.leader != NONE
 
     def prepare_ready(self) -> None:
         """Ask the leader once for all waiting reads."""

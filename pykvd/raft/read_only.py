@@ -61,9 +61,9 @@ class ReadOnly:
         """Add a read to the next round."""
         self.waiting.append(ReadRequest(sender, context))
 
-    def can_start(self) -> bool:
-        """Whether reads wait, and there is room for their round."""
-        return bool(self.waiting) and len(self._rounds) < MAX_ROUNDS
+    def has_room(self) -> bool:
+        """Whether another round may begin."""
+        return len(self._rounds) < MAX_ROUNDS
 
     def overlap(self) -> bool:
         """Whether several rounds are in flight."""
