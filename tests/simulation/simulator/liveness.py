@@ -12,6 +12,7 @@ from functools import partial
 from itertools import cycle
 from typing import TYPE_CHECKING
 
+from pykvd.cluster.node.leader.leadership import ANSWER_SHARE
 from pykvd.common.errors import Failure
 from pykvd.pb import rpc_pb2 as rpc
 from tests.simulation.simulator.call import ClientCall
@@ -132,10 +133,14 @@ class LivenessWorld(World):
     def _pass(self, seconds: float) -> None:
         self.scheduler.run(self.scheduler.now + seconds)
 
+    def _transferee(self) -> int:
+        leader = self.leader()
+        return leader.node.raft.status().transferee if leader else 0
+
     def _recover(self) -> None:
-        healed, leader = self.scheduler.now, self.leader()
+        healed = self.scheduler.now
         # A transfer to a broken member holds writes until the leader gives it up.
-        free = healed + ELECTION_SECONDS * bool(leader and leader.node.raft.status().transferee)
+        free = healed + ELECTION_SECONDS * bool(self._transferee())
         self.faults.heal(self._majority)
         for process in self._majority:
             # A slow sync that went on would be a fault after the healing.
@@ -145,7 +150,11 @@ class LivenessWorld(World):
             kind = self._rng.choice(BROKEN)
             self.note("m%d stays broken: %s", process.id, kind)
             break_for_good(process, kind)
-        self._pass(LEADER_SECONDS)
+        # For so long the leader may still choose a member by a report from before it broke.
+        self._pass(ANSWER_SHARE * ELECTION_SECONDS)
+        if free == healed and self._transferee() in [each.id for each in self._others]:
+            free = self.scheduler.now + ELECTION_SECONDS
+        self.scheduler.run(healed + LEADER_SECONDS)
         for process in self._majority:
             if not process.serving:
                 raise Violation(f"m{process.id} does not serve")
