@@ -58,6 +58,10 @@ def test_a_deposed_leader_writes_on_at_the_revision_where_its_successor_began() 
     assert run_archive(9951727).counts["covered time"]
 
 
+def test_a_frozen_leader_joins_the_history_that_its_successor_began() -> None:
+    assert run_archive(9970403).counts["restored"]
+
+
 @pytest.mark.parametrize("block", seeds(10, short=1))
 def test_with_right_clocks_every_covered_time_restores(block: int) -> None:
     """In blocks, because a damaged archive may cover no time."""

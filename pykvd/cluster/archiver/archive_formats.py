@@ -68,6 +68,8 @@ class Format2:
         self.is_spent = False
         #: No log may end before this entry.
         self.first_end = 0
+        #: Up to this revision, names would not show that a snapshot is older than listed objects.
+        self.listed_revision = 0
 
     def new_history(self, own: History, *, is_taken: bool) -> History:
         """The history to begin; the cluster's `own` one `is_taken` if it cannot be continued."""
@@ -145,7 +147,7 @@ class Format1(Format2):
 
     def ends(self, history: RestorableHistory) -> list[Name]:
         """Only the last run, for logs before a hole would hide it."""
-        last = history.newest.last
+        last = self.listed_revision = history.newest.last
         names = [each.name for each in history.objects if each.name.last == last]
         self._labelled, self._has_past = [(last, -1, each.until) for each in names], True
         if keyless := [each.since for each in names if is_keyless(each)]:

@@ -347,7 +347,7 @@ class Writer:
     async def _write_snapshot(
         self, export: Export, first: Tip, end: Tip, jumps: int, confirmed: int | None
     ) -> tuple[Name, int]:
-        if not end.time_ns:
+        if not end.time_ns or (confirmed is None and end.revision <= self.format.listed_revision):
             raise ArchiveError("no majority confirms that this member is up to date")
         if confirmed is None and first.time_ns:
             end = self._raised(end)  # a new leader learns the tip after it has pinned its state

@@ -267,21 +267,14 @@ class Archiver:
         """Archive a snapshot; a new leader first finds out whether one is needed."""
         started = self._clock()
         try:
-            # The state is taken first, so that no change of a new cluster precedes its snapshot.
-            # Not in a retry: the listing may be slower than the store lets a state be pinned.
-            if self._snapshots.failing and not writer.joined:
-                await self._join(writer)
-            async with writer.exporting() as upload:
-                if not writer.joined:
-                    await self._join(writer)
-                if not self._needs_snapshot(writer):
-                    self._snapshots.succeeded()
-                    return
-                name, size = await upload()
+            uploaded = await self._upload_snapshot(writer)
         except Exception as error:  # noqa: BLE001 - as above
             self._snapshots.failed(error)
         else:
-            now = self._clock()
+            if uploaded is None:
+                self._snapshots.succeeded()
+                return
+            (name, size), now = uploaded, self._clock()
             _log.info(
                 "archived a snapshot", revision=name.last, bytes=size, took=f"{now - started:.3f}s"
             )
@@ -294,6 +287,23 @@ class Archiver:
             self._round_s = math.inf if now - started > self._config.backup_lag else 0.0
         # Also after a failure: the store may be full.
         self._spawn(Job.PRUNE, partial(self._prune, writer))
+
+    async def _upload_snapshot(self, writer: Writer) -> "tuple[Name, int] | None":
+        """The name and size of a new snapshot; None if the history needs none."""
+        # The state is taken first, so that no change of a new cluster precedes its snapshot.
+        # Not in a retry: the listing may be slower than the store lets a state be pinned.
+        if self._snapshots.failing and not writer.joined:
+            await self._join(writer)
+        async with writer.exporting() as upload:
+            if is_new := not writer.joined:
+                await self._join(writer)
+            if not self._needs_snapshot(writer):
+                return None
+            if not (is_new and writer.format.listed_revision):
+                return await upload()
+        # Another leader may have archived a later state with the same revision meanwhile.
+        async with writer.exporting() as upload:
+            return await upload()
 
     async def _check(self, writer: Writer) -> None:
         """Check that the newest moment can be restored; if not, a snapshot is due."""

@@ -3,6 +3,7 @@
 `archives_0.3` is what 0.3.0 wrote in four simulated runs from which it then restored wrongly.
 """
 
+import asyncio
 from collections.abc import AsyncIterator
 from itertools import count
 from pathlib import Path
@@ -199,6 +200,55 @@ async def test_format_1_outlasts_a_deposed_leader_whose_clock_is_ahead(
     member.archive.write(late, read_log(member.archive, early).encode(1))
     await eventually(lambda: member.store.paths("log")[-1] != str(late))
     assert restore(member.archive, Moment(), tmp_path) == (2, [])
+
+
+@pytest.mark.parametrize("held", [True])
+async def test_format_1_takes_no_snapshot_from_before_the_history_began(
+    member, tmp_path, monkeypatch
+):
+    """A leader pins its state and freezes, while its successor begins to archive (seed 9970403)."""
+    join, frozen, thawed = Archiver._join, asyncio.Event(), asyncio.Event()
+
+    async def freeze(archiver, writer):
+        if not frozen.is_set():
+            frozen.set()
+            await thawed.wait()
+        await join(archiver, writer)
+
+    monkeypatch.setattr(Archiver, "_join", freeze)
+    member.archive_to(MemoryStore())
+    await frozen.wait()
+    await member.do(grant(1))
+    deposed = member.archiver
+    with monkeypatch.context() as patch:
+        patch.setattr(deposed, "stop", lambda: None)
+        member.hand_over()
+    await member.archived()
+    await archive(member, put())
+    member.archiver.stop()
+    member.archiver = deposed
+    member.skip(member.config.backup_every)
+    thawed.set()
+    await eventually(lambda: len(member.store.paths("snapshot")) == 2)
+    assert [Name.parse(each).last for each in member.store.paths("snapshot")] == [1, 2]
+    assert restore(member.archive, Moment(revision=2), tmp_path) == (2, [1])
+
+
+@pytest.mark.parametrize("held", [True])
+async def test_format_1_adds_a_snapshot_beside_anothers_objects_only_with_a_majority(
+    member, monkeypatch
+):
+    """A leader that is cut off may lack users and leases that its successor has archived."""
+    monkeypatch.setattr(archive_state, "PAUSE_S", LAG_S)
+    with monkeypatch.context() as patch:
+        patch.setattr(member.node.reads, "read_barrier", no_majority)
+        member.hand_over()
+        await archive(member, grant(1))
+        member.archiver._snapshot_due = 0.0
+        state = member.archiver.state
+        await eventually(lambda: state.failures or member.store.paths("snapshot")[1:])
+        assert len(member.store.paths("snapshot")) == 1
+    await eventually(lambda: len(member.store.paths("snapshot")) == 2)
 
 
 @pytest.mark.parametrize("held", [False])
