@@ -1,11 +1,13 @@
 """Reads that span several loop iterations: long Ranges, transactions of them, RangeStream.
 
 Each read sees one revision. The store keeps that revision until the read is done, even if a
-compaction runs in between.
+compaction runs in between. Only a snapshot from the leader can take the revision away, and then the
+read begins again.
 """
 
 import asyncio
-from collections.abc import Iterable, Iterator
+from collections.abc import Awaitable, Callable, Iterable, Iterator
+from contextlib import suppress
 
 from pykvd.api.v3.access import Access
 from pykvd.api.v3.read_scheduler import ReadScheduler, ResponseBuilder, check_still_wanted
@@ -13,11 +15,12 @@ from pykvd.cluster.node.local_member import LocalMember
 from pykvd.cluster.node.observation.request_timings import RequestTimings
 from pykvd.cluster.node.read.local_reads import LocalReads
 from pykvd.common.clocks import perf_counter
-from pykvd.common.errors import Code, RpcError
+from pykvd.common.errors import Code, Failure, RpcError
 from pykvd.common.protowire import RANGE_STREAM_RESPONSE, delimited
 from pykvd.net.transport import AsyncStream, Call
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.store.apply.applier import Applier
+from pykvd.store.mvcc.errors import CompactedError
 from pykvd.store.mvcc.operations import TxnOp
 from pykvd.store.mvcc.ranges import Totals, has_filters
 from pykvd.store.mvcc.reads import (
@@ -54,6 +57,9 @@ class LongReads:
 
     async def range(self, call: Call, request: rpc.RangeRequest) -> None:
         """Answer a Range from local state, which must be recent enough."""
+        await _repeat_if_overtaken(lambda: self._range(call, request))
+
+    async def _range(self, call: Call, request: rpc.RangeRequest) -> None:
         caller = self._access.permit(call, "range", self._permissions.check_range, request)
         started = perf_counter()
         revision = self._pin(request)
@@ -79,6 +85,9 @@ class LongReads:
 
     async def txn(self, call: Call, request: TxnOp) -> None:
         """Run a transaction that has only Ranges; comparisons and answers see one revision."""
+        await _repeat_if_overtaken(lambda: self._txn(call, request))
+
+    async def _txn(self, call: Call, request: TxnOp) -> None:
         caller = self._access.permit(call, "txn", self._permissions.check_txn, request)
         started = perf_counter()
         answer = ResponseBuilder(call)
@@ -97,12 +106,16 @@ class LongReads:
         _check_streamable(request)
         if not request.serializable:
             await self._reads.read_barrier()
+        await _repeat_if_overtaken(lambda: self._stream(stream, request))
+
+    async def _stream(self, stream: AsyncStream, request: rpc.RangeRequest) -> None:
         caller = self._access.permit(stream, "range", self._permissions.check_range, request)
         revision = self._pin(request)
         header = self._applier.present_header()
         messages = _Messages(stream, self._local.config.max_request_bytes)
+        loop = asyncio.get_running_loop()
         with self._store.holding(revision) as release:
-            timer = asyncio.get_running_loop().call_later(STREAM_HOLD_S, release)
+            timer = loop.call_later(STREAM_HOLD_S, release)
             try:
                 totals = await self._turns.run(
                     self._store.steps(request, revision),
@@ -110,9 +123,21 @@ class LongReads:
                     lambda: self._access.recheck(caller),
                     messages.send,
                 )
+            except CompactedError:
+                # A read that outlasts its hold could lose its revision at every attempt.
+                if messages.begun or loop.time() >= timer.when():
+                    raise Failure.COMPACTED.error() from None
+                raise
             finally:
                 timer.cancel()
         await messages.finish(header, totals)
+
+
+async def _repeat_if_overtaken(read: Callable[[], Awaitable[None]]) -> None:
+    """Run a read until no snapshot overtakes it; it refuses a named revision that is gone."""
+    while True:
+        with suppress(CompactedError):
+            return await read()
 
 
 class _Messages:
@@ -122,6 +147,8 @@ class _Messages:
         self._stream = stream
         self._size = size
         self._waiting: list[list[bytes]] = []
+        #: Whether the client may have a part of the answer.
+        self.begun = False
 
     def add(self, kvs: list[bytes]) -> None:
         """Append the records that one step has read."""
@@ -131,6 +158,7 @@ class _Messages:
         """Send all but the last; waits while the client is slow."""
         ready, self._waiting = self._waiting[:-1], self._waiting[-1:]
         for kvs in ready:
+            self.begun = True
             await self._stream.send(_message(kvs))
 
     async def finish(self, header: bytes, totals: Totals) -> None:

@@ -7,11 +7,10 @@ from collections.abc import Awaitable, Callable, Generator
 from typing import TypeVar
 
 from pykvd.api.v3.access import Access, Caller
-from pykvd.common.errors import Code, Failure, RpcError
+from pykvd.common.errors import Code, RpcError
 from pykvd.common.steps import READ_SLICE_S, Pause
 from pykvd.net.transport import Call
 from pykvd.net.transport.calls import UnaryCall
-from pykvd.store.mvcc.errors import CompactedError
 
 T = TypeVar("T")
 R = TypeVar("R")
@@ -59,7 +58,7 @@ class ReadScheduler:
         """Give every result of `steps` to `take`, and return what the steps return.
 
         `check` is called before each time slice but the first and may raise. `between` is awaited
-        after each slice but the last. Raises RpcError if the revision was compacted before the end.
+        after each slice but the last.
         """
         first, pause = True, Pause()
         while True:
@@ -73,8 +72,6 @@ class ReadScheduler:
                 except StopIteration as stopped:
                     result: R = stopped.value
                     return result
-                except CompactedError:
-                    raise Failure.COMPACTED.error() from None
                 first = False
                 pause.begin(self._stopwatch())
                 await asyncio.sleep(0)

@@ -127,15 +127,14 @@ class RangeReader:
 
     def guarded(self, work: Generator[list[bytes], None, T]) -> Generator[list[bytes], None, T]:
         """Run steps that read the revision; raises CompactedError as `steps` does."""
-        while True:
+        while self._revision >= self._store.swept_revision:
             try:
                 kvs = next(work)
             except StopIteration as end:
                 result: T = end.value
                 return result
             yield kvs
-            if self._revision < self._store.swept_revision:
-                raise CompactedError
+        raise CompactedError
 
     def _work(self) -> Steps:
         if self._total is None and self._request.range_end:

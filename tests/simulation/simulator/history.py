@@ -188,7 +188,7 @@ class HistoryCheck:
         if operation.error == Failure.COMPACTED.text:
             held = operation.returned - operation.invoked < HELD_SECONDS
             until = operation.pinned if operation.pinned and held else operation.returned
-            newest = not wanted and held
+            newest = not wanted and held and not operation.cut_short
             if newest or min(wanted, default=0) >= self._truth.compacted_at(until):
                 raise Violation(f"{operation} was refused, but is not compacted")
         if operation.error == Failure.FUTURE_REVISION.text:

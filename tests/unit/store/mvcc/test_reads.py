@@ -7,6 +7,7 @@ import pytest
 from pykvd.common.methods import STORE_REVISION
 from pykvd.pb.rpc_pb2 import Compare, RangeRequest, TxnRequest, TxnResponse
 from pykvd.store.mvcc.decoding import decode_range
+from pykvd.store.mvcc.errors import CompactedError
 from pykvd.store.mvcc.reads import encode_range, encode_totals, read_in_steps
 from tests.unit.store.apply.machine import Machine, decoded, range_op
 
@@ -51,3 +52,14 @@ def test_a_put_takes_a_key_from_its_lease(machine: Machine) -> None:
     machine.put(b"k", b"2")
     assert not machine.applier.lessor.leases[7].keys
     assert machine.get(b"k") == [(b"k", b"2")]
+
+
+@pytest.mark.parametrize("end", [b"", b"l"])
+def test_a_read_takes_no_first_step_at_a_swept_revision(machine, end):
+    """It may wait for its turn while a snapshot is installed, or its hold runs out."""
+    store = machine.disk.store
+    steps = store.steps(RangeRequest(key=b"k", range_end=end), 2)
+    store.compact(store.revision)
+    list(store.sweep(1))
+    with pytest.raises(CompactedError):
+        next(steps)
