@@ -166,4 +166,6 @@ class Succession:
 
 
 def _preference(voter: Voter) -> tuple[int, float, int]:
-    return voter.report.priority, -(voter.report.sync or 0.0), -voter.id
+    report = voter.report
+    # The median does not show a sync that hangs.
+    return report.priority, -max(report.sync or 0.0, report.log_wait), -voter.id

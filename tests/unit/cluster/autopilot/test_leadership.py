@@ -48,3 +48,9 @@ def test_a_candidate_that_reaches_too_few_voters_is_passed_over() -> None:
     hung, healthy = report(1, 2.0, "log", None, False), Report()
     cut_off = Report(priority=9, reaches=[0])
     assert first_move([hung, cut_off, healthy], 0).to == 2
+
+
+def test_a_candidate_whose_log_has_begun_to_hang_is_passed_over() -> None:
+    """Its median has only the syncs that have finished (seed 2122648153)."""
+    stalled, hanging = report(1, 1.5, "store", 0.005, False), report(1, 0.4, "log", 0.004, False)
+    assert first_move([stalled, hanging, Report(sync=0.005)], 0).to == 2
