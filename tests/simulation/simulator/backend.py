@@ -54,11 +54,17 @@ class VirtualJobs:
     def _next(self) -> None:
         if self._queue and not self.running:
             self.running = self._queue[0]
-            self._loop.call_later(self._seconds(), self._run)
+            self._timer = self._loop.call_later(self._seconds(), self._run)
+
+    def hurry(self) -> None:
+        """End the job that is under way now."""
+        if self.running:
+            self._timer.cancel()
+            self._timer = self._loop.call_later(0.0, self._run)
 
     def _run(self) -> None:
         if self._hung():
-            self._loop.call_later(HUNG_LOOK_SECONDS, self._run)
+            self._timer = self._loop.call_later(HUNG_LOOK_SECONDS, self._run)
         elif self._queue:
             self.running = None
             try:

@@ -116,6 +116,13 @@ class Disk:
         storage.store.step = self.page
         return storage
 
+    def hurry(self) -> None:
+        """End the sync and the commit that are under way now."""
+        if self.finish_sync:
+            self.finish_sync()
+        if self.storage:
+            self.storage.backend._jobs.hurry()
+
     def crash(self) -> None:
         """Lose and tear what was not synced."""
         self.leave()

@@ -143,9 +143,7 @@ class LivenessWorld(World):
         free = healed + ELECTION_SECONDS * bool(self._transferee())
         self.faults.heal(self._majority)
         for process in self._majority:
-            # A slow sync that went on would be a fault after the healing.
-            if process.disk.finish_sync:
-                process.disk.finish_sync()
+            process.disk.hurry()  # a slow write that went on would be a fault after the healing
         for process in self._others:
             kind = self._rng.choice(BROKEN)
             self.note("m%d stays broken: %s", process.id, kind)
