@@ -16,6 +16,7 @@ from tests.simulation.simulator.lease_check import RETRY_SECONDS
 from tests.simulation.simulator.operation import Method
 from tests.simulation.simulator.rollout import Release
 from tests.simulation.simulator.script import Script
+from tests.simulation.simulator.watch_client import PATIENCE_SECONDS
 
 
 def test_a_cluster_whose_majority_needs_an_added_voter_waits_for_its_start() -> None:
@@ -194,3 +195,14 @@ def test_hosts_that_wait_at_the_healing_join_one_after_the_other() -> None:
         for number in range(3, 7):
             script.world.fleet.host(number).seek()
     assert [each.serving for each in script.members] == [True] * 6
+
+
+def test_a_watch_gets_its_first_history_within_a_few_steps() -> None:
+    """Else a client that leaves silent members never catches up (seed 4221002873)."""
+    with Script(size=1, page=3, step_seconds=0.05, pauses=0.5) as script:
+        for _ in range(200):
+            script.put(script.leader, b"k")
+        watch = script.watch(script.leader, 2)
+        script.run(PATIENCE_SECONDS)
+        assert watch.next > 2
+        script.until(lambda: not watch.missing())

@@ -480,7 +480,8 @@ class Hub:
         """Records from revision `first` on, whole revisions, and the last revision covered."""
         store, newest = self._store, self._store.revision
         runs: list[Records] = []
-        left, room = CATCH_UP_RECORDS, CATCH_UP_BYTES
+        # Nothing is sent before the slice is read, so with small steps it is small too.
+        left, room = min(CATCH_UP_RECORDS, 4 * store.step), CATCH_UP_BYTES
         stored = StoredEvents(store.backend, first << MAIN_SHIFT, newest, store.step)
         for ids, records in stored.runs():
             runs.append((ids[:left], records[:left]))
