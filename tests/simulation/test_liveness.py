@@ -21,8 +21,8 @@ def test_a_healed_majority_makes_progress(seed):
 
 @pytest.mark.parametrize(
     "seed",
-    [9960113, 9960937, 9970984],
-    ids=["slow leader of five", "slow sync at the healing", "successor freezes"],
+    [9960113, 9960937, 9970984, 367659285],
+    ids=["slow leader of five", "slow sync at the healing", "successor freezes", "slow log"],
 )
 def test_runs_that_once_missed_a_bound(seed):
     run_world(LivenessWorld(seed))

@@ -17,12 +17,14 @@ if TYPE_CHECKING:
 DEFAULT_PRIORITY = 1
 #: Election timeouts for which a slow disk or a higher priority must last before a move.
 PAUSE = 10
-#: The same for a broken link: meanwhile the member at its other end cannot serve.
-LINK_PAUSE = 2
+#: The same for a broken link or a very slow log, for which some calls wait meanwhile.
+SHORT_PAUSE = 2
 #: A log is much slower than another one if its syncs take this many times as long,
 SLOWER = 5
 #: and at least this part of an election timeout.
 SLOW_SHARE = 0.02
+#: From this part on it is very slow: a renewal that waits for two syncs takes four heartbeats.
+VERY_SLOW_SHARE = 0.2
 
 
 class Report(NamedTuple):
@@ -105,13 +107,12 @@ class Succession:
         # Writes wait during a transfer, so one that failed is not repeated at once.
         if move.reason is Reason.STALLED:
             return now - self._tried >= self._timeout
-        if move.reason is Reason.CUT_OFF and now - self._since[move] < LINK_PAUSE * self._timeout:
-            return False
-        urgent = (
-            move.reason is Reason.CUT_OFF
-            or own.corrupt
-            or not (own.priority or move.to in self._failed)
+        delays_calls = move.reason is Reason.CUT_OFF or (
+            move.reason is Reason.SLOW and (own.sync or 0.0) >= VERY_SLOW_SHARE * self._timeout
         )
+        if delays_calls and now - self._since[move] < SHORT_PAUSE * self._timeout:
+            return False
+        urgent = delays_calls or own.corrupt or not (own.priority or move.to in self._failed)
         begun = self._tried if urgent else max(self._since[move], self._tried)
         return now - begun >= PAUSE * self._timeout
 

@@ -54,3 +54,13 @@ def test_a_candidate_whose_log_has_begun_to_hang_is_passed_over() -> None:
     """Its median has only the syncs that have finished (seed 2122648153)."""
     stalled, hanging = report(1, 1.5, "store", 0.005, False), report(1, 0.4, "log", 0.004, False)
     assert first_move([stalled, hanging, Report(sync=0.005)], 0).to == 2
+
+
+def test_a_log_that_delays_renewals_loses_the_lead_sooner_than_a_slow_one() -> None:
+    """Renewing a new lease waits for up to two of the leader's syncs (seed 367659285)."""
+
+    def moves(sync: float) -> list[int]:
+        succession, others = Succession(0, 1.0), [Voter(1, Report(sync=0.005))]
+        return [at for at in range(15) if succession.next_move(Report(sync=sync), others, 2, at)]
+
+    assert (moves(0.1), moves(0.3)) == ([PAUSE], [2, 2 + PAUSE])
