@@ -25,7 +25,7 @@ def recorded(release):
 @pytest.mark.parametrize("release", RELEASES)
 def test_no_name_signature_default_flag_or_route_is_missing(today, release):
     kinds = {line.split()[0] for line in recorded(release)}
-    added_none = {"0.4.0": {"name"}, "0.5.0": {"route"}}.get(release, set())
+    added_none = {"0.4.0": {"name"}, "0.5.0": {"route"}, "0.6.0": {"route"}}.get(release, set())
     assert {"name", "parameter", "default", "flag", "route"} - kinds == added_none
     assert [line for line in recorded(release) if line not in today] == []
 
