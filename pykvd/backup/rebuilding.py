@@ -25,13 +25,13 @@ from pykvd.store.mvcc.tables import (
     ALARM,
     ALARM_TABLE,
     DIGEST_KEY,
-    LEASE,
     LEASE_ID,
     LEASE_TABLE,
     META_TABLE,
     QUOTA_USE_KEY,
     SHORT_TTL,
     TIME_TABLE,
+    LeaseRow,
 )
 from pykvd.store.mvcc.timeline import Timeline
 
@@ -167,10 +167,10 @@ class _Builder:
             self._cut(plan.revision)
         leases = dict(self._environment.table(LEASE_TABLE))
         if replay.inexact:
-            short = LEASE.pack(SHORT_TTL, 0)
+            short = LeaseRow(SHORT_TTL).encode()
             leases |= {key: self._leases.get(key, short) for key in self._attached() - set(leases)}
         entries: Entries = {
-            (LEASE_TABLE, key): LEASE.pack(LEASE.unpack_from(value)[0], 0)
+            (LEASE_TABLE, key): LeaseRow(LeaseRow.decode(value).ttl).encode()
             for key, value in leases.items()
         }
         # An alarm is about a member, and the new cluster has none of the old ones.

@@ -37,7 +37,6 @@ from pykvd.store.mvcc.tables import (
     COMPACT_KEY,
     DIGEST_KEY,
     FORMAT_KEY,
-    LEASE,
     LEASE_ID,
     LEASE_TABLE,
     META_TABLE,
@@ -46,6 +45,7 @@ from pykvd.store.mvcc.tables import (
     SHORT_TTL,
     SNAPSHOT_KEY,
     USER_TABLE,
+    LeaseRow,
 )
 
 _COMMIT_BYTES = 16 << 20
@@ -194,7 +194,7 @@ class _Salvage:
         """Give a key whose lease is gone a short one: without any it would stay for ever."""
         if lease and (key := LEASE_ID.pack(lease)) not in leases:
             leases.add(key)
-            self._store.write([], [], {(LEASE_TABLE, key): LEASE.pack(SHORT_TTL, 0)})
+            self._store.write([], [], {(LEASE_TABLE, key): LeaseRow(SHORT_TTL).encode()})
 
 
 def _examined(record: Remnant) -> tuple[bytes, bool]:

@@ -42,10 +42,8 @@ from pykvd.store.mvcc.tables import (
     ALARM,
     ALARM_TABLE,
     APPLIED_KEY,
-    BOUND,
     COMPACT_KEY,
     DIGEST_KEY,
-    LEASE,
     LEASE_ID,
     LEASE_TABLE,
     MEMBER_TABLE,
@@ -53,6 +51,7 @@ from pykvd.store.mvcc.tables import (
     ROLE_TABLE,
     TIME_TABLE,
     USER_TABLE,
+    LeaseRow,
 )
 
 #: Most findings to report.
@@ -164,7 +163,7 @@ def _check_tables(environment: StoreFile, report: StoreReport, leases: set[int])
     """The small tables; ids of leases are added to `leases`."""
 
     def read_lease(key: bytes, value: bytes) -> None:
-        LEASE.unpack(value[: LEASE.size] + value[LEASE.size :].removeprefix(BOUND))
+        LeaseRow.decode(value)
         leases.add(LEASE_ID.unpack(key)[0])
 
     def read_named(kind: type[User] | type[Role], key: bytes, value: bytes) -> None:

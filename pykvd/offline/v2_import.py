@@ -18,7 +18,7 @@ from pykvd.pb.etcd_files_pb2 import V2Request
 from pykvd.store.etcdfiles.log import LogError, LogTail
 from pykvd.store.etcdfiles.replay import editing
 from pykvd.store.etcdfiles.v2_log import read_v2
-from pykvd.store.mvcc.tables import LEASE, LEASE_ID, LEASE_TABLE
+from pykvd.store.mvcc.tables import LEASE_ID, LEASE_TABLE, LeaseRow
 
 
 class V2ImportError(Exception):
@@ -72,7 +72,7 @@ def _write(directory: Path, nodes: list[Node], others: dict[bytes, bytes], now: 
                 # A node that is overdue expires after the start, so that its watchers see it.
                 ttl = max(1, math.ceil(node.expiry.deadline - now))
                 node.lease, node.expiry = _lease_for(node), Expiry(now + ttl, node.expiry.stamp)
-                store.backend.set(LEASE_TABLE, LEASE_ID.pack(node.lease), LEASE.pack(ttl, 0))
+                store.backend.set(LEASE_TABLE, LEASE_ID.pack(node.lease), LeaseRow(ttl).encode())
                 store.put(records.lease_key(node.lease), to_bytes(node.path), node.lease)
             store.put(records.node_key(node.path), records.encode_node(node, now), 0)
         for key, value in others.items():

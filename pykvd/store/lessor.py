@@ -1,9 +1,9 @@
 """The lessor: the leases, their keys and when they expire.
 
 Pure: the time (seconds of a monotonic clock) is passed in. The leases and their keys are replicated
-state, changed only by applied commands. Only the leader knows when a lease expires: `promote`
-starts the clocks, `demote` stops them, and an expired lease is removed by a revoke that goes
-through the log like any other.
+state, changed only by applied commands, and only the lessor writes their rows. Only the leader
+knows when a lease expires: `promote` starts the clocks, `demote` stops them, and an expired lease
+is removed by a revoke that goes through the log like any other.
 
 Once the log has a lease's remaining time, its next renewal goes through the log too. So every
 member knows for how long such a lease has gone without one, and a new leader deducts that.
@@ -18,6 +18,7 @@ from sortedcontainers import SortedList
 
 from pykvd.common.histogram import Histogram, exponential
 from pykvd.common.steps import STEP, in_order, portions
+from pykvd.store.mvcc.tables import LEASE_ID, LEASE_TABLE, LeaseRow, Read, Save
 
 #: etcd's bound on a TTL, in seconds.
 MAX_TTL = 9_000_000_000
@@ -57,12 +58,12 @@ class Lease:
         "ttl",
     )
 
-    def __init__(self, lease_id: int, ttl: int, remaining: int = 0) -> None:
+    def __init__(self, lease_id: int, row: LeaseRow) -> None:
         self.id = lease_id
-        self.ttl = ttl
-        self.remaining = remaining
+        self.ttl = row.ttl
+        self.remaining = row.remaining
         #: Whether it ends with its last key.
-        self.bound = False
+        self.bound = row.bound
         #: When this member learnt `remaining`, in seconds with a leader.
         self.recorded_at = 0.0
         self.recording = 0
@@ -93,7 +94,8 @@ class Lease:
 class Lessor:
     """All leases of a member."""
 
-    def __init__(self) -> None:
+    def __init__(self, save: Save) -> None:
+        self._save = save
         self.leases: dict[int, Lease] = {}
         #: Bound leases whose last key the write in progress has detached.
         self.emptied: list[int] = []
@@ -118,14 +120,40 @@ class Lessor:
         self.ttls = Histogram(TTL_BOUNDS)
         """The TTLs granted since the start, in seconds."""
 
-    def grant(self, lease_id: int, ttl: int, now: float, remaining: int = 0) -> Lease:
-        """Add a lease; on the leader its clock starts at once."""
-        lease = self.leases[lease_id] = Lease(lease_id, ttl, remaining)
-        if remaining:
+    def load(self, table: Read, lease_of: Mapping[bytes, int], now: float) -> None:
+        """Replace all leases with the stored ones, and attach the keys of `lease_of`."""
+        self.leases.clear()
+        self.emptied.clear()
+        for key, value in table(LEASE_TABLE):
+            self.add(LEASE_ID.unpack(key)[0], LeaseRow.decode(value), now)
+        for name, lease_id in lease_of.items():
+            if lease_id in self.leases:
+                self.attach(lease_id, name)
+
+    def grant(self, lease_id: int, ttl: int, now: float, *, bound: bool = False) -> Lease:
+        """Add and store a new lease."""
+        lease = self.add(lease_id, LeaseRow(ttl, 0, bound), now)
+        self._save_row(lease)
+        return lease
+
+    def add(self, lease_id: int, row: LeaseRow, now: float) -> Lease:
+        """Add a lease in memory; on the leader its clock starts at once."""
+        lease = self.leases[lease_id] = Lease(lease_id, row)
+        if lease.remaining:
             lease.recorded_at = self._time_with_leader(now)
         if self.primary:
             self._start(lease, now)
         return lease
+
+    def _save_row(self, lease: Lease) -> None:
+        row = LeaseRow(lease.ttl, lease.remaining, lease.bound)
+        self._save(LEASE_TABLE, LEASE_ID.pack(lease.id), row.encode())
+
+    def reset(self, lease_id: int, ttl: int) -> None:
+        """Give a frozen lease a TTL, all of which remains."""
+        lease = self.leases[lease_id]
+        lease.ttl, lease.remaining = ttl, 0
+        self._save_row(lease)
 
     def _start(self, lease: Lease, now: float) -> None:
         passed = min(max(0.0, self._led - lease.recorded_at), lease.remaining)
@@ -164,8 +192,16 @@ class Lessor:
         """Remove a lease. Raises KeyError if it does not exist."""
         self.revoked += 1
         del self.leases[lease_id]
+        self._save(LEASE_TABLE, LEASE_ID.pack(lease_id), None)
         if len(self._queue) > 2 * len(self.leases) + LEFTOVERS:
             self._drop_leftovers()
+
+    def end_unused(self, lease_ids: Iterable[int]) -> None:
+        """Remove those of the leases that exist and have no key."""
+        for lease_id in lease_ids:
+            lease = self.leases.get(lease_id)
+            if lease is not None and not lease.keys:
+                self.revoke(lease_id)
 
     def _drop_leftovers(self) -> None:
         """Remove outdated entries from the queue, once there are many."""
@@ -222,6 +258,7 @@ class Lessor:
         if lease is None:
             return
         lease.remaining = remaining
+        self._save_row(lease)
         if remaining:
             lease.recorded_at = self._time_with_leader(now)
             lease.recording = max(0, lease.recording - 1)

@@ -32,7 +32,7 @@ def new_sequence(ticket, writer, *rest):
         ("store.apply.receipts.Receipts.load", nothing, False, "twice|raised|another state"),
         ("store.apply.receipts.Receipts._drop_receipt", drop_without_trace, True, "twice"),
         ("client.core.identity._envelope", new_sequence, False, "twice|raised"),
-        ("store.apply.applier.Applier.end_unused", nothing, False, "pile up"),
+        ("store.lessor.Lessor.end_unused", nothing, False, "pile up"),
     ],
 )
 def test_the_check_finds_a_planted_fault(monkeypatch, name, value, forgets, finding):

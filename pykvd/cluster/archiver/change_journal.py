@@ -17,7 +17,7 @@ from pykvd.cluster.archiver.source import Source
 from pykvd.raft import EntryKind
 from pykvd.store.apply.commands import Command, decode_batch_head, decode_commands
 from pykvd.store.archive.changes import STEP, TableChange, is_kept, sampled_revision
-from pykvd.store.mvcc.tables import LEASE, LEASE_TABLE, TIME_TABLE
+from pykvd.store.mvcc.tables import LEASE_TABLE, TIME_TABLE, LeaseRow
 from pykvd.store.mvcc.timeline import RESOLUTION_NS, TOLERANCE_NS
 
 #: With more than this the journal starts over, even if the archive then has a gap.
@@ -114,9 +114,10 @@ class Journal:
     def _observe(self, table: str, key: bytes, value: bytes | None) -> None:
         if table == LEASE_TABLE and value:
             # Of a lease only the TTL is restored.
-            value = value[: LEASE.size]
-            if LEASE.unpack(value)[1]:
+            row = LeaseRow.decode(value)
+            if row.remaining:
                 return
+            value = LeaseRow(row.ttl).encode()
         if is_kept(table, key):
             self._tables.append(TableChange(self._store.revision, table, key, value, self._entry))
             self._changed = True

@@ -34,22 +34,11 @@ from pykvd.store.auth.identity import UNMETERED, Identity
 from pykvd.store.auth.store import AuthStore
 from pykvd.store.auth.tokens import DEFAULT_TTL, SimpleTokens, Tokens
 from pykvd.store.lessor import MAX_TTL, Lessor
-from pykvd.store.membership import Member, MemberChange, Membership
+from pykvd.store.membership import MemberChange, Membership
 from pykvd.store.mvcc.errors import CompactedError, FutureRevisionError
 from pykvd.store.mvcc.operations import CONVERTERS, DeleteOp, PutOp, TxnOp
 from pykvd.store.mvcc.store import Events, Store
-from pykvd.store.mvcc.tables import (
-    ALARM,
-    ALARM_TABLE,
-    BOUND,
-    LEASE,
-    LEASE_ID,
-    LEASE_TABLE,
-    MEMBER_TABLE,
-    META_TABLE,
-    REMOVED_TABLE,
-    TIME_TABLE,
-)
+from pykvd.store.mvcc.tables import ALARM, ALARM_TABLE, META_TABLE, TIME_TABLE
 from pykvd.store.mvcc.timeline import Entry, Timeline
 
 #: The serialized response, or the remaining steps of the command, which return it.
@@ -79,9 +68,9 @@ class Applier:
         tokens: Tokens | None = None,
     ) -> None:
         self.store = store
-        self.lessor = Lessor()
+        self.lessor = Lessor(store.backend.set)
         self.alarms: set[tuple[int, int]] = set()
-        self.membership = Membership(max_learners)
+        self.membership = Membership(store.backend.set, max_learners)
         self.cluster = ClusterState(store.backend.set)
         self.auth = AuthStore(store.backend.set)
         self.receipts = Receipts(store.backend.set)
@@ -155,17 +144,8 @@ class Applier:
     def load(self) -> None:
         """Fill leases, alarms and members from the tables of a store that is loaded."""
         backend = self.store.backend
-        self.lessor.leases.clear()
-        self.lessor.emptied.clear()
+        self.lessor.load(backend.table, self.store.lease_of, self._clock())
         self.alarms.clear()
-        self.membership.members.clear()
-        for key, value in backend.table(LEASE_TABLE):
-            ttl, remaining = LEASE.unpack_from(value)
-            lease = self.lessor.grant(LEASE_ID.unpack(key)[0], ttl, self._clock(), remaining)
-            lease.bound = value[LEASE.size :] == BOUND
-        for name, lease_id in self.store.lease_of.items():
-            if lease_id in self.lessor.leases:
-                self.lessor.attach(lease_id, name)
         for key, _ in backend.table(ALARM_TABLE):
             self.alarms.add(ALARM.unpack(key))
         self._alarms_changed()
@@ -175,12 +155,7 @@ class Applier:
         # A snapshot does not say which passwords changed, so drop every token.
         self.tokens.forget_all()
         self.timeline.load(backend.table(TIME_TABLE))
-        for _, value in backend.table(MEMBER_TABLE):
-            member = Member.decode(value)
-            self.membership.members[member.id] = member
-        self.membership.removed = {
-            int.from_bytes(key, "big") for key, _ in backend.table(REMOVED_TABLE)
-        }
+        self.membership.load(backend.table)
         self.cluster.load(meta)
         self.migration.load(meta)
         self.quotas.load(meta)
@@ -275,7 +250,7 @@ class Applier:
             for listener in self.listeners:
                 listener(self.store.revision, events)
         if self.lessor.emptied:
-            self.end_unused(self.lessor.emptied)
+            self.lessor.end_unused(self.lessor.emptied)
             self.lessor.emptied.clear()
 
     def changed(self, time_ns: int, before: int) -> None:
@@ -336,7 +311,7 @@ class Applier:
             if start:
                 self._keys_before = len(self.store.index.live)
                 yield
-            self.end_unused(emptied[start : start + self.store.step])
+            self.lessor.end_unused(emptied[start : start + self.store.step])
 
     def _txn(self, request: TxnOp) -> Outcome:
         store = self.store
@@ -404,27 +379,10 @@ class Applier:
         if request.ID in self.lessor.leases:
             raise Failure.LEASE_EXISTS.error()
         ttl = max(request.TTL, self._min_lease_ttl)
-        self.lessor.grant(request.ID, ttl, self._clock()).bound = bound
+        self.lessor.grant(request.ID, ttl, self._clock(), bound=bound)
         self.lessor.granted += 1
         self.lessor.ttls.observe(ttl)
-        self._save_lease(request.ID)
         return ttl
-
-    def end_unused(self, lease_ids: list[int]) -> None:
-        """Remove those of the leases that have no key."""
-        for lease_id in lease_ids:
-            lease = self.lessor.leases.get(lease_id)
-            if lease is not None and not lease.keys:
-                self._remove_lease(lease_id)
-
-    def _remove_lease(self, lease_id: int) -> None:
-        self.lessor.revoke(lease_id)
-        self.store.backend.set(LEASE_TABLE, LEASE_ID.pack(lease_id), None)
-
-    def _save_lease(self, lease_id: int) -> None:
-        lease = self.lessor.leases[lease_id]
-        value = LEASE.pack(lease.ttl, lease.remaining) + (BOUND if lease.bound else b"")
-        self.store.backend.set(LEASE_TABLE, LEASE_ID.pack(lease_id), value)
 
     def _lease_revoke(self, request: rpc.LeaseRevokeRequest) -> Outcome:
         if request.ID not in self.lessor.leases:
@@ -445,7 +403,7 @@ class Applier:
                 if budget.spend(len(some) or store.step, sum(map(len, some))):
                     yield
             yield from self._show()
-        self._remove_lease(lease_id)
+        self.lessor.revoke(lease_id)
         return self.header.at(store.revision)
 
     def _lease_checkpoint(self, request: rpc.LeaseCheckpointRequest) -> Outcome:
@@ -453,9 +411,7 @@ class Applier:
 
     def _record_leases(self, request: rpc.LeaseCheckpointRequest, budget: Budget) -> Work[bytes]:
         for checkpoint in request.checkpoints:
-            if checkpoint.ID in self.lessor.leases:
-                self.lessor.checkpoint(checkpoint.ID, checkpoint.remaining_TTL, self._clock())
-                self._save_lease(checkpoint.ID)
+            self.lessor.checkpoint(checkpoint.ID, checkpoint.remaining_TTL, self._clock())
             if budget.spend(1):
                 yield
         return b""
@@ -509,24 +465,12 @@ class Applier:
             is_new = not any(each.started for each in self.membership.members.values())
             self.cluster.offer_identity(request, is_new=is_new)
         elif member is not None:
-            member = member.published(request.name, request.clientURLs)
-            self.membership.members[member.id] = member
-            self._save_member(member)
+            self.membership.put(member.published(request.name, request.clientURLs))
         return b""
 
     def change_member(self, change: MemberChange) -> Failure | None:
         """Make a membership change, or return why it cannot be made now."""
         refusal = self.membership.refusal(change)
-        if refusal is not None:
-            return refusal
-        member = self.membership.apply(change)
-        if member is not None:
-            self._save_member(member)
-            return None
-        key = change.member.id.to_bytes(8, "big")
-        self.store.backend.set(MEMBER_TABLE, key, None)
-        self.store.backend.set(REMOVED_TABLE, key, b"")
-        return None
-
-    def _save_member(self, member: Member) -> None:
-        self.store.backend.set(MEMBER_TABLE, member.id.to_bytes(8, "big"), member.encode())
+        if refusal is None:
+            self.membership.apply(change)
+        return refusal

@@ -8,7 +8,7 @@ from pykvd.common.formats import NewerFormatError
 from pykvd.common.levels import HIGHEST, Level
 from pykvd.pb import pykvd_pb2 as pb
 from pykvd.pb import rpc_pb2 as rpc
-from pykvd.store.mvcc.tables import FORMAT_KEY, IDENTITY_KEY, META_TABLE, SNAPSHOT_KEY
+from pykvd.store.mvcc.tables import FORMAT_KEY, IDENTITY_KEY, META_TABLE, SNAPSHOT_KEY, Save
 
 #: The member id of a PUBLISH that carries an identity. 0.1.0 and 0.2.0 ignore unknown members, so
 #: a new cluster can have an identity before it knows the releases of all its members.
@@ -21,9 +21,9 @@ def identity_request(identity: str, *, replaces: bool = False) -> rpc.Member:
 
 
 class ClusterState:
-    """`save` writes an entry of a table; `changed` is called after every change."""
+    """`changed` is called after every change."""
 
-    def __init__(self, save: Callable[[str, bytes, bytes | None], None]) -> None:
+    def __init__(self, save: Save) -> None:
         self._save = save
         self.level = Level.BASE
         #: 32 hex digits, or empty.

@@ -25,7 +25,7 @@ from pykvd.store.apply.writes import Writer
 from pykvd.store.auth.identity import ITSELF, Identity
 from pykvd.store.lessor import MAX_TTL, Lessor
 from pykvd.store.mvcc.store import Store
-from pykvd.store.mvcc.tables import LEASE, LEASE_ID, LEASE_TABLE, META_TABLE
+from pykvd.store.mvcc.tables import META_TABLE
 
 #: Table `meta`: the session, and the revision up to which the store is a copy. A release that does
 #: not know the entry leaves it in place, so it only counts at that revision.
@@ -183,11 +183,11 @@ class MigrationState:
             raise _invalid(f"revision {changes.compact_revision} cannot be compacted yet")
 
     def _repeat(self, changes: Changes, budget: Budget) -> Work[None]:
-        leases = self._lessor.leases
         for grant in changes.grants:
-            if grant.ID not in leases:
+            if grant.ID in self._lessor.leases:
+                self._lessor.reset(grant.ID, grant.TTL)
+            else:
                 self._lessor.grant(grant.ID, grant.TTL, self._clock())
-            self._reset_lease(grant.ID, grant.TTL)
             if budget.spend(2):
                 yield
         for _, events in groupby(changes.events, _revision_of):
@@ -201,10 +201,7 @@ class MigrationState:
                 if budget.spend(4, kv.ByteSize()):
                     yield
             self._end_write()
-        for lease_id in changes.revokes:
-            if lease_id in leases and not leases[lease_id].keys:
-                self._lessor.revoke(lease_id)
-                self._store.backend.set(LEASE_TABLE, LEASE_ID.pack(lease_id), None)
+        self._lessor.end_unused(changes.revokes)
         if changes.compact_revision > max(0, self._store.compact_revision):
             self._compact(rpc.CompactionRequest(revision=changes.compact_revision))
 
@@ -212,16 +209,11 @@ class MigrationState:
         # The source may have renewed a lease since its snapshot recorded the remaining time.
         for lease in self._lessor.leases.values():
             if lease.remaining:
-                self._reset_lease(lease.id, lease.ttl)
+                self._lessor.reset(lease.id, lease.ttl)
         self._drop_parts()
-        self._marked = 0
+        self._session = self._marked = 0
         self._store.backend.set(META_TABLE, MIGRATION_KEY, None)
         self._activate(active=False)
-
-    def _reset_lease(self, lease_id: int, ttl: int) -> None:
-        lease = self._lessor.leases[lease_id]
-        lease.ttl, lease.remaining = ttl, 0
-        self._store.backend.set(LEASE_TABLE, LEASE_ID.pack(lease_id), LEASE.pack(ttl, 0))
 
     def _activate(self, *, active: bool) -> None:
         if active == self.active:

@@ -10,13 +10,13 @@ that order. Invariants:
 """
 
 from collections import OrderedDict
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from struct import Struct
 from typing import Final, NamedTuple
 
 from pykvd.common.status import ANSWER_DROPPED, FORGOTTEN, Code, RpcError
 from pykvd.pb.writes_pb2 import WriteRequest
-from pykvd.store.mvcc.tables import META_TABLE, RECEIPT_KEY
+from pykvd.store.mvcc.tables import META_TABLE, RECEIPT_KEY, Save
 
 # All members must agree on these limits: they are part of level 4.
 RECEIPTS_MAX: Final = 16_384
@@ -40,9 +40,9 @@ class Answer(NamedTuple):
 
 
 class Receipts:
-    """`save` writes an entry of a table."""
+    """The receipts of all writers."""
 
-    def __init__(self, save: Callable[[str, bytes, bytes | None], None]) -> None:
+    def __init__(self, save: Save) -> None:
         self._save = save
         self.limit = RECEIPTS_MAX
         self.large_limit = LARGE_BYTES

@@ -25,11 +25,11 @@ from pykvd.store.mvcc.backend.environment import Environment
 from pykvd.store.mvcc.errors import UncertainTimeError
 from pykvd.store.mvcc.tables import (
     AUTH_TABLE,
-    LEASE,
     LEASE_TABLE,
     ROLE_TABLE,
     TIME_TABLE,
     USER_TABLE,
+    LeaseRow,
 )
 from pykvd.store.mvcc.timeline import RESOLUTION_NS, TOLERANCE_NS
 
@@ -257,5 +257,5 @@ class ReplayOfFormat1(Replay):
         """What a restore keeps of an entry of users, roles or leases after some changes."""
         value = changes[key] if key in changes else self._tables.get(key)
         if key[0] == LEASE_TABLE and isinstance(value, bytes):
-            return LEASE.unpack_from(value)[0]
+            return LeaseRow.decode(value).ttl
         return value if key[0] in (AUTH_TABLE, USER_TABLE, ROLE_TABLE) else None

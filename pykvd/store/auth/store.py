@@ -8,15 +8,18 @@ value)` keeps entries in the store's small tables.
 from base64 import b64decode
 from binascii import Error as Base64Error
 from bisect import bisect_right
-from collections.abc import Callable
 from hashlib import sha256
+from typing import TYPE_CHECKING
 
 from pykvd.common.errors import Code, Failure, RpcError
 from pykvd.common.steps import STEP, Budget, Work
 from pykvd.pb.auth_pb2 import Permission, Role, User
 from pykvd.store.auth.identity import Identity
 from pykvd.store.auth.intervals import EVERYTHING, IntervalSet, is_valid
-from pykvd.store.mvcc.tables import AUTH_TABLE, ROLE_TABLE, USER_TABLE
+from pykvd.store.mvcc.tables import AUTH_TABLE, ROLE_TABLE, USER_TABLE, Read, Save
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
 
 ROOT = "root"
 #: Keys of AUTH_TABLE.
@@ -26,8 +29,6 @@ MAX_KEY_BYTES = 511
 
 #: A password login of a user without a password, or with an invalid stored hash.
 NO_PASSWORD = Code.UNKNOWN, "auth: authentication failed, password was given for no password user"
-
-Save = Callable[[str, bytes, bytes | None], None]
 
 
 class Grants:
@@ -74,7 +75,7 @@ class AuthStore:
         self._password_revisions: dict[str, int] = {}
         self._loaded_revision = 0
 
-    def load(self, table: Callable[[str], list[tuple[bytes, bytes]]]) -> None:
+    def load(self, table: Read) -> None:
         """Replace everything with the content of the tables."""
         meta = dict(table(AUTH_TABLE))
         self.enabled = meta.get(ENABLED) == b"1"

@@ -328,7 +328,7 @@ def _write_store(environment: Environment, bootstrap: Bootstrap) -> None:
     for table in (MEMBER_TABLE, REMOVED_TABLE):
         meta |= {(table, key): None for key, _ in environment.table(table)}
     for member in bootstrap.members:
-        meta[MEMBER_TABLE, member.id.to_bytes(8, "big")] = member.encode()
+        meta[MEMBER_TABLE, member.key] = member.encode()
     environment.write([], [], meta)
 
 

@@ -27,7 +27,6 @@ from pykvd.store.mvcc.tables import (
     APPLIED_KEY,
     AUTH_TABLE,
     COMPACT_KEY,
-    LEASE,
     LEASE_ID,
     LEASE_TABLE,
     MEMBER_TABLE,
@@ -35,6 +34,7 @@ from pykvd.store.mvcc.tables import (
     REMOVED_TABLE,
     ROLE_TABLE,
     USER_TABLE,
+    LeaseRow,
 )
 
 Progress = Callable[[int], object]
@@ -146,7 +146,7 @@ def _meta(tables: Tables) -> Iterator[Entry]:
 
 def _leases(tables: Tables) -> Iterator[Entry]:
     for key, value in tables[LEASE_TABLE].items():
-        ttl, remaining = LEASE.unpack_from(value)
+        ttl, remaining, _ = LeaseRow.decode(value)
         lease = Lease(id=LEASE_ID.unpack(key)[0], ttl=ttl, remaining_ttl=remaining)
         yield key, lease.SerializeToString()
 

@@ -33,7 +33,6 @@ from pykvd.store.mvcc.tables import (
     APPLIED_KEY,
     AUTH_TABLE,
     COMPACT_KEY,
-    LEASE,
     LEASE_ID,
     LEASE_TABLE,
     MEMBER_TABLE,
@@ -41,6 +40,7 @@ from pykvd.store.mvcc.tables import (
     REMOVED_TABLE,
     ROLE_TABLE,
     USER_TABLE,
+    LeaseRow,
 )
 
 if TYPE_CHECKING:
@@ -168,7 +168,7 @@ class EtcdDatabase:
     def _leases(self) -> Iterator[Entry]:
         for _, value in self._items(b"lease"):
             lease = Lease.FromString(value)
-            yield LEASE_ID.pack(lease.id), LEASE.pack(lease.ttl, lease.remaining_ttl)
+            yield LEASE_ID.pack(lease.id), LeaseRow(lease.ttl, lease.remaining_ttl).encode()
 
     def _alarms(self) -> Iterator[Entry]:
         for key, _ in self._items(b"alarm"):
@@ -198,7 +198,7 @@ class EtcdDatabase:
                 tuple(fields.get("clientURLs") or ()),
                 bool(fields.get("isLearner")),
             )
-            yield member.id.to_bytes(8, "big"), member.encode()
+            yield member.key, member.encode()
 
     def _removed(self) -> Iterator[Entry]:
         for key, _ in self._items(b"members_removed"):

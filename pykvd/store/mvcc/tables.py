@@ -1,6 +1,8 @@
 """The names of the store's tables, and the encoding of their entries."""
 
+from collections.abc import Callable
 from struct import Struct
+from typing import NamedTuple
 
 RECORD_TABLE = "kv"
 META_TABLE = "meta"
@@ -25,11 +27,15 @@ SMALL_TABLES = (
 )
 TABLES = (RECORD_TABLE, *SMALL_TABLES)
 
-#: Table `lease`: the key is the lease's id, the value its TTL and the recorded remaining time.
+#: Writes an entry of a table, or deletes it if the value is None.
+Save = Callable[[str, bytes, bytes | None], None]
+#: Returns the entries of a table.
+Read = Callable[[str], list[tuple[bytes, bytes]]]
+
+#: Table `lease`: the key is the lease's id, the value a `LeaseRow`.
 LEASE_ID = Struct(">q")
-LEASE = Struct(">qq")
-#: From format 4 on, follows the value of a lease that ends with its last key.
-BOUND = b"\x01"
+_LEASE = Struct(">qq")
+_BOUND = b"\x01"
 #: The TTL, in seconds, of a lease that a restored key needs and that is lost.
 SHORT_TTL = 60
 #: Table `alarm`: the key is a member's id and the kind of alarm; values are empty.
@@ -55,3 +61,23 @@ QUOTA_USE = Struct(">qq")
 QUOTA_BORROWED_KEY = b"quota_borrowed/"
 #: Table `meta`, from format 4 on: followed by a writer's id, its receipt (`apply/receipts.py`).
 RECEIPT_KEY = b"receipt/"
+
+
+class LeaseRow(NamedTuple):
+    """What is stored of a lease: its TTL and its recorded remaining time, in seconds."""
+
+    ttl: int
+    remaining: int = 0
+    bound: bool = False
+    """From format 4 on: whether it ends with its last key."""
+
+    def encode(self) -> bytes:
+        """Encode for the table `lease`."""
+        return _LEASE.pack(self.ttl, self.remaining) + (_BOUND if self.bound else b"")
+
+    @classmethod
+    def decode(cls, value: bytes) -> "LeaseRow":
+        """Read back what `encode` wrote. Raises struct.error."""
+        bound = value[_LEASE.size :] == _BOUND
+        ttl, remaining = _LEASE.unpack(value[:-1] if bound else value)
+        return cls(ttl, remaining, bound)

@@ -10,7 +10,7 @@ from pykvd.pb import rpc_pb2 as rpc
 from pykvd.store.apply.commands import decode_batch_head
 from pykvd.store.auth.store import AuthStore
 from pykvd.store.mvcc.backend.environment import Environment
-from pykvd.store.mvcc.tables import LEASE, LEASE_ID
+from pykvd.store.mvcc.tables import LEASE_ID, LeaseRow
 from tests.simulation.simulator.clocks import right_time
 from tests.simulation.simulator.command_check import following
 
@@ -107,6 +107,6 @@ def read_store(directory: Path) -> tuple[list[KeyValue], Access]:
     environment = Environment(directory, readonly=True)
     auth = AuthStore(lambda *_: None)
     auth.load(environment.table)
-    leases = {LEASE_ID.unpack(k)[0]: LEASE.unpack_from(v)[0] for k, v in environment.table("lease")}
+    leases = {LEASE_ID.unpack(k)[0]: LeaseRow.decode(v).ttl for k, v in environment.table("lease")}
     environment.close()
     return list(pairs.kvs), Access.of(auth, leases)

@@ -16,7 +16,7 @@ TOKEN, LOCK = 1, -2
 class Host:
     def __init__(self, path):
         self.path, self.term, self.time = path, 1, Time("first", 500.0, 1e9)
-        self.lessor, self.file = Lessor(), None
+        self.lessor, self.file = Lessor(lambda *_: None), None
         self.lessor.promote(0, 0)
         self.start()
         self.lessor.grant(TOKEN, DAY, 0)

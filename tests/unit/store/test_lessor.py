@@ -6,10 +6,11 @@ from math import inf
 import pytest
 
 from pykvd.store.lessor import MAX_TTL, SORTED_FROM, Lessor
+from pykvd.store.mvcc.tables import LeaseRow
 
 
 def leader() -> Lessor:
-    lessor = Lessor()
+    lessor = Lessor(lambda *_: None)
     lessor.promote(0.0, 0.0)
     return lessor
 
@@ -43,7 +44,7 @@ def test_a_lease_at_its_very_end_is_over() -> None:
 
 
 def test_a_recorded_remaining_time_never_exceeds_the_ttl() -> None:
-    lessor = Lessor()
+    lessor = Lessor(lambda *_: None)
     lessor.grant(1, 5, 0.0)
     for _ in range(3):
         lessor.promote(0.0, 1.0)
@@ -62,8 +63,8 @@ def test_an_expired_lease_is_not_revived_by_renewal() -> None:
 
 
 def test_a_follower_lets_nothing_expire() -> None:
-    lessor = Lessor()
-    lessor.grant(1, 5, 0.0, remaining=3)
+    lessor = Lessor(lambda *_: None)
+    lessor.add(1, LeaseRow(5, remaining=3), 0.0)
     assert lessor.expired(1e9, 5) == []
     assert lessor.remaining(1, 1e9) == 3
     assert lessor.leases[1].expiry == inf

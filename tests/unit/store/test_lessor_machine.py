@@ -9,6 +9,7 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, rule
 
 from pykvd.store.lessor import Lessor
+from pykvd.store.mvcc.tables import LeaseRow
 from tests.harness.models import model_settings
 
 IDS = (1, 1 << 62, -4)
@@ -34,7 +35,7 @@ class LessorMachine(RuleBasedStateMachine):
 
     def __init__(self) -> None:
         super().__init__()
-        self.lessor = Lessor()
+        self.lessor = Lessor(lambda *_: None)
         self.table: dict[int, Expected] = {}
         self.primary = False
         self.now = 100.0
@@ -55,7 +56,7 @@ class LessorMachine(RuleBasedStateMachine):
         if lease_id in self.table:
             self.renew(lease_id)
             return
-        self.lessor.grant(lease_id, ttl, self.now, remaining)
+        self.lessor.add(lease_id, LeaseRow(ttl, remaining), self.now)
         lease = self.table[lease_id] = Expected(ttl, remaining)
         if self.primary:
             self._start(lease)

@@ -22,7 +22,7 @@ def messages(told: pytest.LogCaptureFixture) -> list[str]:
 
 
 def event_log_at(now: list[float]) -> tuple[EventLog, Membership]:
-    membership = Membership(max_learners=1)
+    membership = Membership(lambda *_: None, max_learners=1)
     for member in MEMBERS:
         membership.members[member.id] = member
     return EventLog(0xA, membership, {}, lambda: now[0], lambda: 0), membership

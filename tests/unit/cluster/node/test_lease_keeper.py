@@ -20,7 +20,7 @@ class Leader:
     """A keeper with the leases 1 to `count`, whose clock and log the test runs."""
 
     def __init__(self, count, ttl=TTL):
-        self.now, self.leads, self.lessor = 0, True, Lessor()
+        self.now, self.leads, self.lessor = 0, True, Lessor(lambda *_: None)
         self.revoking, self.recorded = {}, {}
         for number in range(1, count + 1):
             self.lessor.grant(number, ttl, 0)

@@ -60,6 +60,18 @@ def restart(machine: Machine) -> None:
     machine.applier.lessor.promote(machine.now, 0)
 
 
+@pytest.mark.parametrize("by", ["the end", "a grant"])
+def test_a_lease_that_is_reset_still_ends_with_its_key(machine: Machine, by: str) -> None:
+    machine.applier.grant(rpc.LeaseGrantRequest(ID=8, TTL=60), bound=True)
+    machine.applier.lessor.checkpoint(8, 3, 0)
+    grants = [{"ID": 8, "TTL": 90}] if by == "a grant" else []
+    fill(machine, data=Changes(grants=grants, events=[event(3, lease=8)]).SerializeToString())
+    fill(machine, FillRequest.FINISH)
+    restart(machine)
+    machine.put(b"k")
+    assert list(machine.applier.lessor.leases) == [LEASE]
+
+
 def test_no_lease_expires_until_the_end(machine: Machine) -> None:
     for _ in range(2):
         assert machine.applier.lessor.expired(LATER, 10) == []

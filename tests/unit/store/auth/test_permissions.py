@@ -79,7 +79,7 @@ def permissions(granted: Granted) -> tuple[Permissions, AuthStore, Identity]:
         store.grant_permission(f"r{number}", permission)
         store.grant_role("u", f"r{number}")
     store.enable()
-    lessor = Lessor()
+    lessor = Lessor(lambda *_: None)
     for lease_id, keys in LEASE_KEYS.items():
         lessor.grant(lease_id, 60, 0.0)
         for key in keys:
