@@ -190,6 +190,7 @@ class MigrationState:
                 self._lessor.grant(grant.ID, grant.TTL, self._clock())
             if budget.spend(2):
                 yield
+        unused = list(changes.revokes)
         for _, events in groupby(changes.events, _revision_of):
             self._store.begin()
             for event in events:
@@ -200,8 +201,11 @@ class MigrationState:
                     self._writer.write(kv.key, kv.value, kv.lease)
                 if budget.spend(4, kv.ByteSize()):
                     yield
+            # `_check` has allowed the later revisions to use these leases.
+            unused += self._lessor.emptied
+            self._lessor.emptied.clear()
             self._end_write()
-        self._lessor.end_unused(changes.revokes)
+        self._lessor.end_unused(unused)
         if changes.compact_revision > max(0, self._store.compact_revision):
             self._compact(rpc.CompactionRequest(revision=changes.compact_revision))
 

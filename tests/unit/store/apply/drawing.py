@@ -24,6 +24,11 @@ CLAIM = {
     "compare": [{"key": b"c/", "target": rpc.Compare.CREATE, "create_revision": 0}],
     "success": [range_op(b"q/"), put_op(b"c/")],
 }
+WRITES = (Command.PUT, Command.DELETE_RANGE, Command.TXN, Command.LEASE_GRANT, Command.LEASE_REVOKE)
+OFTEN = (*WRITES, Command.PUT, Command.LEASE_CHECKPOINT)
+#: The other commands of auth are refused until these have run.
+BUILDING_AUTH = (Command.USER_ADD, Command.USER_GRANT_ROLE, Command.AUTH_ENABLE)
+BUILDING_AUTH += (Command.AUTHENTICATE, Command.ROLE_ADD, Command.ROLE_GRANT_PERMISSION)
 #: An envelope's fields that only identify its write.
 IDENTIFYING = {"epoch", "since", "writer", "sequence", "request"}
 
@@ -61,14 +66,11 @@ class Drawer:
         command = self.command()
         request = REQUEST_TYPES[command](**getattr(self, command.name.lower())())
         kind, payload = int(command), request.SerializeToString()
-        if command in self.WRITES and self.applier.cluster.epoch and self.rng.random() < 0.7:
+        if command in WRITES and self.applier.cluster.epoch and self.rng.random() < 0.7:
             kind, payload = self.enveloped(command, request)
         else:
             self.kinds.add(command.name)
         return Drawn(sign(kind, payload, self.caller()), self.kinds)
-
-    WRITES = (Command.PUT, Command.DELETE_RANGE, Command.TXN)
-    WRITES += (Command.LEASE_GRANT, Command.LEASE_REVOKE)
 
     def command(self):
         """Any one, but a migration goes on for a while, and an alarm does not last."""
@@ -77,8 +79,7 @@ class Drawer:
             return Command.ALARM
         if applier.migration.active and chance < 0.7:
             return Command.FILL
-        often = (*self.WRITES, Command.PUT, Command.LEASE_CHECKPOINT, Command.USER_GRANT_ROLE)
-        command = self.one(*Command, *often * 4, Command.FILL)
+        command = self.one(*Command, *OFTEN * 4, *BUILDING_AUTH * 2, Command.FILL)
         is_early = command > Command.LEVEL and applier.cluster.level < Level.V0_3
         return Command.LEVEL if is_early else command
 
@@ -220,9 +221,6 @@ class Drawer:
     def role(self):
         return self.one(*sorted(self.applier.auth.roles) * 2, *NAMES)
 
-    def permission(self):
-        return {"key": self.one(b"a", b"q/"), "range_end": b"z"}
-
     def authenticate(self):
         return {"name": self.user(), "simple_token": "prefix"}
 
@@ -239,7 +237,7 @@ class Drawer:
         return {"name": self.user(), "hashedPassword": self.one(*HASHES, "!")}
 
     def user_grant_role(self):
-        return {"user": self.user(), "role": self.role()}
+        return {"user": self.user(), "role": self.one("root", self.role())}
 
     def user_revoke_role(self):
         return {"name": self.user(), "role": self.role()}
@@ -251,7 +249,11 @@ class Drawer:
         return {"role": self.one(*NAMES)}
 
     def role_grant_permission(self):
-        return {"name": self.role(), "perm": self.permission() | {"permType": self.one(0, 1, 2)}}
+        keys = {"key": self.one(b"a", b"q/"), "range_end": b"z"}
+        return {"name": self.role(), "perm": keys | {"permType": self.one(0, 1, 2)}}
 
     def role_revoke_permission(self):
-        return {"role": self.role()} | self.permission()
+        roles = self.applier.auth.roles
+        held = [(name, each.key) for name in sorted(roles) for each in roles[name].keyPermission]
+        role, key = self.one(*held, ("u", b"a"))
+        return {"role": role, "key": key, "range_end": b"z"}

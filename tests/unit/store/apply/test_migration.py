@@ -72,6 +72,15 @@ def test_a_lease_that_is_reset_still_ends_with_its_key(machine: Machine, by: str
     assert list(machine.applier.lessor.leases) == [LEASE]
 
 
+def test_changes_may_use_a_lease_again_whose_last_key_they_have_deleted(machine: Machine) -> None:
+    for lease in (8, 9):
+        machine.applier.grant(rpc.LeaseGrantRequest(ID=lease, TTL=60), bound=True)
+    events = [event(3, lease=8), event(4, lease=9), event(5, lease=8)]
+    fill(machine, data=Changes(events=events).SerializeToString())
+    leases = machine.applier.lessor.leases
+    assert (list(leases), leases[8].keys) == ([LEASE, 8], {b"k"})
+
+
 def test_no_lease_expires_until_the_end(machine: Machine) -> None:
     for _ in range(2):
         assert machine.applier.lessor.expired(LATER, 10) == []

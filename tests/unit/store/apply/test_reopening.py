@@ -28,7 +28,7 @@ from tests.harness.models import new_seeds
 from tests.unit.store.apply.drawing import KINDS, Drawer
 from tests.unit.store.apply.machine import Machine
 
-SEEDS, COMMANDS = range(4), 250
+SEEDS, COMMANDS = range(4), 400
 SECOND = 10**9
 
 #: What no command's effect depends on, by class.
