@@ -7,11 +7,11 @@ These are the newest formats that this release reads. Log, store and snapshots a
 format that has the number of the cluster's feature level (`pykvd.common.levels`).
 """
 
-LOG = 4
+LOG = 5
 """In the head of every segment."""
-STORE = 4
+STORE = 5
 """In the store's table `meta`."""
-SNAPSHOT = 4
+SNAPSHOT = 5
 """Also in `meta`, because a snapshot file is a copy of the store followed by a digest."""
 BACKUP = 2
 """In the name and the head of every object of an archive."""

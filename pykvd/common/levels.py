@@ -17,6 +17,8 @@ class Level(IntEnum):
     """What 0.4.0 adds."""
     V0_6 = 4
     """What 0.6.0 adds."""
+    V0_7 = 5
+    """What 0.7.0 adds."""
 
 
 #: The highest level that this release can apply.

@@ -337,9 +337,13 @@ class SlowRequest(_message.Message):
     def __init__(self, time_ns: _Optional[int] = ..., member: _Optional[str] = ..., address: _Optional[str] = ..., user: _Optional[str] = ..., method: _Optional[str] = ..., request: _Optional[str] = ..., request_bytes: _Optional[int] = ..., response_bytes: _Optional[int] = ..., took_us: _Optional[int] = ..., status: _Optional[str] = ...) -> None: ...
 
 class LevelRequest(_message.Message):
-    __slots__ = ("level", "identity")
+    __slots__ = ("level", "identity", "mark", "disputed_leases")
     LEVEL_FIELD_NUMBER: _ClassVar[int]
     IDENTITY_FIELD_NUMBER: _ClassVar[int]
+    MARK_FIELD_NUMBER: _ClassVar[int]
+    DISPUTED_LEASES_FIELD_NUMBER: _ClassVar[int]
     level: int
     identity: str
-    def __init__(self, level: _Optional[int] = ..., identity: _Optional[str] = ...) -> None: ...
+    mark: int
+    disputed_leases: _containers.RepeatedScalarFieldContainer[int]
+    def __init__(self, level: _Optional[int] = ..., identity: _Optional[str] = ..., mark: _Optional[int] = ..., disputed_leases: _Optional[_Iterable[int]] = ...) -> None: ...

@@ -155,6 +155,13 @@ class Lessor:
         lease.ttl, lease.remaining = ttl, 0
         self._save_row(lease)
 
+    def bind(self, lease_id: int) -> None:
+        """Let a lease, if it exists, end with its last key; at once if it has none."""
+        if lease := self.leases.get(lease_id):
+            lease.bound = True
+            self._save_row(lease)
+            self.end_unused([lease_id])
+
     def _start(self, lease: Lease, now: float) -> None:
         passed = min(max(0.0, self._led - lease.recorded_at), lease.remaining)
         self._run_until(lease, now + (lease.remaining or lease.ttl) - passed)

@@ -1,9 +1,11 @@
 """Announces this member's feature level, and as leader raises the cluster's when all can follow."""
 
 import asyncio
+from contextlib import suppress
 from random import Random
 
 from pykvd.cluster.node.driver import RaftDriver
+from pykvd.cluster.node.lease_comparison import LeaseComparison
 from pykvd.cluster.node.local_member import LocalMember
 from pykvd.cluster.node.peers import Peers
 from pykvd.common.errors import Code, RpcError
@@ -12,7 +14,7 @@ from pykvd.common.logs import get_logger
 from pykvd.pb import pykvd_pb2 as pb
 from pykvd.raft import ProposalDropped, Role
 from pykvd.store.announcement import Announcement, holds_back
-from pykvd.store.apply.cluster_state import ClusterState
+from pykvd.store.apply.applier import Applier
 from pykvd.store.apply.commands import BatchId, Command, encode_batch
 from pykvd.store.wal import Wal
 
@@ -28,7 +30,7 @@ class FeatureLevel:
     """The feature level of one member. With --hold-level it keeps the cluster's from rising."""
 
     def __init__(
-        self, local: LocalMember, peers: Peers, state: ClusterState, driver: RaftDriver, wal: Wal
+        self, local: LocalMember, peers: Peers, applier: Applier, driver: RaftDriver, wal: Wal
     ) -> None:
         self._local = local
         self._member_id = local.member_id
@@ -36,10 +38,11 @@ class FeatureLevel:
         self._holds = local.config.hold_level
         self._rng = local.machine.rng
         self._peers = peers
-        self._state = state
+        self._state = applier.cluster
         self._driver = driver
         self._wal = wal
         self._loop = asyncio.get_running_loop()
+        self.comparison = LeaseComparison(local, peers, applier.lessor, self._append, self._propose)
         #: Whether the store on disk has this member's name.
         self.started = self._has_started(local.member_id)
         #: The term and the level of the last proposal.
@@ -115,7 +118,8 @@ class FeatureLevel:
         if self._state.level < HIGHEST and not self._holds:
             self._loop.call_soon(self._propose)
 
-    def _propose(self) -> None:
+    def _propose(self, disputed: list[int] | None = None) -> None:
+        """Raise the level if all can follow; `disputed` is the result of the lease comparison."""
         raft, state = self._driver.raft, self._state
         announced = [self.announced(each) for each in self._members]
         if any(holds_back(each, state.level + 1) for each in announced):
@@ -126,13 +130,17 @@ class FeatureLevel:
             return
         if self._proposed == (raft.term, level):
             return
+        if disputed is None and state.level == Level.V0_6 and len(self._members) > 1:
+            self.comparison.start()
+            return
         # If 0.2.0 bootstrapped the cluster together with later releases, only those have it.
         identity = max(each.identity for each in announced if each) or random_identity(self._rng)
-        request = pb.LevelRequest(level=level, identity=identity).SerializeToString()
-        try:
-            # Not through `Proposals`: a change of the members could overtake it there.
-            raft.propose(encode_batch(BatchId(0, 0), 0, [(Command.LEVEL, request)]))
-        except ProposalDropped:
-            return
-        self._proposed = raft.term, level
+        with suppress(ProposalDropped):
+            self._append(pb.LevelRequest(level=level, identity=identity, disputed_leases=disputed))
+            self._proposed = raft.term, level
+
+    def _append(self, request: pb.LevelRequest) -> None:
+        # Not through `Proposals`: a change of the members could overtake it there.
+        command = Command.LEVEL, request.SerializeToString()
+        self._driver.raft.propose(encode_batch(BatchId(0, 0), 0, [command]))
         self._driver.process()

@@ -161,7 +161,7 @@ class Node:
         self.membership_follower = MembershipFollower(
             local, raft, peers, event_log, leave=self.leave
         )
-        self.feature_level = FeatureLevel(local, peers, applier.cluster, driver, storage.wal)
+        self.feature_level = FeatureLevel(local, peers, applier, driver, storage.wal)
         self.snapshot_transfer = SnapshotTransfer(storage, committer, driver, event_log.name)
 
         # Writes
@@ -233,6 +233,7 @@ class Node:
         applier.compacted = self.sweeper.start
         applier.may_show = self.large_writes.may_show
         applier.cluster.changed = self.feature_level.changed
+        applier.marked = self.feature_level.comparison.note
         applier.quotas.on_exceeded = self.quota_keeper.log_exceeded
         applier.listeners.append(self.hub.notify)
         if self.write_audit:
@@ -370,6 +371,7 @@ class Node:
         self.driver.stop()
         self.ticker.stop()
         self.leadership.stop()
+        self.feature_level.comparison.stop()
         self.committer.halt()
         self.applying.stop()
         if self.write_audit:

@@ -79,7 +79,8 @@ class Reconfigurer:
         if self._local.stopping:
             raise Failure.STOPPED.error()
         self._sequence += 1
-        change = MemberChange(action, member, self._member_id, self._sequence)
+        limit = self._local.config.max_learners
+        change = MemberChange(action, member, self._member_id, self._sequence, limit)
         try:
             async with asyncio.timeout(self._timeout):
                 while await self._attempt(change, check) == _LOST:

@@ -8,7 +8,7 @@ time. Its revision appears with its last change, and its result does not depend 
 steps.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from functools import partial
 
 from pykvd.common.errors import Failure
@@ -82,6 +82,8 @@ class Applier:
         self.header = header
         self.listeners: list[Callable[[int, Events], None]] = []
         self.compacted: Callable[[], None] = lambda: None
+        #: Called with the mark of a LEVEL command (`cluster/node/lease_comparison.py`).
+        self.marked: Callable[[int], None] = lambda _: None
         self.large_changes = LARGE_CHANGES
         #: Called after the last change of a large write, which pauses until it returns True.
         self.may_show: Callable[[], bool] = lambda: True
@@ -454,10 +456,20 @@ class Applier:
         self.store.backend.set(META_TABLE, _DOWNGRADE_KEY, wanted.encode() or None)
         return self.header.at(self.store.revision)
 
-    def _raise_level(self, request: LevelRequest) -> bytes:
-        response = self.cluster.raise_level(request)
+    def _raise_level(self, request: LevelRequest) -> Outcome:
+        if request.mark:
+            self.marked(request.mark)
+        disputed = request.disputed_leases if self.cluster.level == Level.V0_6 else ()
+        self.cluster.raise_level(request)
         self.migration.follow_level()
-        return response
+        return self._begin(self._bind(disputed, Budget(self.store.step)))
+
+    def _bind(self, lease_ids: Iterable[int], budget: Budget) -> Work[bytes]:
+        for lease_id in lease_ids:
+            self.lessor.bind(lease_id)
+            if budget.spend(2):
+                yield
+        return b""
 
     def _publish(self, request: rpc.Member) -> bytes:
         member = self.membership.members.get(request.ID)
@@ -470,7 +482,7 @@ class Applier:
 
     def change_member(self, change: MemberChange) -> Failure | None:
         """Make a membership change, or return why it cannot be made now."""
-        refusal = self.membership.refusal(change)
+        refusal = self.membership.refusal(change, self.cluster.level)
         if refusal is None:
             self.membership.apply(change)
         return refusal

@@ -47,7 +47,7 @@ class ClusterState:
             self._identify(request.name)
             self._follow()
 
-    def raise_level(self, request: pb.LevelRequest) -> bytes:
+    def raise_level(self, request: pb.LevelRequest) -> None:
         """Apply a LEVEL command. Raises NewerFormatError for a level of a later release."""
         if request.level > HIGHEST:
             raise NewerFormatError("the log", request.level, formats.LOG)
@@ -58,7 +58,6 @@ class ClusterState:
             if not self.identity:
                 self._identify(request.identity)
             self._follow()
-        return b""
 
     def _follow(self) -> None:
         self.epoch = int(self.identity[:16] or "0", 16) if self.level >= Level.V0_6 else 0

@@ -81,7 +81,8 @@ class Drawer:
             return Command.FILL
         command = self.one(*Command, *OFTEN * 4, *BUILDING_AUTH * 2, Command.FILL)
         is_early = command > Command.LEVEL and applier.cluster.level < Level.V0_3
-        return Command.LEVEL if is_early else command
+        is_due = applier.cluster.level < Level.V0_6 and chance > 0.95
+        return Command.LEVEL if is_early or is_due else command
 
     def caller(self):
         auth = self.applier.auth
@@ -97,7 +98,7 @@ class Drawer:
             number = self.one(number, *sorted(self.applier.membership.members) * 3)
         urls = (f"http://n{self.rng.randrange(20)}",)
         member = Member(number, "", urls, is_learner=self.one(True, True, False))
-        return Drawn(MemberChange(action, member, 1, 1), {f"member {action.name}"})
+        return Drawn(MemberChange(action, member, 1, 1, self.one(1, 2)), {f"member {action.name}"})
 
     def enveloped(self, command, request):
         if self.sent and self.rng.random() < 0.15:
@@ -171,8 +172,11 @@ class Drawer:
         return {"action": action, "version": "3.5"}
 
     def level(self):
-        level = min(self.applier.cluster.level + self.one(1, 2, 3), HIGHEST)
-        return {"level": level, "identity": "ab" * 16}
+        level = min(self.applier.cluster.level + self.one(1, 1, 2), HIGHEST)
+        if self.rng.random() < 0.2:
+            return {"level": self.applier.cluster.level, "mark": 1}
+        disputed = [self.lease(), self.lease()] if level > Level.V0_6 else []
+        return {"level": level, "identity": "ab" * 16, "disputed_leases": disputed}
 
     def quota_set(self):
         limits = self.one({"max_bytes": 200}, {"max_bytes": 900}, {"max_keys": 3})
