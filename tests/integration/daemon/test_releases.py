@@ -11,13 +11,14 @@ import pytest
 
 import pykvd
 from pykvd.client import EtcdError, put
+from pykvd.common.levels import HIGHEST
 from pykvd.common.version import VERSION
 from tests.harness import wait_until
-from tests.harness.releases import RELEASES, REPOSITORY, newest_in_ci, released
+from tests.harness.releases import HIGHEST_LEVELS, RELEASES, REPOSITORY, newest_in_ci, released
 from tests.integration.daemon.processes import http_get, kill, output, python, running, starts
 
 RECORDED = REPOSITORY / "tests" / "data" / "daemon_1"
-WITH_DAEMON = list(RELEASES)[list(RELEASES).index("0.5.0") :]
+WITH_HANDOVER = list(RELEASES)[list(RELEASES).index("0.6.0") :]
 TTL = 3_000_000_000
 HOLDER = """
 db = pykvd.open(path, pykvd.Config(**{}), timeout=60)
@@ -61,9 +62,9 @@ def test_it_reads_the_files_of_0_5(path):
 
 
 @pytest.mark.interop
-@pytest.mark.parametrize("release", newest_in_ci(WITH_DAEMON))
 @pytest.mark.parametrize("direction", ["up", "back"])
-def test_a_directory_passes_between_releases(path, tmp_path, release, direction, monkeypatch):
+def test_a_directory_passes_to_and_from_0_5(path, tmp_path, direction, monkeypatch):
+    release = "0.5.0"
     monkeypatch.setattr("pykvd.daemon.attachment.LINGER_S", 0)
     released(release, tmp_path / release)
     first, second = (release, VERSION) if direction == "up" else (VERSION, release)
@@ -92,6 +93,27 @@ def test_a_directory_passes_between_releases(path, tmp_path, release, direction,
 
 
 @pytest.mark.interop
+@pytest.mark.parametrize("release", newest_in_ci(WITH_HANDOVER))
+def test_today_takes_over_from_a_release_and_leaves_the_way_back(path, tmp_path, release):
+    released(release, tmp_path / "old")
+    old = {"cwd": tmp_path, "env": os.environ | {"PYTHONPATH": str(tmp_path / "old")}}
+    held = f"\npykvd_feature_level {HIGHEST_LEVELS[release]}\n"
+    settings = path / "daemon" / "settings.json"
+    with running(*python(HOLDER.format({}), path), **old) as user:
+        assert user.stdout.readline()
+        wait_until(lambda: held in http_get(path, "/metrics"), "the old level")
+        with pykvd.open(path) as db:
+            db.put("k", "v", ttl=TTL)
+            print(file=user.stdin, flush=True)
+            assert user.stdout.readline() == "v\n"
+            assert (starts(path), json.loads(settings.read_text())["release"]) == (2, VERSION)
+            assert held in http_get(path, "/metrics")
+        kill(path)
+        assert user.communicate("\n")[0] == "v\n"
+    assert (starts(path), json.loads(settings.read_text())["release"]) == (3, release)
+
+
+@pytest.mark.interop
 def test_0_5_without_a_config_follows_a_handover(path, tmp_path):
     released("0.5.0", tmp_path / "old")
     old = {"cwd": tmp_path, "env": os.environ | {"PYTHONPATH": str(tmp_path / "old")}}
@@ -106,13 +128,13 @@ def test_0_5_without_a_config_follows_a_handover(path, tmp_path):
 
 
 @pytest.mark.interop
-def test_a_store_of_0_5_rises_to_level_4_with_all_that_it_has(path, tmp_path):
+def test_a_store_of_0_5_rises_to_the_highest_level_with_all_that_it_has(path, tmp_path):
     released("0.5.0", tmp_path / "old")
     old = {"cwd": tmp_path, "env": os.environ | {"PYTHONPATH": str(tmp_path / "old")}}
     code = "db = pykvd.open(path); db.put('n', '41', ttl=600); db.queue('q').put('a')"
     output(*python(f"{code}; db.queue('q').put('b'); db.wait_stopped()", path), **old)
     with pykvd.open(path) as db:
-        wait_until(lambda: "pykvd_feature_level 4" in http_get(path, "/metrics"), "level 4")
+        wait_until(lambda: f"feature_level {HIGHEST}" in http_get(path, "/metrics"), "the level")
         assert (db.increment("n"), [db.get("n").lease]) == (42, db.leases())
         assert [db.queue("q").get(), db.queue("q").get()] == [b"a", b"b"]
     db.wait_stopped()

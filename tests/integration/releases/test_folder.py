@@ -1,0 +1,22 @@
+"""A cluster's folder goes on from one release to another, and keeps its history."""
+
+import subprocess
+
+import pytest
+
+pytestmark = pytest.mark.interop
+
+
+@pytest.mark.parametrize("old", ["0.6.0"], indirect=True)
+def test_its_history_continues_in_both_directions(old, tmp_path):
+    *python, start = old.command
+    released = [*python, start.replace("pykvd.__main__", "pykvctl.__main__")]
+    today = [*python, "import pykvctl.__main__"]
+    history = []
+    for pykvctl, words in ((released, ["a"]), (today, ["--add", "b"]), (released, ["--add", "c"])):
+        subprocess.run([*pykvctl, "init", *words], cwd=tmp_path, check=True, capture_output=True)
+        (file,) = tmp_path.glob("pykvd-cluster/admin/history")
+        lines = file.read_text().splitlines()
+        assert lines[: len(history)] == history
+        history = lines
+    assert [line.split()[-1] for line in history] == ["1", "a", "a,b", "a,b,c"]
