@@ -1,6 +1,5 @@
 """hosts: installs, changes, restores and removes the hosts of a folder of `init`, over ssh."""
 
-import fcntl
 import os
 import time
 from collections.abc import Iterator
@@ -10,7 +9,7 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from pykvctl.commands.init import DIRECTORY, cluster_folder, no_folder
+from pykvctl.commands.init import DIRECTORY, cluster_folder, locked, no_folder
 from pykvctl.errors import BadArgumentsError, CommandError
 from pykvctl.options.command import Group, flag
 from pykvctl.provisioning.hosts import SSH_USER, parse_hosts
@@ -251,12 +250,6 @@ def _remote(session: Session, directory: str) -> Iterator["Remote"]:
     """The hosts, for the one command that has locked the folder."""
     from pykvctl.provisioning.remote import Remote  # noqa: PLC0415  # slow to import
 
-    with ExitStack() as stack:
-        lock = os.open(directory, os.O_RDONLY)
-        stack.callback(os.close, lock)
-        try:
-            fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        except BlockingIOError:
-            raise CommandError(f"another command is using {directory}") from None
-        with closing(Remote(partial(read_password, session.streams), session.warn)) as remote:
-            yield remote
+    ask = partial(read_password, session.streams)
+    with locked(directory), closing(Remote(ask, session.warn)) as remote:
+        yield remote

@@ -1,8 +1,10 @@
 """init: writes the files of a cluster, and later renews and adds to them."""
 
+import fcntl
+import os
 import shlex
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -80,7 +82,10 @@ def init(
         raise BadArgumentsError("--dir is empty")
     hosts = parse_hosts(args)
 
-    with cluster_folder(session, Path(directory), days) as folder:
+    with cluster_folder(session, Path(directory), days) as folder, ExitStack() as stack:
+        # Two of these at once could leave the key of one beside the certificate of the other.
+        if (renew or rotate_ca or drop_old_ca) and folder.path.is_dir():
+            stack.enter_context(locked(directory))
         if is_new:
             shared = shared_settings(backup_to or "")
             folder.create(hosts, shared, _authority(session, ca_cert, ca_key))
@@ -118,6 +123,20 @@ def no_folder(directory: str) -> CommandError:
         f"{directory} is not a folder that init has written: see --dir. "
         "If it is lost, `pykvctl hosts recover HOST` rebuilds it"
     )
+
+
+@contextmanager
+def locked(directory: str) -> Iterator[None]:
+    """Lock a cluster's folder; raises CommandError if another command has locked it."""
+    with ExitStack() as stack:
+        stack.callback(os.close, lock := os.open(directory, os.O_RDONLY))
+        try:
+            fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError:
+            raise CommandError(f"another command is using {directory}") from None
+        except OSError:
+            pass  # some file systems have no locks
+        yield
 
 
 @contextmanager

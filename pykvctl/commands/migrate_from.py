@@ -2,7 +2,6 @@
 
 import asyncio
 import json
-import tempfile
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
@@ -116,8 +115,8 @@ def _restore(session: Session, source: Client, data_dir: Path, member: dict[str,
 
     try:
         durable.make_directory(data_dir.parent)
-        with tempfile.TemporaryDirectory(prefix=f".{data_dir.name}-", dir=data_dir.parent) as near:
-            snapshot = Path(near) / "snapshot.db"
+        with durable.scratch(data_dir) as near:
+            snapshot = near / "snapshot.db"
             with snapshot.open("wb") as file:
                 fetch(session, source.only(source.endpoints[0]), file)
             with progress_of_bytes(session, "restoring snapshot") as progress:

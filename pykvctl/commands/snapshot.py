@@ -18,7 +18,7 @@ from pykvctl.options.command import Group, flag
 from pykvctl.session import Session
 from pykvctl.terminal.fancy import progress_of_bytes
 from pykvctl.terminal.interrupts import interruptible
-from pykvd.common.durable import publishing
+from pykvd.common import durable
 from pykvd.common.flags.values import STRING
 from pykvd.common.gotext.durations import format_duration
 from pykvd.common.gotext.numbers import human_bytes
@@ -89,11 +89,16 @@ def save(session: Session, /, args: list[str], format: str) -> None:  # noqa: A0
 
 
 def _save_file(session: Session, path: str, wanted: str) -> str:
-    """Download to PATH.part, sync it, and rename it to PATH; returns what `fetch` does."""
-    part = f"{path}.part"
-    with _worded(lambda why: f"could not open {part} (open {part}: {why})"):
-        descriptor = os.open(part, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600)
-    with interruptible(), _worded(lambda why: f"write {part}: {why}"), publishing(part, path):
+    """Download to a temporary file, sync it, and rename it; returns what `fetch` does."""
+    shown = f"{path}.part"  # errors keep etcdctl's words
+    part = str(durable.part_for(Path(shown)))
+    with _worded(lambda why: f"could not open {shown} (open {shown}: {why})"):
+        descriptor = os.open(part, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
+    with (
+        interruptible(),
+        _worded(lambda why: f"write {shown}: {why}"),
+        durable.publishing(part, path),
+    ):
         with os.fdopen(descriptor, "wb") as file:
             _log(session, "created temporary db file", path=part)
             version = fetch(session, session.client, file)
@@ -105,7 +110,7 @@ def _save_file(session: Session, path: str, wanted: str) -> str:
 def _save_stream(session: Session, out: BinaryIO, wanted: str) -> str:
     if not wanted:
         return fetch(session, session.client, out)
-    with tempfile.TemporaryDirectory() as scratch:
+    with durable.scratch(Path(tempfile.gettempdir(), "snapshot")) as scratch:
         path = os.path.join(scratch, "snapshot")
         version = _save_file(session, path, wanted)
         with open(path, "rb") as file:
@@ -154,7 +159,7 @@ def _worded(text: Callable[[str], str]) -> Iterator[None]:
         raise
     except OSError as error:
         reason = (error.strerror or str(error)).lower()
-        old, new = error.filename, error.filename2
+        old, new = f"{error.filename2}.part", error.filename2
         renaming = f"could not rename {old} to {new} (rename {old} {new}: {reason})"
         message = text(reason) if new is None else renaming
         raise CommandError(message, ExitCode.INTERRUPTED) from None

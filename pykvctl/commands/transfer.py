@@ -104,7 +104,7 @@ def _output(session: Session, name: str) -> Iterator[BinaryIO]:
                 yield file
             return
         path = Path(os.path.realpath(name))
-        with durable.atomic_write(path, 0o600, path.parent / f"{os.urandom(8).hex()}.part") as new:
+        with durable.atomic_write(path, 0o600) as new:
             yield new
             with suppress(FileNotFoundError):
                 os.fchmod(new.fileno(), stat.S_IMODE(path.stat().st_mode))

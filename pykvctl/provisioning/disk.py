@@ -1,8 +1,6 @@
 """Reads and writes the files of a cluster's folder, durably and with their modes."""
 
 import os
-import shutil
-import tempfile
 from collections.abc import Mapping
 from importlib.resources import files
 from pathlib import Path
@@ -42,10 +40,7 @@ def write(path: Path, data: bytes) -> None:
 def write_folder(path: Path, contents: Mapping[str, bytes]) -> None:
     """Write a new folder, whole or not at all."""
     durable.make_directory(path.parent.absolute(), 0o700, 0o700)
-    unfinished = Path(tempfile.mkdtemp(prefix=".", dir=path.parent))
-    try:
+    with durable.scratch(path) as unfinished:
         for name, data in contents.items():
             write(unfinished / name, data)
         durable.rename(unfinished, path)
-    finally:
-        shutil.rmtree(unfinished, ignore_errors=True)

@@ -1,11 +1,16 @@
 """Creates and renames files and directories so that a power cut does not undo it.
 
 A file's content is durable after a sync of the file, and its name after a sync of its directory.
-All functions raise OSError.
+Each writer has a temporary name of its own, so writers that overlap need no lock, which a share may
+lack. All functions raise OSError.
 """
 
 import errno
 import os
+import re
+import shutil
+import time
+from binascii import crc32
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
@@ -15,6 +20,10 @@ from pykvd.common.system import sync_path
 
 #: Errors of file systems that cannot sync a directory, such as some shared folders.
 _UNSUPPORTED = {errno.EINVAL, errno.ENOTSUP, errno.ENOSYS, errno.EBADF}
+#: The end of a temporary name: the writer's machine, its process ID, and a random number.
+_PART = re.compile(r"\.pykvd-([0-9a-f]{8})-([0-9]{1,7})-[0-9a-f]{12}\.part\Z")
+#: Seconds without a write after which a temporary file is abandoned, whoever made it.
+_IDLE_S = 3600
 
 
 def sync(path: Path | str) -> None:
@@ -61,13 +70,61 @@ def publishing(part: Path | str, target: Path | str) -> Iterator[None]:
         raise
 
 
+def part_for(target: Path) -> Path:
+    """An unused temporary name beside `target`; first removes what killed writers left there."""
+    sweep(target.parent)
+    # At up to four bytes a character, the name stays within 255 bytes.
+    name = f"{target.name[:50]}.pykvd-{_machine()}-{os.getpid()}-{os.urandom(6).hex()}.part"
+    return target.parent / name
+
+
+def sweep(directory: Path) -> None:
+    """Remove the abandoned temporary files and directories in `directory`; never raises."""
+    with suppress(OSError):
+        for found in filter(None, map(_PART.search, os.listdir(directory))):
+            part = directory / found.string
+            with suppress(OSError):
+                if (found[1] == _machine() and _has_ended(int(found[2]))) or _is_idle(part):
+                    (shutil.rmtree if part.is_dir() else os.unlink)(part)
+
+
+def _machine() -> str:
+    """Equal for processes that see the same process IDs, unlike two hosts or containers."""
+    name = os.uname().nodename
+    with suppress(OSError), open("/proc/sys/kernel/random/boot_id") as boot:
+        name += boot.read() + os.readlink("/proc/self/ns/pid")
+    return f"{crc32(os.fsencode(name)):08x}"
+
+
+def _has_ended(pid: int) -> bool:
+    try:
+        os.kill(pid, 0)
+    except OSError as error:
+        return error.errno == errno.ESRCH
+    return False
+
+
+def _is_idle(part: Path) -> bool:
+    return all(x.lstat().st_mtime < time.time() - _IDLE_S for x in (part, *part.glob("**/*")))
+
+
+@contextmanager
+def scratch(target: Path) -> Iterator[Path]:
+    """Yield a hidden, private directory beside `target`, and remove it after the block."""
+    path = part_for(target.parent / f".{target.name}")
+    path.mkdir(0o700)
+    try:
+        yield path
+    finally:
+        shutil.rmtree(path, ignore_errors=True)
+
+
 @contextmanager
 def atomic_write(target: Path, mode: int = 0o666, part: Path | None = None) -> Iterator[BinaryIO]:
-    """Yield the new file `part`, by default TARGET.tmp, within `publishing`."""
-    part = part or target.parent / f"{target.name}.tmp"
-    part.unlink(missing_ok=True)  # a killed writer left it
-    flags = os.O_WRONLY | os.O_CREAT | os.O_EXCL
-    with publishing(part, target), open(os.open(part, flags, mode), "wb") as file:
+    """Yield the new file `part`, by default `part_for(target)`, within `publishing`."""
+    part = part or part_for(target)
+    descriptor = os.open(part, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode)
+    with publishing(part, target), open(descriptor, "wb") as file:
         yield file
 
 

@@ -1,7 +1,6 @@
 """Converts snapshot files between pykvd's and etcd's format."""
 
 import os
-import tempfile
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -68,8 +67,8 @@ def convert_snapshot(
 def appearing(target: Path) -> Iterator[Path]:
     """Yield a temporary file; on success append its digest and rename it to `target`."""
     try:
-        with tempfile.TemporaryDirectory(prefix=f".{target.name}-", dir=target.parent) as scratch:
-            part = Path(scratch) / "data.mdb"
+        with durable.scratch(target) as scratch:
+            part = scratch / "data.mdb"
             yield part
             with part.open("r+b") as file:
                 file.write(digest_of(file, part.stat().st_size))

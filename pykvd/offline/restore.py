@@ -6,9 +6,8 @@ alarm NOSPACE. Texts of errors are etcd's.
 """
 
 import os
-import tempfile
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import AbstractContextManager, ExitStack, contextmanager
 from dataclasses import dataclass, replace
 from pathlib import Path
 
@@ -222,6 +221,7 @@ def _bootstrap(target: Target) -> Bootstrap:
 def _check_vacant(target: Target) -> None:
     """Refuse existing directories as etcd does, except those whose data was set aside."""
     data_dir, wal_dir = target.data_dir, target.wal_dir
+    durable.sweep(data_dir)  # a killed restore must not block the next
     directory = Directory.of(data_dir, wal_dir)
     free = directory.examine().state is State.EMPTY
     if target.replaces and directory.member.is_dir():
@@ -265,6 +265,9 @@ def _appearing(target: Target) -> Iterator[tuple[Path, Path]]:
         else:
             new_wal = new_member / target.wal.relative_to(member_dir)
         yield new_member, new_wal
+        # Moving the log would replace that of a restore which has finished first.
+        if Directory.of(target.data_dir, target.wal_dir).examine().state is not State.EMPTY:
+            raise RestoreError(f"{target.data_dir} or its log got other data during the restore")
         durable.make_directory(target.data_dir, 0o700)
         moves = _log_moves(new_wal, target.wal) if apart else {}
         for source, destination in moves.items():
@@ -279,12 +282,10 @@ def _appearing(target: Target) -> Iterator[tuple[Path, Path]]:
     durable.sync(target.data_dir.parent)
 
 
-@contextmanager
-def _scratch_near(path: Path) -> Iterator[Path]:
+def _scratch_near(path: Path) -> AbstractContextManager[Path]:
     """A temporary directory on the same disk as `path`, so that it can be renamed to that."""
     near = next(each for each in (path, *path.absolute().parents) if each.is_dir())
-    with tempfile.TemporaryDirectory(prefix=f".{path.name}-", dir=near) as scratch:
-        yield Path(scratch)
+    return durable.scratch(near / (path.name or "member"))
 
 
 def _log_moves(source: Path, target: Path) -> dict[Path, Path]:

@@ -7,7 +7,6 @@ temporary file, because both databases are read through a memory map.
 import gzip
 import re
 import tarfile
-import tempfile
 import zipfile
 import zlib
 from collections.abc import Callable, Iterator, Mapping
@@ -18,6 +17,7 @@ from io import BufferedIOBase
 from pathlib import Path
 from typing import IO
 
+from pykvd.common import durable
 from pykvd.common.formats import NewerFormatError
 from pykvd.common.optional import import_zstd, remedy
 from pykvd.common.oserrors import reason
@@ -58,10 +58,10 @@ def unpacked(source: Path | IO[bytes], name: str, scratch: Path, limit: int) -> 
 
         def copy(reader: Reader) -> Path:
             try:
-                folder = tempfile.TemporaryDirectory(prefix=".snapshot-", dir=scratch)
+                folder = stack.enter_context(durable.scratch(scratch / "snapshot"))
             except OSError as error:
                 raise _unwritable(name, scratch, error) from None
-            temporary.append(Path(stack.enter_context(folder)) / "snapshot")
+            temporary.append(folder / "snapshot")
             _copy(reader, temporary[-1], name, limit)
             if len(temporary) > 1:
                 temporary.pop(0).unlink()

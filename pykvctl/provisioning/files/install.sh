@@ -12,6 +12,8 @@ fail() { echo "install.sh: $*" >&2; exit 1; }
 
 [ "$(id -u)" = 0 ] || fail "run it as root"
 [ "$mode" != start ] || [ -x /opt/pykvd/bin/pykvd ] || fail "install pykvd first: pykvctl hosts install"
+# Two runs would share temporary files. `pykvctl hosts` holds this lock already.
+[ "$mode" != start ] || { exec 9>>/run/pykvd-steps.lock && flock 9; }
 
 # A certificate is recognised by its last full lines, which are its signature.
 if [ -e /etc/pykvd/ca.crt ]; then

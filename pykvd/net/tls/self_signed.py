@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import fcntl
 import os
 import re
 from dataclasses import dataclass
@@ -44,11 +45,18 @@ def self_signed(directory: Path, hosts: Sequence[str], years: int) -> KeyPair:
         if _is_complete(certificate) and _is_complete(key):
             return pair
         durable.make_directory(directory, 0o700, 0o700)
-        with contextlib.suppress(FileNotFoundError):
-            os.unlink(certificate)
-            _log.warn("the generated certificate or its key is incomplete", path=str(directory))
-            durable.sync(directory)
-        _make(certificate, key, hosts, years)
+        with contextlib.ExitStack() as stack:
+            # Two starts at once must not leave the key of one beside the certificate of the other.
+            with contextlib.suppress(OSError):  # some file systems have no locks
+                stack.callback(os.close, lock := os.open(directory, os.O_RDONLY))
+                fcntl.flock(lock, fcntl.LOCK_EX)
+            if _is_complete(certificate) and _is_complete(key):
+                return pair
+            with contextlib.suppress(FileNotFoundError):
+                os.unlink(certificate)
+                _log.warn("the generated certificate or its key is incomplete", path=str(directory))
+                durable.sync(directory)
+            _make(certificate, key, hosts, years)
     except (OSError, OverflowError, ValueError) as error:
         raise TlsError(f"cannot generate cert: {error}") from error
     return pair

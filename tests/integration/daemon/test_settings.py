@@ -96,9 +96,11 @@ def test_a_config_that_fails_to_start_is_not_remembered(path, is_new):
             assert stored(path) == ({} if is_new else {"max_txn_ops": 7})
 
 
-def test_settings_that_cannot_be_stored_fail_the_start(path):
-    (path / "daemon" / "settings.json.tmp").mkdir(parents=True)
-    with pytest.raises(pykvd.OpenError, match=r"settings\.json\.tmp"):
+def test_settings_that_cannot_be_stored_fail_the_start(path, monkeypatch):
+    failing = "lambda old, new: os.rename(old, old / 'x' if 'settings' in old.name else new)"
+    (path.parent / "sitecustomize.py").write_text(f"import os\nos.replace = {failing}")
+    monkeypatch.syspath_prepend(path.parent)
+    with pytest.raises(pykvd.OpenError, match=r"settings\.json"):
         pykvd.open(path)
 
 

@@ -250,10 +250,8 @@ def test_snapshots_that_cannot_be_written(
 ) -> None:
     """In the words of etcdctl, and with its status."""
     monkeypatch.chdir(tmp_path)
-    (tmp_path / "full.part").symlink_to("/dev/full")
     (tmp_path / "folder").mkdir()
     for path, text in {
-        "full": "write full.part: no space left on device",
         "folder": "could not rename folder.part to folder (rename folder.part folder: is a directo",
         "": "could not rename .part to  (rename .part : no such file or directory)",
         "none/s": "could not open none/s.part (open none/s.part: no such file or directory)",
@@ -261,4 +259,8 @@ def test_snapshots_that_cannot_be_written(
         last, status = failure(["snapshot", "save", path], environment(server))
         assert last.startswith(f"Error: {text}")
         assert status == 5
-    assert not list(tmp_path.glob("*.part"))
+    with open("/dev/full", "wb", buffering=0) as full, monkeypatch.context() as patch:
+        patch.setattr(os, "fdopen", lambda descriptor, _: os.close(descriptor) or full)
+        found = failure(["snapshot", "save", "full"], environment(server))
+    assert found == ("Error: write full.part: no space left on device", 5)
+    assert os.listdir() == ["folder"]

@@ -5,6 +5,7 @@ import fcntl
 import os
 import subprocess
 import sys
+import time
 from pathlib import Path
 
 import pytest
@@ -62,12 +63,37 @@ def test_an_unreadable_directory_is_synced_with_its_file_system(tmp_path, monkey
     assert synced == ["file"]
 
 
-def test_a_leftover_does_not_pass_on_its_mode(disk):
-    Path("key.tmp").touch()
-    Path("key.tmp").chmod(0o666)
-    durable.write_file(Path("key"), b"secret", 0o600)
-    assert Path("key").stat().st_mode & 0o777 == 0o600
-    assert disk.names(disk.root) == {"key"}
+@pytest.mark.parametrize("is_directory", [False, True])
+@pytest.mark.parametrize(
+    ("host", "has_ended", "idle_s", "stays"),
+    [
+        ("this", False, 0, True),
+        ("this", True, 0, False),
+        ("this", False, 4000, False),  # the process ID was used again
+        ("other", True, 3000, True),  # its process IDs mean nothing here
+        ("other", False, 4000, False),
+    ],
+)
+def test_only_what_is_abandoned_is_removed(
+    tmp_path, monkeypatch, is_directory, host, has_ended, idle_s, stays
+):
+    with monkeypatch.context() as patch:
+        if host == "other":
+            patch.setattr(os, "uname", lambda: os.uname_result(["other"] * 5))
+        if has_ended:
+            with subprocess.Popen(["true"]) as ended:
+                patch.setattr(os, "getpid", lambda: ended.pid)
+        part = durable.part_for(tmp_path / "yesterday")
+    written = part / "db" / "data" if is_directory else part
+    foreign = [tmp_path / x for x in ("key.tmp", "key.part", f"{part.name}.kept")]
+    written.parent.mkdir(parents=True, exist_ok=True)
+    for each in (written, *foreign):
+        each.touch()
+    for each in tmp_path.rglob("*"):
+        os.utime(each, (0, time.time() - idle_s if each == written else 0))
+    durable.write_file(tmp_path / "key", b"secret", 0o600)
+    assert set(tmp_path.iterdir()) == {tmp_path / "key", *foreign, *[part] * stays}
+    assert (tmp_path / "key").stat().st_mode & 0o777 == 0o600
 
 
 def test_macos_flushes_the_cache_of_the_drive(monkeypatch):

@@ -53,9 +53,9 @@ def test_an_old_certificate_is_gone_before_its_key_is_replaced(disk):
     self_signed(Path("new/tls"), ["localhost"], 1)
     Path("new/tls/key.pem").write_bytes(b"")
     names = {}
-    disk.before_sync = lambda path: names.setdefault(path.name, disk.names(Path("new/tls")))
+    disk.before_sync = lambda path: names.setdefault(path.name[:7], disk.names(Path("new/tls")))
     self_signed(Path("new/tls"), ["localhost"], 1)
-    assert names["key.pem.tmp"] == {"key.pem"}
+    assert names["key.pem"] == {"key.pem"}
     assert disk.unsynced() == []
 
 
@@ -64,7 +64,8 @@ def test_a_rotated_log_is_removed_after_its_compressed_copy_is_synced(disk):
     disk.before_sync = synced.append
     packed, log = write(disk.root / "log", RotationConfig(max_size=1, compress=True), 2)
     assert disk.names(disk.root) == {"log", packed.stem, packed.name}
-    assert synced == [disk.root, Path(f"{packed}.tmp"), disk.root]
+    assert synced == [disk.root, synced[1], disk.root]
+    assert synced[1].name.startswith(f"{packed.name}.")
     assert disk.unsynced(packed) == []
     # Log lines are never synced: that would stall the event loop.
     disk.renamed_early.remove(f"content of {log}")

@@ -119,13 +119,13 @@ def test_a_file_that_may_be_wrong_is_ignored(host, case):
     assert host.start("other" if case == "restored" else "store") == {}
 
 
-def test_a_file_that_cannot_be_written_is_removed_and_written_later(host):
-    (obstacle := host.path.with_name("leases.tmp")).mkdir()
-    host.wait(10)
-    host.lessor.renew(LOCK, 10)
-    host.file.flush()
+def test_a_file_that_cannot_be_written_is_removed_and_written_later(host, monkeypatch):
+    with monkeypatch.context() as patch:
+        patch.setattr("pykvd.common.durable.part_for", lambda target: target / "impossible")
+        host.wait(10)
+        host.lessor.renew(LOCK, 10)
+        host.file.flush()
     assert not host.path.exists()
-    obstacle.rmdir()
     host.file.check()
     assert host.start() == {TOKEN: DAY - 10, LOCK: 60}
 
