@@ -189,11 +189,13 @@ class Engine(PerProcess):
         only: str | None,
         reach: float | None = None,
         patience: float = math.inf,
+        before: Callable[[str, Metadata, float], Plan[None]] | None = None,
     ) -> Plan[tuple[Stream | AsyncStream, bytes | None]]:
         """A server stream and its first message; later ones come from `Receive`.
 
         `reach` bounds the search for a server, if a server may take longer for the first message.
-        For `patience` see `Attempts`.
+        For `patience` see `Attempts`. `before` precedes each attempt, and gets its endpoint, its
+        metadata and the seconds that it has.
         """
         deadline = self.deadline(timeout)
         search = deadline if reach is None else self.deadline(reach)
@@ -202,6 +204,8 @@ class Engine(PerProcess):
         while True:
             metadata = yield from self.metadata(search)
             endpoint, demand = yield from attempts.begin()
+            if before:
+                yield from before(endpoint, metadata, self.left(attempts.until))
             try:
                 stream: Stream | AsyncStream
                 stream = yield Open(endpoint, method.path, attempts.until, metadata + demand)
