@@ -187,7 +187,9 @@ def _log(session: Session, message: str, *, logger: str = "", **fields: object) 
 
 def fetch(session: Session, client: "Client", file: BinaryIO) -> str:
     """Write a snapshot to `file`; returns the storage version from the server, if any."""
-    endpoint = client.endpoints[0]
+    from pykvd.client.services.snapshots import Freshness  # noqa: PLC0415 - help needs no client
+
+    endpoint, freshness = client.endpoints[0], Freshness(client.engine)
     started = time.monotonic_ns()
     version, size, checksum = "", 0, _Checksum()
     # The file grows with the store, so only an explicit timeout applies.
@@ -196,7 +198,11 @@ def fetch(session: Session, client: "Client", file: BinaryIO) -> str:
         with progress_of_bytes(session, "fetching snapshot") as progress:
             progress(0, -1)  # the server may take long to begin
             for piece in client.download(
-                SNAPSHOT, rpc.SnapshotRequest(), timeout_s, reach_s=session.full_timeout_s
+                SNAPSHOT,
+                rpc.SnapshotRequest(),
+                timeout_s,
+                reach_s=session.full_timeout_s,
+                before=freshness.check,
             ):
                 if not size:
                     _log(session, "opened snapshot stream; downloading", logger="client")
@@ -210,6 +216,8 @@ def fetch(session: Session, client: "Client", file: BinaryIO) -> str:
         session.log("error", text, logger="client", caller=_CALLER, error=error.grpc_text)
         raise CommandError(str(error), ExitCode.INTERRUPTED) from None
     checksum.check(size)
+    if freshness.warning:
+        session.warn(freshness.warning)
     _log(session, "completed snapshot read; closing", logger="client")
     _log(
         session,

@@ -214,15 +214,24 @@ class Client:
             raise request_error(failure) from None
 
     def download(
-        self, method: Method[Req, Resp], request: Req, timeout_s: float | None, *, reach_s: float
+        self,
+        method: Method[Req, Resp],
+        request: Req,
+        timeout_s: float | None,
+        *,
+        reach_s: float,
+        before: Callable[[str, Metadata, float], Plan[None]] | None = None,
     ) -> Iterator[Resp]:
         """The answers of a server stream; raises RequestError.
 
         `timeout_s` is for all of them, `reach_s` for finding an endpoint that can be reached.
+        For `before` see `Engine.download`.
         """
         timeout = seconds(timeout_s)
         deadline = self.engine.deadline(timeout)
-        start = self.engine.download(method, request, timeout, self._only, seconds(reach_s))
+        start = self.engine.download(
+            method, request, timeout, self._only, seconds(reach_s), before=before
+        )
         stream, data = self.run(start, deadline)
         try:
             while data is not None:

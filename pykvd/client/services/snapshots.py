@@ -2,21 +2,52 @@
 
 from __future__ import annotations
 
+import warnings
+from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from pykvd.client.core import methods
 from pykvd.client.core.engine import later_message
 from pykvd.client.core.retry import translate
+from pykvd.client.core.steps import REQUIRE_LEADER, Send
 from pykvd.client.errors import DataLoss, EtcdError
+from pykvd.client.runtime.log import logger
 from pykvd.client.transport import CallError, decode
 from pykvd.pb import rpc_pb2 as rpc
 
 if TYPE_CHECKING:
     from pykvd.client.core.engine import Engine
     from pykvd.client.core.steps import Plan
-    from pykvd.client.transport import AsyncStream, Stream
+    from pykvd.client.transport import AsyncStream, Metadata, Stream
 
 DIGEST_BYTES = 32
+#: Seconds in which a member must confirm that it is up to date.
+CONFIRM_S = 2.0
+
+
+class Freshness:
+    """Asks a member, before its snapshot, whether it has all that the cluster has committed.
+
+    Only a linearizable read shows that: a member that is cut off may still name a leader.
+    A snapshot needs the role root, which may read every key.
+    """
+
+    def __init__(self, engine: Engine) -> None:
+        self._clock = engine.clock
+        self.warning = ""
+
+    def check(self, endpoint: str, metadata: Metadata, left_s: float) -> Plan[None]:
+        """Set or clear `warning`; leaves at least half of `left_s` to the download."""
+        self.warning = ""
+        request = rpc.RangeRequest(key=b"health", count_only=True).SerializeToString()
+        deadline = self._clock() + min(CONFIRM_S, left_s / 2)
+        try:
+            yield Send(endpoint, methods.RANGE.path, request, deadline, metadata + REQUIRE_LEADER)
+        except CallError as failure:
+            self.warning = (
+                f"the snapshot may be old: {endpoint} could not confirm that it is up to date "
+                f"({failure.message})"
+            )
 
 
 class Snapshot:
@@ -25,7 +56,10 @@ class Snapshot:
     def __init__(self, engine: Engine, endpoint: str | None, timeout: float | None) -> None:
         self._engine = engine
         self._timeout = timeout
-        self._start = engine.download(methods.SNAPSHOT, rpc.SnapshotRequest(), timeout, endpoint)
+        self._freshness = Freshness(engine)
+        self._start = engine.download(
+            methods.SNAPSHOT, rpc.SnapshotRequest(), timeout, endpoint, before=self._freshness.check
+        )
         self._stream: Stream | AsyncStream | None = None
         import hashlib  # noqa: PLC0415 - other programs start sooner
 
@@ -58,6 +92,10 @@ class Snapshot:
     def _receive(self) -> Plan[bytes | None]:
         if self._stream is None:
             self._stream, data = yield from self._start
+            if warning := self._freshness.warning:
+                logger().warning("%s", warning)
+                with suppress(RuntimeWarning):  # also under `-W error` an old backup beats none
+                    warnings.warn(warning, RuntimeWarning, stacklevel=1)
             return data
         return (yield from later_message(self._stream, self._engine.deadline(self._timeout)))
 

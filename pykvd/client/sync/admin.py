@@ -117,7 +117,10 @@ class Maintenance:
     def snapshot(
         self, endpoint: str | None = None, *, timeout: float | None = None
     ) -> SnapshotReader:
-        """Download a snapshot of a member's store in chunks; `timeout` applies to each chunk."""
+        """Download a snapshot of a member's store in chunks; `timeout` applies to each chunk.
+
+        Gives a RuntimeWarning if the member cannot confirm that it is up to date.
+        """
         return SnapshotReader(self._runner, Snapshot(self._engine, endpoint, timeout))
 
 

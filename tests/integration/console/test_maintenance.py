@@ -69,6 +69,20 @@ def test_a_snapshot_is_a_file(tab: Console, tmp_path: Path) -> None:
     command = [sys.executable, "-m", "pykvctl", "snapshot", "status", str(path), "-w", "json"]
     told = subprocess.run(command, check=True, capture_output=True, text=True).stdout
     assert '"hash"' in told
+    assert "old" not in page.get_by_text("The snapshot has").inner_text()
+
+
+def test_a_snapshot_of_a_member_without_a_leader_may_be_old(browser: Browser) -> None:
+    with clustered() as cluster, console(browser, cluster["n1"].url) as tab:
+        tab.page.add_init_script("delete window.showSaveFilePicker")
+        page = tab.open("#/cluster")
+        page.reload()
+        page.get_by_role("button", name="Take a snapshot").click()
+        cluster["n2"].kill()
+        cluster["n3"].kill()
+        with page.expect_download():
+            page.get_by_role("button", name="Save to a file").click()
+        page.get_by_text("It may be old").wait_for()
 
 
 @contextmanager

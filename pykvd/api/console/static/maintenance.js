@@ -169,6 +169,11 @@ export const snapshot = () =>
     async (told) => {
       const file = await target(`pykvd-${new Date().toISOString().slice(0, 16).replace(/[-:]/g, "")}.db`);
       const controller = new AbortController();
+      // Only a member that is up to date answers a linearizable read.
+      const doubt = await call("kv/range", { key: btoa("health"), count_only: true }, { signal: AbortSignal.timeout(2000), waits: false }).then(
+        () => "",
+        () => " It may be old: this member could not confirm that it is up to date.",
+      );
       let written = 0;
       try {
         await stream(
@@ -187,7 +192,7 @@ export const snapshot = () =>
         await file.drop();
         throw error;
       }
-      return `The snapshot has ${size(written)}.`;
+      return `The snapshot has ${size(written)}.${doubt}`;
     },
   );
 
