@@ -119,6 +119,7 @@ def restore(
                 mark_compacted=mark_compacted,
                 report=report,
                 progress=progress,
+                warn=session.warn,
             )
         except UsageError as error:
             raise BadArgumentsError(str(error)) from None

@@ -61,6 +61,7 @@ def restore(rollout: Rollout, backup: Backup, confirm: Callable[[str], None]) ->
             rollout.step(host, "stop")
         if "--latest" in backup.words and (begun or health.healthy):
             _prepare(rollout, backup, first, label, health.revision)
+        _raise_revision(rollout, backup, first, label, health.revision)
         for note in map(folder.missed_restore, folder.hosts):
             if not note.exists():
                 durable.write_file(note, label.encode(), 0o600)
@@ -143,6 +144,15 @@ def _unfinished(folder: ClusterFolder) -> tuple[str, str, str] | None:
         name, first, label = json.loads(folder.restoring.read_bytes())
         return name, first, label
     return None
+
+
+def _raise_revision(rollout: Rollout, backup: Backup, host: str, label: str, served: int) -> None:
+    """Prepare again unless the new cluster begins far above the old, which may have been down."""
+    old = served or max(int(rollout.step(each, "revision") or 0) for each in rollout.states)
+    needed = old + BUMP_REVISION // 2
+    if needed > BUMP_REVISION and needed > int(rollout.step(host, "revision", label) or 0):
+        words = [*backup.words, f"--bump-revision={old + BUMP_REVISION}"]
+        _prepare(rollout, backup._replace(words=words), host, label, old)
 
 
 def _prepare(rollout: Rollout, backup: Backup, host: str, label: str, revision: int) -> None:

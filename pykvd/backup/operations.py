@@ -117,7 +117,10 @@ def restore(
         found.append(replace(done, bumped_to=done.revision + bump))
         return bump
 
-    make_member(target, fill, source=place, report=report)
+    def warn(text: str) -> None:
+        found[0] = replace(found[0], warnings=(*found[0].warnings, text + ", not --exact" * exact))
+
+    make_member(target, fill, source=place, report=report, warn=warn)
     return found[0]
 
 

@@ -4,7 +4,8 @@ ANY_WAY_OUT = (
     "while the other members work: `pykvctl member remove`, then `pykvctl member add`, "
     "move this member's directories aside, and start it again with "
     "`--initial-cluster-state=existing`; if there are no others: move them aside too, and "
-    "`pykvctl snapshot restore` a backup, or what `pykvctl snapshot salvage` saves of the store"
+    "`pykvctl snapshot restore` a backup, or what `pykvctl snapshot salvage` saves of the store, "
+    "with `--bump-revision 1000000000 --mark-compacted`"
 )
 #: How to make a member a cluster of its own. Unlike the flag, the file cannot reach other members.
 FORCE_ADVICE = "make an empty file force-new-cluster in its --data-dir and restart it"

@@ -12,9 +12,11 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 
 from pykvd.common import durable
+from pykvd.common.formats import BUMP_REVISION
 from pykvd.config.urls import parse_members, parse_urls
 from pykvd.config.values import quote
 from pykvd.offline.application import application_stopped, is_applications
+from pykvd.offline.last_revision import last_revision
 from pykvd.offline.snapshot_file import (
     RestoreError,
     SnapshotHash,
@@ -65,6 +67,8 @@ __all__ = [
 
 _REVISION_MAX = (1 << 63) - 1
 
+Warn = Callable[[str], object]
+
 
 class UsageError(RestoreError):
     """Options that contradict each other."""
@@ -110,6 +114,7 @@ def restore(
     mark_compacted: bool = False,
     report: RestoreReport = _silent,
     progress: Progress = lambda _done, _total: None,
+    warn: Warn = _silent,
 ) -> Bootstrap:
     """Make the data directory of one member of a new cluster; returns its bootstrap state.
 
@@ -119,6 +124,7 @@ def restore(
     `bump_revision` is added to the newest revision, and everything up to there counts as compacted.
     Clients of the old cluster may have seen revisions that the snapshot does not have; this way
     their watches are cancelled instead of missing events. It requires `mark_compacted`.
+    `warn` gets a text if revisions of the replaced store will be used again.
 
     The directory is created atomically. Raises RestoreError, OSError.
     """
@@ -135,22 +141,34 @@ def restore(
             fill_from_snapshot(snapshot, store, progress, skip_hash_check=skip_hash_check)
         return bump_revision
 
-    return make_member(target, fill, source=str(snapshot), report=report)
+    return make_member(
+        target,
+        fill,
+        source=str(snapshot),
+        report=report,
+        warn=lambda text: warn(f"{text} --mark-compacted"),
+    )
 
 
 def make_member(
-    target: Target, fill: Callable[[Path], int], *, source: str, report: RestoreReport = _silent
+    target: Target,
+    fill: Callable[[Path], int],
+    *,
+    source: str,
+    report: RestoreReport = _silent,
+    warn: Warn = _silent,
 ) -> Bootstrap:
     """Make the data directory of a member; `fill` makes the store in a given directory.
 
     It returns the `bump_revision` of `restore`. `source` names the data's origin for `report`.
+    The text for `warn` ends with a flag, so that the caller can add its own.
     """
     with application_stopped(target.data_dir) as wal_dir:
-        return _make(replace(target, wal_dir=target.wal_dir or wal_dir), fill, source, report)
+        return _make(replace(target, wal_dir=target.wal_dir or wal_dir), fill, source, report, warn)
 
 
 def _make(
-    target: Target, fill: Callable[[Path], int], source: str, report: RestoreReport
+    target: Target, fill: Callable[[Path], int], source: str, report: RestoreReport, warn: Warn
 ) -> Bootstrap:
     bootstrap = _bootstrap(target)
     _check_vacant(target)
@@ -167,6 +185,7 @@ def _make(
         with opened(store, (store / "data.mdb").stat().st_size) as environment:
             report("Trimming membership information from the backend...")
             _lift_corrupt(environment, report)
+            revision = revision_of(environment)
             if bump_revision:
                 _bump(environment, bump_revision, report)
             number = restored_cluster_id(bootstrap, environment, revision_of(environment))
@@ -184,10 +203,29 @@ def _make(
                 added_peer_peer_urls=list(member.peer_urls),
                 added_peer_is_learner=member.is_learner,
             )
+        warning = _reuse(target, revision, bump_revision) if target.replaces else ""
         if target.replaces:
             _make_room(target, report)  # last, so that a bad backup changes nothing
     report("restored snapshot", **fields)
+    if warning:
+        warn(warning)
     return bootstrap
+
+
+def _reuse(target: Target, revision: int, bump: int) -> str:
+    """A warning if the member in the target has given out revisions that the new one will."""
+    old = last_revision(target.data_dir, target.wal_dir)
+    if old is None and not bump:
+        found = "the replaced store cannot be read, so its revision is unknown"
+    elif old and old > revision + bump:
+        found = f"the replaced store had revisions up to {old}"
+    else:
+        return ""
+    enough = BUMP_REVISION * (1 + (old or 0) // BUMP_REVISION)
+    return (
+        f"{found}, and the restored one is at {revision + bump}: fencing tokens may repeat, and "
+        f"watches miss changes. Before you start it, restore again with --bump-revision {enough}"
+    )
 
 
 def restored_cluster_id(bootstrap: Bootstrap, source: Environment, revision: int) -> int:

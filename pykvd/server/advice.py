@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 
 from pykvd.cluster.autopilot.startup_policy import Cause
 from pykvd.common.corruption import FORCE_ADVICE
-from pykvd.common.formats import NewerFormatError
+from pykvd.common.formats import BUMP_REVISION, NewerFormatError
 from pykvd.server.bootstrap import ForgottenError, directory_of
 from pykvd.store.archive import ArchiveError
 from pykvd.store.archive.objects import Archive
@@ -75,6 +75,8 @@ def advise(config: Config, error: DamagedError, members: Sequence[Member] = ()) 
         what, source = "what its store holds", ["snapshot", "restore", kept, "--skip-hash-check"]
     else:
         what, source = _newest_backup(config)
+    if source[0] == "snapshot":  # clients may have seen later revisions
+        source += [f"--bump-revision={BUMP_REVISION}", "--mark-compacted"]
     error.is_alone = len(members) == 1
     if len(members or config.initial_members or ()) <= 1 and (members or not config.join):
         restore = _restoring(config, source, {config.name: _own_urls(config)})

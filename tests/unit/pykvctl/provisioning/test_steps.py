@@ -27,6 +27,7 @@ DATA_STEPS = {
     "prepare_snapshot",
     "prepare_archive",
     "is_prepared",
+    "revision",
     "set_aside",
     "use_prepared",
     "bring_back",

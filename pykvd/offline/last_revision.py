@@ -1,0 +1,35 @@
+"""Finds the highest revision that a stopped member, which may be damaged, has given out."""
+
+from contextlib import suppress
+from pathlib import Path
+
+from pykvd.offline.directory import DATA_FILE, stopped_member
+from pykvd.offline.snapshot_file import opened, revision_of
+from pykvd.offline.verify import ReadOnlyFileSystem
+from pykvd.raft import EntryKind
+from pykvd.store.apply.commands import Command, decode_commands
+from pykvd.store.datadir.storage import APPLIED
+from pykvd.store.mvcc.tables import APPLIED_KEY, META_TABLE
+from pykvd.store.wal import Wal
+
+#: Each of these takes at most one revision.
+_WRITES = {Command.PUT, Command.DELETE_RANGE, Command.TXN, Command.LEASE_REVOKE}
+
+
+def last_revision(data_dir: Path, wal_dir: Path | None) -> int | None:
+    """The store's revision, plus the writes that only the log has, as after a crash.
+
+    Returns 0 without a member, and None if its store cannot be read; never raises.
+    """
+    revision = None if (data_dir / "member").exists() else 0
+    with suppress(Exception), stopped_member(data_dir, wal_dir) as member:
+        file = (member.store or member.path) / DATA_FILE
+        with opened(file, file.stat().st_size, readonly=True) as store:
+            revision = revision_of(store)
+            applied = APPLIED.unpack(dict(store.table(META_TABLE))[APPLIED_KEY])[0]
+        log, replay = Wal.open(member.wal, filesystem=ReadOnlyFileSystem())
+        log.close()
+        for entry in replay.entries:
+            if entry.index > applied and entry.kind != EntryKind.CONF_CHANGE:
+                revision += sum(each[0] in _WRITES for each in decode_commands(entry.data))
+    return revision

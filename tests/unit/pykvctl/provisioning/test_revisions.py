@@ -1,0 +1,26 @@
+"""`pykvctl hosts restore` begins above the revisions of the hosts, also if no member answers."""
+
+import shutil
+
+import pytest
+
+import pykvd
+from pykvctl.provisioning.restoring import Backup, restore
+from tests.integration.pykvctl.runner import run_cli
+from tests.unit.pykvctl.provisioning.model import Model
+from tests.unit.pykvctl.provisioning.test_steps import ARCHIVE, REVISION, pytestmark, site  # noqa: F401
+
+
+@pytest.mark.parametrize("source", ["snapshot", pytest.param("archive", marks=pytest.mark.long)])
+def test_a_cluster_that_was_restored_before_and_is_down(site, source):  # noqa: F811
+    file = site.root / "saved.db"
+    with pykvd.serve() as server:
+        file.write_bytes(b"".join(server.client().maintenance.snapshot()))
+    words = [str(file), f"--data-dir={site.data}", f"--bump-revision={REVISION}"]
+    assert run_cli(["snapshot", "restore", *words, "--mark-compacted"], {})[2] == 0
+    shutil.copy(ARCHIVE / "key", site.root / "etc/pykvd/backup.key")
+    site.hosts["a"].service, site.health = "dead", lambda: Model.health(site)
+    archive = Backup("3", "", [str(ARCHIVE / "encrypted"), "--revision=3"])
+    restore(site.rollout(), archive if source == "archive" else Backup("", str(file), []), str)
+    with pykvd.serve(data_dir=site.data, port=None) as server:
+        assert server.client().put("k", "v").revision > REVISION + 1000
