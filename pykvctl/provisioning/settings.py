@@ -24,12 +24,18 @@ _END = "# END of the copy ({}). This host's own lines follow, and override it.\n
 _COPY = re.compile(r"# BEGIN of a copy.*?\n(.*?)# END of the copy \((\w+)\).*?\n", re.DOTALL)
 # The part of systemd's syntax that needs no unescaping.
 _LINE = re.compile(
-    r"""([A-Za-z_]\w*)\s*=\s*+(?:'([^']*)'|"([^"\\]*)"|((?!["'])[^\\]*))""", re.ASCII
+    r"""([A-Za-z_]\w*)[ \t]*=[ \t]*+(?:'([^']*)'|"([^"\\]*)"|((?!["'])[^\\]*))""", re.ASCII
 )
 _EXPORT = re.compile(r"(?m)^[ \t]*export[ \t]+(?=\w)")
 _COMMENT = re.compile(
-    r"""(?m)^([ \t]*\w+[ \t]*=(?:[ \t]*(?:'[^'\n]*'|"[^"\n]*")|(?![ \t]*["']).*?))[ \t]+([#;].*)"""
+    r"""(?m)^([ \t]*\w+[ \t]*=(?:[ \t]*(?:'[^'\n]*'|"[^"\n]*")|(?![ \t]*["']).*?))"""
+    r"[^\S\n]+([#;].*)"
 )
+#: The blanks at both ends of a line and around its first `=`.
+_EDGES = re.compile(r"^\s*(?:export\s+)?(?:\w+\s*=\s*)?|\s+$")
+#: Before version 254 systemd takes the line after such a comment for a part of it.
+_CONTINUED = re.compile(r"(?m)^[ \t]*[#;].*\\$")
+_WHOLE_COMMENT = re.compile(r"(?m)^[ \t]*[#;](?:[^\\\n]|\\[\s\S])*")
 _OLD_LINES = re.compile(
     r"(?m)^(ETCD_JOIN=(https://[^,\s]+:2380,?)+|# (/etc/pykvd/pykvd.conf of|Members find) .*)\n"
 )
@@ -43,30 +49,54 @@ _CAUSES = {
 
 
 def decode(data: bytes) -> str:
-    """The text of a file as an editor saves it, without byte order mark, CR and `export`."""
+    """The text of a file as an editor saves it, without byte order mark, CR and `export`.
+
+    Blanks that systemd does not know, such as no-break spaces, become spaces outside of values.
+    """
     if data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
         data = data.decode("utf-16", errors="replace").encode()
-    return _EXPORT.sub("", re.sub(r"\r+\n?", "\n", os.fsdecode(data.removeprefix(codecs.BOM_UTF8))))
+    lines = re.split(r"\r+\n?|\n", os.fsdecode(data.removeprefix(codecs.BOM_UTF8)))
+    return _EXPORT.sub("", "\n".join(map(_with_plain_blanks, lines)))
+
+
+def _with_plain_blanks(line: str) -> str:
+    return _EDGES.sub(lambda edge: re.sub(r"[^\S\t]", " ", edge[0]), line)
 
 
 def typed(text: str, source: object) -> dict[str, tuple[str, str]]:
     """The value and the place of each variable in a decoded file, but for the generated copy."""
     own = _COPY.sub(lambda copy: "\n" * copy[0].count("\n"), text)
-    return {name: (value, at) for name, value, at in _lines(_COMMENT.sub(r"\1", own), source)}
+    if "\0" in own:
+        number = own.partition("\0")[0].count("\n") + 1
+        raise CommandError(f"{source}, line {number}: it has a zero byte: save the file as UTF-8")
+    found = {}
+    for name, value, at in _lines(_COMMENT.sub(r"\1", own), source):
+        # For one such character systemd refuses the whole file.
+        if any(
+            "\ud800" <= x <= "\udfff" or "\ufdd0" <= x <= "\ufdef" or ord(x) & 0xFFFF >= 0xFFFE
+            for x in value
+        ):
+            raise CommandError(f"{at}: the value is not valid UTF-8")
+        found[name] = value, at
+    return found
 
 
 def parse(text: str, source: object) -> dict[str, str]:
     """The variables as systemd reads them; a name's last line counts. `source` is for errors."""
+    text = _WHOLE_COMMENT.sub(lambda comment: "\n" * comment[0].count("\n"), text)
     return {name: value for name, value, _ in _lines(text, source)}
 
 
 def _lines(text: str, source: object) -> Iterator[tuple[str, str, str]]:
-    for number, line in enumerate(map(str.strip, text.split("\n")), 1):
+    for number, line in enumerate(text.split("\n"), 1):
         place = f"{source}, line {number}"
-        if found := _LINE.fullmatch(line):
+        if found := _LINE.fullmatch(line.strip(" \t\r")):
             yield found[1], found[2] or found[3] or found[4] or "", place
-        elif line and line[0] not in "#;":
-            cause = next((why for sign, why in _CAUSES.items() if re.search(sign, line)), "")
+        # Earlier releases gave hosts lines with other blanks, which systemd drops.
+        elif (bare := _with_plain_blanks(line).strip())[:1] not in "#;" and not _LINE.fullmatch(
+            bare
+        ):
+            cause = next((why for sign, why in _CAUSES.items() if re.search(sign, bare)), "")
             raise CommandError(f"{place}: expected NAME=VALUE or NAME='VALUE'{cause}")
 
 
@@ -101,6 +131,7 @@ def with_shared(data: bytes, shared: str, source: object) -> bytes:
     typed(text, source)
     # For systemd a comment needs a line of its own.
     shared, own = (_COMMENT.sub(r"\2\n\1", each) for each in (shared, _COPY.sub("", text)))
+    shared, own = (_CONTINUED.sub(r"\g<0> #", each) for each in (shared, own))
     shared = shared.removesuffix("\n") + "\n"
     return os.fsencode(_BEGIN + shared + _END.format(_checksum(shared)) + own)
 
@@ -122,6 +153,7 @@ def _checksum(text: str) -> str:
 
 def split_old(texts: Mapping[str, str]) -> tuple[str, dict[str, str]]:
     """What the files of 0.4.0 have in common, and the rest of each, by host."""
+    texts = {host: "\n".join(map(_with_plain_blanks, x.split("\n"))) for host, x in texts.items()}
     values = [parse(text, f"pykvd.conf of {host}") for host, text in texts.items()]
     uneven = {name for each in values for name in differing(each, values[0])}
     parts = {

@@ -10,7 +10,7 @@ fail() { echo "deploy.sh: $*" >&2; exit 1; }
 for host; do
   [ -d "$host" ] || fail "there is no folder $PWD/$host"
   if ! sed '1,/^ETCD_JOIN=/d; /^# END of the copy/,$d' "$host/pykvd.conf" | cmp -s - ../shared.conf ||
-    sed '1,/^# END of the copy/d' "$host/pykvd.conf" | grep -qvE '^(#.*|[A-Z0-9_]+=[^[:space:]~]*|)$' ||
+    sed '1,/^# END of the copy/d' "$host/pykvd.conf" | LC_ALL=C grep -qvE '^(#|#.*[^\\]|[A-Z0-9_]+=[!-}]*|)$' ||
     ! cmp -s "$host/backup.key" ../admin/backup.key; then
     pykvctl init --refresh --dir ..
   fi

@@ -70,7 +70,7 @@ put_settings pykvd.conf /etc/pykvd root 600
 # These copies tell an edit on this host from a change of the folder.
 [ -n "$kept" ] || for file in backup.key pykvd.service pykvd.conf; do put $file /etc/pykvd/installed root 600; done
 
-setting() { sed -n "s/^ *ETCD_$1 *= *//p" /etc/pykvd/pykvd.conf | tail -n 1 | tr -d "\"'\r"; }
+setting() { sed -n "s/[[:space:]]*\$//; s/^[[:space:]]*ETCD_$1[[:space:]]*=[[:space:]]*//p" /etc/pykvd/pykvd.conf | tail -n 1 | tr -d "\"'\r"; }
 drop_ins=/etc/systemd/system/pykvd.service.d
 backups=$(setting BACKUP_TO | sed -n 's|^file://||; /^\//p')
 

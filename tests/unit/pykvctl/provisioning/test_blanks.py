@@ -1,0 +1,31 @@
+"""Lines that look right, but that systemd would read otherwise."""
+
+import os
+
+import pytest
+
+from pykvctl.errors import CommandError
+from pykvctl.provisioning import settings
+
+NAME = "ETCD_BACKUP_TO"
+
+
+@pytest.mark.parametrize(
+    "text", [f"\xa0{NAME}=/b", f"{NAME}=/b\xa0", f"{NAME}='/b'\u3000", f"# old \\\n{NAME}=/b"]
+)
+def test_a_host_that_got_such_a_line_from_an_earlier_release_is_mended(three, text):
+    with three.folder.shared.open("a") as shared:
+        shared.write(f"{text}\n")
+    for name, host in three.hosts.items():
+        files = three.folder.files(name)
+        files["pykvd.conf"] += f"{text}\n".encode()
+        host.present = host.installed = settings.of_files(files, name)
+    three.apply()
+    assert three.did("restart") == "bca"
+    assert three.hosts["a"].running_with[NAME] == "/b"
+
+
+@pytest.mark.parametrize("line", [b"A=/b\xa0", b"A=\xef\xbf\xbf", b"# \0"])
+def test_what_makes_systemd_refuse_the_whole_file_is_named(line):
+    with pytest.raises(CommandError, match=r"file, line 2: .*UTF-8"):
+        settings.typed(os.fsdecode(b"# caf\xe9\n" + line), "file")
