@@ -2,7 +2,7 @@
 
 import re
 from collections.abc import Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from pykvctl.tasks.filetext import KeyFileError, Pair, Tokens, from_base64
 
@@ -23,6 +23,12 @@ class Dump:
     flagged: int = 0
     #: Whether the answer was cut, as by `--limit`.
     partial: bool = False
+    #: The lines in which YAML takes a sign for syntax that may be meant as text, by warning.
+    doubts: dict[str, list[int]] = field(default_factory=dict)
+
+    def note(self, doubt: str, line: int) -> None:
+        """Record a line for a warning."""
+        self.doubts.setdefault(doubt, []).append(line)
 
     def warnings(self) -> Iterator[str]:
         """What was left out, once all is read."""
@@ -32,6 +38,9 @@ class Dump:
             yield f"keys whose Consul flags were dropped: {self.flagged}"
         if self.partial:
             yield "the file has only a part of the keys that etcdctl found"
+        for doubt, (first, *others) in self.doubts.items():
+            more = f" and {len(others)} more" if others else ""
+            yield f"line {first}{more}: {doubt}; if it is text, put the value into quotes"
 
     def etcdctl(self, tokens: Tokens) -> Iterator[Pair]:
         """The pairs of one answer, or of several that were appended to one file."""

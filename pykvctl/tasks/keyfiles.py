@@ -121,7 +121,7 @@ def read_pairs(
             break
     form, text, dump = form or _recognise(start, name), chain(head, pieces), dump or Dump()
     if form == "yaml":
-        return _read_yaml(_YamlSource(text, max_bytes))
+        return _read_yaml(_YamlSource(text, max_bytes), dump)
     readers = {"json": _read_json, "jsonl": _read_json_lines}
     read = (readers | {"etcdctl": dump.etcdctl, "consul": dump.consul})[form]
     return read(Tokens(text, max_bytes))
@@ -187,7 +187,7 @@ class _YamlSource:
         return text
 
 
-def _read_yaml(source: _YamlSource) -> Iterator[Pair]:
+def _read_yaml(source: _YamlSource, dump: Dump) -> Iterator[Pair]:
     """Read the parser's events, before any scalar is taken for a number or a boolean."""
     import yaml  # noqa: PLC0415  # slow to import
 
@@ -197,6 +197,12 @@ def _read_yaml(source: _YamlSource) -> Iterator[Pair]:
             raise KeyFileError(line, "aliases are not supported" if alias else NESTED)
         if not (event.value or event.style) and line in source.commented:
             raise KeyFileError(line, "# begins a comment; put the value into quotes")
+        if event.anchor and not (event.value or event.style or event.tag):
+            raise KeyFileError(line, "& begins an anchor; put the value into quotes")
+        if event.anchor:  # no alias uses it, so it may be the first word of the value
+            dump.note("& begins an anchor, which is not stored", line)
+        if event.style in {"|", ">"} and not event.value:
+            dump.note("| or > begins a block, which is empty", line)
         if event.tag == f"{_YAML_TAG}binary":
             return from_base64(event.value, line)
         if event.tag not in {None, f"{_YAML_TAG}str"}:

@@ -13,7 +13,7 @@ from pykvd.common.logs import get_logger
 from pykvd.common.oserrors import reason
 from pykvd.config.catalog import FLAGS, Flag, Settings
 from pykvd.config.errors import ConfigError
-from pykvd.config.yaml_values import GoLoader, convert, is_unset
+from pykvd.config.yaml_values import GoLoader, convert, is_swallowed, is_unset
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -84,6 +84,9 @@ def read_file(path: str) -> Settings:
     given: dict[str, _Entry] = {}
     for entry in _load(path):
         flag = _KEYS.get(entry.lowered)
+        if flag and is_swallowed(entry.value):
+            text = "YAML does not take a word that begins with & or ! as text: put it into quotes"
+            _log.warn(text, key=entry.name, path=path, line=entry.line)
         if flag is None:
             _report_unknown(path, entry)
         elif not is_unset(flag, entry.value):

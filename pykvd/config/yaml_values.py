@@ -66,6 +66,12 @@ def is_unset(flag: Flag, node: yaml.Node) -> bool:
     return node.tag == f"{_TAG}null" or (flag.kind is URLS and not node.value)
 
 
+def is_swallowed(node: yaml.Node) -> bool:
+    """Whether a value is only an anchor, as `&word`, or has a tag without effect, as `!word`."""
+    is_empty = isinstance(node, yaml.ScalarNode) and not (node.value or node.style)
+    return node.tag.startswith("!") or (is_empty and node.start_mark.index < node.end_mark.index)
+
+
 def convert(flag: Flag, node: yaml.Node) -> object:
     """Return the option's value. Raises ValueError, whose text says what is expected."""
     kind = flag.kind

@@ -219,3 +219,21 @@ def test_a_file_stands_alone(tmp_path: Path, caplog: pytest.LogCaptureFixture) -
         config = Config.from_args(argv, variables)
         assert (config.name, config.max_wals) == ("file", 5)
     assert "loaded server configuration, other configuration command line flags" in caplog.text
+
+
+@pytest.mark.parametrize(
+    ("value", "is_named"),
+    [
+        ("&word", True),
+        ("!word", True),
+        ("!word more", True),
+        ("&x real", False),
+        ("", False),
+        ("''", False),
+        ("!!str 5", False),
+        ("'&word'", False),
+    ],
+)
+def test_a_value_that_yaml_takes_for_syntax_is_logged(tmp_path, caplog, value, is_named):
+    load(tmp_path, f"initial-cluster-token: {value}\n")
+    assert ("put it into quotes" in caplog.text) == is_named

@@ -1,6 +1,7 @@
 """Files of export and import: any bytes come back, and a fault is named with its line."""
 
 import json
+import string
 from io import BytesIO
 
 import pytest
@@ -9,6 +10,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from pykvctl.tasks import filetext
+from pykvctl.tasks.dumps import Dump
 from pykvctl.tasks.filetext import KeyFileError, Pair
 from pykvctl.tasks.keyfiles import FORMATS, read_pairs, write_pairs
 
@@ -53,6 +55,7 @@ def test_files_as_people_write_them(text, encoding):
         (b'a: 1\nb: "open\nc: 3\n', "line 2: found unexpected end"),
         (b"a: 1\n---\nb: 2\n", "line 2: a second document"),
         (b"a: &x 1\nb: *x\n", "line 2: aliases"),
+        (b"a: 1\nb: &word\n", "line 2: & begins an anchor; put the value into quotes"),
         (b"a: 1\nb: !!binary '?'\n", "line 2: bad base64"),
         (b"a: 1\nb: \xe9\n", "line 2: the file is not UTF-8"),
         (b"a: 1\nb: \x01\n", "line 2: the character"),
@@ -77,6 +80,28 @@ def test_a_fault_is_named_with_its_line(data, error):
     with pytest.raises(KeyFileError) as raised:
         read(data)
     assert str(raised.value).startswith(error)
+
+
+@pytest.mark.parametrize("rest", ["", "word", "5", "word more", "word # note"])
+def test_an_unquoted_value_is_stored_whole_or_named(rest):
+    for value in (sign + rest for sign in [*string.punctuation, "null", "<<", "|-", "---"]):
+        dump = Dump()
+        try:
+            pairs = list(read_pairs(BytesIO(f"a: {value}\nb: 1\n".encode()), dump=dump))
+        except KeyFileError:
+            continue
+        is_whole = pairs[0].value.decode() == value.removesuffix(" # note")
+        assert is_whole != any(dump.warnings()) or value == "#", value
+
+
+def test_real_anchors_and_empty_values_stay():
+    data = b"a: &x 1\nb: &y ''\nc: &z !!str\nd:\ne: # none\nf: |\n&k g: 2\n"
+    dump = Dump()
+    assert [x.value for x in read_pairs(BytesIO(data), dump=dump)] == [b"1", *[b""] * 5, b"2"]
+    assert [x.split(" begins")[0] for x in dump.warnings()] == [
+        "line 1 and 3 more: &",
+        "line 6: | or >",
+    ]
 
 
 ANSWER = {

@@ -154,6 +154,7 @@ function* yaml(text, { EVENT_ID, getScalarValue, parseEvents }) {
     if (event.type !== EVENT_ID.SCALAR) throw new LineError(line, event.type === EVENT_ID.ALIAS ? "aliases are not supported" : NESTED);
     const tag = event.tagStart < 0 ? "!!str" : text.slice(event.tagStart, event.tagEnd);
     if (tag !== "!!str" && tag !== "!!binary") throw new LineError(line, `unknown tag ${tag}; put the value into quotes`);
+    if (event.anchorStart >= 0 && event.valueStart < 0 && event.tagStart < 0) throw new LineError(line, "& begins an anchor; put the value into quotes");
     return bytesOf(getScalarValue(text, event), tag === "!!binary", line);
   };
   if (!events.length) return;
