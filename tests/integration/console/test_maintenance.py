@@ -74,6 +74,7 @@ def test_a_snapshot_is_a_file(tab: Console, tmp_path: Path) -> None:
 
 def test_a_snapshot_of_a_member_without_a_leader_may_be_old(browser: Browser) -> None:
     with clustered() as cluster, console(browser, cluster["n1"].url) as tab:
+        cluster.start()
         tab.page.add_init_script("delete window.showSaveFilePicker")
         page = tab.open("#/cluster")
         page.reload()
