@@ -90,12 +90,11 @@ def parse(text: str, source: object) -> dict[str, str]:
 def _lines(text: str, source: object) -> Iterator[tuple[str, str, str]]:
     for number, line in enumerate(text.split("\n"), 1):
         place = f"{source}, line {number}"
+        bare = _with_plain_blanks(line).strip()
         if found := _LINE.fullmatch(line.strip(" \t\r")):
             yield found[1], found[2] or found[3] or found[4] or "", place
         # Earlier releases gave hosts lines with other blanks, which systemd drops.
-        elif (bare := _with_plain_blanks(line).strip())[:1] not in "#;" and not _LINE.fullmatch(
-            bare
-        ):
+        elif bare and bare[0] not in "#;" and not _LINE.fullmatch(bare):
             cause = next((why for sign, why in _CAUSES.items() if re.search(sign, bare)), "")
             raise CommandError(f"{place}: expected NAME=VALUE or NAME='VALUE'{cause}")
 
