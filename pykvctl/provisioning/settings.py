@@ -32,7 +32,7 @@ _COMMENT = re.compile(
     r"[^\S\n]+([#;].*)"
 )
 #: The blanks at both ends of a line and around its first `=`.
-_EDGES = re.compile(r"^\s*(?:export\s+)?(?:\w+\s*=\s*)?|\s+$")
+_EDGES = re.compile(r"^\s*(?:export\s+)?(?:\w+\s*=\s*)?|(?<!\s)\s+$")
 #: Before version 254 systemd takes the line after such a comment for a part of it.
 _CONTINUED = re.compile(r"(?m)^[ \t]*[#;].*\\$")
 _WHOLE_COMMENT = re.compile(r"(?m)^[ \t]*[#;](?:[^\\\n]|\\[\s\S])*")
