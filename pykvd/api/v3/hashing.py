@@ -25,17 +25,18 @@ async def hash_kv(
         )
     if revision > store.revision:
         raise Failure.FUTURE_REVISION.error()
-    while True:
-        newest = store.revision
-        await committer.flush()
-        # Check only now: a later compaction is committed after this read.
-        compacted = store.compact_revision
-        if revision or newest >= compacted:
-            break
-    if 0 < revision < compacted:
-        raise Failure.COMPACTED.error()
-    revision = revision or newest
-    number = await store.backend.hash_revision(revision, compacted)
+    async with store.backend.turn:
+        while True:
+            newest = store.revision
+            await committer.flush()
+            # Check only now: a later compaction is committed after this read.
+            compacted = store.compact_revision
+            if revision or newest >= compacted:
+                break
+        if 0 < revision < compacted:
+            raise Failure.COMPACTED.error()
+        revision = revision or newest
+        number = await store.backend.hash_revision(revision, compacted)
     return newest, rpc.HashKVResponse(
         hash=number, compact_revision=compacted, hash_revision=revision
     )

@@ -14,12 +14,13 @@ from pykvd.api.v3.access import Access
 from pykvd.api.v3.decode import decode
 from pykvd.api.v3.hashing import hash_kv
 from pykvd.api.v3.migration import MIGRATION_NOTICE
+from pykvd.api.v3.read_scheduler import check_connected
 from pykvd.api.v3.tasks import CallTasks
 from pykvd.cluster.node.leader.leader_transfer import LeaderTransfer
 from pykvd.cluster.node.local_member import LocalMember
 from pykvd.cluster.node.write.proposals import Proposals
 from pykvd.cluster.node.write.space_quota import SpaceQuota
-from pykvd.common import methods
+from pykvd.common import methods, open_files
 from pykvd.common.errors import Code, Failure, RpcError
 from pykvd.common.logs import get_logger
 from pykvd.common.protowire import varint
@@ -84,6 +85,7 @@ class MaintenanceService:
         self._scratch = scratch
         self._snapshot_format = snapshot_format
         self._converting = asyncio.Lock()
+        self._downloads = asyncio.Semaphore(open_files.downloads())
         self._tasks = CallTasks()
 
     def unary(self) -> dict[str, UnaryHandler]:
@@ -162,9 +164,11 @@ class MaintenanceService:
             with suppress(TimeoutError):
                 async with asyncio.timeout(max(SWEEP_TIMEOUT_S, left / 2)):
                     await self._sweeper.swept()
-            await self._committer.flush()
-            with self._telling("defragment"):
-                await self._backend.defragment()
+            async with self._backend.turn:
+                check_connected(call)
+                await self._committer.flush()
+                with self._telling("defragment"):
+                    await self._backend.defragment()
             _log.info("finished defragmenting", before=size, after=self._backend.size)
             call.reply(b"")
 
@@ -175,12 +179,13 @@ class MaintenanceService:
         self._access.require_admin(call, "hash")
 
         async def work() -> None:
-            await self._committer.flush()
-            number = await self._backend.hash()
+            async with self._backend.turn:
+                await self._committer.flush()
+                number = await self._backend.hash()
             response = rpc.HashResponse(hash=number)
             call.reply(self._applier.present_header() + response.SerializeToString())
 
-        self._tasks.run(call, work())
+        self._tasks.run_while_wanted(call, work())
 
     def hash_kv(self, call: Call, payload: bytes) -> None:
         """Hash the key-value records up to a revision."""
@@ -193,12 +198,16 @@ class MaintenanceService:
             )
             call.reply(self._applier.header.at(newest) + response.SerializeToString())
 
-        self._tasks.run(call, work())
+        self._tasks.run_while_wanted(call, work())
 
     async def snapshot(self, stream: AsyncStream) -> None:
-        """Stream the committed state as a data file, then its SHA-256."""
+        """Stream the committed state as a data file, then its SHA-256; it may have to wait."""
         await stream.recv()
         check = self._access.require_lasting_admin(stream, "snapshot")
+        async with self._downloads:
+            await self._download(stream, check)
+
+    async def _download(self, stream: AsyncStream, check: Callable[[], None]) -> None:
         await self._committer.flush()
         with self._telling("snapshot"):
             if self._snapshot_format == "etcd":

@@ -49,6 +49,8 @@ RECORD_WORK_BYTES = 32
 DROPPED_TOGETHER = 10_000
 #: Seconds between the checks of a waiting writer thread for whether the loop has ended.
 LOOP_CHECK_S = 0.05
+#: Most files that defragmentations have replaced and exports keep on the disk.
+EARLIER_FILES = 4
 
 
 class Batch:
@@ -105,6 +107,8 @@ class Backend:
         self.statistics = BackendStatistics()
         #: The number of long reads that are queued or in progress.
         self.reading = 0
+        #: A request holds it from its flush to the end of its long job, so commits come in between.
+        self.turn = asyncio.Lock()
         #: The store replaces it when it loads a file.
         self.written_ids = WrittenIds()
         self._recent: dict[int, bytes] = {}
@@ -342,6 +346,9 @@ class Backend:
     async def defragment(self) -> None:
         """Rewrite the data file without its free pages, check the new one, and switch to it."""
         self._refuse_if_altered()
+        kept = {export.path for export in list(self._exports)} - {self.environment.path}
+        if len(kept) >= EARLIER_FILES:
+            raise OSError(f"snapshots are still being sent from {len(kept)} earlier files")
         statistics = self.statistics
         statistics.defragmenting += 1
         try:

@@ -24,7 +24,7 @@ from pykvd.common.system import check_machine
 from pykvd.store.mvcc.backend.contents import BAD_PAGES, Contents, Records
 from pykvd.store.mvcc.backend.export import SYNC_BYTES, Export, corrupt, measure
 from pykvd.store.mvcc.backend.read_ahead import ReadAhead
-from pykvd.store.mvcc.backend.reader_table import readers_in_memory
+from pykvd.store.mvcc.backend.reader_table import READERS, readers_in_memory
 from pykvd.store.mvcc.errors import StoreDamagedError
 from pykvd.store.mvcc.integrity.scrub import Scrub
 from pykvd.store.mvcc.integrity.verify import (
@@ -149,6 +149,7 @@ class Environment:
             metasync=sync,
             sync=sync,
             readahead=readonly,  # such a file is opened to read all of it
+            max_readers=READERS,
             max_spare_txns=4,
             **_ENGINE,
         )

@@ -126,7 +126,7 @@ class Export:
         `released` is called by `close`.
         """
         self._contents = contents
-        self._path = path = contents.file.parent
+        self.path = path = contents.file.parent
         self._released = released
         self._damage = ""
         with ExitStack() as undo:
@@ -166,7 +166,7 @@ class Export:
         """A file with `size` bytes; `read` raises ExportEndedError before the end of bad ones."""
         self._stop()
         if self._damage:
-            raise corrupt(self._path, self._damage)
+            raise corrupt(self.path, self._damage)
         descriptor = self._file.fileno()
         pieces = copy_of(self._contents.file, descriptor, os.fstat(descriptor).st_size, self._meta)
         self._reader = Pipe(pieces, self.size, self._failed)
@@ -184,10 +184,10 @@ class Export:
 
     def _failed(self, error: Exception | None) -> ExportEndedError:
         if error is not None and not isinstance(error, StoreDamagedError):
-            return ExportEndedError(f"the store in {self._path} cannot be copied: {error}")
+            return ExportEndedError(f"the store in {self.path} cannot be copied: {error}")
         self._damage = _MISCOUNTED if error is None else error.reason
         self._contents.damaged(self._damage)
-        return corrupt(self._path, self._damage)
+        return corrupt(self.path, self._damage)
 
     def _stop(self) -> None:
         if self._reader:

@@ -11,9 +11,13 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
+from pykvd.common.open_files import DOWNLOADS_MAX
+
 MEMORY = "/dev/shm"  # noqa: S108 - only a private folder in it is used
-#: The size for LMDB's default of 126 readers.
-TABLE_BYTES = 8192
+#: Read transactions at a time: those of clients' downloads, and as many for the member itself.
+READERS = 2 * DOWNLOADS_MAX
+#: A head, and a cache line for each reader.
+TABLE_BYTES = 4096 + 64 * READERS
 
 
 @contextmanager

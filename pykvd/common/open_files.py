@@ -1,0 +1,47 @@
+"""Keeps the last file descriptors of the process from those who connect to it.
+
+The system always gives out the lowest free number. So if no connection may keep a high one, those
+stay free for files, whatever the listeners and the rest of the program have open.
+"""
+
+import errno
+import os
+from asyncio import BaseTransport
+from contextlib import ExitStack
+
+#: Descriptors that no connection gets: for log, store, archive and the snapshots of peers.
+FOR_FILES = 64
+#: Further ones that only the connections of peers get.
+FOR_PEERS = 32
+#: Connections that each listener gets in any case, as for probes.
+FEW = 8
+#: Most snapshot downloads at a time. Each takes a descriptor and one of LMDB's readers.
+DOWNLOADS_MAX = 128
+
+
+def _limit() -> int:
+    limit = os.sysconf("SC_OPEN_MAX")
+    return limit if limit > 0 else 1 << 31
+
+
+def downloads() -> int:
+    """How many snapshot downloads may run at a time; their descriptors are kept too."""
+    return max(1, min(DOWNLOADS_MAX, (_limit() - 2 * FOR_FILES) // 8))
+
+
+def may_keep(transport: BaseTransport, others: int, *, is_peer: bool = False) -> bool:
+    """Whether a listener that has `others` may keep a new connection."""
+    sock = transport.get_extra_info("socket")
+    kept = FOR_FILES + downloads() + (0 if is_peer else FOR_PEERS)
+    return others < FEW or sock is None or sock.fileno() < _limit() - kept
+
+
+def can_open(count: int) -> bool:
+    """Whether the process can open so many files now."""
+    with ExitStack() as opened:
+        try:
+            for _ in range(count):
+                opened.callback(os.close, os.open(os.devnull, os.O_RDONLY))
+        except OSError as error:
+            return error.errno not in (errno.EMFILE, errno.ENFILE)
+    return True
