@@ -13,6 +13,7 @@ import threading
 import traceback
 import tracemalloc
 from collections import Counter
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from pykvd.api.http.about import command_line, get_only
@@ -30,6 +31,8 @@ _PERIOD_S: Final = 0.01
 _DEFAULT_SECONDS: Final = 30.0
 _MAX_SECONDS: Final = 300.0
 _TOP: Final = 100
+#: Profiles at a time; each keeps a thread of the loop's pool, which has five or more.
+_AT_ONCE: Final = 2
 
 _INDEX: Final = """pykvd profiles
 
@@ -53,7 +56,7 @@ def pprof_routes() -> dict[str, Handler]:
         ROOT + "threadcreate": get_only(lambda _: text_response(200, _threads())),
         ROOT + "heap": get_only(_heap),
         ROOT + "allocs": get_only(_heap),
-        ROOT + "profile": async_handler(_profile),
+        ROOT + "profile": async_handler(partial(_profile, asyncio.Semaphore(_AT_ONCE))),
     }
     for name in ("block", "mutex", "symbol", "trace"):
         routes[ROOT + name] = get_only(
@@ -99,7 +102,7 @@ def _memory() -> str:
     return head + "".join(f"{statistic}\n" for statistic in statistics[:_TOP])
 
 
-async def _profile(exchange: Exchange) -> Response:
+async def _profile(turns: asyncio.Semaphore, exchange: Exchange) -> Response:
     text = exchange.head.parameters.get("seconds", [str(_DEFAULT_SECONDS)])[0]
     try:
         seconds = float(text)
@@ -109,7 +112,8 @@ async def _profile(exchange: Exchange) -> Response:
         return text_response(400, f"seconds must be a number up to {_MAX_SECONDS:g}\n")
     stop = threading.Event()
     try:
-        return text_response(200, await asyncio.to_thread(_sample, seconds, stop))
+        async with turns:
+            return text_response(200, await asyncio.to_thread(_sample, seconds, stop))
     finally:
         stop.set()
 
