@@ -25,6 +25,8 @@ if TYPE_CHECKING:
 PROBE_TIMEOUT = 1.0
 #: Seconds that a member may take to send its metrics.
 METRICS_TIMEOUT = 5.0
+#: Most requests for a member's metrics at a time; each takes a connection there.
+METRICS_AT_ONCE = 8
 
 
 class Pages:
@@ -36,6 +38,7 @@ class Pages:
         self.certificate_files: dict[str, str] = {}
         self._members = members
         self._tls = tls
+        self._fetches = asyncio.Semaphore(METRICS_AT_ONCE)
 
     def server(self, *, profiles: bool = False) -> HttpServer:
         """Return an HTTP server for them, with `profiles` for `/debug/pprof/` too."""
@@ -66,7 +69,7 @@ class Pages:
         failure = ""
         for url in self._members:
             try:
-                async with asyncio.timeout(METRICS_TIMEOUT):
+                async with self._fetches, asyncio.timeout(METRICS_TIMEOUT):
                     page = await fetch(
                         "GET", f"{url}/metrics", tls=self._tls or verifying_context()
                     )

@@ -395,7 +395,7 @@ class RunningMember:
             http=self._clients_http(),
             limits=self.listener.limits,
             tls=self._tls and self._tls.clients,
-            memory=self._budget.limit,
+            budget=self._budget,
             counters=maintenance.metrics.clients,
         )
         workers = self._workers_type(self._config, parts)

@@ -85,6 +85,7 @@ class PeerLimits:
             connection_window_bytes=self.connection_window_bytes,
             max_frame_bytes=self.max_frame_bytes,
             paced=False,
+            for_peers=True,
             keepalive_min_time=self.keepalive_interval / 4,
             keepalive_min_time_idle=self.keepalive_interval / 4,
             keepalive_interval=self.keepalive_interval,

@@ -47,8 +47,11 @@ class Handshakes:
     stalled handshakes drops only stalled ones.
     """
 
-    def __init__(self, limit: int, timeout: float) -> None:
+    def __init__(
+        self, limit: int, timeout: float, may_keep: Callable[[TlsLayer, int], bool]
+    ) -> None:
         """`timeout`: seconds from the connection to the end of the handshake."""
+        self._may_keep = may_keep
         self._limit = limit
         self._timeout = timeout
         self._open: dict[TlsLayer, _Open] = {}
@@ -70,6 +73,9 @@ class Handshakes:
             return
         if len(self._open) >= self._limit:
             self._end(next(iter(self._open)), "too many TLS handshakes at a time")
+        if not self._may_keep(layer, len(self._open)):
+            self._end(layer, "too many open files")
+            return
         loop = asyncio.get_running_loop()
         self._open[layer] = _Open(loop.time() + self._timeout, step)
         if self._timer is None:

@@ -49,7 +49,7 @@ class SocketOwner(Protocol):
     def make_connection(self, protocol: Http2Protocol, peer: str) -> ServerConnection:
         """Make the protocol state for a new socket."""
 
-    def admit(self, protocol: Http2Protocol) -> bool:
+    def admit(self, protocol: Http2Protocol, transport: asyncio.BaseTransport) -> bool:
         """Register a new connection; returns False if it must be closed."""
 
     def forget(self, protocol: Http2Protocol) -> None:
@@ -112,7 +112,7 @@ class Http2Protocol(asyncio.Protocol):
         self._connection = server.make_connection(self, _describe_peer(transport))
         self._connection.secure = transport.get_extra_info("ssl_object") is not None
         self._connection.common_name = transport.get_extra_info("common_name", "")
-        if not server.admit(self):
+        if not server.admit(self, transport):
             self._transport.abort()
 
     def data_received(self, data: bytes) -> None:

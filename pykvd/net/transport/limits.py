@@ -101,6 +101,8 @@ class Limits(NamedTuple):
     # Server.
     max_connections: int = 20_000
     """Open connections of one server; more are closed at once."""
+    for_peers: bool = False
+    """Whether its connections may use the file descriptors that clients cannot take."""
     http2: bool = True
     """Whether HTTP/2 is served. If not, its clients are cut off before they count as connected."""
 

@@ -13,7 +13,7 @@ import socket
 import stat
 from typing import TYPE_CHECKING, Any, cast
 
-from pykvd.common import clocks
+from pykvd.common import clocks, open_files
 from pykvd.common.forks import close_in_forks
 from pykvd.common.timer_coalescing import on_beat
 from pykvd.common.unix_sockets import short_path
@@ -168,7 +168,7 @@ class Server:
 
         if self._handshakes is None:
             most = min(self.limits.max_handshakes, self.limits.max_connections)
-            self._handshakes = Handshakes(most, self.limits.handshake_timeout)
+            self._handshakes = Handshakes(most, self.limits.handshake_timeout, self._may_keep)
             self._handshakes.exceeded = self._count_handshake
         acceptor = Acceptor(
             tls, self._make_protocol, self._handshakes, self.counters.certificates.connected
@@ -262,15 +262,15 @@ class Server:
         else:
             self._http.open_stream(head)
 
-    def admit(self, protocol: Http2Protocol) -> bool:
+    def admit(self, protocol: Http2Protocol, transport: asyncio.BaseTransport) -> bool:
         """Register a new connection; returns False if there are too many or the server stops."""
-        elsewhere = self._http.connections if self._http else 0
-        full = len(self._protocols) + elsewhere >= self.limits.max_connections
+        count = len(self._protocols) + (self._http.connections if self._http else 0)
+        full = count >= self.limits.max_connections or not self._may_keep(transport, count)
         if self._draining or full:
             self.counters.connections_refused += 1
             if full:
                 reason = (
-                    f"refused a connection: {self.limits.max_connections} are open, as many as "
+                    f"refused a connection: {count} are open, as many as "
                     "the limit of file descriptors allows"
                 )
                 self.budget.cutoffs.note(protocol.connection.peer, Limit.CONNECTIONS, reason)
@@ -280,6 +280,9 @@ class Server:
         assert self._empty is not None
         self._empty.clear()
         return True
+
+    def _may_keep(self, transport: asyncio.BaseTransport, others: int) -> bool:
+        return open_files.may_keep(transport, others, is_peer=self.limits.for_peers)
 
     def forget(self, protocol: Http2Protocol) -> None:
         """Remove a closed connection."""

@@ -10,6 +10,8 @@ from __future__ import annotations
 import asyncio
 from typing import TYPE_CHECKING, cast
 
+from pykvd.common.open_files import may_keep
+from pykvd.net.transport.cutoffs import Cutoffs, Limit
 from pykvd.net.transport.frames import ErrorCode
 from pykvd.net.transport.splice import SplicedSocket
 from pykvd.net.transport.stream import Http2Stream
@@ -79,8 +81,9 @@ class _Elsewhere(Http2Stream):
 class RelayedConnection(asyncio.Protocol):
     """A connection from a worker, which the main process hands to its HTTP server."""
 
-    def __init__(self, http: Http) -> None:
+    def __init__(self, http: Http, cutoffs: Cutoffs) -> None:
         self._http = http
+        self._cutoffs = cutoffs
         self._line = b""
         self._transport: asyncio.Transport
 
@@ -95,6 +98,10 @@ class RelayedConnection(asyncio.Protocol):
         if not end:
             return
         secure, _, peer = line.decode().partition(" ")
+        if not may_keep(self._transport, self._http.connections):
+            self._cutoffs.note(peer, Limit.CONNECTIONS, "refused a connection: too many open files")
+            self._transport.abort()
+            return
         successor = cast("HttpConnection", self._http.make_protocol(peer))
         self._transport.set_protocol(successor)
         successor.connection_made(self._transport)

@@ -15,6 +15,7 @@ from pykvd.common.interpreter import module_command
 from pykvd.common.logs import get_logger
 from pykvd.common.version import VERSION
 from pykvd.net.listening import (
+    BACKLOG,
     bind,
     bindable,
     check_free,
@@ -38,6 +39,7 @@ if TYPE_CHECKING:
     from pykvd.config.urls import URL
     from pykvd.net.tls import TlsServer
     from pykvd.net.transport import Http, Limits
+    from pykvd.net.transport.budget import MemoryBudget
     from pykvd.net.transport.scheduler import Scheduler
     from pykvd.store.apply.applier import Applier
     from pykvd.store.mvcc.store import Events
@@ -61,7 +63,7 @@ class Parts(NamedTuple):
     http: Http | None
     limits: Limits
     tls: TlsServer | None
-    memory: int
+    budget: MemoryBudget
     counters: list[Counters]
 
 
@@ -137,7 +139,7 @@ class Workers:
         self._directory = await asyncio.to_thread(tempfile.mkdtemp, prefix="pykvd-workers-")
         path = str(Path(self._directory) / "http")
         self._relay_listener = await self._loop.create_unix_server(
-            lambda: RelayedConnection(http), path
+            lambda: RelayedConnection(http, self._parts.budget.cutoffs), path, backlog=BACKLOG
         )
 
     async def _keep(self, slot: int, ready: asyncio.Future[None]) -> None:
@@ -200,7 +202,7 @@ class Workers:
             overdue=parts.services.overdue,
             timed=config.metrics == "extensive",
             limits=parts.limits,
-            memory=parts.memory // len(self._sockets),
+            memory=parts.budget.limit // len(self._sockets),
             tls=parts.tls.settings if parts.tls else None,
             http=str(Path(self._directory) / "http") if self._directory else "",
             counters=counters,

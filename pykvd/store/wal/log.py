@@ -29,6 +29,7 @@ from pathlib import Path  # noqa: TC003 - a compiled dataclass needs it
 from typing import TYPE_CHECKING
 
 from pykvd.common import formats
+from pykvd.common.open_files import can_open
 from pykvd.store.wal.errors import (
     WalDamaged,
     WalDiskFull,
@@ -63,6 +64,9 @@ SEGMENT_BYTES = 64 << 20
 
 SEGMENT_BYTES_MAX = 1 << 30
 """Offsets have 32 bits, and the batch that exceeds the limit is still written completely."""
+
+DESCRIPTORS = 4
+"""Without so many free ones, beginning or deleting a segment is put off: a failure is final."""
 
 EXTENT_BYTES = 1 << 20
 """Zeros written ahead at a time: long enough to be rare, short enough (1 ms) not to stall."""
@@ -287,6 +291,8 @@ class Wal:
         mark stays: `Replay` compares its term with the mark's. Raises `WalFailed`.
         """
         self.sync()
+        if not can_open(DESCRIPTORS):
+            return
         with self._disk:
             index = min(index, self._snapshot.index if self._snapshot else 0)
             count = 0
@@ -382,9 +388,12 @@ class Wal:
 
     def _cut_if_due(self) -> None:
         is_full = self._offset >= self._segment_bytes
-        is_due = is_full and (self._offset >= SEGMENT_BYTES_MAX or self.may_cut())
+        is_due = is_full and (self._offset >= SEGMENT_BYTES_MAX or self._can_cut())
         if is_due or self._format < self._required_format:
             self._cut()
+
+    def _can_cut(self) -> bool:
+        return self.may_cut() and can_open(DESCRIPTORS)
 
     def _cut(self) -> None:
         """Continue in a new segment."""

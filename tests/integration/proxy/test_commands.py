@@ -147,3 +147,24 @@ async def test_a_grpc_proxy_registers_and_tells_how_it_is() -> None:
             own = (await fetch("GET", f"{url}/proxy/metrics", tls=verifying_context())).body
             assert b"etcd_grpc_proxy_cache_hits_total" in own
         assert not await registered()
+
+
+async def test_a_grpc_proxy_asks_a_member_for_few_metrics_at_a_time(monkeypatch) -> None:
+    asking, most = 0, 0
+
+    async def counted(*arguments, **options):
+        nonlocal asking, most
+        most = max(most, asking := asking + 1)
+        try:
+            return await fetch(*arguments, **options)
+        finally:
+            asking -= 1
+
+    monkeypatch.setattr("pykvd.proxy.pages.fetch", counted)
+    port, stop, tls = free_port(), asyncio.Event(), verifying_context()
+    async with Server() as server:
+        options = FrontOptions(listen_addr=f"127.0.0.1:{port}", endpoints=(server.endpoint,))
+        async with started(start_front(stop, options), stop, port):
+            asked = [fetch("GET", f"http://127.0.0.1:{port}/metrics", tls=tls) for _ in range(12)]
+            assert {page.status for page in await asyncio.gather(*asked)} == {200}
+    assert 0 < most <= 8
