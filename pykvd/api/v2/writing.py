@@ -157,7 +157,7 @@ class Writer:
                 continue
             if chosen and not self._may_share(*chosen[0], asked, change):
                 continue
-            size += len(asked.request.value) + sum(len(node.path) for node in change.puts)
+            size += _size_of(change)
             if chosen and (size > BYTES_AT_ONCE or len(chosen) == CHANGES_AT_ONCE):
                 break
             chosen.append((asked, change))
@@ -287,6 +287,13 @@ class Writer:
                 )
             except RpcError:
                 return  # the member stops, and the leases end by themselves
+
+
+def _size_of(change: Change) -> int:
+    """The characters of the paths and values of a change; its event has the previous value too."""
+    nodes = change.event.node, change.event.previous or {}
+    values = sum(len(str(node.get("value", ""))) for node in nodes)
+    return values + len(change.removed) + sum(len(node.path) for node in change.puts)
 
 
 def _must_wait(request: KeyRequest, touched: list[str]) -> bool:

@@ -27,6 +27,8 @@ from pykvd.store.membership import Action, Member, member_id
 CONNECTED_FOR = 5.0
 #: A learner may vote when it has this share of the leader's log (etcd's figure).
 READY_SHARE = 0.9
+#: Most bytes of one member's peer URLs: half of the headers that a peer accepts.
+URLS_BYTES = 32 << 10
 #: The peer call that asks the leader to promote a learner.
 PROMOTE = "promote"
 
@@ -72,7 +74,7 @@ class ClusterService:
     def member_add(self, call: Call, payload: bytes) -> None:
         """Add a voter or a learner; refuse it if too few voters have started or are connected."""
         request = decode(rpc.MemberAddRequest, payload)
-        urls = _checked_urls(request.peerURLs)
+        urls = _fitting(_checked_urls(request.peerURLs))
         self._access.require_admin(call, "member_add")
         identity = member_id(urls, str(time.time_ns()))
         member = Member(identity, "", urls, is_learner=request.isLearner)
@@ -146,7 +148,7 @@ class ClusterService:
         """Give a member new peer URLs."""
         request = decode(rpc.MemberUpdateRequest, payload)
         self._access.require_admin(call, "member_update")
-        member = Member(request.ID, "", tuple(sorted(request.peerURLs)))
+        member = Member(request.ID, "", _fitting(tuple(sorted(request.peerURLs))))
 
         async def update() -> None:
             await self._reconfigurer.change(Action.UPDATE, member)
@@ -224,6 +226,16 @@ def _checked_urls(urls: Iterable[str]) -> tuple[str, ...]:
     if not parsed:
         raise Failure.BAD_MEMBER_URLS.error()
     return tuple(sorted(str(url) for url in parsed))
+
+
+def _fitting(urls: tuple[str, ...]) -> tuple[str, ...]:
+    """Raise RpcError unless the URLs can be the header with which a member greets its peers."""
+    header = ",".join(urls)
+    if len(header.encode()) > URLS_BYTES:
+        raise Failure.REQUEST_TOO_LARGE.error()
+    if not header.isprintable() or header != header.strip():
+        raise Failure.BAD_MEMBER_URLS.error()
+    return urls
 
 
 def message_of(member: Member) -> rpc.Member:

@@ -16,6 +16,7 @@ from pykvd.api.v3.tasks import CallTasks
 from pykvd.cluster.node.feature_level import FeatureLevel
 from pykvd.cluster.node.observation.request_timings import RequestTimings
 from pykvd.cluster.node.read.local_reads import LocalReads
+from pykvd.cluster.node.write.entry_limit import ENTRY_COST_MAX
 from pykvd.cluster.node.write.proposals import Proposals
 from pykvd.cluster.node.write.space_quota import SpaceQuota
 from pykvd.common import methods
@@ -152,7 +153,8 @@ class KVService:
         check_put(request)
         caller = self._access.permit(call, "put") if self._auth.enabled else None
         self._admission.check_size(payload, caller)
-        self._proposals.propose(_PUT, payload, request, call, caller, False, write)
+        copied = self._store.size_of(request.key) if request.ignore_value else 0
+        self._proposals.propose(_PUT, payload, request, call, caller, False, write, copied)
 
     def _with_room(self, call: Call, cost: int, write: Callable[[], object]) -> None:
         self._tasks.run(call, write_with_room(self._quota, call, cost, write))
@@ -252,8 +254,17 @@ class KVService:
         if self._cluster.level < _V0_3 and compares_store_revision(request):
             self._feature_level.require(_V0_3)
         self._admission.check_size(payload, caller)
-        self._proposals.propose(_TXN, payload, request, call, caller, False, write)
+        copied = self._copied(request)
+        self._proposals.propose(_TXN, payload, request, call, caller, False, write, copied)
         return None
+
+    def _copied(self, request: TxnOp) -> int:
+        """The bytes that a transaction may copy with `ignore_value`, up to those of an entry."""
+        size = 0
+        for put in puts_of(request.success + request.failure):
+            if put.ignore_value and size < ENTRY_COST_MAX:
+                size += self._store.size_of(put.key)
+        return size
 
     def _run_reads(self, call: Call, request: TxnOp) -> bytes | None:
         if is_serializable(request) or self._reads.can_read:

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
+from pykvd.cluster.node.write.entry_limit import ENTRY_COST_MIN
 from pykvd.cluster.node.write.proposal import RANGES_COST
 from pykvd.common.fairqueue import SECOND_COST, Client, FairQueue, client_of
 from pykvd.store.apply.commands import Command
@@ -26,6 +27,11 @@ REFUSE_ABOVE = 256 << 20
 URGENT: Final = frozenset(
     {Command.LEASE_REVOKE, Command.LEASE_CHECKPOINT, Command.ALARM, Command.PUBLISH}
 )
+
+
+def _is_urgent(proposal: Proposal) -> bool:
+    # An ordinary command follows it in its entry, and two large ones may not fit a peer's message.
+    return proposal.command in URGENT and proposal.cost <= ENTRY_COST_MIN
 
 
 def sender(proposal: Proposal) -> Client:
@@ -61,7 +67,7 @@ class Backlog:
 
     def add(self, proposal: Proposal) -> bool:
         """Queue a command; returns False if it is refused."""
-        client, urgent = sender(proposal), proposal.command in URGENT
+        client, urgent = sender(proposal), _is_urgent(proposal)
         self._count(client, proposal.cost)
         if self.cost > REFUSE_ABOVE and not urgent and self._is_too_far_ahead(client):
             self._count(client, -proposal.cost)
@@ -116,14 +122,14 @@ class Backlog:
             self._count(client, -proposal.cost)
             queue.charge(client, proposal.cost)
             expected = self.estimates.get((client, proposal.command), 0) if self.estimates else 0
-            used += max(proposal.cost, expected)
+            used += max(proposal.cost + proposal.copied, expected)
             taken.append(proposal)
         return used
 
     def charge(self, proposal: Proposal, seconds: float, count: int) -> None:
         """Charge a client for the time that `count` of its commands, like this one, have taken."""
         client, cost = sender(proposal), int(seconds * SECOND_COST)
-        queue = self._urgent if proposal.command in URGENT else self._ordinary
+        queue = self._urgent if _is_urgent(proposal) else self._ordinary
         queue.surcharge(client, cost, DEBT_MAX)
         self.estimates[client, proposal.command] = cost // count
 

@@ -14,7 +14,7 @@ from math import inf
 from typing import Final
 
 from pykvd.common.fairqueue import SECOND_COST
-from pykvd.config.sizes import MAX_REQUEST_BYTES
+from pykvd.config.sizes import GRPC_OVERHEAD_BYTES, MAX_REQUEST_BYTES
 
 #: Bounds of the cost of an entry; its last command may exceed them.
 ENTRY_COST_MIN: Final = 256 << 10
@@ -49,6 +49,8 @@ class EntryLimit:
     def __init__(self, largest: int) -> None:
         """With a last command of `largest` bytes an entry must still fit a message to a peer."""
         self._most = max(ENTRY_COST_MIN, min(ENTRY_COST_MAX, MAX_REQUEST_BYTES - largest))
+        #: The highest cost of one command, which a member may have composed from a smaller request.
+        self.command_cost = MAX_REQUEST_BYTES + GRPC_OVERHEAD_BYTES - self._most
         self.cost = ENTRY_COST_MIN
         #: When the base latency has to be measured again.
         self.probe_at = -inf

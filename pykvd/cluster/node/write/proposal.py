@@ -30,6 +30,7 @@ class Proposal:
         "as_leader",
         "caller",
         "command",
+        "copied",
         "cost",
         "payload",
         "peer",
@@ -62,6 +63,10 @@ class Proposal:
         #: The address of the client that waits for it; empty if the server itself does.
         self.peer: str = getattr(responder, "peer", "")
         self.cost = len(payload) + (COMMAND_COST if command is _PUT else cost_of(request))
+        if caller is not None:
+            self.cost += len(caller.user.encode())
+        #: Bytes of stored values that it writes again. They fill an entry, but no queue.
+        self.copied = 0
 
 
 class InFlightBatch(NamedTuple):

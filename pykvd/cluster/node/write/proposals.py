@@ -72,6 +72,7 @@ class Proposals:
         #: Batches that did not get into the log; they come before all others.
         self._again: list[list[Proposal]] = []
         self._limit = EntryLimit(admission.largest)
+        self._command_cost = self._limit.command_cost
         self._throttled = False
         self._ticks = 0
         #: When a batch of this member was last committed.
@@ -111,11 +112,13 @@ class Proposals:
         caller: Identity | None = None,
         as_leader: bool = False,
         write: WriteRequest | None = None,
+        copied: int = 0,
     ) -> None:
         """Replicate and apply a command; the responder gets the outcome.
 
         With `as_leader` it fails if this member loses leadership before it is in the log. The
         permissions of `caller` are checked when it is applied. `write` is its envelope.
+        `copied` is as in `Proposal`.
         """
         if self._stopped:
             raise Failure.STOPPED.error()
@@ -126,8 +129,11 @@ class Proposals:
         proposal = Proposal(
             command, payload, request, responder, as_leader, caller, self._ticked, write
         )
+        if proposal.cost > self._command_cost:
+            raise Failure.REQUEST_TOO_LARGE.error()  # no peer would accept its entry
+        proposal.copied = copied
         self._batch.append(proposal)
-        self._batch_cost += proposal.cost
+        self._batch_cost += proposal.cost + copied
         if not self._flush_armed:
             self.arm()
 
@@ -297,7 +303,7 @@ class Proposals:
             for each in batch:
                 (removed if unwanted(each) else kept).append(each)
             batch[:] = kept
-        self._batch_cost = sum(each.cost for each in self._batch)
+        self._batch_cost = sum(each.cost + each.copied for each in self._batch)
         return removed
 
     def _give_up(self, before: float) -> None:

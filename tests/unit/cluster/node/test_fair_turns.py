@@ -281,3 +281,22 @@ async def test_one_long_command_among_many_hardly_raises_their_cost(node, monkey
     waiters = [send(node, GREEDY, Command.LEASE_GRANT, each) for each in grants]
     await sync_until(node, waiters[-1])
     assert charged == [(GREEDY, 0.1, 100)]
+
+
+async def test_a_large_urgent_command_shares_no_entry_with_a_large_put(node):
+    """With the highest --max-request-bytes no peer would accept the two together."""
+    padding = rpc.PutRequest(value=bytes(2 * ENTRY_COST_MIN)).SerializeToString()
+    revoke = send(node, GREEDY, Command.LEASE_REVOKE, rpc.LeaseRevokeRequest.FromString(padding))
+    large = put(node, QUIET, 2 * ENTRY_COST_MIN)
+    before = node.committer.index
+    await sync_until(node, revoke)
+    await sync_until(node, large)
+    assert node.committer.index == before + 2
+
+
+async def test_the_name_of_the_caller_counts_in_the_size_of_an_entry(node):
+    """Each command carries it; 65 MiB of them would reach no peer."""
+    before = node.committer.index
+    waiters = [put(node, QUIET, user="n" * ENTRY_COST_MIN) for _ in range(8)]
+    await sync_until(node, waiters[-1])
+    assert node.committer.index == before + 8
