@@ -104,7 +104,7 @@ def make_services(node: Node, config: Config, scratch: Path, quota: SpaceQuota) 
     load = LoadService(local.member_id, applier, peers, timings, access, watch)
     migration = MigrationService(applier, proposals, node.feature_level, quota, access)
     quotas = QuotaService(applier, proposals, reads, node.feature_level, access)
-    writes = WritesService(applier, kv, lease)
+    writes = WritesService(applier, kv, lease, config.max_request_bytes)
     unary = load.unary() | migration.unary() | quotas.unary() | writes.unary()
     for service in (kv, lease, cluster, maintenance, auth, timeline, overview, tree):
         unary |= service.unary()

@@ -62,7 +62,7 @@ class Offered:
         self.watch = watch.watch
         kv = make_kv(node, quota, access, 128)
         logins = SimulatedPasswords(world.rng)
-        writes = WritesService(applier, kv, lease)
+        writes = WritesService(applier, kv, lease, node.proposals.admission.largest)
         services = (
             writes,
             kv,

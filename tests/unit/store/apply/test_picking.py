@@ -62,3 +62,13 @@ def test_a_backlog_is_read_in_steps_and_not_for_each_item(machine):
 def test_an_empty_queue_leaves_no_lease(machine):
     send(machine, CLAIM, leases=[7], pick=WriteRequest.BY_KEY)
     assert (machine.applier.store.revision, machine.applier.lessor.leases) == (1, {})
+
+
+@pytest.mark.parametrize(("max_bytes", "is_refused"), [(0, False), (6, True), (7, False)])
+def test_the_limit_in_the_envelope_holds_for_the_completed_puts(machine, max_bytes, is_refused):
+    """Entries of earlier levels have none."""
+    machine.put(b"q/name")
+    answer = send(machine, CLAIM, leases=[7], pick=WriteRequest.BY_KEY, max_bytes=max_bytes)
+    assert (answer == "etcdserver: request is too large") == is_refused
+    assert machine.applier.store.revision == (2 if is_refused else 3)
+    assert not machine.applier.lessor.leases
