@@ -26,7 +26,9 @@ The contract, the same for all:
 
 A client with a custom transport is `Client(transport=...)` or `AsyncClient(transport=...)`; it
 closes the transport when it is closed. Its writes have an identity only if the transport has the
-attribute `carries_any_method = True`: they then call `/pykvdpb.Writes/Put` and its siblings.
+attribute `carries_any_method = True`: they then call `/pykvdpb.Writes/Put` and its siblings. The
+attribute of pykvd's own transports does not count for a subclass, a patched `unary`, or a wrapper
+that delegates its attributes: these see etcd's paths unless they set it themselves.
 """
 
 from __future__ import annotations

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING
 
 from pykvd.api.v3.calls import LOW_WATER
 from pykvd.client.transport import CallError
+from pykvd.client.wire.carrying import ours
 from pykvd.common import clocks
 from pykvd.common.status import Code, RpcError
 from pykvd.server.embedding import check_threads
@@ -31,8 +32,11 @@ _NEVER_RAN = RpcError(Code.UNAVAILABLE, NOT_RUNNING)
 _INTERRUPTED = RpcError(Code.CANCELLED, "interrupted")
 
 
+@ours
 class ThreadTransport(InProcessTransport):
     """A `Transport`. Raises RuntimeError on the server's thread, which would wait for itself."""
+
+    carries_any_method = True
 
     def __init__(self, host: Host) -> None:
         super().__init__(host)

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 
 from pykvd.api.v3.in_process import ForkedError, new_peer
 from pykvd.client.transport import CallError
+from pykvd.client.wire.carrying import ours
 from pykvd.common import clocks
 from pykvd.common.hints import with_hint
 from pykvd.common.status import Code, RpcError
@@ -30,8 +31,6 @@ class InProcessTransport:
 
     They outlive a restart of the server, and raise ForkedError after a fork.
     """
-
-    carries_any_method = True
 
     def __init__(self, host: Host) -> None:
         self._host = host
@@ -61,8 +60,11 @@ class InProcessTransport:
         raise NotImplementedError
 
 
+@ours
 class LoopTransport(InProcessTransport):
     """An `AsyncTransport`. Raises RuntimeError on another loop than the server's."""
+
+    carries_any_method = True
 
     def __init__(self, host: Host) -> None:
         super().__init__(host)

@@ -66,10 +66,10 @@ class Engine(PerProcess):
         sync_interval: float | None = None,
         clock: Callable[[], float] | None = None,
         signal: Callable[[], Signal] = threading.Event,
-        identifies: bool = False,
+        identifies: bool | Callable[[], bool] = False,
     ) -> None:
-        """`identifies`: give writes an identity where the endpoints allow it."""
-        self._identifies = identifies
+        """`identifies`: give writes an identity where the endpoints allow it, or ask for each."""
+        self._identifies = identifies if callable(identifies) else lambda: identifies
         self.pool = pool
         self._signal = signal
         self.clock = clock or clocks.monotonic
@@ -140,7 +140,7 @@ class Engine(PerProcess):
         deadline = self.deadline(timeout)
         writes = (method.changes or not method.repeatable) and method.path in IDENTIFIED
         # The first answer to a grant may name a lease that has run out since.
-        identified = writes and self._identifies and method is not methods.GRANT
+        identified = writes and self._identifies() and method is not methods.GRANT
         attempts = Attempts(self, deadline, method, request, only=endpoint, identified=identified)
         doubts = None if in_doubt is None else _Doubts(request, in_doubt)
         return self._call(method, data, attempts, doubts, extension, identified=identified)

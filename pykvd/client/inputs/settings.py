@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import TYPE_CHECKING
 
 from pykvd.client.core.engine import Engine
 from pykvd.client.core.pool import Pool
 from pykvd.client.inputs import arguments
+from pykvd.client.wire.carrying import carries_any_method
 from pykvd.client.wire.endpoint import Endpoint, clean
 
 if TYPE_CHECKING:
@@ -61,7 +63,7 @@ def make_engine(
         max_request_bytes=arguments.integer("max_request_bytes", max_request_bytes, 1),
         sync_interval=sync_interval,
         signal=signal,
-        identifies=transport is None or getattr(transport, "carries_any_method", False) is True,
+        identifies=transport is None or partial(carries_any_method, transport),
     )
 
 

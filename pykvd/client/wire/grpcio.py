@@ -11,6 +11,7 @@ import grpc
 
 from pykvd.client.runtime.threads import in_greenlet
 from pykvd.client.transport import CallError, Metadata
+from pykvd.client.wire.carrying import ours
 from pykvd.client.wire.endpoint import Endpoint
 from pykvd.client.wire.limits import CLOSED, DEADLINE, Times
 from pykvd.client.wire.tls import TLS
@@ -32,6 +33,7 @@ _NEVER_SENT = (
 )
 
 
+@ours
 class GrpcioTransport:
     """One endpoint; nothing is dialled before the first call.
 
@@ -40,7 +42,7 @@ class GrpcioTransport:
     """
 
     carries_any_method: bool = True
-    """Lets the client give its writes an identity."""
+    """Lets the client give its writes an identity. A subclass or a wrapper must set it again."""
 
     def __init__(
         self,
