@@ -13,6 +13,7 @@ from __future__ import annotations
 import atexit
 import errno
 import os
+import posix
 import stat
 from contextlib import contextmanager, suppress
 from pathlib import Path, PosixPath
@@ -56,7 +57,7 @@ class _Held(NamedTuple):
     def loss(self, name: Path) -> LostError | None:
         """What has happened to it; None if it still has this name."""
         try:
-            found = os.stat(name)
+            found = posix.stat(name)  # tests of a host program patch `os`
         except OSError as error:
             if error.errno not in _GONE:
                 return None
@@ -70,7 +71,7 @@ class _Held(NamedTuple):
 
     def _present(self) -> os.stat_result:
         with suppress(OSError):
-            return os.fstat(self.descriptor)
+            return posix.fstat(self.descriptor)
         return self.status
 
 

@@ -204,6 +204,33 @@ def test_timeouts_and_leases_keep_real_time(freeze, at_first):
     assert host(program) == ["False", "False", "None True", "TimeoutError"]
 
 
+@pytest.mark.parametrize(
+    "patch",
+    [
+        "mock.patch('os.stat', return_value=os.stat(sys.executable))",
+        "mock.patch('os.stat', side_effect=FileNotFoundError(2, ''))",
+        "Patcher()",
+    ],
+    ids=["another file", "no file", "pyfakefs"],
+)
+def test_faked_files_are_no_loss_of_the_directory(patch):
+    program = f"""
+        from unittest import mock
+        from pyfakefs.fake_filesystem_unittest import Patcher
+        from pykvd.common import held
+        held.CHECK_S, checks, loss = 0.01, threading.Semaphore(0), held.Holder.loss
+        held.Holder.loss = lambda *arguments: (loss(*arguments), checks.release())[0]
+        with pykvd.serve() as server, pykvd.Client(server.endpoint) as client:
+            with {patch}:
+                while checks.acquire(blocking=False):
+                    pass
+                print([checks.acquire(timeout=10) for _ in range(3)])
+                client.put("k", "v")
+            print(client.get_text("k"), server.failure)
+    """
+    assert host(program) == ["[True, True, True]", "v None"]
+
+
 def test_timeouts_end_when_the_c_function_of_the_clock_is_replaced():
     """As time-machine 2 does it, in every copy of the module."""
     program = """

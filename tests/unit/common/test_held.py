@@ -2,6 +2,7 @@
 
 import errno
 import os
+import posix
 import shutil
 import tempfile
 from contextlib import closing
@@ -78,7 +79,7 @@ def test_a_failing_check_is_no_loss(holder, monkeypatch):
 
     holder.hold("data")
     with monkeypatch.context() as patch:
-        patch.setattr(os, "stat", refuse)
+        patch.setattr(posix, "stat", refuse)
         assert holder.loss() is None
 
 
