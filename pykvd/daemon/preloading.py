@@ -13,18 +13,23 @@ from pykvd.common.optional import import_zstd
 DELAY_S = 1.0
 PACKAGES = ("api", "cluster", "common", "doctor", "net", "server", "store")
 #: Those that a request may need. A start imports the ones that its options need.
-LIBRARIES = ("bcrypt", "ctypes", "encodings.idna", "tempfile")
+LIBRARIES = ("bcrypt", "ctypes", "encodings.idna", "lmdb._envid", "tempfile")
 
 _log = get_logger("daemon")
 
 
 def preload() -> None:
     """Begin to load in the background."""
-    threading.Thread(target=_load, name="pykvd-preload", daemon=True).start()
+    threading.Thread(target=_load_later, name="pykvd-preload", daemon=True).start()
 
 
-def _load() -> None:
+def _load_later() -> None:
     time.sleep(DELAY_S)
+    load()
+
+
+def load() -> None:
+    """Load it now."""
     for name in (*(f"pykvd.{each}" for each in PACKAGES), *LIBRARIES):
         _import(name)
     with suppress(ImportError):

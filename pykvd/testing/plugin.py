@@ -8,7 +8,7 @@ from __future__ import annotations
 import re
 import shutil
 import tempfile
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -41,6 +41,16 @@ def pytest_configure(config: pytest.Config) -> None:
         f"{MARKER}(members=3, **flags): size of pykvd_cluster, and flags of the servers by the "
         "names of pykvd.Config",
     )
+
+
+def pytest_collection_finish(session: pytest.Session) -> None:
+    """Shield the servers now, before any fixture can patch something."""
+    used = {name for item in session.items for name in getattr(item, "fixturenames", ())}
+    if used & {"pykvd_server", "pykvd_cluster"}:
+        with suppress(ImportError):  # the fixtures raise it
+            from pykvd.testing.shielding import shield_servers  # noqa: PLC0415
+
+            shield_servers()
 
 
 @pytest.hookimpl(hookwrapper=True)

@@ -1,6 +1,7 @@
 """The KV service."""
 
 import asyncio
+from asyncio import sleep  # by name: compiled code would find a mock in the module
 from collections.abc import Callable, Iterable
 from functools import partial
 from typing import Final
@@ -198,7 +199,7 @@ class KVService:
             async with self._decoding:
                 wanted = partial(check_connected, call)
                 request = await self._turns.run(self._checked(payload), lambda _: None, wanted)
-                await asyncio.sleep(0)
+                await sleep(0)
         finally:
             self._unchecked_bytes -= len(payload)
         reply = self._permit_txn(call, request, payload, write, True)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import threading
-import time
 from collections import deque
 from typing import TYPE_CHECKING, Final, TypeVar, cast
 
@@ -220,7 +219,7 @@ class Runner(PerProcess):
     def _wait_settled(self) -> None:
         limit = clocks.monotonic() + CLOSE_TIMEOUT
         while (self._unsettled or self._helpers) and clocks.monotonic() < limit:
-            time.sleep(POLL)
+            threading.Event().wait(POLL)  # tests patch `time.sleep`
 
     def _seen(self, failure: BaseException) -> BaseException:
         """Return ClientClosed for a failure that closing the client has caused."""

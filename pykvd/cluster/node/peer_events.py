@@ -1,6 +1,6 @@
 """Passes on what the other members send (`pykvd.cluster.peer.PeerHandler`)."""
 
-import asyncio
+from asyncio import sleep  # by name: compiled code would find a mock in the module
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from pathlib import Path
@@ -72,7 +72,7 @@ class PeerEvents:
         # Raft takes the snapshot's configuration at once: no older entry may be applied after it.
         await self.applying.drained()
         while self.driver.changing and not self.local.stopping:
-            await asyncio.sleep(self.local.config.heartbeat_interval / 10)
+            await sleep(self.local.config.heartbeat_interval / 10)
             await self.applying.drained()
         self.snapshot_transfer.received(message, path)
         self.receive([message])

@@ -6,6 +6,7 @@ whole, so after a crash the log replays all of it.
 """
 
 import asyncio
+from asyncio import sleep  # by name: compiled code would find a mock in the module
 from collections import deque
 from collections.abc import Callable, Sequence
 
@@ -72,7 +73,7 @@ class ApplyQueue:
     async def drained(self) -> None:
         """Wait until all entries are applied and their events sent, or the member stops."""
         while (self._waiting or self._hub.busy) and not self._stopped:  # noqa: ASYNC110 - rare and short
-            await asyncio.sleep(APPLY_SLICE_S)
+            await sleep(APPLY_SLICE_S)
 
     def _resume(self) -> None:
         self._resuming = False

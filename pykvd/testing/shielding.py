@@ -1,0 +1,83 @@
+"""Keeps what tests patch (files, sleeps, clocks) from the servers that run in their process.
+
+A mock changes a module of the standard library, and pyfakefs changes every reference to one. So the
+server's modules get copies that neither finds, and none is left to be imported during a test.
+"""
+
+import io
+import sys
+from functools import cache, partial
+from importlib import import_module
+from inspect import getmembers_static, isfunction, ismodule
+from pathlib import Path, PosixPath
+from tempfile import TemporaryDirectory
+from types import FunctionType, SimpleNamespace
+from typing import Any
+
+from pykvd.common.held import HeldPath
+from pykvd.daemon import preloading
+
+_COPIED = ("asyncio", "fcntl", "io", "os", "pathlib", "shutil", "tempfile", "time")
+#: And the modules that define their functions.
+_COPIED_TOO = ("genericpath", "posixpath", "pathlib._abc", "pathlib._local")
+_SHIELDED = (*preloading.PACKAGES, "config.paths", "embedded", "testing.plugin")
+#: Clients read certificates with the first; PyJWT checks the second's tokens by the test's time.
+_EXPOSED = ("pykvd.common.pem", "pykvd.store.auth.options")
+#: Wrapped, or pyfakefs would know it.
+_OPEN = {"open": partial(io.open)}
+
+
+@cache
+def shield_servers() -> None:
+    """Shield all servers of this process from later patches."""
+    for name in ("pykvd.embedded.cluster", "pykvd.embedded.thread_transport", "pykvd.client.sync"):
+        import_module(name)
+    preloading.load()
+    prefixes = ("lmdb.", *(f"pykvd.{each}" for each in _SHIELDED))
+    for name, module in sys.modules.copy().items():
+        if name.startswith(prefixes) and name not in _EXPOSED:
+            _fill(vars(module), vars(module))
+    for name, method in _methods(HeldPath).items():
+        setattr(HeldPath, name, method)
+
+
+def _fill(target: dict[str, Any], source: dict[str, Any]) -> None:
+    target.update(_OPEN | {name: _copy(value) for name, value in source.items()})
+
+
+def _copy(value: Any) -> Any:
+    """What stands for a global of a module."""
+    if ismodule(value) and value.__name__ in _COPIED + _COPIED_TOO:
+        return _namespace(value.__name__)
+    if isfunction(value) and (home := value.__globals__["__name__"]) in _COPIED + _COPIED_TOO:
+        scope, defaults = vars(_namespace(home)), tuple(map(_copy, value.__defaults__ or ()))
+        copy = FunctionType(value.__code__, scope, None, defaults, value.__closure__)
+        copy.__kwdefaults__ = value.__kwdefaults__
+        return copy
+    if isinstance(value, classmethod):
+        return classmethod(_copy(value.__func__))
+    if value is Path or value is TemporaryDirectory:
+        return _subclass(PosixPath if value is Path else value)
+    if type(value) is PosixPath:
+        value.__class__ = _subclass(PosixPath)  # in place: it may be the default of an argument
+    return value
+
+
+_namespaces: dict[str, SimpleNamespace] = {}
+
+
+def _namespace(name: str) -> SimpleNamespace:
+    if name not in _namespaces:
+        _namespaces[name] = SimpleNamespace()  # before it is filled: modules import each other
+        _fill(vars(_namespaces[name]), vars(sys.modules[name]))
+    return _namespaces[name]
+
+
+@cache
+def _subclass(kind: type) -> type:
+    return type(kind.__name__, (kind,), {"__slots__": (), **_methods(kind)})
+
+
+def _methods(kind: type) -> dict[str, Any]:
+    found = getmembers_static(kind, lambda each: isinstance(each, FunctionType | classmethod))
+    return {name: _copy(each) for name, each in found}
