@@ -32,6 +32,8 @@ class Failure(Enum):
     NO_LEADER = Code.UNAVAILABLE, "no leader"
     NOT_LEADER = Code.FAILED_PRECONDITION, "not leader"
     STOPPED = Code.UNAVAILABLE, "server stopped"
+    # etcd has no such error.
+    OUT_OF_MEMORY = Code.UNAVAILABLE, "the member is out of memory"
     TIMEOUT = Code.UNAVAILABLE, "request timed out"
     CORRUPT = Code.DATA_LOSS, "corrupt cluster"
     MEMBER_EXISTS = Code.FAILED_PRECONDITION, "member ID already exist"

@@ -93,6 +93,7 @@ HINTS = {
         "if this file is a snapshot, make a directory of it first: "
         "`pykvctl snapshot restore FILE --data-dir DIR`"
     ),
+    "^out of memory": "raise its limit (LimitDATA, LimitAS, ulimit -d, ulimit -v), or add memory",
     # Adding a member
     "error validating peerURLs": (
         "first run `pykvctl member add NAME --peer-urls URL` on the cluster, then start this "

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import re
+import resource
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
@@ -17,7 +18,9 @@ MEMBERSHIP: Final = Path("/proc/self/cgroup")
 def usable_memory(cgroups: Path = CGROUPS, membership: Path = MEMBERSHIP) -> int:
     """The smallest limit that applies to the process, in bytes."""
     physical = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
-    return min([physical, *(limit for _, limit in _limits(cgroups, membership))])
+    own = {resource.getrlimit(each)[0] for each in (resource.RLIMIT_DATA, resource.RLIMIT_AS)}
+    own.discard(resource.RLIM_INFINITY)
+    return min([physical, *own, *(limit for _, limit in _limits(cgroups, membership))])
 
 
 def memory_use(cgroups: Path = CGROUPS, membership: Path = MEMBERSHIP) -> tuple[int, int] | None:

@@ -10,6 +10,7 @@ from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from pathlib import Path
 
+from pykvd.common import memory
 from pykvd.common.corruption import DamagedError
 from pykvd.common.errors import RpcError
 from pykvd.common.formats import NewerFormatError
@@ -37,6 +38,9 @@ SWITCH_INTERVAL_S = 0.0002
 
 #: Bytes of freed memory that the C library should keep for reuse.
 KEPT_BYTES = 48 << 20
+
+#: Seconds after which SIGALRM ends a process that lacks the memory to stop.
+STUCK_S = 15
 
 #: Logged when a member exits because it was removed, which may be intended.
 GONE = "this member was removed from its cluster and ends"
@@ -118,8 +122,10 @@ async def _serve(server: Server, beside: Beside | None, on_failure: Callable[[st
         if isinstance(error, RemovedError):
             _log.warn(GONE, error=str(error))
             return 0
-        if not (server.failure or isinstance(error, _EXPECTED)):
+        if not (server.failure or isinstance(error, _EXPECTED) or memory.is_shortage(error)):
             raise
+        if memory.is_shortage(error):
+            signal.alarm(STUCK_S)
         event = "the member has failed" if server.failure else "failed to start"
         _log.fatal(event, error=_describe(error), **hint_field(str(error)))
         return 1
@@ -159,7 +165,7 @@ def _keep_freed_memory() -> None:
 def _describe(error: Exception) -> str:
     """The text of an error; OS errors are worded as in Go."""
     if not isinstance(error, OSError) or not error.filename:
-        return str(error)
+        return memory.ENDED if isinstance(error, MemoryError) else str(error)
     return opening(error) + (_owner(error.filename) if isinstance(error, PermissionError) else "")
 
 

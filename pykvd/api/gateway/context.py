@@ -7,6 +7,7 @@ import logging
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Final
 
+from pykvd.common import memory
 from pykvd.common.clocks import monotonic, perf_counter
 from pykvd.common.status import Code, RpcError
 from pykvd.net.transport.grpc import decode_binary, parse_timeout
@@ -79,9 +80,9 @@ class CallContext:
         if self._timer is not None:
             self._timer.cancel()
 
-    def log_exception(self) -> None:
-        """Log the exception that the call's handler has raised."""
-        _logger.exception("handler of %s failed", self.exchange.head.path)  # noqa: LOG004
+    def explain(self) -> str:
+        """Log the exception that the call's handler has raised; returns the text for the caller."""
+        return memory.explain(_logger, f"handler of {self.exchange.head.path} failed")
 
 
 def request_metadata(head: Head) -> Mapping[str, str | bytes]:

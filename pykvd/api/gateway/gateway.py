@@ -14,6 +14,7 @@ from pykvd.api.gateway.routes import OLD_PREFIXES, PREFIX, ROUTES, find_method
 from pykvd.api.gateway.sockets import SocketCall
 from pykvd.api.gateway.stream import GatewayStream
 from pykvd.api.gateway.unary import GatewayCall
+from pykvd.common import memory
 from pykvd.common.status import Code, RpcError
 from pykvd.common.thread_pool import ThreadPool
 from pykvd.net.transport.grpc import message_too_large
@@ -123,7 +124,8 @@ class Gateway:
 
         def parsed(reading: asyncio.Future[_Parsed]) -> None:
             if not reading.cancelled():  # by `close`
-                then(reading.result())
+                is_short = memory.note(reading.exception(), "a large request was not read")
+                then(RpcError(Code.UNKNOWN, memory.TEXT) if is_short else reading.result())
 
         loop = asyncio.get_running_loop()
         loop.run_in_executor(self._reader, read, text).add_done_callback(parsed)

@@ -130,5 +130,5 @@ class GatewayStream(BaseStream):
         """End the stream, because the server stops."""
         self.refuse(RpcError(Code.UNAVAILABLE, STOPPED_TEXT))
 
-    def _log_exception(self) -> None:
-        self._context.log_exception()
+    def _explain(self) -> str:
+        return self._context.explain()

@@ -67,5 +67,5 @@ class GatewayCall(LocalCall):
                 return
         exchange.end()
 
-    def _log_exception(self) -> None:
-        self._context.log_exception()
+    def _explain(self) -> str:
+        return self._context.explain()

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from typing import TYPE_CHECKING, Final
 
+from pykvd.common import memory
 from pykvd.common.errors import RpcError
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.store.mvcc.errors import CORRUPT_TEXT
@@ -117,6 +118,8 @@ class HealthChecks:
 
     async def read_locally(self) -> None:
         """Read at most one key of this member's own state."""
+        if memory.is_used_up():
+            raise CheckError(memory.TEXT)
         try:
             self._applier.store.range(_ONE_KEY)
         except Exception as error:  # noqa: BLE001 - whatever keeps us from reading

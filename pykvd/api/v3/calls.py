@@ -12,6 +12,7 @@ from collections import deque
 from functools import partial
 from typing import TYPE_CHECKING, Any, TypeAlias, cast
 
+from pykvd.common import memory
 from pykvd.common.logs import get_logger
 from pykvd.common.status import Code, RpcError
 from pykvd.net.transport.calls import INTERNAL_TEXT
@@ -82,12 +83,11 @@ class BaseCall:
             self.failure = error.message
             self.refuse(error)
         except Exception:  # noqa: BLE001 - a service's mistake ends one call
-            self._log_exception()
-            self.failure = INTERNAL_TEXT
-            self.refuse(RpcError(Code.UNKNOWN, INTERNAL_TEXT))
+            self.failure = self._explain()
+            self.refuse(RpcError(Code.UNKNOWN, self.failure))
 
-    def _log_exception(self) -> None:
-        _log.exception("a handler failed")
+    def _explain(self) -> str:
+        return memory.explain(_log, "a handler failed", INTERNAL_TEXT)
 
 
 class LocalCall(BaseCall):
@@ -107,8 +107,7 @@ class LocalCall(BaseCall):
         except RpcError as error:
             self._fail(error)
         except Exception:  # noqa: BLE001 - a service's mistake ends one call
-            self._log_exception()
-            self.fail(Code.UNKNOWN, INTERNAL_TEXT)
+            self.fail(Code.UNKNOWN, self._explain())
         else:
             if reply is not None:
                 self.reply(reply)
@@ -232,8 +231,8 @@ class LocalStream(BaseStream):
     def _send_end(self, error: RpcError | None) -> None:
         self.deliver(error)
 
-    def _log_exception(self) -> None:
-        _log.exception("a stream handler failed")
+    def _explain(self) -> str:
+        return memory.explain(_log, "a stream handler failed", INTERNAL_TEXT)
 
     def resume_reading(self) -> None:
         """As `Stream.resume_reading`."""

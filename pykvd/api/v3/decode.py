@@ -4,6 +4,7 @@ from typing import TypeVar
 
 from google.protobuf.message import DecodeError, Message
 
+from pykvd.common import memory
 from pykvd.common.errors import Code, RpcError
 from pykvd.common.nesting import NESTING_TEXT
 
@@ -23,6 +24,8 @@ def decode(kind: type[M], payload: bytes) -> M:
 
 def malformed(error: DecodeError) -> RpcError:
     """The API's error for a request that cannot be parsed."""
+    if memory.note(error, "a request was not read"):
+        return RpcError(Code.UNKNOWN, memory.TEXT)
     if _TOO_DEEP in str(error):
         return RpcError(Code.INVALID_ARGUMENT, NESTING_TEXT)
     return RpcError(Code.INTERNAL, f"grpc: error unmarshalling request: {error}")

@@ -4,6 +4,7 @@ import asyncio
 from collections import deque
 from collections.abc import Awaitable, Callable
 
+from pykvd.common import memory
 from pykvd.common.errors import Code, RpcError
 from pykvd.common.logs import get_logger
 from pykvd.net.transport import Stream, StreamHandler, StreamReceiver
@@ -42,8 +43,8 @@ class DeferredStream:
         except RpcError as error:
             self._end(error.code, error.message)
         except Exception:  # noqa: BLE001  # the caller needs an answer in any case
-            _log.exception("a stream could not be started")
-            self._end(Code.UNKNOWN, "pykvd: internal error")
+            text = memory.explain(_log, "a stream could not be started", "pykvd: internal error")
+            self._end(Code.UNKNOWN, text)
 
     def _end(self, code: int, message: str) -> None:
         self._stream.finish(code, message)

@@ -17,7 +17,7 @@ from pykvd.cluster.node.read.local_reads import LocalReads
 from pykvd.cluster.node.responder import FutureResponder
 from pykvd.cluster.node.write.proposals import Proposals
 from pykvd.cluster.node.write.space_quota import SpaceQuota
-from pykvd.common import methods
+from pykvd.common import memory, methods
 from pykvd.common.errors import Code, Failure, RpcError
 from pykvd.common.logs import get_logger
 from pykvd.common.protowire import (
@@ -368,8 +368,8 @@ class _KeepAlive:
         except RpcError as error:
             self._stream.finish(error.code, error.message)
         except Exception:  # noqa: BLE001 - the client must not wait for an answer for ever
-            _log.exception("could not renew a lease")
-            self._stream.finish(Code.UNKNOWN, "pykvd: internal error")
+            text = memory.explain(_log, "could not renew a lease", "pykvd: internal error")
+            self._stream.finish(Code.UNKNOWN, text)
 
     def _send_answers(self) -> None:
         """Send the answers that no earlier request is still waiting for."""

@@ -5,6 +5,7 @@ from collections.abc import Coroutine
 from functools import partial
 
 from pykvd.cluster.node.responder import refuse
+from pykvd.common import memory
 from pykvd.common.errors import Code, RpcError
 from pykvd.common.logs import get_logger
 from pykvd.net.transport import Call
@@ -46,5 +47,5 @@ class CallTasks:
         except RpcError as error:
             refuse(call, error.code, error.message)
         except Exception:  # noqa: BLE001  # the caller needs an answer in any case
-            _log.exception("background work of a call failed")
-            refuse(call, Code.UNKNOWN, "pykvd: internal error")
+            text = memory.explain(_log, "background work of a call failed", "pykvd: internal error")
+            refuse(call, Code.UNKNOWN, text)

@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine
 
+from pykvd.common import memory
 from pykvd.common.timer_coalescing import on_beat
 
 
@@ -33,9 +34,4 @@ class PeriodicTask:
     def _spawn(self, work: Coroutine[None, None, None]) -> None:
         task = asyncio.create_task(work)
         self._tasks.append(task)
-        task.add_done_callback(self._ended)
-
-    def _ended(self, task: asyncio.Task[None]) -> None:
-        self._tasks.remove(task)
-        if not task.cancelled():
-            task.result()  # the loop logs a failure now, not when the task is collected
+        memory.vital(task).add_done_callback(self._tasks.remove)

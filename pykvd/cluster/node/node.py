@@ -31,6 +31,7 @@ from pykvd.cluster.node.leader.leadership import Leadership
 from pykvd.cluster.node.leader.leases import EXPIRY_INTERVAL, LeaseKeeper
 from pykvd.cluster.node.local_member import LocalMember
 from pykvd.cluster.node.machine import THIS_MACHINE, Machine
+from pykvd.cluster.node.memory_watch import MemoryWatch
 from pykvd.cluster.node.network import Network
 from pykvd.cluster.node.observation.audit import Audit
 from pykvd.cluster.node.observation.request_timings import RequestTimings
@@ -54,6 +55,7 @@ from pykvd.cluster.node.write.batches import Batches
 from pykvd.cluster.node.write.entries import Entries
 from pykvd.cluster.node.write.proposals import Proposals
 from pykvd.cluster.node.write.quotas import QuotaKeeper
+from pykvd.common import memory
 from pykvd.common.errors import Failure, RpcError
 from pykvd.common.formats import NewerFormatError
 from pykvd.common.logs import get_logger
@@ -223,6 +225,7 @@ class Node:
         self.ticker = Ticker(local, driver, self.leadership, timings.loop_steps, self._tick)
         self._publisher = publisher(local, proposals, committer, self.feature_level)
         self._connect(make_network, inspector)
+        self._memory = MemoryWatch(self.failed, config.election_timeout)
 
     def _connect(
         self, make_network: Callable[[PeerEvents], Network] | None, inspector: Inspector | None
@@ -291,6 +294,7 @@ class Node:
         await self._publisher.publish_name()
 
     def _tick(self, now: float) -> None:
+        self._memory.tick(now)
         self.read_queue.tick(now)
         self.proposals.tick(now)
         self.quota_keeper.count()
@@ -346,9 +350,13 @@ class Node:
             return
         if isinstance(error, CorruptStoreError):
             error = error.damage
-        _log.error("the member has failed and stops", error=str(error))
-        self._halt()
-        self._on_failure(error)
+        if (why := memory.reason_to_stop(error)) is Failure.OUT_OF_MEMORY:
+            error = MemoryError(memory.ENDED)
+        try:
+            self._halt(why)
+            _log.error("the member has failed and stops", error=str(error))
+        finally:  # these need memory too
+            self._on_failure(error)
 
     def _post_failure(self, error: BaseException) -> None:
         """Report a failure from a disk thread."""
@@ -358,7 +366,8 @@ class Node:
     def _not_applied(self, entry: Entry, error: Exception) -> None:
         """Stop before the next entry: a member that skipped one would differ from the others."""
         self.committer.paused = False
-        if not isinstance(error, NewerFormatError | CorruptStoreError):
+        is_known = isinstance(error, NewerFormatError | CorruptStoreError)
+        if not (is_known or memory.is_shortage(error)):
             _log.exception("cannot apply an entry of the log", index=entry.index)
             reason = f"{type(error).__name__}: {error}"
             error = ApplyError(f"entry {entry.index} of the log cannot be applied: {reason}")
@@ -366,9 +375,10 @@ class Node:
         # `failed` does nothing during an orderly stop, so halt here too.
         self._halt()
 
-    def _halt(self) -> None:
+    def _halt(self, why: Failure = Failure.STOPPED) -> None:
         self.local.stopping = True
         self.driver.stop()
+        self._memory.stop()
         self.ticker.stop()
         self.leadership.stop()
         self.feature_level.comparison.stop()
@@ -381,8 +391,8 @@ class Node:
         self.lease_keeper.stop()
         self.sweeper.stop()
         self.snapshot_transfer.stop()
-        self.read_queue.fail_all(Failure.STOPPED)
-        self.proposals.stop()
+        self.read_queue.fail_all(why)
+        self.proposals.stop(why)
         self.reconfigurer.stop()
 
 

@@ -40,7 +40,7 @@ class PeerEvents:
         try:
             for message in messages:
                 self.driver.raft.step(message)
-        except InvariantError as error:
+        except (InvariantError, MemoryError) as error:
             self.failed(error)
             return
         if self.driver.raft.term != term and any(map(_is_handover, messages)):

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from typing import TYPE_CHECKING, Self
 
+from pykvd.common import memory
 from pykvd.common.dialling import dial
 from pykvd.common.errors import Code, RpcError
 from pykvd.common.logs import get_logger
@@ -134,8 +135,11 @@ class Channel(ClientDriver):
         try:
             super()._receive(data)
         except Exception as error:  # noqa: BLE001 - a fault of ours must not pass for silence
-            _log.error("internal error on a peer connection", error=repr(error))
-            self._connection.terminate(ErrorCode.INTERNAL_ERROR, "internal error", "internal error")
+            text = memory.TEXT
+            if not memory.note(error, "a peer connection was closed"):
+                _log.error("internal error on a peer connection", error=repr(error))
+                text = "internal error"
+            self._connection.terminate(ErrorCode.INTERNAL_ERROR, text, text)
         if self._connection.lost:
             # The peer is closing the connection: end our streams now rather than wait for the cut.
             self._connection.close(self._connection.lost)

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 
 from pykvd.cluster.peer import wire
 from pykvd.cluster.peer.handler import peer_fields
+from pykvd.common import memory
 from pykvd.common.errors import Code, RpcError
 from pykvd.common.hints import hint_field
 from pykvd.common.logs import get_logger
@@ -257,8 +258,9 @@ class CallServer:
             call.fail(Code.UNAVAILABLE, "etcdserver: server stopped")
             raise
         except Exception as fault:  # noqa: BLE001 - the caller must get an answer
-            _log.error("forwarded call failed", kind=kind, error=repr(fault))
-            call.fail(Code.UNKNOWN, "internal error")
+            if not (is_short := memory.note(fault, "a forwarded call failed")):
+                _log.error("forwarded call failed", kind=kind, error=repr(fault))
+            call.fail(Code.UNKNOWN, memory.TEXT if is_short else "internal error")
 
     async def close(self) -> None:
         """Cancel all calls in progress."""

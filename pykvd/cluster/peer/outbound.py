@@ -13,6 +13,7 @@ from pykvd.cluster.peer.channel import Channel
 from pykvd.cluster.peer.handler import peer_fields
 from pykvd.cluster.peer.send_queue import SendQueue
 from pykvd.cluster.peer.state import PeerContext, PeerStatistics
+from pykvd.common import memory
 from pykvd.common.corruption import NO_DATA
 from pykvd.common.errors import Code, RpcError
 from pykvd.common.hints import hint_field
@@ -71,6 +72,7 @@ class Peer:
         self._settled = asyncio.Event()
         self._retry = asyncio.Event()
         self._task = self._loop.create_task(self._keep_connected(), name=f"peer-{member_id:x}")
+        memory.vital(self._task)
 
     @property
     def connected_since(self) -> float | None:

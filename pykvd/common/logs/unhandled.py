@@ -5,6 +5,7 @@ from typing import Any
 
 import uvloop
 
+from pykvd.common import memory
 from pykvd.common.logs import get_logger
 
 UNHANDLED = "unhandled error in the event loop"
@@ -12,9 +13,16 @@ UNHANDLED = "unhandled error in the event loop"
 _log = get_logger("loop")
 
 
+class _Loop(uvloop.Loop):
+    async def shutdown_default_executor(self, *timeout: Any) -> None:
+        # It starts a thread, and Python waits for ever for one that begins without memory.
+        if memory.can_map():
+            await super().shutdown_default_executor(*timeout)
+
+
 def new_event_loop() -> asyncio.AbstractEventLoop:
     """An event loop that logs what its callbacks and forgotten tasks raise."""
-    loop = uvloop.new_event_loop()
+    loop = _Loop()
     loop.set_exception_handler(_report)
     return loop
 
@@ -25,6 +33,8 @@ def _report(_loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
     error = context.get("exception")
     if error is None:
         _log.error(UNHANDLED, where=where)
+        return
+    if memory.note(error, "work in the background"):
         return
     try:
         raise error  # noqa: TRY301 - `exception` logs the one that is being handled

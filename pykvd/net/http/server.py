@@ -9,6 +9,7 @@ from email.utils import formatdate
 from time import time
 from typing import TYPE_CHECKING
 
+from pykvd.common import memory
 from pykvd.net.http.connection import HttpConnection
 from pykvd.net.http.limits import HttpLimits
 from pykvd.net.http.stream import HttpStream
@@ -93,13 +94,13 @@ class HttpServer:
         """Begin the answer of an exchange; errors of the handler are answered and logged."""
         try:
             self.application(exchange)
-        except Exception:
+        except Exception:  # noqa: BLE001 - `explain` logs it
             head = exchange.head
-            _logger.exception("the handler of %s %s failed", head.method, head.target)
+            text = memory.explain(_logger, f"the handler of {head.method} {head.target} failed")
             if exchange.started:
                 exchange.abort()
             else:
-                exchange.respond(self.refusal(500, "internal error", head))
+                exchange.respond(self.refusal(500, text, head))
 
     async def drain(self, timeout: float) -> None:  # noqa: ASYNC109 - the contract's name
         """Close idle connections, end streams, let requests run for `timeout` seconds, then cut.

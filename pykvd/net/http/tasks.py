@@ -4,6 +4,7 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Callable
 
+from pykvd.common import memory
 from pykvd.net.http.application import Handler
 from pykvd.net.http.exchange import Exchange
 from pykvd.net.http.message import Response, text_response
@@ -21,9 +22,9 @@ def async_handler(answer: Callable[[Exchange], Awaitable[Response | None]]) -> H
     async def run(exchange: Exchange) -> None:
         try:
             response = await answer(exchange)
-        except Exception:
-            _logger.exception("the handler of %s failed", exchange.head.path)
-            response = text_response(500, "internal error\n")
+        except Exception:  # noqa: BLE001 - `explain` logs it
+            text = memory.explain(_logger, f"the handler of {exchange.head.path} failed")
+            response = text_response(500, f"{text}\n")
         if response is not None:
             exchange.respond(response)
 

@@ -10,6 +10,7 @@ import logging
 from collections import deque
 from typing import TYPE_CHECKING
 
+from pykvd.common import memory
 from pykvd.common.status import Code, RpcError
 
 if TYPE_CHECKING:
@@ -124,9 +125,8 @@ class _Receiver:
         except asyncio.CancelledError:
             self._raw.finish(Code.CANCELLED, "context canceled")
             raise
-        except Exception:
-            _logger.exception("stream handler failed")
-            self._raw.finish(Code.UNKNOWN, "internal error")
+        except Exception:  # noqa: BLE001 - `explain` logs it
+            self._raw.finish(Code.UNKNOWN, memory.explain(_logger, "stream handler failed"))
         else:
             self._raw.finish()
 

@@ -11,6 +11,7 @@ import logging
 from struct import Struct
 from typing import TYPE_CHECKING, Final
 
+from pykvd.common import memory
 from pykvd.common.status import Code, RpcError
 from pykvd.net.transport import frames, grpc
 from pykvd.net.transport.frames import ErrorCode
@@ -229,9 +230,11 @@ class GrpcStream(Http2Stream):
             function(*arguments)
         except RpcError as error:
             self._fail_from_handler(error.code, error.message)
-        except Exception:
-            _logger.exception("handler of %s failed", self.head.path)
-            self._fail_from_handler(Code.UNKNOWN, INTERNAL_TEXT)
+        except Exception:  # noqa: BLE001 - `explain` logs it
+            self._fail_from_handler(Code.UNKNOWN, self._explain())
+
+    def _explain(self) -> str:
+        return memory.explain(_logger, f"handler of {self.head.path} failed", INTERNAL_TEXT)
 
     def _fail_from_handler(self, code: int, text: str) -> None:
         self.fail(code, text)
@@ -327,9 +330,8 @@ class UnaryCall(GrpcStream):
             reply = self.head.target(self, message)
         except RpcError as error:
             self.fail(error.code, error.message)
-        except Exception:
-            _logger.exception("handler of %s failed", self.head.path)
-            self.fail(Code.UNKNOWN, INTERNAL_TEXT)
+        except Exception:  # noqa: BLE001 - `explain` logs it
+            self.fail(Code.UNKNOWN, self._explain())
         else:
             if reply is not None:
                 self.reply(reply)

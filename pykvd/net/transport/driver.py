@@ -11,6 +11,7 @@ import asyncio
 import socket
 from typing import TYPE_CHECKING, Protocol, cast
 
+from pykvd.common import memory
 from pykvd.common.forks import close_in_forks
 from pykvd.common.steps import REQUESTS_SLICE_S
 from pykvd.common.tcp import GIVE_UP_S, set_tcp_options
@@ -145,9 +146,9 @@ class Http2Protocol(asyncio.Protocol):
         connection.dirty = True  # no wake-up for output that leaves right below
         try:
             connection.receive(data, server.time(), until)
-        except Exception:
-            server.logger.exception("internal error on the connection of %s", connection.peer)
-            connection.terminate(ErrorCode.INTERNAL_ERROR, "internal error")
+        except Exception:  # noqa: BLE001 - `explain` logs it
+            what = f"internal error on the connection of {connection.peer}"
+            connection.terminate(ErrorCode.INTERNAL_ERROR, memory.explain(server.logger, what))
         if self._client_queue.is_long(connection, len(data)):
             self._pace(crowded=True)
         self.flush()

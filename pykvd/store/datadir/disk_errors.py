@@ -25,7 +25,7 @@ def explained(error: BaseException, member: Path) -> BaseException:
 
     `member` is the directory that has the store below it.
     """
-    if not isinstance(error, lmdb.Error):
+    if not isinstance(error, lmdb.Error) or isinstance(error, lmdb.MemoryError):
         return error
     try:
         reason = _limit(member) or _room(member)

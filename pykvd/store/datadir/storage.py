@@ -12,7 +12,7 @@ from typing import NamedTuple
 import lmdb
 from google.protobuf.message import DecodeError
 
-from pykvd.common import durable
+from pykvd.common import durable, memory
 from pykvd.common.corruption import DamagedError
 from pykvd.common.system import check_machine
 from pykvd.raft import ConfState, HardState
@@ -210,6 +210,8 @@ def reading(file: Path) -> Iterator[None]:
     try:
         yield
     except (lmdb.Error, DecodeError, struct.error, LookupError, TypeError, ValueError) as error:
+        if memory.is_shortage(error):
+            raise
         reason = f"its content cannot be read: {type(error).__name__}: {error}"
         raise StoreDamagedError(file, -1, reason) from error
 

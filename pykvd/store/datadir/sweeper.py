@@ -3,7 +3,7 @@
 import asyncio
 import time
 
-from pykvd.common import clocks
+from pykvd.common import clocks, memory
 from pykvd.common.histogram import Histogram, exponential
 from pykvd.common.logs import get_logger
 from pykvd.store.datadir.committer import Committer
@@ -67,7 +67,7 @@ class Sweeper:
         previous = self._compacted if self._complete else None
         self.stop()
         self._compacted, self._complete = self._store.compact_revision, False
-        self._task = asyncio.get_running_loop().create_task(self._sweep(previous))
+        self._task = memory.vital(asyncio.create_task(self._sweep(previous)))
 
     def resume(self) -> None:
         """Continue a sweep that was unfinished in an earlier process, or on another member."""

@@ -109,6 +109,8 @@ class _DiskGuard:
             raise WalFailed(f"the log has failed before: {self.failure}") from self.failure
 
     def __exit__(self, _kind: object, error: object, _traceback: object) -> None:
+        if isinstance(error, MemoryError):  # a record may be counted and not written
+            error = OSError(errno.ENOMEM, "out of memory")
         if isinstance(error, OSError):
             self.failure = error
             kind = WalDiskFull if error.errno in _NO_SPACE else WalFailed

@@ -10,7 +10,7 @@ from pykvd.common.errors import Failure
 from pykvd.common.status import Code
 
 #: What our server words for itself, and no client has to tell apart.
-_GENERIC = {Failure.UNKNOWN_METHOD}
+_GENERIC = {Failure.UNKNOWN_METHOD, Failure.OUT_OF_MEMORY}
 
 
 @pytest.mark.parametrize("failure", [one for one in Failure if one not in _GENERIC])

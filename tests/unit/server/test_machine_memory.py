@@ -1,6 +1,7 @@
 """The memory that a process may use, with limits of control groups as files in a directory."""
 
 import os
+import resource
 from pathlib import Path
 
 import pytest
@@ -37,6 +38,13 @@ def test_the_smallest_limit_counts(
         path.parent.mkdir(parents=True, exist_ok=True)
         path.write_text(limit)
     assert usable_memory(tmp_path / "groups", file) == expected
+
+
+@pytest.mark.parametrize("limited", [resource.RLIMIT_DATA, resource.RLIMIT_AS])
+def test_a_limit_of_the_process_counts(tmp_path, monkeypatch, limited):
+    none = resource.RLIM_INFINITY
+    monkeypatch.setattr(resource, "getrlimit", lambda of: (SMALL if of == limited else none, none))
+    assert usable_memory(tmp_path, tmp_path / "none") == SMALL
 
 
 def test_a_machine_without_control_groups(tmp_path: Path) -> None:

@@ -16,6 +16,7 @@ from pykvd.cluster.node.local_member import LocalMember
 from pykvd.cluster.node.peers import Peers
 from pykvd.cluster.node.read.reads import ReadQueue
 from pykvd.cluster.node.write.apply_queue import ApplyQueue
+from pykvd.common import memory
 from pykvd.common.errors import RpcError
 from pykvd.raft import RawNode, Role
 from pykvd.store.apply.applier import Applier
@@ -84,7 +85,7 @@ class LargeWrites:
         if self._is_free:
             self._applying.unblock()
         elif self._following is None:
-            self._following = asyncio.get_running_loop().create_task(self._follow())
+            self._following = memory.vital(asyncio.create_task(self._follow()))
 
     async def _follow(self) -> None:
         try:

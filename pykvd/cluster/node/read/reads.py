@@ -6,6 +6,7 @@ from functools import partial
 from typing import NamedTuple, cast
 
 from pykvd.cluster.node.responder import Responder, refuse
+from pykvd.common import memory
 from pykvd.common.errors import Code, Failure, RpcError
 from pykvd.common.logs import get_logger
 from pykvd.common.steps import REQUESTS_SLICE_S
@@ -201,5 +202,5 @@ def run_read(responder: Responder, read: Callable[[], bytes | None]) -> None:
     except RpcError as error:
         refuse(responder, error.code, error.message)
     except Exception:  # noqa: BLE001 - the other calls must still be answered
-        _log.exception("could not answer a read")
-        refuse(responder, Code.UNKNOWN, "pykvd: internal error")
+        text = memory.explain(_log, "could not answer a read", "pykvd: internal error")
+        refuse(responder, Code.UNKNOWN, text)

@@ -7,6 +7,7 @@ must stop.
 Both yield when the time slice of this loop iteration is used up (`apply_queue.py`).
 """
 
+import sys
 from collections.abc import Callable, Iterator
 from typing import Final, Protocol
 
@@ -17,8 +18,9 @@ from pykvd.cluster.node.observation.write_audit import Cause, WriteAudit
 from pykvd.cluster.node.responder import refuse
 from pykvd.cluster.node.write.proposal import InFlightBatch, Proposal
 from pykvd.cluster.node.write.proposals import Proposals
+from pykvd.common import memory
 from pykvd.common.clocks import perf_counter
-from pykvd.common.errors import Code, Failure, RpcError
+from pykvd.common.errors import Code, RpcError
 from pykvd.common.logs import get_logger
 from pykvd.common.steps import APPLY_SLICE_S, Budget, T, Work
 from pykvd.pb.rpc_pb2 import TxnRequest
@@ -144,7 +146,8 @@ class Batches:
         finally:
             # Applying has failed, or the member stops during a pause.
             for proposal in flight.proposals[answered:]:
-                refuse(proposal.responder, Failure.STOPPED.code, Failure.STOPPED.text)
+                why = memory.reason_to_stop(sys.exception())
+                refuse(proposal.responder, why.code, why.text)
         self._tell_applied(index, time_ns)
 
     def _tell_applied(self, index: int, time_ns: int) -> None:
@@ -241,8 +244,8 @@ class Batches:
                 else:
                     self._refuse(proposal, outcome)
             except Exception:  # noqa: BLE001 - the other calls must still be answered
-                _log.exception("could not answer a call", command=proposal.command.name.lower())
-                refuse(proposal.responder, Code.UNKNOWN, UNDELIVERED)
+                what = f"could not answer a call of {proposal.command.name.lower()}"
+                refuse(proposal.responder, Code.UNKNOWN, memory.explain(_log, what, UNDELIVERED))
 
     def _refuse(self, proposal: Proposal, error: RpcError) -> None:
         self._audit.refused(proposal.command.name.lower(), proposal.caller, proposal.peer, error)

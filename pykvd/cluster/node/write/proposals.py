@@ -86,7 +86,7 @@ class Proposals:
         #: Batches up to this one no longer count as in flight.
         self._settled = self._sequence
         self._waiting: dict[int, InFlightBatch] = {}
-        self._stopped = False
+        self._stopped: Failure | None = None
         #: Proposals that were answered with a failure before they were applied.
         self.failed = 0
         #: Those of them that were refused because of overload.
@@ -121,7 +121,7 @@ class Proposals:
         `copied` is as in `Proposal`.
         """
         if self._stopped:
-            raise Failure.STOPPED.error()
+            raise self._stopped.error()
         if not self._batch:
             self._batch_begun = self._now()
         if write is not None:
@@ -360,13 +360,13 @@ class Proposals:
         """Fail commands that only a leader may propose: the next one decides by its own clock."""
         self._fail(self._remove(lambda each: each.as_leader), Failure.NOT_LEADER)
 
-    def stop(self) -> None:
+    def stop(self, why: Failure = Failure.STOPPED) -> None:
         """Fail all waiting proposals and refuse new ones."""
-        self._stopped = True
+        self._stopped = self._stopped or why
         waiting = [each for in_flight in self._waiting.values() for each in in_flight.proposals]
         waiting += self._remove(lambda _: True)
         self._waiting, self._again = {}, []
-        self._fail(waiting, Failure.STOPPED)
+        self._fail(waiting, why)
 
     def _fail(self, proposals: Sequence[Proposal], failure: Failure) -> None:
         self.failed += len(proposals)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 from typing import TYPE_CHECKING
+from unittest.mock import Mock
 
 import pytest
 
@@ -243,6 +244,20 @@ def test_a_failure_is_final(operation: str) -> None:
         with pytest.raises(WalFailed, match="failed before"):
             call()
     wal.close()
+
+
+def test_a_write_that_lacks_memory_is_final(monkeypatch: pytest.MonkeyPatch) -> None:
+    files = MemoryFileSystem()
+    wal = create(files)
+    wal.commit(entries(1, 1))
+    with monkeypatch.context() as patch:
+        patch.setattr(files, "pwritev", Mock(side_effect=MemoryError))
+        with pytest.raises(WalFailed, match="out of memory"):
+            wal.commit(entries(2, 2))
+    with pytest.raises(WalFailed, match="failed before"):
+        wal.commit(entries(3, 3))
+    wal.close()
+    assert Wal.open(DIRECTORY, filesystem=files)[1].last_index == 1
 
 
 @pytest.mark.parametrize("operation", ["open", "pwritev", "fdatasync", "rename", "fsync_dir"])

@@ -1,0 +1,126 @@
+"""What a process does when the system refuses it memory, as under `ulimit -d` or `ulimit -v`.
+
+A request that meets the shortage fails alone. The member stops if its own work meets it, because
+that may be half done, or if the memory stays used up (`cluster/node/memory_watch.py`).
+"""
+
+import asyncio
+import errno
+import logging
+import mmap
+import sys
+from contextlib import suppress
+from traceback import walk_tb
+
+from google.protobuf.message import Error as ProtobufError
+
+from pykvd.common.clocks import monotonic
+from pykvd.common.errors import Failure
+from pykvd.common.logs import Logger, get_logger
+
+#: What a caller is told, and the `failure` of a member.
+TEXT = Failure.OUT_OF_MEMORY.text
+ENDED = "out of memory: the system refuses this process more"
+#: A member that cannot get so many more bytes is out of memory.
+LEAST_BYTES = 4 << 20
+#: Free memory counts even if it lies in pieces of this size.
+PIECE_BYTES = 128 << 10
+#: With less room than for a thread's stack, errors that name no cause are due to memory.
+STACK_BYTES = 16 << 20
+#: Seconds between two log lines.
+SILENCE_S = 60.0
+
+#: Whether something has failed for memory since there last was room.
+_suspect = False
+_silent_until = 0.0
+_log = get_logger()
+
+
+def can_map(size: int = STACK_BYTES) -> bool:
+    """Whether the system gives the process so many more bytes."""
+    with suppress(OSError, MemoryError):
+        mmap.mmap(-1, size, access=mmap.ACCESS_COPY).close()
+        return True
+    return False
+
+
+def has_room(size: int) -> bool:
+    """As `can_map`, but what the C library has kept for reuse counts too."""
+    with suppress(MemoryError):
+        return can_map(size) or bool([bytes(PIECE_BYTES) for _ in range(size // PIECE_BYTES)])
+    return False
+
+
+def leave_room() -> None:
+    """Raise MemoryError in a growing answer before the member's own work runs out."""
+    if not has_room(2 * LEAST_BYTES):
+        raise MemoryError
+
+
+def is_shortage(error: BaseException | None) -> bool:
+    """Whether an error, or its cause, means that memory was refused."""
+    if error is None:
+        return False
+    # LMDB has a class of that name too.
+    if type(error).__name__ == "MemoryError" or getattr(error, "errno", 0) == errno.ENOMEM:
+        return True
+    # From parsing and encoding, starting a thread, and loading a library.
+    if isinstance(error, ProtobufError | RuntimeError | ImportError | SystemError):
+        return "alloc failed" in str(error) or not can_map()
+    return is_shortage(error.__cause__)
+
+
+def reason_to_stop(error: BaseException | None) -> Failure:
+    """What the callers get who wait at a member that stops with this error."""
+    return Failure.OUT_OF_MEMORY if is_shortage(error) else Failure.STOPPED
+
+
+def is_used_up() -> bool:
+    """Whether something has failed for memory, and there is still no room."""
+    global _suspect  # noqa: PLW0603 - the memory is the process's
+    _suspect = _suspect and not has_room(LEAST_BYTES)
+    return _suspect
+
+
+def note(error: BaseException | None, what: str) -> bool:
+    """Return `is_shortage`; if so, log it now and then. `what` says what has failed."""
+    global _suspect, _silent_until  # noqa: PLW0603
+    if not (error and is_shortage(error)):
+        return False
+    _suspect = True
+    is_in_raft = any(each.startswith("pykvd.raft.") for each in modules_of(error))
+    error.__traceback__ = None  # its frames hold the memory
+    if is_in_raft:  # a request has called it, and it may be half changed
+        context = {"message": ENDED, "exception": error}
+        asyncio.get_running_loop().call_exception_handler(context)
+    if monotonic() >= _silent_until:
+        _silent_until = monotonic() + SILENCE_S
+        _log.warn("out of memory", where=what)
+    return True
+
+
+def modules_of(error: BaseException) -> list[str]:
+    """Our modules in an error's traceback, from the outermost on."""
+    names = (frame.f_globals.get("__name__", "") for frame, _ in walk_tb(error.__traceback__))
+    return [each for each in names if each.startswith("pykvd.")]
+
+
+def explain(log: Logger | logging.Logger, what: str, usual: str = "internal error") -> str:
+    """Log the unexpected error that is being handled; returns the text for the caller."""
+    if note(sys.exception(), what):
+        return TEXT
+    log.exception(what)  # noqa: LOG004 - the caller's
+    return usual
+
+
+def vital(task: asyncio.Task[None]) -> asyncio.Task[None]:
+    """Have the loop see the error of a task that nobody awaits, and at once."""
+    task.add_done_callback(_raise_error)
+    return task
+
+
+def _raise_error(task: asyncio.Task[None]) -> None:
+    error = None if task.cancelled() else task.exception()
+    # A member that has failed refuses its tasks' calls before it cancels them.
+    if error and getattr(error, "message", "") != Failure.STOPPED.text:
+        raise error
