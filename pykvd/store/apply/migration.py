@@ -12,6 +12,7 @@ from typing import Final
 
 from google.protobuf.message import DecodeError
 
+from pykvd.common import memory
 from pykvd.common.errors import Code, RpcError
 from pykvd.common.levels import Level
 from pykvd.common.steps import Budget, Work
@@ -149,7 +150,9 @@ class MigrationState:
             return
         try:
             changes = Changes.FromString(b"".join((*self._parts, request.data)))
-        except DecodeError:
+        except DecodeError as error:
+            if memory.is_shortage(error):
+                raise  # not a refusal: the other members carry the command out
             raise _invalid("changes cannot be parsed") from None
         budget = Budget(self._store.step)
         yield from self._check(changes, budget)

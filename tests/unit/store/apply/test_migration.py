@@ -1,8 +1,10 @@
 """The state machine of a cluster that migrate-from fills."""
 
 from collections.abc import Callable, Iterator
+from unittest.mock import Mock
 
 import pytest
+from google.protobuf.message import DecodeError
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -155,6 +157,16 @@ def test_a_refused_request_changes_nothing(
     with pytest.raises(RpcError, match=text):
         fill(machine, **{"data": changes.SerializeToString()} | fields)
     assert (machine.disk.store.revision, list(machine.applier.lessor.leases)) == (2, [LEASE])
+
+
+def test_changes_that_cannot_be_parsed_for_memory_are_not_refused(
+    machine: Machine, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The other members carry them out, so this one must stop."""
+    changes = Mock(**{"FromString.side_effect": DecodeError("Arena alloc failed")})
+    monkeypatch.setattr("pykvd.store.apply.migration.Changes", changes)
+    with pytest.raises(DecodeError):
+        fill(machine)
 
 
 def test_a_lease_is_removed_only_without_keys(machine: Machine) -> None:
