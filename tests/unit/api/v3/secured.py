@@ -1,6 +1,7 @@
 """A member with auth on, called in the process as `root`, as `user`, or without a login."""
 
 import asyncio
+import os
 from contextlib import asynccontextmanager
 from importlib import import_module
 from pkgutil import iter_modules
@@ -62,6 +63,12 @@ class Member:
         else:
             self.services.call(path, request, self.metadata[caller], None, answered)
         return future
+
+    def write(self, caller, method, /, request, **fields):
+        """The same for a method of `Writes`, as a new writer; `request` may be a message."""
+        data = request if isinstance(request, bytes) else request.SerializeToString()
+        envelope = {"epoch": self.node.applier.cluster.epoch, "writer": os.urandom(16)}
+        return self.start(caller, method, request=data, **envelope | fields)
 
     async def root(self, method, /, **fields):
         answer = await self.start("root", method, **fields)

@@ -1,7 +1,6 @@
 """Who may call each method: the permissions in the tables are enough, and each is needed."""
 
 import asyncio
-import os
 from unittest.mock import AsyncMock
 
 import pytest
@@ -9,6 +8,7 @@ import pytest
 from pykvd.api.v3 import auth, lease, passwords, read_scheduler
 from pykvd.common.errors import Failure
 from pykvd.common.methods import WATCH
+from pykvd.common.status import NOT_A_NUMBER
 from pykvd.pb import rpc_pb2 as rpc
 from tests.unit.api.v3.secured import (
     DENIED,
@@ -28,8 +28,9 @@ KEY = {"key": b"k"}
 RANGE = {"key": b"b", "range_end": b"d\0"}
 FROM = {"key": b"b", "range_end": b"\0"}
 PREFIX = {"key": b"p/", "range_end": b"p0"}
+CLAIMS = {"key": b"q/", "range_end": b"q0"}
 #: The last key of each of those ranges, or a late one if there is no last.
-LAST = {b"d\0": b"d", b"\0": b"\xff\xff", b"p0": b"p/\xff\xff"}
+LAST = {b"d\0": b"d", b"\0": b"\xff\xff", b"p0": b"p/\xff\xff", b"q0": b"q/\xff\xff"}
 LEASE, LEASED = 1, (b"l1", b"l2", b"l3")
 #: The holder of the lock or election `p`.
 LEADER = {"name": b"p", "key": b"p/2", "lease": 2, "rev": 2}
@@ -145,17 +146,19 @@ async def member(empty, monkeypatch):
 
 async def expect(member, caller, requests, expected):
     for method, fields in requests:
+        if method.startswith("Writes."):
+            assert verdict(await member.write(caller, method, **fields)) == expected, fields
+            continue
         assert verdict(await member.start(caller, method, **fields)) == expected, (method, fields)
         # A lease can be granted or revoked only once.
         works_twice = expected == OK and method.startswith("KV.")
         if method in ENVELOPED and (works_twice or expected in (NO_LOGIN, INVALID, DENIED)):
-            request = getattr(rpc, METHODS[method].input_type.name)(**fields).SerializeToString()
-            envelope = {"epoch": member.node.applier.cluster.epoch, "writer": os.urandom(16)}
-            answer = await member.start(caller, ENVELOPED[method], request=request, **envelope)
+            request = getattr(rpc, METHODS[method].input_type.name)(**fields)
+            answer = await member.write(caller, ENVELOPED[method], request)
             assert verdict(answer) == expected, (ENVELOPED[method], fields)
 
 
-async def assert_needs(member, requests, needs):
+async def assert_needs(member, requests, needs, then=OK):
     revision = (await member.root("KV.Range", **KEY)).header.revision
     await expect(member, "", requests, NO_LOGIN)
     await expect(member, "forged", requests, INVALID)
@@ -165,7 +168,7 @@ async def assert_needs(member, requests, needs):
             await expect(member, "user", requests, DENIED)
     assert (await member.root("KV.Range", **KEY)).header.revision == revision
     await member.grant(needs)
-    await expect(member, "user", requests, OK)
+    await expect(member, "user", requests, then)
 
 
 def in_branches(method, fields):
@@ -185,6 +188,37 @@ async def test_an_operation_alone_and_anywhere_in_a_transaction(member, method, 
 @pytest.mark.parametrize(("method", "fields", "needs"), ON_KEYS)
 async def test_a_call_on_keys(member, method, fields, needs):
     await assert_needs(member, [(method, fields)], needs)
+
+
+@pytest.mark.parametrize(("value", "then"), [(b"1", OK), (b"text", NOT_A_NUMBER)])
+async def test_an_increment_tells_nothing_about_a_value_without_both_rights(member, value, then):
+    await member.root("KV.Put", value=value, **KEY)
+    call = "Writes.Put", {"request": rpc.PutRequest(value=b"1", **KEY), "increment": True}
+    await assert_needs(member, [call], [read(**KEY), write(**KEY)], then)
+
+
+ITEM, CLAIM = {"key": b"p/"}, {"key": b"q/"}
+IS_FREE = CLAIM | {"target": "CREATE", "create_revision": 0}
+
+
+@pytest.mark.parametrize(
+    ("compare", "success", "needs"),
+    [
+        ([], [{"request_delete_range": ITEM}], [write(**PREFIX)]),
+        (
+            [IS_FREE],
+            [{"request_range": ITEM}, {"request_put": CLAIM}],
+            [read(**CLAIMS), write(**CLAIMS)],
+        ),
+        ([], [{"request_put": ITEM}, {"request_range": CLAIM}], [write(**PREFIX), read(**CLAIMS)]),
+    ],
+)
+async def test_a_pick_needs_the_whole_prefixes_whichever_item_it_finds(
+    member, compare, success, needs
+):
+    template = rpc.TxnRequest(compare=compare, success=success)
+    call = "Writes.Txn", {"request": template, "pick": "BY_KEY"}
+    await assert_needs(member, [call], [read(**PREFIX), *needs])
 
 
 async def test_calls_that_need_a_login(empty):

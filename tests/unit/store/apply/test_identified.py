@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from pykvd.common.errors import Failure, RpcError
-from pykvd.common.status import ANSWER_DROPPED, FINAL_REFUSALS, FORGOTTEN, NOT_A_NUMBER
+from pykvd.common.status import ANSWER_DROPPED, FINAL_REFUSALS, FORGOTTEN, NOT_A_NUMBER, OVERFLOW
 from pykvd.common.steps import finish
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.pb.pykvd_pb2 import LevelRequest
@@ -73,6 +73,13 @@ def test_a_refusal_holds_for_a_delayed_attempt(machine):
     assert machine.get(b"n") == []
 
 
+@pytest.mark.parametrize(("value", "by"), [(2**63 - 1, 1), (-(2**63), -1)])
+def test_a_counter_stays_within_64_bits(machine, value, by):
+    machine.put(b"n", b"%d" % value)
+    assert send(machine, rpc.PutRequest(key=b"n", value=b"%d" % by), increment=True) == OVERFLOW
+    assert machine.get(b"n") == [(b"n", b"%d" % value)]
+
+
 def test_final_refusals_are_texts_of_the_api():
     assert {each for each in FINAL_REFUSALS if "etcd" in each} < {each.text for each in Failure}
 
@@ -83,6 +90,12 @@ def test_only_the_same_user_gets_the_answer(machine, other):
     assert add(machine, user=other) == ANSWER_DROPPED
     assert add(machine, user="alice") == first
     assert machine.get(b"n") == [(b"n", b"1")]
+
+
+def test_a_write_from_before_auth_was_enabled_is_not_answered_again(machine):
+    add(machine)
+    machine.applier.auth.enabled = True
+    assert add(machine) == Failure.USER_EMPTY.text
 
 
 def test_a_ticket_of_another_history_is_refused(machine):

@@ -1,0 +1,71 @@
+"""A write whose envelope is wrong is refused before it reaches the log."""
+
+import pytest
+
+from pykvd.common.errors import Code, Failure
+from pykvd.pb import rpc_pb2 as rpc
+from tests.unit.api.v3.secured import OK, secured, verdict
+
+PUT, DELETE = rpc.PutRequest(key=b"k", value=b"1"), rpc.DeleteRangeRequest(key=b"k")
+READ, TAKE = {"request_range": {"key": b"q/"}}, {"request_delete_range": {"key": b"q/"}}
+IS_FREE = {"key": b"c/", "target": "CREATE", "create_revision": 0}
+NO_TEMPLATE = "pick needs a known order, and a Txn of the form"
+
+
+def pick(*success, order="BY_KEY", **more):
+    return "Txn", rpc.TxnRequest(success=success, **more), {"pick": order}
+
+
+def leases(count):
+    return {"leases": [{"ID": number + 1, "TTL": 60} for number in range(count)]}
+
+
+#: Method, request, fields of the envelope, and a part of the refusal.
+WRONG = [
+    *(("Put", PUT, {"writer": bytes(size)}, "must have 16 bytes") for size in (0, 15, 17)),
+    ("DeleteRange", DELETE, {"increment": True}, "only a Put can increment"),
+    ("Txn", rpc.TxnRequest(success=[TAKE]), {"increment": True}, "only a Put can increment"),
+    ("Put", PUT, leases(2049), Failure.TOO_MANY_OPS.text),
+    ("Put", PUT, {"leases": [{"ID": 1, "TTL": 60}, {"TTL": 60}]}, "each needs an ID"),
+    ("DeleteRange", DELETE, leases(1), "only a Put or a Txn can bring leases"),
+    ("LeaseGrant", rpc.LeaseGrantRequest(TTL=60), leases(1), "only a Put or a Txn can bring"),
+    ("Put", *pick(TAKE)[1:], NO_TEMPLATE),
+    (*pick(TAKE, order=3), NO_TEMPLATE),
+    (*pick(), NO_TEMPLATE),
+    (*pick(READ), NO_TEMPLATE),
+    (*pick(*[READ] * 4, TAKE), NO_TEMPLATE),
+    (*pick(TAKE, failure=[READ]), NO_TEMPLATE),
+    (*pick({"request_txn": {}}), NO_TEMPLATE),
+    (*pick({"request_delete_range": {"key": b"q/", "range_end": b"r"}}), NO_TEMPLATE),
+    (*pick({"request_range": {"key": b"q/", "revision": 1}}, TAKE), NO_TEMPLATE),
+    (*pick({"request_range": {"key": b"q/", "keys_only": True}}, TAKE), NO_TEMPLATE),
+    (*pick(TAKE, compare=[IS_FREE, IS_FREE]), NO_TEMPLATE),
+    (*pick(TAKE, compare=[IS_FREE | {"create_revision": 1}]), NO_TEMPLATE),
+    (*pick(TAKE, compare=[IS_FREE | {"result": "GREATER"}]), NO_TEMPLATE),
+    (*pick(TAKE, compare=[{"key": b"c/", "target": "MOD", "mod_revision": 0}]), NO_TEMPLATE),
+    ("Txn", b"\xff", {"pick": "BY_KEY"}, "unmarshal"),
+]
+
+
+async def log_index(member):
+    return (await member.root("Maintenance.Status")).raftIndex
+
+
+async def test_wrong_ones_are_refused_and_those_at_the_limits_are_not(tmp_path):
+    async with secured(tmp_path) as member:
+        before = await log_index(member)
+        for method, request, fields, text in WRONG:
+            answer = await member.write("root", f"Writes.{method}", request, **fields)
+            assert text in verdict(answer), (method, request)
+        assert await log_index(member) == before
+        longest = pick(*[READ] * 3, TAKE, compare=[IS_FREE])
+        for method, request, fields in (longest, ("Put", PUT, leases(2048))):
+            assert verdict(await member.write("root", f"Writes.{method}", request, **fields)) == OK
+
+
+@pytest.mark.parametrize("epoch", [0, 1])
+async def test_none_is_taken_below_level_4(tmp_path, epoch):
+    async with secured(tmp_path, hold_level=True) as member:
+        before = await log_index(member)
+        answer = await member.write("root", "Writes.Put", PUT, epoch=epoch)
+        assert (answer.code, await log_index(member)) == (Code.UNIMPLEMENTED, before)
