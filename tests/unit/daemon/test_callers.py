@@ -85,6 +85,53 @@ def test_a_caller_beside_a_user(runs, release, wants, step, outcome):
     assert not refusal if outcome in {"restarts", "uses"} else outcome in refusal
 
 
+#: Written out, so that a name that leaves the daemon's tables is missed.
+PROTECTING = """
+    cert_file auto_tls trusted_ca_file client_cert_auth client_crl_file client_cert_allowed_hostname
+    peer_cert_file peer_auto_tls peer_trusted_ca_file peer_client_cert_auth peer_crl_file
+    peer_cert_allowed_cn peer_cert_allowed_hostname tls_min_version cipher_suites host_whitelist
+    require_auth audit_log backup_to backup_key_file
+"""
+JOINING = "join initial_cluster discovery discovery_srv discovery_endpoints"
+WEAKENING = "unsafe_no_fsync peer_skip_client_san_verification"
+LISTENING = "listen_client_urls listen_client_http_urls listen_peer_urls listen_metrics_urls"
+#: The safer settings, the other ones, and the loss.
+LOSSES = [
+    *(({x: "on"}, {}, f"drop protection ({x})") for x in PROTECTING.split()),
+    *(({x: "on"}, {}, "leave the cluster") for x in JOINING.split()),
+    *(({}, {x: True}, f"drop protection ({x})") for x in WEAKENING.split()),
+    *(
+        ({x: ["https://a:1"]}, {x: ["https://a:1", "http://a:2"]}, f"drop protection ({x})")
+        for x in LISTENING.split()
+    ),
+]
+
+
+def assert_refused(runs, user, caller, reason):
+    callers = Callers("1.2.0", runs, 0)
+    callers.adopt(1, user)
+    assert reason in callers.arrive(2, caller)
+    assert (callers.admitted, callers.restarter, callers.ending) == ({1}, None, False)
+
+
+@pytest.mark.parametrize(("safer", "other", "loss"), LOSSES)
+def test_no_caller_loses_a_protection_to_another(safer, other, loss):
+    for runs, caller in [
+        (safer, Hello("application", "1.2.0", other, "open")),
+        (safer, Hello("application", "1.2.0", other, "take over")),
+        (other, Hello("application", "1.1.0", safer, "open")),  # too old to restart it
+    ]:
+        assert_refused(runs, Hello("application", "1.2.0", runs, "open"), caller, f"would {loss}")
+
+
+def test_no_settings_are_taken_from_a_user_of_0_5():
+    user, caller = (
+        Hello("application", "0.5.0", {}),
+        Hello("application", "1.2.0", {"a": 1}, "open"),
+    )
+    assert_refused({}, user, caller, "pykvd 0.5 would bring its own back")
+
+
 def test_one_caller_at_a_time_restarts_it():
     callers, new = Callers("1.2.0", {}, 0), Hello("application", "1.3.0", None, "open")
     callers.adopt(1, Hello("tool", "1.2.0"))
@@ -94,4 +141,5 @@ def test_one_caller_at_a_time_restarts_it():
 
 
 def test_the_named_options_exist():
-    assert {*CLUSTER, *PROTECTIONS} <= vars(Config()).keys()
+    tried = {name for safer, other, _ in LOSSES for name in safer | other}
+    assert {*CLUSTER, *PROTECTIONS} <= tried <= vars(Config()).keys()

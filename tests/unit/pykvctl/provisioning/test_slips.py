@@ -4,12 +4,14 @@ import shutil
 import subprocess
 import sys
 from contextlib import suppress
+from copy import deepcopy
 
 import pytest
 
 from pykvctl.errors import CommandError
 from pykvctl.provisioning import recovering, restoring
 from pykvctl.provisioning.authority import Authority, read_certificates
+from pykvctl.provisioning.checks import backup_keys
 from pykvctl.provisioning.folder import ClusterFolder
 from tests.harness.releases import released
 from tests.unit.pykvctl.provisioning.model import Host, Killed, Model
@@ -114,6 +116,19 @@ def test_a_lost_folder_is_rebuilt_and_the_old_ca_stays_trusted(three, ran_init):
     three.folder.end_rotation()
 
 
+def test_a_rebuilt_folder_has_the_backup_keys_of_all_hosts(three):
+    first = (three.folder.admin / "backup.key").read_text()
+    behind = deepcopy(three.hosts["c"])
+    (three.folder.admin / "backup.key").write_text(KEY)
+    three.apply(overwrite=True)
+    three.hosts["c"] = behind
+    recover(three, is_lost=True)
+    assert backup_keys((three.folder.admin / "backup.key").read_text()) == [
+        KEY,
+        *backup_keys(first),
+    ]
+
+
 def test_a_dead_host_stays_in_a_rebuilt_folder(three):
     three.lose("c")
     assert "c: no route" in recover(three, is_lost=True)
@@ -210,6 +225,13 @@ def test_a_harmed_host_is_put_back_even_after_a_kill(home, fault):
             model.apply()
         assert not any(fault in host.running_with for host in model.hosts.values())
         assert (len(model.health().healthy), model.fewest_healthy, model.alarms) == (3, 2, set())
+
+
+def test_a_host_is_not_put_back_at_the_cost_of_the_majority(three):
+    three.meanwhile["restart"] = lambda: three.lose("c")
+    with pytest.raises(CommandError, match="b keeps the change: its restart would leave no maj"):
+        three.apply("NOSPACE=1")
+    assert (three.did("put_back"), three.health().healthy) == ("", {"a", "b"})
 
 
 def test_an_alarm_from_before_stops_nothing(three):

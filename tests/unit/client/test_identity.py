@@ -1,0 +1,79 @@
+"""When a write with an identity is repeated, and with which ticket."""
+
+import pytest
+
+from pykvd.client import errors
+from pykvd.client.core import methods
+from pykvd.client.core.engine import Engine
+from pykvd.client.core.pool import Pool
+from pykvd.client.transport import CallError
+from pykvd.common.methods import PLAIN, WRITES_BEGIN
+from pykvd.common.status import ANSWER_DROPPED, FORGOTTEN, Code
+from pykvd.pb import rpc_pb2 as rpc
+from pykvd.pb.writes_pb2 import Ticket, WriteRequest
+from tests.unit.client.plans import Clock, play
+from tests.unit.client.test_engine import LOST, REFUSED
+
+NO_SERVICE = CallError(Code.UNIMPLEMENTED, "unknown service")
+
+
+class Cluster:
+    """Gives ever newer tickets. Writes get the `answers`, and then succeed."""
+
+    def __init__(self):
+        self.clock, self.tickets, self.answers, self.writes = Clock(), 0, [], []
+        self.engine = Engine(Pool("ab"), clock=self.clock, identifies=True)
+
+    def __call__(self, step):
+        if step.path == WRITES_BEGIN:
+            self.tickets += 1
+            return Ticket(epoch=1, since=self.tickets).SerializeToString()
+        assert step.path in PLAIN, "it was sent without its identity"
+        self.writes.append(WriteRequest.FromString(step.request))
+        return self.answers.pop(0) if self.answers else b""
+
+    def put(self, *answers, **options):
+        self.answers, self.writes = list(answers), []
+        play(self.engine.call(methods.PUT, rpc.PutRequest(key=b"k"), **options), self, self.clock)
+
+
+@pytest.fixture
+def cluster():
+    """Its client has a ticket of each endpoint."""
+    made = Cluster()
+    for endpoint in "ab":
+        made.put(endpoint=endpoint)
+    assert made.tickets == 2
+    return made
+
+
+@pytest.mark.parametrize("then", [LOST, REFUSED, NO_SERVICE])
+def test_a_write_in_doubt_keeps_its_identity_and_its_ticket(cluster, then):
+    """With a newer ticket, a member that has dropped the receipt would apply it again."""
+    cluster.put(LOST, then)
+    assert len({(each.writer, each.sequence, each.since) for each in cluster.writes}) == 1
+    assert [each.doubted for each in cluster.writes] == [False, True, True]
+
+
+def test_also_when_the_ticket_gets_old(cluster):
+    def slowly(step):
+        cluster.clock.now += 60
+        return cluster(step)
+
+    cluster.answers, cluster.writes = [LOST], []
+    play(cluster.engine.call(methods.PUT, rpc.PutRequest(), 600), slowly, cluster.clock)
+    first, second = cluster.writes
+    assert first.since == second.since
+
+
+@pytest.mark.parametrize("text", [FORGOTTEN, ANSWER_DROPPED])
+def test_it_is_not_repeated_when_the_cluster_has_no_answer(cluster, text):
+    with pytest.raises(errors.Unavailable, match=text) as raised:
+        cluster.put(LOST, CallError(Code.UNAVAILABLE, text))
+    assert (len(cluster.writes), raised.value.maybe_applied) == (2, True)
+
+
+def test_one_that_is_not_in_doubt_begins_anew(cluster):
+    cluster.put(CallError(Code.UNAVAILABLE, FORGOTTEN))
+    first, second = cluster.writes
+    assert (first.writer != second.writer, second.since, second.doubted) == (True, 3, False)

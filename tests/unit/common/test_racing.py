@@ -1,0 +1,42 @@
+"""What a failed connection says about the server: only refusals alone mean that it is absent."""
+
+import socket
+import sys
+
+import pytest
+
+from pykvd.common.racing import PartlyRefusedError, race
+from tests.harness.ports import free_port
+
+pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="needs all of 127.0.0.0/8")
+
+REFUSING, SILENT, ALSO_REFUSING = "127.0.0.1", "127.0.0.2", "127.0.0.3"
+
+
+@pytest.fixture
+def port():
+    """A listener with a full backlog drops connections as a firewall does."""
+    port = free_port()
+    with socket.create_server((SILENT, port), backlog=0), socket.create_connection((SILENT, port)):
+        yield port
+
+
+@pytest.mark.parametrize(
+    ("addresses", "kind"),
+    [
+        ([REFUSING, ALSO_REFUSING], ConnectionRefusedError),
+        ([REFUSING, SILENT], PartlyRefusedError),
+        ([SILENT], TimeoutError),
+    ],
+)
+def test_the_error(port, addresses, kind):
+    with pytest.raises(kind) as raised:
+        race("racing.test", port, addresses, 0.1 if SILENT in addresses else 60)
+    assert raised.type is kind
+
+
+def test_the_address_that_had_accepted_does_not_wait_for_a_silent_one(port):
+    with socket.create_server((REFUSING, port)):
+        race("crashed.test", port, [REFUSING], 60).close()
+    with pytest.raises(PartlyRefusedError):
+        race("crashed.test", port, [REFUSING, SILENT], 3600)
