@@ -13,7 +13,12 @@ from tests.harness import ETCD, stray
 if TYPE_CHECKING:
     from collections.abc import Generator
 
-pytest_plugins = ["tests.harness.isolation", "tests.harness.leaks", "tests.harness.skips"]
+pytest_plugins = [
+    "tests.harness.isolation",
+    "tests.harness.leaks",
+    "tests.harness.skips",
+    "tests.harness.slowness",
+]
 
 # `make hosts` names this folder, after it has made the namespaces that its tests need.
 collect_ignore = ["hosts"]

@@ -28,6 +28,10 @@ from tests.harness.wait import wait_until
 SHARED_MEMORY = Path("/dev/shm")
 START_TIMEOUT = 60.0
 STOP_TIMEOUT = 30.0
+_SLOWNESS = re.compile(
+    "apply request took too long|request stats|read index took too long"
+    r"|one step held the event loop too long|slow disk: |the write to the \w+ has finished"
+)
 
 
 class ServerError(RuntimeError):
@@ -89,6 +93,21 @@ KINDS = {kind.name: kind for kind in (PYKVD, ETCD)}
 def kind_from_environment(variable: str, default: Kind) -> Kind:
     """The kind that an environment variable names (`pykvd`, `etcd`), else `default`."""
     return KINDS[os.environ.get(variable, default.name)]
+
+
+def is_about_slowness(message: str) -> bool:
+    """Whether a message only says that something took long."""
+    return bool(_SLOWNESS.match(message))
+
+
+def log_lines(text: str, *, slowness: bool = False) -> list[dict[str, Any]]:
+    """The JSON objects of a log; only with `slowness` those that a busy machine can add."""
+    lines = []
+    for line in text.splitlines():
+        with contextlib.suppress(ValueError):
+            lines.append(json.loads(line))
+    lines = [line for line in lines if isinstance(line, dict)]
+    return [line for line in lines if slowness or not is_about_slowness(line.get("msg", ""))]
 
 
 class Server:
@@ -173,13 +192,9 @@ class Server:
             log.seek(self._log_start)
             return log.read().decode(errors="replace")
 
-    def log(self) -> list[dict[str, Any]]:
-        """The JSON lines of `log_text`; lines that are not JSON objects are left out."""
-        lines = []
-        for line in self.log_text().splitlines():
-            with contextlib.suppress(ValueError):
-                lines.append(json.loads(line))
-        return [line for line in lines if isinstance(line, dict)]
+    def log(self, *, slowness: bool = False) -> list[dict[str, Any]]:
+        """The `log_lines` of `log_text`."""
+        return log_lines(self.log_text(), slowness=slowness)
 
     def _addresses(self) -> list[str]:
         """The flags that say where its data are, and where it listens."""

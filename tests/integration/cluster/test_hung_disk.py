@@ -5,6 +5,8 @@ from __future__ import annotations
 import asyncio
 from typing import TYPE_CHECKING
 
+import pytest
+
 from pykvd.cluster.node import disks
 from tests.harness import eventually
 from tests.integration.cluster.together import NAMES, together
@@ -13,9 +15,8 @@ from tests.integration.http.serving import get
 if TYPE_CHECKING:
     from pathlib import Path
 
-    import pytest
 
-
+@pytest.mark.slowness
 async def test_probes_log_and_metrics_name_the_file(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:

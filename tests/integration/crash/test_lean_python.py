@@ -42,7 +42,7 @@ def pykvctl(server, tmp_path):
 def test_a_member_serves_and_names_each_fallback_once(server, pykvctl):
     pykvctl("put", "key", "value")
     assert "value" in pykvctl("export", "key")
-    assert len(server.log()) == len(server.log_text().splitlines())
+    assert len(server.log(slowness=True)) == len(server.log_text().splitlines())
     for library in ("google-crc32c", "protobuf"):
         (line,) = (each for each in server.log() if library in each["msg"])
         assert line["advice"].endswith(f"--only-binary :all: {library}")

@@ -13,7 +13,7 @@ from pykvd.common.levels import HIGHEST
 from pykvd.store.datadir.storage import open_storage
 from tests.harness import free_port, wait_until
 from tests.harness.files import contents, swap_for_copy
-from tests.harness.server import PYKVD, Server
+from tests.harness.server import PYKVD, Server, log_lines
 
 PARTS = [
     "data",
@@ -78,7 +78,9 @@ def test_an_idle_member_stops_and_names_the_part(part, change):
 
 
 @pytest.mark.usefixtures("_unnoticed")
-@pytest.mark.parametrize("part", PARTS)
+@pytest.mark.parametrize(
+    "part", [pytest.param(x, marks=[pytest.mark.quick] * x.endswith(("db", "/wal"))) for x in PARTS]
+)
 def test_the_successor_is_left_alone_and_both_start(part):
     written = []
     with settled(part, snapshot_format="etcd") as (server, client):
@@ -191,5 +193,5 @@ def test_the_command_exits_with_the_reason_in_its_own_log(tmp_path):
         assert server.process.wait(10) == 1
     finally:
         server.kill()
-    assert "while it was in use" in (moved / "server.log").read_text().splitlines()[-1]
+    assert "while it was in use" in log_lines((moved / "server.log").read_text())[-1]["error"]
     assert os.listdir(server.data) == []

@@ -15,6 +15,7 @@ from pykvd.client import Unavailable, put
 from pykvd.common.dialling import accepts_connections
 from tests.harness import free_port, freeze, wait_until
 from tests.harness.files import contents
+from tests.harness.server import log_lines
 from tests.integration.daemon.processes import (
     daemon,
     daemons,
@@ -231,6 +232,11 @@ def test_a_removed_directory_is_not_made_again_and_its_successor_is_left_alone(p
     assert not path.exists()
 
 
+def files_and_log(path):
+    files = contents(path / "daemon")
+    return files, log_lines(files.pop(path / "daemon" / "server.log")[1].decode())
+
+
 def test_a_moved_daemon_logs_why_it_ends_and_its_client_refuses_the_successor(path):
     with pykvd.open(path) as db:
         db.put("k", "old")
@@ -238,11 +244,11 @@ def test_a_moved_daemon_logs_why_it_ends_and_its_client_refuses_the_successor(pa
         freeze(old.pid)
         moved = path.rename(path.with_name("moved"))
         with pykvd.open(path) as new:
-            successor = contents(path / "daemon")
+            successor = files_and_log(path)
             old.resume()
             wait_until(lambda: has_ended(old), "the old daemon's end")
             wait_for_reason(lambda: db.put("k", "v", timeout=0.2), f"{path} was replaced")
-            assert contents(path / "daemon") == successor
+            assert files_and_log(path) == successor
             assert new.get("k") is None
     assert f"{path} was replaced" in (moved / "daemon" / "server.log").read_text()
     with pykvd.open(moved) as db:

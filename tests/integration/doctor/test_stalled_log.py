@@ -89,7 +89,7 @@ def test_lines_that_a_worker_drops_are_counted(tmp_path):
 
     def all_counted():
         metrics = Samples(get(server.endpoint, "/metrics").body.decode())
-        return metrics.value("pykvd_log_dropped_lines_total") == len(server.log())
+        return metrics.value("pykvd_log_dropped_lines_total") == len(server.log(slowness=True))
 
     try:
         server.start()

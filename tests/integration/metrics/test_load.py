@@ -25,7 +25,7 @@ def ctl(endpoint, *words):
 
 
 def lines(server, message):
-    return [line for line in server.log() if line["msg"] == message]
+    return [line for line in server.log(slowness=True) if line["msg"] == message]
 
 
 def turn_auth_on(server):

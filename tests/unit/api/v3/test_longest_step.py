@@ -427,6 +427,7 @@ async def test_times_has_a_limit_and_needs_permission_to_read(member):
     assert await times(1) == ""
 
 
+@pytest.mark.slowness
 async def test_the_request_behind_a_long_step_is_logged(member, work, caplog):
     steps = member.node.timings.loop_steps = LoopSteps(0.1, cpu_time=work)
     member.node.applier.listeners.append(lambda *_: setattr(work, "read", work.read + 0.3 / BYTE_S))
@@ -439,6 +440,7 @@ async def test_the_request_behind_a_long_step_is_logged(member, work, caplog):
     assert steps.longest >= 0.3
 
 
+@pytest.mark.slowness
 def test_the_longest_step_is_forgotten_after_a_minute_and_waiting_is_not_logged(caplog):
     steps = LoopSteps(0.1, cpu_time=lambda: 0.0)
     steps.tick(1.0, 0.0)

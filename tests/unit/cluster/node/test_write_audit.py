@@ -13,7 +13,9 @@ KEYS = 3000
 
 @pytest.fixture
 async def node(tmp_path):
-    node, _ = await start_node(tmp_path, HeldLog, config=CONFIG._replace(audit_writes=True))
+    # Every request is slow, as it may be on a busy machine.
+    config = CONFIG._replace(audit_writes=True, slow_apply=1e-9)
+    node, _ = await start_node(tmp_path, HeldLog, config=config)
     await asyncio.gather(*(put(node, b"k%d" % number) for number in range(KEYS)))
     yield node
     node.close()

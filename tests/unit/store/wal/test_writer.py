@@ -211,6 +211,7 @@ def test_a_failed_commit_of_the_caller_is_reported_by_the_thread() -> None:
     assert isinstance(failures[0], WalFailed)
 
 
+@pytest.mark.slowness
 def test_a_sync_that_holds_up_its_caller_is_logged(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
