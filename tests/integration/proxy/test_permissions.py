@@ -20,6 +20,7 @@ from pykvd.proxy.grpc import GrpcProxy
 from pykvd.proxy.upstream import Upstream
 from tests.harness.certificates import CertificateAuthority
 from tests.integration.proxy.test_commands import secure_config
+from tests.unit.api.v3.secured import READ, secured
 
 pytestmark = pytest.mark.quick
 
@@ -96,6 +97,22 @@ async def test_the_cache_ends_when_a_member_enables_auth(tmp_path: Path, monkeyp
         while await call(methods.RANGE, key=b"a", serializable=True) != Failure.USER_EMPTY.text:
             pass
         await call.upstream.close()
+
+
+async def test_gos_client_hears_of_the_loss_of_its_last_watch(tmp_path: Path, monkeypatch) -> None:
+    monkeypatch.setattr("pykvd.proxy.watches.drops_cancel_reason", lambda _: True)
+    async with secured(tmp_path, port=0) as member:
+        await member.grant([(READ, b"k", b"")])
+        async with GrpcProxy(Upstream(["{}:{}".format(*member.addresses[0])])) as proxy:
+            call = Caller(f"127.0.0.1:{await proxy.listen('127.0.0.1', 0)}")
+            metadata = tuple(member.metadata["user"].items())
+            stream = await call.upstream.stream(methods.WATCH.path, metadata)
+            stream.send(rpc.WatchRequest(create_request={"key": b"k"}).SerializeToString())
+            await stream.receive()
+            await member.grant([])
+            with pytest.raises(RpcError, match=f"UNAVAILABLE: {Failure.PERMISSION_DENIED.text}"):
+                await stream.receive()
+            await call.upstream.close()
 
 
 @pytest.fixture

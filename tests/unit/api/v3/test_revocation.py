@@ -6,7 +6,7 @@ import pytest
 
 from pykvd.api.v3 import maintenance, read_scheduler, watch
 from pykvd.common import methods
-from pykvd.common.errors import Failure
+from pykvd.common.errors import Code, Failure
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.store.apply.commands import REQUEST_TYPES, Command
 from pykvd.store.auth.identity import ITSELF
@@ -49,6 +49,20 @@ class Stream:
     async def watch(self, **fields):
         self.send(rpc.WatchRequest(create_request=fields))
         assert verdict(await self.response()) == OK
+
+
+@pytest.mark.parametrize("keys", [[b"lost"], [b"lost", b"kept"]])
+async def test_gos_client_hears_of_the_loss_of_its_last_watch_by_the_streams_end(member, keys):
+    member.metadata["user"]["user-agent"] = "grpc-go/1.70.0"
+    stream = Stream(member)
+    for key in keys:
+        await stream.watch(key=key)
+    await member.root("Auth.RoleRevokePermission", role=f"r{READ}", key=b"lost")
+    heard = await stream.read()
+    if b"kept" in keys:
+        assert verdict(rpc.WatchResponse.FromString(heard)) == DENIED
+    else:
+        assert (heard.code, heard.message) == (Code.UNAVAILABLE, DENIED)
 
 
 @pytest.mark.parametrize("state", ["synced", "behind", "future"])
