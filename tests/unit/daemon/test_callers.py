@@ -132,6 +132,18 @@ def test_no_settings_are_taken_from_a_user_of_0_5():
     assert_refused({}, user, caller, "pykvd 0.5 would bring its own back")
 
 
+def test_new_settings_do_not_start_without_the_caller_that_asked_for_them():
+    callers = Callers("1.2.0", {"a": 1}, 0)
+    callers.adopt(1, Hello("application", "1.2.0", {}, "open"))
+    callers.adopt(2, Hello("application", "1.2.0", {"a": 1}, "take over"))
+    callers.proposers = {2}
+    callers.tick(0)
+    assert not callers.ending
+    callers.leave(2, 0)
+    callers.tick(0)
+    assert callers.ending
+
+
 def test_one_caller_at_a_time_restarts_it():
     callers, new = Callers("1.2.0", {}, 0), Hello("application", "1.3.0", None, "open")
     callers.adopt(1, Hello("tool", "1.2.0"))

@@ -1,6 +1,7 @@
 """Only a store that never had a write is dropped for a cluster."""
 
 import shutil
+import socket
 from contextlib import closing
 
 import pytest
@@ -14,6 +15,8 @@ CALLS = {
     "put": lambda client: client.put("k", "v"),
     "lease": lambda client: client.lease(60),
     "role": lambda client: client.auth.add_role("r"),
+    "user": lambda client: client.auth.add_user("u", None),
+    "quota": lambda client: client.quotas.set("p/", max_keys=1),
 }
 
 
@@ -28,3 +31,19 @@ def test_any_write_keeps_it_even_if_only_the_log_has_that(tmp_path, name):
         with closing(Holder()) as holder:
             drop_unwritten(joins, holder)
         assert [each.name for each in path.iterdir()] == ([] if name == "read" else ["member"])
+
+
+@pytest.mark.parametrize("mistake", ["listen_client_urls", "backup_key_file", "peer_cert_file"])
+def test_a_config_that_cannot_start_drops_nothing(tmp_path, mistake):
+    with pykvd.serve(pykvd.Config(listen_peer_urls=()), data_dir=tmp_path, port=None):
+        pass
+    missing = str(tmp_path / "missing")
+    with socket.create_server(("127.0.0.1", 0)) as taken, closing(Holder()) as holder:
+        options = {"listen_peer_urls": (), "listen_client_urls": ()} | {
+            "listen_client_urls": {mistake: f"http://127.0.0.1:{taken.getsockname()[1]}"},
+            "backup_key_file": {mistake: missing, "backup_to": missing},
+            "peer_cert_file": {mistake: missing, "peer_key_file": missing},
+        }[mistake]
+        with pytest.raises(Exception, match=r"already in use|missing"):
+            drop_unwritten(pykvd.Config(data_dir=tmp_path, join="a,b", **options), holder)
+    assert [each.name for each in tmp_path.iterdir()] == ["member"]

@@ -5,6 +5,7 @@ from pathlib import Path
 
 import pytest
 
+import pykvd
 from pykvd.offline.restore import RestoreError, Target, UsageError, restore, snapshot_status
 from pykvd.pb.rpc_pb2 import RangeRequest
 from pykvd.raft import ConfState
@@ -281,3 +282,17 @@ def test_with_the_old_urls_and_token_all_members_get_one_new_id(old: Old, tmp_pa
     store = tmp_path / "old/m1/member/db/1/data.mdb"
     made = [restore(store, target(tmp_path, name), skip_hash_check=True) for name in ("m1", "m2")]
     assert made[0].identity.cluster_id == made[1].identity.cluster_id != before
+
+
+def test_only_history_that_is_compacted_is_left_out(tmp_path: Path) -> None:
+    with pykvd.serve(port=None) as server, server.client() as client:
+        revisions = [client.put("k", value).revision for value in "abcd"]
+        client.compact(revisions[1])
+        (tmp_path / "db").write_bytes(b"".join(client.maintenance.snapshot()))
+    restore(tmp_path / "db", Target(data_dir=tmp_path / "new"))
+    with pykvd.serve(data_dir=tmp_path / "new", port=None) as server, server.client() as client:
+        assert [client.get("k", revision=each).value for each in revisions[1:]] == [
+            b"b",
+            b"c",
+            b"d",
+        ]

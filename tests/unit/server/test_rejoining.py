@@ -55,3 +55,17 @@ async def test_a_successor_is_neither_marked_nor_set_aside(tmp_path: Path) -> No
         with pytest.raises(LostError):
             set_aside(directory, ValueError("it was damaged"))
     assert contents(named.member) == successor
+
+
+@pytest.mark.parametrize("part", ["member", "wal"])
+def test_nor_if_the_log_has_a_directory_of_its_own(tmp_path: Path, part: str) -> None:
+    named = directory_of(Config(data_dir=str(tmp_path / "data"), wal_dir=str(tmp_path / "log")))
+    named.member.parent.mkdir()
+    fill(named, BOOTSTRAP, sync=False)
+    with closing(Holder()) as holder:
+        directory = named.held_by(holder)
+        swap_for_copy(getattr(named, part))
+        before = sorted(tmp_path.rglob("*"))
+        with pytest.raises(LostError):
+            set_aside(directory, ValueError("it was damaged"))
+    assert sorted(tmp_path.rglob("*")) == before

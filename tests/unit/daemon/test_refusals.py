@@ -1,0 +1,191 @@
+"""What `pykvd.open`, and the tools for its directories, refuse; the directory stays as it was."""
+
+import os
+import shutil
+import socket
+import sys
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
+
+import pytest
+
+import pykvd
+from pykvd import Config, OpenError
+from pykvd.common import clocks
+from pykvd.common.held import Holder
+from pykvd.daemon import handover, protocol
+from pykvd.daemon.attachment import Attachment
+from pykvd.daemon.protocol import Files, Hello
+from pykvd.daemon.settings import remember, remembered
+from tests.harness import free_port, freeze
+from tests.harness.files import contents, swap_for_copy
+from tests.integration.daemon import conftest
+from tests.integration.daemon.processes import daemon, kill
+from tests.integration.pykvctl.runner import run_cli
+
+path = conftest.path
+HELLO = Hello("application", pykvd.__version__)
+
+
+@pytest.mark.parametrize("name", ["", ":memory:"])
+def test_a_name_that_other_libraries_take_for_memory(tmp_path, monkeypatch, name):
+    monkeypatch.chdir(tmp_path)
+    with pytest.raises(ValueError, match=r"use pykvd\.serve"):
+        pykvd.open(name)
+    assert os.listdir() == []
+
+
+@pytest.mark.parametrize(
+    "run", [pykvd.open, lambda at: pykvd.serve(data_dir=at, port=None).start()]
+)
+@pytest.mark.parametrize(
+    ("name", "text"),
+    [("file", "(is no|not a) directory"), ("member", "is the folder `member` of a data directory")],
+)
+def test_a_file_or_the_inside_of_a_data_directory(path, run, name, text):
+    (path / "member" / "db").mkdir(parents=True)
+    (path / "file").touch()
+    before = sorted(path.rglob("*"))
+    with pytest.raises((OSError, ValueError), match=text):
+        run(path / name)
+    assert sorted(path.rglob("*")) == before
+
+
+@pytest.mark.parametrize(
+    ("folder", "is_root"), [("", False), ("member", False), ("daemon", False), ("daemon", True)]
+)
+def test_a_directory_of_another_user(path, monkeypatch, folder, is_root):
+    (path / folder).mkdir(parents=True)
+    if not (owner := os.geteuid()):
+        os.chown(path / folder, owner := 1, -1)
+    before = sorted(path.rglob("*"))
+    with monkeypatch.context() as patch:
+        patch.setattr(os, "geteuid", lambda: 0 if is_root else owner + 1)
+        patch.setattr(os, "access", lambda *_: bool(folder))
+        with pytest.raises(OpenError, match=f"it belongs to user {owner}"):
+            pykvd.open(path)
+    assert sorted(path.rglob("*")) == before
+
+
+def test_nor_its_running_server(path, monkeypatch):
+    with pykvd.open(path, timeout=60), monkeypatch.context() as patch:
+        patch.setattr(os, "geteuid", lambda: os.getuid() + 1)
+        with pytest.raises(OpenError, match="it belongs to user"):
+            pykvd.open(path)
+
+
+def test_a_program_that_is_no_python(path, monkeypatch):
+    program = path.with_name("python-wrapper")
+    program.write_text("#!/bin/sh\necho no such option\n")
+    program.chmod(0o700)
+    monkeypatch.setattr(sys, "executable", str(program))
+    with pytest.raises(OpenError, match=r"sys\.executable did not run pykvd: no such option"):
+        pykvd.open(path)
+
+
+def test_pykvctl_makes_no_store_in_another_directory(tmp_path):
+    _, err, status = run_cli([f"--endpoints={tmp_path}", "put", "k", "v"], {})
+    assert (status, b"is no directory of pykvd.open" in err, os.listdir(tmp_path)) == (2, True, [])
+
+
+def with_settings(path, **settings):
+    (path / "daemon").mkdir(parents=True)
+    with closing(Holder()) as holder:
+        remember(Files(str(path)), settings, holder)
+
+
+@pytest.mark.parametrize(
+    "name", ["wal_dir", "backup_to", "log_outputs", "join", "discovery", "listen_client_urls"]
+)
+def test_a_copy_does_not_take_what_is_the_originals(path, name):
+    with_settings(path, **{name: str(path.parent)})
+    copy = shutil.copytree(path, path.with_name("copy"))
+    with pytest.raises(OpenError, match=rf"its settings were made for {path} \({name}\)"):
+        remembered(Files(str(copy)), HELLO)
+
+
+def test_nor_does_a_moved_directory_start_without_its_log(path):
+    with_settings(path, wal_dir=str(log := path.with_name("log")))
+    moved = Files(str(path.rename(path.with_name("moved"))))
+    with pytest.raises(OpenError, match=r"\(wal_dir\)"):
+        remembered(moved, HELLO)
+    log.mkdir()
+    assert remembered(moved, HELLO) == {"wal_dir": str(log)}
+
+
+def test_damaged_settings_are_not_replaced_by_the_defaults(path):
+    with_settings(path)
+    (path / "daemon" / "settings.json").write_text("{")
+    with pytest.raises(OpenError, match="is damaged: open it with its Config"):
+        pykvd.open(path, timeout=60)
+    assert not (path / "member").exists()
+
+
+def test_settings_that_cannot_be_remembered(path):
+    (path / "daemon" / "settings.json").mkdir(parents=True)
+    with pytest.raises(OpenError, match="Is a directory"):
+        pykvd.open(path, Config(), timeout=60)
+
+
+def test_a_successor_that_is_refused_says_why(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    with (
+        socket.create_server("control", family=socket.AF_UNIX) as running,
+        ThreadPoolExecutor() as pool,
+    ):
+        taking = pool.submit(handover.take, "control", HELLO)
+        with running.accept()[0] as successor:
+            protocol.send(successor, protocol.Refused("in use", "0.6.0"))
+            with pytest.raises(OpenError, match="in use"):
+                taking.result()
+
+
+def test_a_config_that_drops_a_protection_of_the_running_server(path, monkeypatch):
+    monkeypatch.setattr("pykvd.daemon.attachment.LINGER_S", 0)  # how long it asks again
+    with pykvd.open(path, Config(audit_log="writes"), timeout=60):
+        running = daemon(path)
+        with pytest.raises(OpenError, match=r"would drop protection \(audit_log\)"):
+            pykvd.open(path, Config(), timeout=20)
+        assert daemon(path) == running
+
+
+def test_a_caller_that_is_newer_than_what_is_installed(path):
+    attachment = Attachment(str(path), Hello("application", "999.0.0"))
+    with closing(attachment), pytest.raises(OpenError, match=r"has 999\.0\.0: restart it"):
+        attachment.open(20)
+    assert not (path / "member").exists()
+
+
+def test_a_config_is_not_ignored_when_no_server_can_be_started_for_it(path, monkeypatch):
+    with pykvd.open(path, timeout=60) as db:
+        monkeypatch.setattr(sys, "executable", "/bin/sh")
+        with pytest.raises(OpenError, match="is no Python"):
+            pykvd.open(path, Config(max_txn_ops=7), timeout=60)
+        db.put("k", "v")
+
+
+def test_a_client_takes_no_other_store_for_its_own(path):
+    with closing(Attachment.of(path, None)) as attachment:
+        attachment.open(60)
+        freeze(daemon(path).pid)
+        swap_for_copy(path / "member")
+        before = contents(path / "member")
+        with pytest.raises(OpenError, match="open the directory again"):
+            attachment.ensure(clocks.monotonic() + 60)
+        kill(path)
+        with pytest.raises(OpenError, match="open the directory again"):
+            attachment.ensure(clocks.monotonic() + 60)
+        assert contents(path / "member") == before
+
+
+def test_a_store_with_keys_is_not_merged_with_a_cluster(path):
+    ours, theirs = (f"http://127.0.0.1:{free_port()}" for _ in range(2))
+    lone, other = (
+        Config(name=name, listen_peer_urls=url, initial_advertise_peer_urls=url)
+        for name, url in (("a", ours), ("b", theirs))
+    )
+    with pykvd.serve(lone, data_dir=path, port=None) as server:
+        server.client().put("k", "v")
+    joining = Config(name="a", listen_peer_urls=ours, initial_advertise_peer_urls=ours, join=theirs)
+    with pykvd.serve(other, port=None), pytest.raises(OpenError, match="stores are never merged"):
+        pykvd.open(path, joining, timeout=60)
