@@ -343,3 +343,10 @@ def test_a_lease_that_a_lost_attempt_revoked_is_revoked(
     for answers in ([gone], [REFUSED, gone]):
         with pytest.raises(errors.LeaseNotFound):
             play(leases.revoke(make(), 7, None), Network(*answers), clock)
+
+
+def test_no_call_follows_a_login_that_is_refused(make: Callable[..., Engine], clock: Clock) -> None:
+    network = Network(CallError(Code.INVALID_ARGUMENT, errors.AuthFailed.text), b"")
+    with pytest.raises(errors.AuthFailed):
+        play(make(login=("u", "wrong")).call(methods.PUT, rpc.PutRequest()), network, clock)
+    assert len(network.sent) == 1

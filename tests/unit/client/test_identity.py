@@ -77,3 +77,10 @@ def test_one_that_is_not_in_doubt_begins_anew(cluster):
     cluster.put(CallError(Code.UNAVAILABLE, FORGOTTEN))
     first, second = cluster.writes
     assert (first.writer != second.writer, second.since, second.doubted) == (True, 3, False)
+
+
+def test_a_ticket_that_is_lost_is_not_taken_for_a_server_without_the_service():
+    cluster, losses = Cluster(), [LOST, REFUSED]
+    plan = cluster.engine.call(methods.PUT, rpc.PutRequest())
+    play(plan, lambda step: losses.pop() if losses else cluster(step), cluster.clock)
+    assert len(cluster.writes) == 1

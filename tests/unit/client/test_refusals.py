@@ -1,0 +1,155 @@
+"""Calls that the recipes of both clients refuse, and answers that they do not believe."""
+
+import asyncio
+import inspect
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
+
+import pytest
+
+import pykvd
+from pykvd.client import AsyncClient, Client, errors, get
+from pykvd.client.transport import CallError
+from pykvd.common import methods
+from pykvd.common.status import Code
+from pykvd.pb import rpc_pb2 as rpc
+from tests.harness import eventually
+
+
+@pytest.fixture(scope="module")
+def server():
+    with pykvd.serve(pykvd.Config(listen_peer_urls=(), unsafe_no_fsync=True)) as made:
+        yield made
+
+
+@pytest.fixture(params=[Client, AsyncClient])
+async def client(server, request):
+    made = request.param(server.endpoint, timeout=60)
+    await done(made.delete("", prefix=True))
+    yield made
+    await done(made.close())
+
+
+async def done(result):
+    """The result of a call of either client."""
+    return await result if inspect.isawaitable(result) else result
+
+
+async def assert_refused(server, kind, text, call):
+    with server.client() as other:
+        before = other.range("", prefix=True).kvs
+        with pytest.raises(kind, match=text):
+            await done(call())
+        assert other.range("", prefix=True).kvs == before
+
+
+async def test_a_lock_is_not_taken_twice_nor_waited_for_too_long(server, client):
+    lock = client.lock("x")
+    await done(lock.acquire())
+    await assert_refused(server, RuntimeError, "held already", lambda: lock.acquire(timeout=60))
+    other = client.lock("x", timeout=0.05)
+    enter = getattr(other, "__aenter__", None) or other.__enter__
+    with pytest.raises(TimeoutError, match="was not free within"):
+        await done(enter())
+    assert lock.locked
+    await done(lock.release())
+
+
+async def test_a_lock_that_is_awaited_cannot_be_released(server, client):
+    lock = client.lock("x")
+    with server.client() as other, ThreadPoolExecutor(1) as pool:
+        with other.lock("x"):
+            if isinstance(client, Client):
+                waiting = asyncio.wrap_future(pool.submit(lock.acquire))
+            else:
+                waiting = asyncio.create_task(lock.acquire())
+            await eventually(lambda: len(other.range("x/", prefix=True).kvs) == 2)
+            await assert_refused(server, RuntimeError, "not held", lock.release)
+        assert await waiting
+    await done(lock.release())
+
+
+async def test_only_a_leader_proclaims(server, client):
+    election = client.election("e")
+    await assert_refused(server, errors.ElectionNotLeader, None, lambda: election.proclaim("v"))
+
+
+async def test_a_barrier_is_held_once(server, client):
+    await done(client.barrier("b").hold())
+    await assert_refused(server, errors.KeyExists, None, client.barrier("b").hold)
+
+
+async def test_only_a_failed_item_of_the_queue_is_put_back(server, client):
+    await done(client.put("other", "v"))
+    queue, other = client.queue("q"), await done(client.get("other"))
+    await assert_refused(server, TypeError, "expected one of failed", lambda: queue.put_back(b"v"))
+    await assert_refused(server, ValueError, "not a failed item", lambda: queue.put_back(other))
+
+
+class Etcd:
+    """A transport with only etcd's methods. A Txn that `matches` gets `answer`, or that error."""
+
+    def __init__(self, server, answer, matches=lambda _: True):
+        self._inner, self._answer, self.matches = server.transport(), answer, matches
+        self.stream, self.close = self._inner.stream, self._inner.close
+
+    def unary(self, path, data, *rest):
+        if path != methods.TXN.path or not self.matches(rpc.TxnRequest.FromString(data)):
+            return self._inner.unary(path, data, *rest)
+        if isinstance(self._answer, CallError):
+            raise self._answer
+        return rpc.TxnResponse(**self._answer).SerializeToString()
+
+
+@pytest.mark.parametrize(
+    ("call", "answer", "text"),
+    [
+        (lambda db: db.txn().then(get("k")).commit(), {"succeeded": True}, "does not belong"),
+        (
+            lambda db: db.txn().then(get("k")).commit(),
+            {"succeeded": True, "responses": [{"response_put": {}}]},
+            "does not belong",
+        ),
+        (lambda db: db.queue("q").get(timeout=1), {}, "refused a read without a condition"),
+    ],
+)
+def test_an_answer_that_cannot_be_right(server, call, answer, text):
+    with Client(transport=Etcd(server, answer)) as db, pytest.raises(errors.DataLoss, match=text):
+        call(db)
+
+
+def test_an_increment_by_comparing_refuses_text_and_does_not_try_for_ever(server):
+    with Client(transport=Etcd(server, {})) as db:
+        db.put("text", "text")
+        with pytest.raises(errors.EtcdError, match="not a decimal number"):
+            db.increment("text")
+        with pytest.raises(errors.DeadlineExceeded):
+            db.increment("n", timeout=0.1)
+
+
+@pytest.mark.parametrize("is_claimed", [False, True])
+def test_a_claim_does_not_wait_for_ever(server, is_claimed):
+    with server.client() as db, ExitStack() as stack:
+        queue = db.queue(f"claims-{is_claimed}")
+        if is_claimed:
+            queue.put("job")
+            stack.enter_context(queue.claim())
+        with pytest.raises(TimeoutError, match="work on$" if is_claimed else "in time$"):
+            stack.enter_context(queue.claim(timeout=0.05))
+
+
+def test_nor_does_a_worker_that_always_loses(server):
+    with Client(transport=Etcd(server, {}, lambda txn: txn.compare)) as db:
+        db.put("lost/item", "")
+        with pytest.raises(TimeoutError, match="others were faster"):
+            db.queue("lost").get(timeout=0.05)
+
+
+def test_a_job_that_cannot_be_finished_is_an_error(server):
+    denied = CallError(Code.PERMISSION_DENIED, errors.PermissionDenied.text)
+    transport = Etcd(server, denied, lambda _: False)
+    with Client(transport=transport) as db:
+        db.queue("unfinished").put("job")
+        with pytest.raises(errors.PermissionDenied), db.queue("unfinished").claim():
+            transport.matches = lambda _: True
+        assert db.count("unfinished/", prefix=True) == 1
