@@ -26,7 +26,7 @@ def in_txn(request):
         (Method.TXN, in_txn(all_keys()), False),
         (Method.RANGE_STREAM, all_keys(limit=1), False),
         (Method.RANGE_STREAM, rpc.RangeRequest(key=KEYS[0], serializable=True), False),
-        (Method.RANGE_STREAM, all_keys(), True),
+        pytest.param(Method.RANGE_STREAM, all_keys(), True, marks=pytest.mark.quick),
         (Method.RANGE, all_keys(revision=5), True),
         (Method.TXN, in_txn(all_keys(revision=5)), True),
     ],

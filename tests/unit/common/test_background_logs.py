@@ -38,7 +38,7 @@ def test_each_line_is_written_in_order_or_counted_and_the_last_ones_stay(pipe):
     assert 0 < dropped == sum(each["lines"] for each in reports) == 301 - len(numbers)
     assert sum(each["audit-lines"] for each in reports) == 100 - texts.count("asked elsewhere")
     assert numbers == sorted(numbers)
-    assert texts.count("asked here") == 100
+    assert texts.count("asked elsewhere") < texts.count("asked here") == 100
     assert texts[-1] == "last words"
 
 

@@ -114,6 +114,19 @@ def test_sockets_are_checked_before_their_first_byte(ca, first):
         assert isinstance(server.exception(), OSError) or server.result() == b""
 
 
+@pytest.mark.parametrize(
+    ("host", "text"), [("127.0.0.9", "IP address mismatch"), ("other.test", "Hostname mismatch")]
+)
+def test_a_server_under_another_name(ca, host, text):
+    up, down = ssl.MemoryBIO(), ssl.MemoryBIO()
+    client = TLS(ca=ca.file).context.wrap_bio(down, up, server_hostname=host)
+    for end in (client, serving(ca.issue("local")).wrap_bio(up, down, server_side=True)):
+        with contextlib.suppress(ssl.SSLWantReadError):
+            end.do_handshake()
+    with pytest.raises(ssl.SSLCertVerificationError, match=text):
+        client.do_handshake()
+
+
 def test_without_access_to_openssl_its_stricter_rules_hold(ca, monkeypatch):
     monkeypatch.setattr(keyusage, "_openssl", lambda: None)
     assert b"secret" in delivered(ca, ca.issue("plain"))

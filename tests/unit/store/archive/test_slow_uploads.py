@@ -12,7 +12,7 @@ from pykvd.cluster.archiver import archive_state, backlog, change_journal, spill
 from pykvd.cluster.archiver.archive_check import Inspector, Verdict
 from pykvd.cluster.archiver.archive_tip import LOOKS, UNSHARED, TipFinder
 from pykvd.pb import rpc_pb2 as rpc
-from pykvd.store.archive import StoreError
+from pykvd.store.archive import ArchiveError, StoreError
 from pykvd.store.archive.objects import Archive
 from tests.harness import eventually
 from tests.unit.store.archive.cluster import LAG_S, Member, MemoryStore
@@ -110,6 +110,18 @@ async def test_more_changes_than_the_journal_may_hold(tmp_path, monkeypatch, lim
             await member.do(grant(lease))
             await eventually(lambda: len(member.archiver._journal.tables(0, 1000)) < 8)
         await check_caught_up(member, tmp_path, range(1, 40))
+
+
+async def test_no_log_follows_changes_that_were_given_up(tmp_path):
+    async with Member(tmp_path, store := MemoryStore()) as member:
+        await put(member, 1)
+        await member.archived()
+        writer, before = member.archiver._writer, store.paths("log")
+        writer.drop()
+        for step in (writer.write_log(), writer._upload_backlog(print)):
+            with pytest.raises(ArchiveError, match="no longer"):
+                await step
+        assert store.paths("log") == before
 
 
 async def test_a_slow_snapshot_does_not_make_the_store_grow(tmp_path):

@@ -278,5 +278,9 @@ def test_a_variable_that_makes_the_library_panic(bucket, monkeypatch, capfd, nam
         lambda store: store.delete([OBJECT]),
     ):
         with pytest.raises(StoreError, match=said) as caught:
-            call(open_store(URL))
+            call(store := open_store(URL))
         assert "secret" not in str(caught.value) + capfd.readouterr().err
+        if said.startswith(name):  # a mistake that is known causes no second panic
+            with pytest.raises(StoreError, match=said):
+                call(store)
+            assert not capfd.readouterr().err
