@@ -10,6 +10,8 @@ import pytest
 import pykvd
 from pykvd.client import EtcdError
 from pykvd.common.levels import HIGHEST
+from pykvd.server import running
+from pykvd.server.running import RunningMember
 from pykvd.store.datadir.storage import open_storage
 from tests.harness import free_port, wait_until
 from tests.harness.files import contents, swap_for_copy
@@ -138,6 +140,29 @@ def test_a_stop_leaves_the_socket_of_a_successor(tmp_path):
         with member(listen_client_urls=url, advertise_client_urls=url):
             old.stop()
             assert Path("data/socket").is_socket()
+
+
+@pytest.mark.quick
+@pytest.mark.parametrize(
+    ("owner", "step"),
+    [(running, "bootstrap_member"), (RunningMember, "_join"), (RunningMember, "start")],
+)
+def test_a_start_leaves_a_successor_alone_after_each_wait(tmp_path, monkeypatch, owner, step):
+    async def then_swap(*arguments, **options):
+        result = await original(*arguments, **options)
+        os.rename("data", "moved")
+        os.mkdir("data")
+        os.utime("data", (0, 0))
+        return result
+
+    original, url = getattr(owner, step), f"unix://{tmp_path}/data/socket"
+    monkeypatch.setattr("pykvd.common.held.CHECK_S", 1000)
+    monkeypatch.setattr(owner, step, then_swap)
+    os.mkdir("data")
+    with pytest.raises(OSError, match="data was replaced"):
+        member(listen_client_urls=url, advertise_client_urls=url).start()
+    assert contents(Path("data")) == {Path("data"): (0, b"")}
+    assert Path("moved/member").exists() == (step != "bootstrap_member")
 
 
 def test_a_member_that_waits_for_others_stops_too():

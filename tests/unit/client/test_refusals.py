@@ -22,6 +22,12 @@ def server():
         yield made
 
 
+@pytest.fixture(autouse=True)
+def _patient_calls(monkeypatch):
+    """A short timeout ends a recipe's waiting, and none of its calls on a busy machine."""
+    monkeypatch.setattr("pykvd.client.services.cancellation.GRACE", 60)
+
+
 @pytest.fixture(params=[Client, AsyncClient])
 async def client(server, request):
     made = request.param(server.endpoint, timeout=60)

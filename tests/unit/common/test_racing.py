@@ -1,5 +1,6 @@
 """What a failed connection says about the server: only refusals alone mean that it is absent."""
 
+import errno
 import socket
 import sys
 
@@ -40,3 +41,9 @@ def test_the_address_that_had_accepted_does_not_wait_for_a_silent_one(port):
         race("crashed.test", port, [REFUSING], 60).close()
     with pytest.raises(PartlyRefusedError):
         race("crashed.test", port, [REFUSING, SILENT], 3600)
+
+
+def test_an_address_that_fails_at_once_is_not_taken_for_connected(port, monkeypatch):
+    monkeypatch.setattr(socket.socket, "connect_ex", lambda *_: errno.ENETUNREACH)
+    with pytest.raises(OSError, match="unreachable"):
+        race("racing.test", port, [REFUSING], 60)
