@@ -17,8 +17,9 @@ from tests.harness import eventually
 
 
 @pytest.fixture(scope="module")
-def server():
-    with pykvd.serve(pykvd.Config(listen_peer_urls=(), unsafe_no_fsync=True)) as made:
+def server(tmp_path_factory):
+    config = pykvd.Config(listen_peer_urls=(), unsafe_no_fsync=True)
+    with pykvd.serve(config, data_dir=tmp_path_factory.mktemp("data"), port=0) as made:
         yield made
 
 

@@ -187,5 +187,8 @@ def test_a_store_with_keys_is_not_merged_with_a_cluster(path):
     with pykvd.serve(lone, data_dir=path, port=None) as server:
         server.client().put("k", "v")
     joining = Config(name="a", listen_peer_urls=ours, initial_advertise_peer_urls=ours, join=theirs)
-    with pykvd.serve(other, port=None), pytest.raises(OpenError, match="stores are never merged"):
+    with (
+        pykvd.serve(other, data_dir=path.with_name("b"), port=None),
+        pytest.raises(OpenError, match="stores are never merged"),
+    ):
         pykvd.open(path, joining, timeout=60)
