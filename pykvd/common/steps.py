@@ -8,7 +8,7 @@ iteration.
 import io
 from bisect import bisect_right
 from collections import deque
-from collections.abc import Generator, Iterable, Iterator
+from collections.abc import Callable, Generator, Iterable, Iterator
 from itertools import accumulate
 from typing import Final, TypeVar
 
@@ -75,12 +75,24 @@ class Pause:
 
 
 class Budget:
-    """Counts the work of a step, in items."""
+    """Counts the work of a step, in items, and the bytes of the answer, which `fits` may limit."""
 
-    __slots__ = ("left", "step")
+    __slots__ = ("_answer", "_fits", "is_dropped", "left", "step")
 
-    def __init__(self, step: int) -> None:
+    def __init__(self, step: int, fits: Callable[[int], bool] | None = None) -> None:
         self.step = self.left = step
+        self._fits = fits
+        self._answer = 0
+        #: Whether the answer has outgrown its limit, so that no more of it is worth reading.
+        self.is_dropped = False
+
+    def keep(self, pieces: list[bytes], piece: bytes) -> None:
+        """Append a piece of the answer to `pieces`, unless the answer is dropped."""
+        self._answer += len(piece)
+        if self._fits is not None and not self.is_dropped:
+            self.is_dropped = not self._fits(self._answer)
+        if not self.is_dropped:
+            pieces.append(piece)
 
     def spend(self, items: int, size: int = 0) -> bool:
         """Count items and bytes that were handled; True if that ends the step."""

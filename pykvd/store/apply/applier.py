@@ -27,7 +27,7 @@ from pykvd.store.apply.permissions import Permissions
 from pykvd.store.apply.picking import Picker
 from pykvd.store.apply.quota_check import QuotaCheck
 from pykvd.store.apply.quotas import Quotas
-from pykvd.store.apply.receipts import Receipts
+from pykvd.store.apply.receipts import LARGE_BYTES, Receipts
 from pykvd.store.apply.validate import puts_of
 from pykvd.store.apply.writes import Writer
 from pykvd.store.auth.identity import UNMETERED, Identity
@@ -47,6 +47,8 @@ Handler = Callable[..., Outcome]
 
 #: A write with more changes is large. All members must agree on this: it is part of level 2.
 LARGE_CHANGES = 10_000
+#: Stands for a write's answer that was not kept. Like that, it is too large for a receipt.
+DROPPED = bytes(2 + LARGE_BYTES)
 _DOWNGRADE_KEY = b"downgrade"
 
 
@@ -87,6 +89,8 @@ class Applier:
         self.large_changes = LARGE_CHANGES
         #: Called after the last change of a large write, which pauses until it returns True.
         self.may_show: Callable[[], bool] = lambda: True
+        #: Whether to keep a write's answer that has grown to so many bytes; members may differ.
+        self.may_answer: Callable[[int], bool] = lambda _: True
         #: The number of changes that the write in progress will make, if known in advance.
         self._expected = 0
         self._keys_before = 0
@@ -280,19 +284,25 @@ class Applier:
 
     def _delete_range(self, request: DeleteOp) -> Outcome:
         if request.range_end:
-            budget = Budget(self.store.step)
+            budget = Budget(self.store.step, self._fits)
             return self._begin(self._written(self._writer.delete_range(request, budget), budget))
         self.store.begin()
         body = self._writer.delete_key(request)
         self._end()
         return self.header.at(self.store.revision) + body
 
+    def _fits(self, size: int) -> bool:
+        """An answer that a receipt may hold is replicated state, so all members keep it."""
+        return size <= LARGE_BYTES or self.may_answer(size)
+
     def _written(self, changes: Work[list[bytes]], budget: Budget) -> Work[bytes]:
         """Make changes in one revision; they return the response after its header."""
         self.store.begin()
         pieces = yield from changes
         pieces.insert(0, self.header.at(self.store.newest))
-        response = yield from joined(pieces, budget)
+        response = DROPPED
+        if not budget.is_dropped:
+            response = yield from joined(pieces, budget)
         yield from self._show()
         return response
 
@@ -318,7 +328,7 @@ class Applier:
     def _txn(self, request: TxnOp) -> Outcome:
         store = self.store
         if not txn.is_brief(store, request):
-            budget = Budget(store.step)
+            budget = Budget(store.step, self._fits)
             return self._begin(self._written(self._txn_in_steps(request, budget), budget))
         succeeded = txn.decide(store, request)
         ops = request.success if succeeded else request.failure

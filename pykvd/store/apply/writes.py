@@ -107,11 +107,12 @@ class Writer:
     def _read_previous(self, keys: list[bytes], pieces: list[bytes], budget: Budget) -> Work[None]:
         """Add the records of live keys to `pieces`, as `DeleteRangeResponse.prev_kvs`."""
         ids = ids_of(map(self._store.index.live.__getitem__, keys))
-        while ids:
+        while ids and not budget.is_dropped:
             records = self._store.backend.get_some(ids, budget.step * ITEM_BYTES)
             del ids[: len(records)]
-            pieces.append(b"".join([DELETE_PREV_KVS + framed[1:] for framed in records]))
-            if budget.spend(len(records), 2 * len(pieces[-1])):
+            piece = b"".join([DELETE_PREV_KVS + framed[1:] for framed in records])
+            budget.keep(pieces, piece)
+            if budget.spend(len(records), 2 * len(piece)):
                 yield
 
     def delete(self, keys: list[bytes]) -> None:

@@ -3,7 +3,7 @@
 from collections.abc import Generator, Sequence
 from typing import Final
 
-from pykvd.common.errors import Failure, RpcError
+from pykvd.common.errors import Code, Failure, RpcError
 from pykvd.common.protowire import (
     HEADER_REVISION,
     RANGE_COUNT,
@@ -23,6 +23,8 @@ from pykvd.store.mvcc.errors import CompactedError, FutureRevisionError
 from pykvd.store.mvcc.operations import Op, RangeOp, TxnOp
 from pykvd.store.mvcc.store import Store
 
+#: protobuf's limit for a message. A transaction could otherwise read the store many times over.
+ANSWER_BYTES_MAX = (1 << 31) - 1
 _SORT_ORDERS: Final = frozenset(RangeRequest.SortOrder.values())
 _SORT_TARGETS: Final = frozenset(RangeRequest.SortTarget.values())
 #: The bytes before the revision in an operation's header, by the revision's encoded length.
@@ -142,6 +144,7 @@ def _read_in_steps(
         raise refusal
     header = op_header(revision)
     answer = [[TXN_SUCCEEDED]] if succeeded else []
+    left = ANSWER_BYTES_MAX
     for op in ranges_of(request.success if succeeded else request.failure):
         body, size = [[header]], len(header)
         steps = store.steps(op.message, op.revision if op.revision > 0 else revision)
@@ -152,6 +155,10 @@ def _read_in_steps(
                 body.append([encode_totals(*end.value)])
                 break
             size += sum(map(len, body[-1]))
+            if size > left:
+                text = f"grpc: trying to send message larger than max ({ANSWER_BYTES_MAX})"
+                raise RpcError(Code.RESOURCE_EXHAUSTED, text)
             yield []
+        left -= size
         answer += ([op_prefix(RESPONSE_RANGE, size + len(body[-1][0]))], *body)
     yield from answer

@@ -22,10 +22,13 @@ from pykvd.common import memory
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.server import running
 from tests.harness import Client, Failure
-from tests.harness.methods import COMPACT, GRANT, PUT, RANGE
+from tests.harness.methods import COMPACT, DELETE, GRANT, PUT, RANGE, TXN
 from tests.integration.cluster.cluster import clustered
 
 TEXT = "etcdserver: the member is out of memory"
+TOO_LARGE_ANSWER = (
+    "pykvd: the request was carried out, but its answer exceeds 2 GiB or the member's memory"
+)
 MIB = 1 << 20
 LIMITS = {"data": (resource.RLIMIT_DATA, "VmData"), "space": (resource.RLIMIT_AS, "VmSize")}
 linux = pytest.mark.skipif(not hasattr(resource, "prlimit"), reason="needs Linux")
@@ -71,6 +74,31 @@ def test_oversized_reads_fail_alone(limit):
         assert page(member, "/readyz") == (200, "ok\n")
         assert member.messages().count("out of memory") == 1
         assert member.stop() == 0
+
+
+@linux
+def test_writes_with_oversized_answers_take_effect_and_end_no_member():
+    everything = {"key": b"k", "range_end": b"l"}
+    mark = {"request_put": {"key": b"mark"}}
+    writes = [
+        (TXN, rpc.TxnRequest(success=[mark, {"request_range": everything}])),
+        (TXN, rpc.TxnRequest(success=[mark, *[{"request_range": {"key": b"k0"}}] * 127])),
+        (DELETE, rpc.DeleteRangeRequest(**everything, prev_kv=True)),
+    ]
+    with clustered() as cluster:
+        cluster.start()
+        with Client(cluster["n1"].endpoint) as client:
+            for number in range(96):
+                revision = client.call(PUT, rpc.PutRequest(key=b"k%d" % number, value=bytes(MIB)))
+        for member in cluster:
+            member.stop()
+        cluster.start()
+        for member in cluster:
+            leave(member, "data", 48 * MIB)
+        for member, (method, request) in zip(cluster, writes, strict=True):
+            assert member.ask(method, request, 60) == Failure("UNKNOWN", TOO_LARGE_ANSWER)
+        assert cluster.wait_equal() == revision.header.revision + len(writes)
+        assert [page(each, "/readyz")[0] for each in cluster] == [200] * 3
 
 
 @linux

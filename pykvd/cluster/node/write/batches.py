@@ -24,19 +24,32 @@ from pykvd.common.errors import Code, RpcError
 from pykvd.common.logs import get_logger
 from pykvd.common.steps import APPLY_SLICE_S, Budget, T, Work
 from pykvd.pb.rpc_pb2 import TxnRequest
-from pykvd.store.apply.applier import Applier
+from pykvd.store.apply.applier import DROPPED, Applier
 from pykvd.store.apply.commands import Command, Request, decode_batch_head, decode_commands
 from pykvd.store.apply.identified import start_identified
 from pykvd.store.auth.identity import name_of
 from pykvd.store.mvcc.errors import CorruptStoreError
 from pykvd.store.mvcc.operations import txn_in_steps
+from pykvd.store.mvcc.reads import ANSWER_BYTES_MAX
 
 #: Calls that are answered between two clock reads.
 ANSWERED_TOGETHER: Final = 16
 #: Error for a call whose reply could not be delivered although its command took effect.
 UNDELIVERED: Final = "pykvd: the request was carried out, but its answer could not be delivered"
+TOO_LARGE: Final = (
+    "pykvd: the request was carried out, but its answer exceeds 2 GiB or the member's memory"
+)
 
 _log = get_logger("node")
+
+
+def _has_room(size: int) -> bool:
+    """Whether an answer of this size can be sent; joining it takes its size again."""
+    return size <= ANSWER_BYTES_MAX and memory.can_map(size + memory.STACK_BYTES)
+
+
+def _is_never_wanted(_size: int) -> bool:
+    return False
 
 
 class BatchListener(Protocol):
@@ -118,6 +131,7 @@ class Batches:
         applier.auth_commands.index = index
         batch, time_ns = decode_batch_head(data)
         flight = self._proposals.take(batch, len(data))
+        applier.may_answer = _is_never_wanted if flight is None else _has_room
         started = perf_counter()
         if flight is None:
             count, failed = yield from self._apply_others(data)
@@ -239,7 +253,9 @@ class Batches:
     def _answer(self, proposals: list[Proposal], outcomes: list[bytes | RpcError]) -> None:
         for proposal, outcome in zip(proposals, outcomes, strict=True):
             try:
-                if isinstance(outcome, bytes):
+                if outcome is DROPPED:
+                    proposal.responder.fail(Code.UNKNOWN, TOO_LARGE)
+                elif isinstance(outcome, bytes):
                     proposal.responder.reply(outcome)
                 else:
                     self._refuse(proposal, outcome)
