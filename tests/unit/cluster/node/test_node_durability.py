@@ -68,3 +68,4 @@ async def test_an_entry_of_a_newer_version_stops_the_member(tmp_path: Path) -> N
     node.applying.add([RaftEntry(2, before + 1, EntryKind.NORMAL, data)])
     assert f"written by a newer pykvd, version {LOG + 1}" in str(failures[0])
     assert node.committer.index == before
+    node.close()

@@ -10,6 +10,7 @@ from unittest.mock import Mock
 from pykvd.cluster.node.reconfigurer import Reconfigurer
 from pykvd.raft import ProposalDropped
 from pykvd.store.membership import Action, Member
+from tests.unit.cluster.node.running import CONFIG
 
 OWN = Member(7, "n7", ("http://n7:2380",))
 
@@ -19,7 +20,7 @@ def make() -> tuple[Reconfigurer, asyncio.Queue[object]]:
     given: asyncio.Queue[object] = asyncio.Queue()
     raft = SimpleNamespace(term=1, propose_conf_change=given.put_nowait)
     driver = SimpleNamespace(raft=raft, process=lambda: None)
-    local = SimpleNamespace(member_id=OWN.id, stopping=False)
+    local = SimpleNamespace(member_id=OWN.id, stopping=False, config=CONFIG)
     made = Reconfigurer(local, driver, None, sequence=0, timeout=60.0, retry=60.0)
     return made, given
 
@@ -51,7 +52,7 @@ async def test_a_stop_while_a_change_waits_for_a_leader_logs_no_error() -> None:
 
     asyncio.get_running_loop().set_exception_handler(logged := Mock())
     driver = SimpleNamespace(raft=Mock(**{"propose_conf_change.side_effect": drop}))
-    local = SimpleNamespace(member_id=OWN.id, stopping=False)
+    local = SimpleNamespace(member_id=OWN.id, stopping=False, config=CONFIG)
     reconfigurer = Reconfigurer(local, driver, None, sequence=0, timeout=60.0, retry=60.0)
     change = asyncio.ensure_future(reconfigurer.change(Action.ADD, OWN))
     await asyncio.sleep(0)
