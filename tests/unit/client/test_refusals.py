@@ -10,7 +10,9 @@ import pytest
 import pykvd
 from pykvd.client import AsyncClient, Client, errors, get
 from pykvd.client.transport import CallError
-from pykvd.common import methods
+from pykvd.client.wire.blocking import BlockingTransport
+from pykvd.client.wire.endpoint import Endpoint
+from pykvd.common import clocks, methods
 from pykvd.common.status import Code
 from pykvd.pb import rpc_pb2 as rpc
 from tests.harness import eventually
@@ -160,3 +162,11 @@ def test_a_job_that_cannot_be_finished_is_an_error(server):
         with pytest.raises(errors.PermissionDenied), db.queue("unfinished").claim():
             transport.matches = lambda _: True
         assert db.count("unfinished/", prefix=True) == 1
+
+
+def test_a_closed_transport_does_not_dial():
+    transport = BlockingTransport(Endpoint.parse("unix://nowhere:1"))
+    transport.close()
+    with pytest.raises(CallError) as raised:
+        transport.unary(methods.RANGE.path, b"", clocks.monotonic() + 60, ())
+    assert (raised.value.code, raised.value.sent) == (Code.CANCELLED, False)

@@ -1,11 +1,13 @@
 """What `pykvd.open`, and the tools for its directories, refuse; the directory stays as it was."""
 
+import fcntl
 import os
 import shutil
 import socket
 import sys
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
+from pathlib import Path
 
 import pytest
 
@@ -13,7 +15,7 @@ import pykvd
 from pykvd import Config, OpenError
 from pykvd.common import clocks
 from pykvd.common.held import Holder
-from pykvd.daemon import handover, protocol
+from pykvd.daemon import handover, holdings, process, protocol
 from pykvd.daemon.attachment import Attachment
 from pykvd.daemon.protocol import Files, Hello
 from pykvd.daemon.settings import remember, remembered
@@ -192,3 +194,43 @@ def test_a_store_with_keys_is_not_merged_with_a_cluster(path):
         pytest.raises(OpenError, match="stores are never merged"),
     ):
         pykvd.open(path, joining, timeout=60)
+
+
+def test_nor_a_store_that_is_replaced_while_its_server_starts(path, monkeypatch):
+    def replace_and_answer(*_):
+        swap_for_copy(path / "member")
+        return protocol.Ready(False)
+
+    with closing(Attachment.of(path, None)) as attachment:
+        attachment.open(60)
+        kill(path)
+        monkeypatch.setattr(attachment, "_attempt", replace_and_answer)
+        with pytest.raises(OpenError, match="open the directory again"):
+            attachment.ensure(clocks.monotonic() + 60)
+
+
+def test_a_daemon_serves_only_the_directory_that_its_launcher_has_locked(path, monkeypatch):
+    files = Files(str(path))
+    (path / "daemon").mkdir(parents=True)
+    Path(files.lock).touch()
+    monkeypatch.chdir(path / "daemon")
+    swap_for_copy(path)
+    with closing(Holder()) as holder:
+        monkeypatch.setattr(process, "Holder", lambda: holder)
+        with pytest.raises(OpenError, match="removed or renamed"):
+            process._hold(files)
+
+
+def test_holdings_go_to_no_file_that_the_daemon_has_removed_as_unlocked(tmp_path, monkeypatch):
+    flock, removed = fcntl.flock, []
+
+    def remove_first(*arguments):
+        if not removed:
+            removed.extend(tmp_path.iterdir())
+            removed[0].unlink()
+        flock(*arguments)
+
+    monkeypatch.setattr(fcntl, "flock", remove_first)
+    with closing(holdings.Holdings(tmp_path)) as held:
+        held.add(7, 8, lambda: True)
+        assert [each.read_bytes() for each in tmp_path.iterdir()] == [holdings.RECORD.pack(7, 8)]

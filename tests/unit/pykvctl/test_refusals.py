@@ -4,6 +4,7 @@ from unittest.mock import Mock
 
 import pytest
 
+from pykvctl.commands import cluster_health, endpoint
 from pykvctl.connection import remote
 from pykvctl.connection.endpoints import parse_endpoints
 from pykvctl.errors import RequestError
@@ -59,3 +60,10 @@ def test_nor_is_it_healthy_because_its_peer_is(answer, text):
     with pytest.raises(RequestError, match=text) as raised:
         remote.check_remote(Mock(unary=Mock(side_effect=[answer])), REMOTE, 1)
     assert raised.value.code == "Unavailable"
+
+
+def test_both_commands_for_health_ask_about_the_remote_member():
+    client = Mock(**{"unary.return_value": MembersResponse(members=[{"member": {"ID": 7}}])})
+    session = Mock(client=client, full_timeout_s=1)
+    assert cluster_health._ask(session, REMOTE) == ("", False)
+    assert "no leader" in endpoint._check(client, REMOTE, 1).error
