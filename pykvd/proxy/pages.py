@@ -67,12 +67,11 @@ class Pages:
     async def _members_metrics(self, _exchange: Exchange) -> Response:
         """Answer with the metrics of the first member that can be reached."""
         failure = ""
+        self._tls = self._tls or verifying_context()  # once: it reads all the system's CAs
         for url in self._members:
             try:
                 async with self._fetches, asyncio.timeout(METRICS_TIMEOUT):
-                    page = await fetch(
-                        "GET", f"{url}/metrics", tls=self._tls or verifying_context()
-                    )
+                    page = await fetch("GET", f"{url}/metrics", tls=self._tls)
                 return Response(page.status, (("Content-Type", CONTENT_TYPE),), page.body)
             except (WebError, TimeoutError) as error:
                 failure = str(error) or f"{url}: no answer in time"

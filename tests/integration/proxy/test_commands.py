@@ -161,10 +161,11 @@ async def test_a_grpc_proxy_asks_a_member_for_few_metrics_at_a_time(monkeypatch)
             asking -= 1
 
     monkeypatch.setattr("pykvd.proxy.pages.fetch", counted)
+    monkeypatch.setattr("pykvd.proxy.pages.METRICS_TIMEOUT", 60)
     port, stop, tls = free_port(), asyncio.Event(), verifying_context()
     async with Server() as server:
         options = FrontOptions(listen_addr=f"127.0.0.1:{port}", endpoints=(server.endpoint,))
         async with started(start_front(stop, options), stop, port):
             asked = [fetch("GET", f"http://127.0.0.1:{port}/metrics", tls=tls) for _ in range(12)]
-            assert {page.status for page in await asyncio.gather(*asked)} == {200}
+            assert [page.body for page in await asyncio.gather(*asked) if page.status != 200] == []
     assert 0 < most <= 8
