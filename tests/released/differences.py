@@ -16,6 +16,9 @@ ACCEPTED: dict[str, str] = dict.fromkeys(
     ),
     "it knows the name of a temporary file, which now differs for each writer",
 )
+ACCEPTED[
+    "tests/unit/client/test_errors.py::test_what_our_server_says_is_typed[Failure.OUT_OF_MEMORY]"
+] = "it lists the server's private errors, and this new one is a plain Unavailable"
 
 #: For a difference in one step of a test whose other steps should run: a file, a text in it, and
 #: what to put behind that text.
