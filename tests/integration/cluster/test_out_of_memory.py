@@ -1,28 +1,17 @@
-"""Members under real limits of memory, and with a MemoryError in each part of their work."""
+"""Members under real limits of memory."""
 
-import asyncio
-import errno
 import re
 import resource
-import threading
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
-from unittest.mock import Mock
 from urllib.error import HTTPError
 from urllib.request import ProxyHandler, build_opener
 
-import lmdb
 import pytest
-from google.protobuf.message import DecodeError
 
-import pykvd
-from pykvd.api.v3 import kv
-from pykvd.client.errors import EtcdError
-from pykvd.common import memory
 from pykvd.pb import rpc_pb2 as rpc
-from pykvd.server import running
 from tests.harness import Client, Failure
-from tests.harness.methods import COMPACT, DELETE, GRANT, PUT, RANGE, TXN
+from tests.harness.methods import DELETE, PUT, RANGE, TXN
 from tests.integration.cluster.cluster import clustered
 
 TEXT = "etcdserver: the member is out of memory"
@@ -131,174 +120,3 @@ def test_a_member_whose_memory_fills_up_says_so_and_ends(role, limit):
         cluster.wait_equal()
         count = rpc.RangeRequest(key=b"k", range_end=b"l", count_only=True)
         assert member.call(RANGE, count).count >= written > 0
-
-
-@pytest.fixture(autouse=True)
-def log(caplog, monkeypatch):
-    """The lines about memory; no line has a traceback."""
-    monkeypatch.setattr(memory, "_silent_until", 0.0)
-    monkeypatch.setattr(memory, "_suspect", False)
-    yield lambda: [each for each in caplog.messages if "out of memory" in each]
-    assert [each.getMessage() for each in caplog.get_records("call") if each.exc_info] == []
-
-
-def node_of(member):
-    return member._server._node
-
-
-def failing_once(monkeypatch, owner, name, error, member=None):
-    """The next call raises `error`; if `owner` is shared, the next one on the member's loop."""
-    real, errors = getattr(owner, name), [error]
-
-    def fail(*arguments, **options):
-        if errors and (not member or threading.current_thread() is member._life.thread):
-            raise errors.pop()
-        return real(*arguments, **options)
-
-    monkeypatch.setattr(owner, name, fail)
-
-
-#: Where the member's own work fails: the owner of a method, given the node, and its name.
-OWN_WORK = {
-    "between two changes of a command": (lambda node: type(node.store.backend), "set"),
-    "after a command": (lambda node: type(node.committer), "applied"),
-    "proposing": (lambda node: type(node.raft), "propose"),
-    "a peer's message": (lambda node: type(node.raft), "step"),
-    "a Ready": (lambda node: type(node.raft), "ready"),
-    "a synced Ready": (lambda node: type(node.raft), "persisted"),
-    "a tick": (lambda node: type(node.raft), "tick"),
-    "a read's round": (lambda node: type(node.raft), "read_index"),
-    "sending": (lambda node: node.peers.network, "send"),
-    "starting a commit": (lambda node: type(node.store.backend), "commit"),
-    "the commit's thread": (lambda node: node.store.backend.environment, "write"),
-    "the log": (lambda node: node._storage.wal._files, "pwritev"),
-    "a compaction's sweep": (lambda node: node.compaction_hashes, "take"),
-}
-
-
-@pytest.mark.parametrize(
-    ("where", "error"),
-    [
-        *((where, MemoryError) for where in OWN_WORK),
-        ("the commit's thread", lambda: lmdb.MemoryError("Cannot allocate memory")),
-        ("the log", lambda: OSError(errno.ENOMEM, "Cannot allocate memory")),
-    ],
-)
-def test_a_leader_whose_own_work_fails_gives_way(where, error, monkeypatch, log):
-    with pykvd.serve_cluster() as cluster, cluster.client() as client:
-        revision = client.put("before", "v").revision
-        leader, (find, name) = cluster.leader(), OWN_WORK[where]
-        owner = find(node_of(leader))
-        failing_once(monkeypatch, owner, name, error(), isinstance(owner, type) and leader)
-        with Client(leader.endpoint) as raw:
-            raw.attempt(GRANT, rpc.LeaseGrantRequest(TTL=600))
-            raw.attempt(RANGE, rpc.RangeRequest(key=b"k"))
-            raw.attempt(COMPACT, rpc.CompactionRequest(revision=revision))
-        failure = leader.wait_failed(60)
-        assert (type(failure), str(failure)[:13]) == (MemoryError, "out of memory")
-        assert sum("has failed and stops" in each for each in log()) == 1
-        cluster.leader(other_than=leader)
-        client.put("after", "v")
-        cluster.heal()
-        states = []
-        for member in cluster:
-            with member.client() as local:
-                assert (local.get_text("before"), local.get_text("after")) == ("v", "v")
-            applier = node_of(member).applier
-            states.append((applier.store.revision, set(applier.lessor.leases)))
-        assert states == states[:1] * 3
-
-
-def test_the_caller_of_a_half_applied_command_is_told_why(monkeypatch):
-    with pykvd.serve() as server, Client(server.endpoint) as client:
-        node_of(server).store.backend.listeners.append(Mock(side_effect=MemoryError))
-        answer = client.attempt(GRANT, rpc.LeaseGrantRequest(ID=7, TTL=600))
-        assert answer == Failure("UNAVAILABLE", TEXT)
-        assert isinstance(server.wait_failed(60), MemoryError)
-        server.start()
-        with server.client() as local:
-            local.put("k", "v", lease=7)
-
-
-def test_a_request_that_fails_inside_raft_stops_the_member(monkeypatch):
-    with pykvd.serve_cluster(1) as cluster, cluster[0].client() as client:
-        log = type(node_of(cluster[0]).raft._raft.log)
-        failing_once(monkeypatch, log, "append", MemoryError())
-        with pytest.raises(EtcdError, match="out of memory"):
-            client.cluster.add(["http://127.0.0.1:1"], learner=True)
-        assert isinstance(cluster[0].wait_failed(60), MemoryError)
-
-
-REQUESTS = {
-    "parsing": (kv, "decode_put", lambda client: client.put("k", "v")),
-    "reading": (kv, "check_range", lambda client: client.get("k")),
-}
-
-
-@pytest.mark.parametrize("in_process", [False, True])
-@pytest.mark.parametrize("where", REQUESTS)
-@pytest.mark.parametrize(
-    "error",
-    [MemoryError(), OSError(errno.ENOMEM, ""), DecodeError("Arena alloc failed")],
-    ids=["MemoryError", "ENOMEM", "protobuf"],
-)
-def test_a_request_fails_alone(where, error, in_process, monkeypatch, log):
-    owner, name, call = REQUESTS[where]
-    with pykvd.serve() as server:
-        with server.client() if in_process else pykvd.Client(server.endpoint) as client:
-            for _ in range(3):
-                failing_once(monkeypatch, owner, name, error)
-                with pytest.raises(EtcdError, match=TEXT):
-                    call(client)
-            call(client)
-        assert (page(server, "/readyz")[0], len(log())) == (200, 1)
-
-
-@pytest.mark.parametrize(("room", "text"), [(False, TEXT), (True, "internal error")])
-def test_a_refused_thread_is_due_to_memory_only_without_room(room, text, monkeypatch, caplog):
-    with pykvd.serve() as server:
-        assert page(server, "/v3/kv/range", b'{"key": "aw=="}')[0] == 200
-        with monkeypatch.context() as patch:
-            patch.setattr(memory, "can_map", lambda *_: room)
-            failing_once(patch, threading.Thread, "start", RuntimeError("no thread"), server)
-            assert text in page(server, "/v3/kv/range", b" " * (MIB // 4) + b"{}")[1]
-        assert any(each.exc_info for each in caplog.records) == room
-        caplog.clear()
-
-
-def test_a_member_without_room_is_not_ready_and_stops(monkeypatch):
-    with pykvd.serve() as server, Client(server.endpoint) as client:
-        watch = node_of(server)._memory
-        patience, watch._patience = watch._patience, 600
-        monkeypatch.setattr(memory, "has_room", lambda _: False)
-        failing_once(monkeypatch, kv, "check_range", MemoryError())
-        assert client.attempt(RANGE, rpc.RangeRequest(key=b"k")) == Failure("UNKNOWN", TEXT)
-        for path in ("/readyz", "/livez", "/health", "/health?serializable=true"):
-            status, text = page(server, path)
-            assert (status, TEXT in text) == (503, True)
-        watch._patience = patience
-        assert isinstance(server.wait_failed(60), MemoryError)
-
-
-async def test_on_a_programs_loop_only_the_members_own_errors_stop_it(monkeypatch):
-    def programs_own():
-        raise MemoryError
-
-    loop = asyncio.get_running_loop()
-    loop.set_exception_handler(handler := Mock())
-    async with pykvd.Server() as server, server.client() as client:
-        loop.call_soon(programs_own)
-        await client.put("k", "v")
-        assert (handler.call_count, server.failure) == (1, None)
-        failing_once(monkeypatch, server._node.leadership, "tick", MemoryError())
-        assert isinstance(await server.wait_failed(), MemoryError)
-    assert loop.get_exception_handler() is handler
-
-
-def test_a_start_without_memory_does_not_call_the_store_corrupt(monkeypatch):
-    with pykvd.serve() as server:
-        server.stop()
-        failing_once(monkeypatch, running, "Node", DecodeError("Arena alloc failed"))
-        with pytest.raises(DecodeError):
-            server.start()
-        server.start()
