@@ -116,6 +116,8 @@ class Lessor:
         self.awake_at = inf
         #: Called when a lease's clock starts or restarts.
         self.on_started: Callable[[Lease], None] | None = None
+        #: Whether this leader is still applying the entries of earlier leaders.
+        self.inherits: Callable[[], bool] = lambda: False
         self.granted = self.revoked = self.renewed = 0
         self.ttls = Histogram(TTL_BOUNDS)
         """The TTLs granted since the start, in seconds."""
@@ -142,7 +144,8 @@ class Lessor:
         if lease.remaining:
             lease.recorded_at = self._time_with_leader(now)
         if self.primary:
-            self._start(lease, now)
+            # The leader that granted it may still answer renewals, so it gets the grace period.
+            self._start(lease, max(now, self._promoted) if self.inherits() else now)
         return lease
 
     def _save_row(self, lease: Lease) -> None:

@@ -236,6 +236,7 @@ class Node:
         applier.compacted = self.sweeper.start
         applier.may_show = self.large_writes.may_show
         applier.cluster.changed = self.feature_level.changed
+        applier.lessor.inherits = lambda: not (self.local.keeps_leases or self.local.alone)
         applier.marked = self.feature_level.comparison.note
         applier.quotas.on_exceeded = self.quota_keeper.log_exceeded
         applier.listeners.append(self.hub.notify)

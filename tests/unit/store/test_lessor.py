@@ -119,3 +119,12 @@ def test_a_lease_gives_its_keys_in_order_a_step_at_a_time(count: int) -> None:
     found = list(lease.portions(100))
     assert [key for some in found for key in some] == sorted(keys[1::2])
     assert max(map(len, found)) == 100
+
+
+def test_a_grant_of_the_last_leader_gets_the_grace_although_it_is_applied_later() -> None:
+    lessor = Lessor(lambda *_: None)
+    lessor.promote(100.0, 1.0)
+    lessor.inherits = lambda: True
+    inherited = lessor.grant(1, 5, 100.25)
+    lessor.inherits = lambda: False
+    assert (inherited.expiry, lessor.grant(2, 5, 100.5).expiry) == (106.0, 105.5)
