@@ -15,6 +15,7 @@ import subprocess
 import sys
 from collections.abc import Iterator
 from importlib import import_module
+from importlib.util import find_spec
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
@@ -47,7 +48,8 @@ NAMES = (
 #: Classes that programs get from the client and never import; in `sync` and in `aio`.
 RETURNED = {
     "admin": ("Auth", "Cluster", "Maintenance", "SnapshotReader"),
-    "recipes": ("Claim", "Observer"),
+    "queues": ("Claim",),
+    "recipes": ("Claim", "Observer"),  # before 0.7.0 it had the queues
 }
 SERVER_COMMANDS = ("", "gateway start", "grpc-proxy start")
 
@@ -81,7 +83,9 @@ def _python() -> Iterator[str]:
 def _returned() -> Iterator[str]:
     for face in ("sync", "aio"):
         for path, names in RETURNED.items():
-            module = import_module(f"pykvd.client.{face}.{path}")
+            if not find_spec(place := f"pykvd.client.{face}.{path}"):
+                continue  # of a later release
+            module = import_module(place)
             for name in names:
                 if hasattr(module, name):
                     yield from _members(name, getattr(module, name))

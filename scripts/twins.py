@@ -12,7 +12,10 @@ from collections.abc import Iterator
 from pathlib import Path
 
 CLIENT = Path(__file__).resolve().parent.parent / "pykvd" / "client"
-NAMES = ("admin.py", "client.py", "lease.py", "live.py", "recipes.py", "stm.py", "watch.py")
+NAMES = tuple(
+    f"{name}.py"
+    for name in ("admin", "client", "lease", "live", "queues", "recipes", "stm", "watch")
+)
 """What waits, connects or starts tasks is in the other files, which are written by hand."""
 METHODS = {
     "__aenter__": "__enter__",

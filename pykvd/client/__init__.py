@@ -27,12 +27,12 @@ if TYPE_CHECKING:
     from pykvd.client.aio.lease import Lease as AsyncLease
     from pykvd.client.aio.live import Mirror as AsyncMirror
     from pykvd.client.aio.live import Registration as AsyncRegistration
+    from pykvd.client.aio.queues import PriorityQueue as AsyncPriorityQueue
+    from pykvd.client.aio.queues import Queue as AsyncQueue
     from pykvd.client.aio.recipes import Barrier as AsyncBarrier
     from pykvd.client.aio.recipes import DoubleBarrier as AsyncDoubleBarrier
     from pykvd.client.aio.recipes import Election as AsyncElection
     from pykvd.client.aio.recipes import Lock as AsyncLock
-    from pykvd.client.aio.recipes import PriorityQueue as AsyncPriorityQueue
-    from pykvd.client.aio.recipes import Queue as AsyncQueue
     from pykvd.client.aio.stm import STM as AsyncSTM  # noqa: N811
     from pykvd.client.aio.watch import Watch as AsyncWatch
     from pykvd.client.errors import (
@@ -61,13 +61,12 @@ if TYPE_CHECKING:
     from pykvd.client.sync.leading import Term
     from pykvd.client.sync.lease import Lease
     from pykvd.client.sync.live import Mirror, Registration
+    from pykvd.client.sync.queues import PriorityQueue, Queue
     from pykvd.client.sync.recipes import (
         Barrier,
         DoubleBarrier,
         Election,
         Lock,
-        PriorityQueue,
-        Queue,
     )
     from pykvd.client.sync.stm import STM
     from pykvd.client.sync.watch import Watch
@@ -169,8 +168,8 @@ _HOMES = {
     "AsyncLease": "aio.lease:Lease",
     "AsyncLock": "aio.recipes:Lock",
     "AsyncMirror": "aio.live:Mirror",
-    "AsyncPriorityQueue": "aio.recipes:PriorityQueue",
-    "AsyncQueue": "aio.recipes:Queue",
+    "AsyncPriorityQueue": "aio.queues:PriorityQueue",
+    "AsyncQueue": "aio.queues:Queue",
     "AsyncRegistration": "aio.live:Registration",
     "AsyncSTM": "aio.stm:STM",
     "AsyncTerm": "aio.leading:Term",
@@ -202,9 +201,9 @@ _HOMES = {
     "Lock": "sync.recipes",
     "Mirror": "sync.live",
     "PermissionDenied": "errors",
-    "PriorityQueue": "sync.recipes",
+    "PriorityQueue": "sync.queues",
     "PutResult": "values",
-    "Queue": "sync.recipes",
+    "Queue": "sync.queues",
     "RangeResult": "values",
     "Registration": "sync.live",
     "SessionExpired": "errors",

@@ -6,7 +6,7 @@ import asyncio
 from functools import partial
 from typing import TYPE_CHECKING, Any, Self, TypeVar, Unpack, overload
 
-from pykvd.client.aio import dialling, recipes, stm
+from pykvd.client.aio import dialling, queues, recipes, stm
 from pykvd.client.aio.admin import Auth, Cluster, Maintenance, Quotas
 from pykvd.client.aio.lease import Lease
 from pykvd.client.aio.renewing import Renewer
@@ -601,13 +601,13 @@ class AsyncClient:
         session = self._session(ttl, lease)
         return recipes.DoubleBarrier(self._runner, name, count, session)
 
-    def queue(self, name: Data) -> recipes.Queue:
+    def queue(self, name: Data) -> queues.Queue:
         """A queue, first in first out."""
-        return recipes.Queue(self._runner, name, self._session)
+        return queues.Queue(self._runner, name, self._session)
 
-    def priority_queue(self, name: Data) -> recipes.PriorityQueue:
+    def priority_queue(self, name: Data) -> queues.PriorityQueue:
         """A queue by priority."""
-        return recipes.PriorityQueue(self._runner, name, self._session)
+        return queues.PriorityQueue(self._runner, name, self._session)
 
     async def stm(
         self,

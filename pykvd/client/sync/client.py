@@ -15,7 +15,7 @@ from pykvd.client.recipes.session import Session
 from pykvd.client.recipes.stm import Memory
 from pykvd.client.services import calls, counters, leases
 from pykvd.client.services.watching import Watcher
-from pykvd.client.sync import dialling, recipes, stm
+from pykvd.client.sync import dialling, queues, recipes, stm
 from pykvd.client.sync.admin import Auth, Cluster, Maintenance, Quotas
 from pykvd.client.sync.lease import Lease
 from pykvd.client.sync.renewing import Renewer
@@ -595,13 +595,13 @@ class Client:
         session = self._session(ttl, lease)
         return recipes.DoubleBarrier(self._runner, name, count, session)
 
-    def queue(self, name: Data) -> recipes.Queue:
+    def queue(self, name: Data) -> queues.Queue:
         """A queue, first in first out."""
-        return recipes.Queue(self._runner, name, self._session)
+        return queues.Queue(self._runner, name, self._session)
 
-    def priority_queue(self, name: Data) -> recipes.PriorityQueue:
+    def priority_queue(self, name: Data) -> queues.PriorityQueue:
         """A queue by priority."""
-        return recipes.PriorityQueue(self._runner, name, self._session)
+        return queues.PriorityQueue(self._runner, name, self._session)
 
     def stm(
         self,

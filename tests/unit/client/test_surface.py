@@ -14,10 +14,11 @@ from pykvd.client import AsyncClient, Client
 from pykvd.client.aio import admin as aio_admin
 from pykvd.client.aio import lease as aio_lease
 from pykvd.client.aio import live as aio_live
+from pykvd.client.aio import queues as aio_queues
 from pykvd.client.aio import recipes as aio_recipes
 from pykvd.client.aio import stm as aio_stm
 from pykvd.client.aio import watch as aio_watch
-from pykvd.client.sync import admin, lease, live, recipes, stm, watch
+from pykvd.client.sync import admin, lease, live, queues, recipes, stm, watch
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -44,12 +45,8 @@ PAIRS = [
         (getattr(plain, name), getattr(asynchronous, name))
         for plain, asynchronous, names in [
             (admin, aio_admin, ["Cluster", "Maintenance", "Auth", "SnapshotReader"]),
-            (
-                recipes,
-                aio_recipes,
-                ["Lock", "Election", "Observer", "Barrier", "DoubleBarrier", "Queue"],
-            ),
-            (recipes, aio_recipes, ["PriorityQueue"]),
+            (recipes, aio_recipes, ["Lock", "Election", "Observer", "Barrier", "DoubleBarrier"]),
+            (queues, aio_queues, ["Claim", "Queue", "PriorityQueue"]),
             (live, aio_live, ["Mirror", "Registration"]),
             (lease, aio_lease, ["Lease"]),
             (watch, aio_watch, ["Watch"]),

@@ -1,0 +1,134 @@
+"""Queues and claims with blocking calls.
+
+Several threads may share a claim: each use is a contender of its own (see `recipes.turns`).
+"""
+
+# Written by `make twins` from pykvd/client/aio/queues.py: change that one.
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from pykvd.client.inputs import arguments
+from pykvd.client.recipes import claim, queue
+from pykvd.client.recipes.turns import Turns
+from pykvd.client.sync.turn import Turn, watched_exit
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from pykvd.client.inputs.arguments import Data
+    from pykvd.client.recipes.session import Session
+    from pykvd.client.sync.lease import Lease
+    from pykvd.client.sync.runner import Runner
+    from pykvd.client.values import KeyValue
+
+    MakeSession = Callable[[int], Session[Lease]]
+
+
+class Claim:
+    """An item of a queue while it is processed; made by `claim`, and entered with `with`.
+
+    It stays in the queue, where other claims do not see it, until the block ends: then it is
+    deleted. After an exception, or when the worker dies, others get it.
+    """
+
+    def __init__(
+        self,
+        runner: Runner,
+        items: queue.BaseQueue,
+        session: Session[Lease],
+        timeout: float | None,
+        attempts: int | None = None,
+        retry_delay: float = 0,
+    ) -> None:
+        self._turns = Turns(
+            lambda: Turn(runner, claim.Claim(items, session.another(), attempts, retry_delay))
+        )
+        self._timeout = timeout
+
+    def __enter__(self) -> bytes:
+        deadline = arguments.deadline(self._timeout)
+        turn = self._turns.new(self)
+        return turn.run(self._turns.entering(turn, turn.recipe.begin(deadline)))
+
+    @watched_exit
+    def __exit__(self, kind: object, *_: object) -> None:
+        turn = self._turns.current()
+        if not turn.inherited:
+            turn.run(turn.recipe.end(done=kind is None))
+
+
+class _Taking:
+    """The calls that both kinds of queue share."""
+
+    _runner: Runner
+    _session: MakeSession
+    _queue: queue.Queue | queue.PriorityQueue
+
+    def get(self, timeout: float | None = None) -> bytes:
+        """Remove the first item and return it, waiting for one if there is none.
+
+        It is delivered at most once: an item is lost if the process, or the connection, dies at
+        that moment. Raises TimeoutError.
+        """
+        return self._runner.settle(self._queue.take(arguments.deadline(timeout)))
+
+    def claim(
+        self,
+        *,
+        timeout: float | None = None,
+        ttl: int = 60,
+        attempts: int | None = None,
+        retry_delay: float = 0,
+    ) -> Claim:
+        """Work on the first item that is free: `with queue.claim() as item:`.
+
+        It is delivered at least once: again if the block raises or the worker dies. `get`, and
+        clients in other languages, take claimed items too.
+
+        Args:
+            timeout: seconds that entering waits for an item, before it raises TimeoutError.
+            ttl: seconds after a worker's death until its item is free.
+            attempts: how often an item is delivered before it is set aside; see `failed`.
+            retry_delay: the least seconds after an exception until the item is free. Those
+                behind it go first meanwhile.
+
+        """
+        return Claim(self._runner, self._queue, self._session(ttl), timeout, attempts, retry_delay)
+
+    def failed(self, *, limit: int = 0) -> list[KeyValue]:
+        """The items that `claim` has set aside, or `limit` of them; delete a key to drop one."""
+        return self._runner.run(self._queue.failed(limit))
+
+    def put_back(self, item: KeyValue) -> bool:
+        """Add an item of `failed` as `put` would, with new attempts; False if it is gone."""
+        return self._runner.run(self._queue.put_back(item))
+
+
+class Queue(_Taking):
+    """First in, first out; made by `Client.queue`."""
+
+    _queue: queue.Queue
+
+    def __init__(self, runner: Runner, name: Data, session: MakeSession) -> None:
+        self._runner, self._session = runner, session
+        self._queue = queue.Queue(session(1).engine, arguments.key("name", name))
+
+    def put(self, value: Data) -> None:
+        """Add an item."""
+        self._runner.run(self._queue.put(arguments.data("value", value)))
+
+
+class PriorityQueue(_Taking):
+    """The smallest priority first; made by `Client.priority_queue`."""
+
+    _queue: queue.PriorityQueue
+
+    def __init__(self, runner: Runner, name: Data, session: MakeSession) -> None:
+        self._runner, self._session = runner, session
+        self._queue = queue.PriorityQueue(session(1).engine, arguments.key("name", name))
+
+    def put(self, value: Data, priority: int) -> None:
+        """Add an item with a priority from 0 (first) to 65535."""
+        self._runner.run(self._queue.put(arguments.data("value", value), priority))
