@@ -75,6 +75,7 @@ nav:
       - Commands: reference/commands.md
       - Metrics and logs: reference/metrics.md
       - Archives: reference/archives.md
+      - Recipes in detail: reference/recipes.md
       - Embedding in detail: reference/embedding-details.md
       - HTTP proxies in detail: reference/http-proxies.md
       - Extensions of the wire API: reference/extensions.md

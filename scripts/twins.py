@@ -101,6 +101,9 @@ class Source:
                 yield self._replaced(self.span(node)[0], f"def {name}", f"def {METHODS[name]}")
             case ast.AsyncWith() | ast.AsyncFor():
                 yield self._replaced(self.span(node)[0], "async ", "")
+            case ast.Name(id="by_caller"):  # a blocking call runs in the thread that makes it
+                start, end = self.span(node)
+                yield (start - len("@"), end, "")
             case ast.Await():
                 yield self._replaced(self.span(node)[0], "await ", "")
             case (

@@ -472,6 +472,7 @@ class AsyncClient:
         lease: Lease | None = None,
         timeout: float | None = None,
         on_lost: OnLost = "warn",
+        thread_local: bool = True,
     ) -> recipes.Lock:
         """A lock on `name`: `async with client.lock("name"):`.
 
@@ -481,9 +482,12 @@ class AsyncClient:
         The block raises TimeoutError if the lock is not free within `timeout` seconds. If the lock
         is lost before the block ends, `on_lost` says what its end does: `"warn"` with
         LeaseLostWarning, `"raise"` LeaseLost, or `"ignore"` it.
+
+        `release`, `held()` and the like mean the turn of the task that calls them. With
+        `thread_local=False` they mean the holder, whoever calls: use that for calls from a pool.
         """
         session = self._session(ttl, lease)
-        return recipes.Lock(self._runner, name, session, timeout, on_lost)
+        return recipes.Lock(self._runner, name, session, timeout, on_lost, thread_local)
 
     def election(
         self,
@@ -494,13 +498,14 @@ class AsyncClient:
         value: Data = b"",
         timeout: float | None = None,
         on_lost: OnLost = "warn",
+        thread_local: bool = True,
     ) -> recipes.Election:
         """An election on `name`; `async with` campaigns with `value`, and resigns at the end.
 
         The other arguments are as for `lock`.
         """
         session = self._session(ttl, lease)
-        return recipes.Election(self._runner, name, session, value, timeout, on_lost)
+        return recipes.Election(self._runner, name, session, value, timeout, on_lost, thread_local)
 
     async def lead(
         self,
@@ -595,11 +600,17 @@ class AsyncClient:
         return recipes.Barrier(self._runner, self._engine, name)
 
     def double_barrier(
-        self, name: Data, count: int, *, ttl: int = 60, lease: Lease | None = None
+        self,
+        name: Data,
+        count: int,
+        *,
+        ttl: int = 60,
+        lease: Lease | None = None,
+        thread_local: bool = True,
     ) -> recipes.DoubleBarrier:
-        """A barrier that `count` clients enter and leave together; `ttl`, `lease`: see `lock`."""
+        """A barrier that `count` clients enter and leave together; the rest is as for `lock`."""
         session = self._session(ttl, lease)
-        return recipes.DoubleBarrier(self._runner, name, count, session)
+        return recipes.DoubleBarrier(self._runner, name, count, session, thread_local)
 
     def queue(self, name: Data) -> queues.Queue:
         """A queue, first in first out."""

@@ -5,9 +5,10 @@ from __future__ import annotations
 import contextlib
 from typing import TYPE_CHECKING, Self
 
-from pykvd.client.aio.turn import Turn, watched_exit
+from pykvd.client.aio.turn import Turn
 from pykvd.client.errors import LeaseNotFound
 from pykvd.client.runtime.forking import Owner
+from pykvd.client.runtime.statements import Statement, with_statement
 from pykvd.client.services import leases
 
 if TYPE_CHECKING:
@@ -97,12 +98,12 @@ class Lease:
     async def __aenter__(self) -> Self:
         self._owner.check("lease")
         self._block = Turn(self._runner, _Block(self, self._engine))
-        self._block.bind(self)
+        self._block.bind(Statement.entering(self))
         self.keep_alive()
         return self
 
-    @watched_exit
-    async def __aexit__(self, *_: object) -> None:
+    @with_statement
+    async def __aexit__(self, *_: object, _statement: Statement | None = None) -> None:
         if self._runner.closed:
             self.let_go()
         if not self.inherited:

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Protocol, Self, TypeVar
 
-from pykvd.client.aio.turn import Turn, watched_exit
+from pykvd.client.aio.turn import Turn
 from pykvd.client.inputs import arguments
 from pykvd.client.recipes.mirror import MirrorView
 from pykvd.client.recipes.registration import Registrar
+from pykvd.client.runtime.statements import Statement, with_statement
 
 if TYPE_CHECKING:
     from pykvd.client.aio.lease import Lease
@@ -101,9 +102,9 @@ class Registration:
             await self._turn.run(self._registrar.abandon())
 
     async def __aenter__(self) -> Self:
-        self._turn.bind(self)
+        self._turn.bind(Statement.entering(self))
         return self
 
-    @watched_exit
-    async def __aexit__(self, *_: object) -> None:
+    @with_statement
+    async def __aexit__(self, *_: object, _statement: Statement | None = None) -> None:
         await self.close()

@@ -7,10 +7,11 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from pykvd.client.aio.turn import Turn, watched_exit
+from pykvd.client.aio.turn import Turn
 from pykvd.client.inputs import arguments
 from pykvd.client.recipes import claim, queue
 from pykvd.client.recipes.turns import Turns
+from pykvd.client.runtime.statements import Statement, with_statement
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -50,9 +51,11 @@ class Claim:
         turn = self._turns.new(self)
         return await turn.run(self._turns.entering(turn, turn.recipe.begin(deadline)))
 
-    @watched_exit
-    async def __aexit__(self, kind: object, *_: object) -> None:
-        turn = self._turns.current()
+    @with_statement
+    async def __aexit__(
+        self, kind: object, *_: object, _statement: Statement | None = None
+    ) -> None:
+        turn = self._turns.leaving(_statement)
         if not turn.inherited:
             await turn.run(turn.recipe.end(done=kind is None))
 

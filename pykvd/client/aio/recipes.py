@@ -6,16 +6,21 @@ Several tasks may share an object: each use is a contender of its own (see `reci
 from __future__ import annotations
 
 import contextlib
-from typing import TYPE_CHECKING, Any, Self
+import warnings
+from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar
 
 from pykvd.client import errors
-from pykvd.client.aio.turn import Turn, watched_exit
+from pykvd.client.aio.turn import Turn, by_caller
 from pykvd.client.inputs import arguments
 from pykvd.client.recipes import barrier, election, mutex
 from pykvd.client.recipes.blocks import Block
-from pykvd.client.recipes.turns import Turns
+from pykvd.client.recipes.turns import ADVICE, Turns
+from pykvd.client.runtime.log import logger
+from pykvd.client.runtime.statements import Statement, with_statement
 
 if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable
+
     from pykvd.client.aio.lease import Lease
     from pykvd.client.aio.runner import Runner
     from pykvd.client.core.engine import Engine
@@ -27,27 +32,82 @@ if TYPE_CHECKING:
     from pykvd.client.values import KeyValue
 
 
+T = TypeVar("T")
+C = TypeVar("C", bound="mutex.Mutex[Lease] | election.Candidacy[Lease]")
+
+
 async def _abandon(turns: Turns[Turn[Any]]) -> None:
     """Give up what the caller still holds, as its release was interrupted before it began."""
     if turn := turns.own():
         await turn.abandon()
 
 
-def _watched(
-    turn: Turn[mutex.Mutex[Lease]] | Turn[election.Candidacy[Lease]], winning: Plan[bool]
-) -> Plan[bool]:
-    """Once the plan has won, watch the contender's key."""
-    won = yield from winning
-    if hold := turn.recipe.hold:
+async def _begin_block(
+    manager: object, turns: Turns[Turn[Any]], begin: Callable[[], Awaitable[T]]
+) -> tuple[T, Statement]:
+    """Call a method that a subclass may override; the turn that it begins is the block's."""
+    statement = Statement.entering(manager)
+    try:
+        with turns.within(statement):
+            return await begin(), statement
+    except BaseException:
+        if statement.turn and statement.turn.active:
+            await statement.turn.abandon()
+        raise
+
+
+class _Contest(Generic[C]):
+    """What locks and elections do alike."""
+
+    _runner: Runner
+    _turns: Turns[Turn[C]]
+    _block: Block
+
+    async def _win_for_block(self) -> bool:
+        raise NotImplementedError
+
+    def _is_kept(self, recipe: C) -> bool:
+        raise NotImplementedError
+
+    async def _end(self, turn: Turn[C], *, check: bool = False) -> bool:
+        raise NotImplementedError
+
+    def _winning(self, turn: Turn[C], plan: Plan[bool]) -> Plan[bool]:
+        """Once the plan has won, watch the contender's key."""
+        won = yield from plan
+        if hold := turn.recipe.hold:
+            try:
+                turn.watch(hold)
+            except errors.ClientClosed:
+                yield from turn.recipe.abandon()
+                raise
+        return won
+
+    async def __aenter__(self) -> Self:
+        won, statement = await _begin_block(self, self._turns, self._win_for_block)
+        if not won:
+            line = (statement.turn or self._turns.new()).recipe.line
+            raise await self._runner.run(self._block.timed_out(line))
+        return self
+
+    @with_statement
+    async def __aexit__(self, *error: object, _statement: Statement | None = None) -> None:
+        kept, turn = True, None
         try:
-            turn.watch(hold)
-        except errors.ClientClosed:
-            yield from turn.recipe.abandon()
+            turn = self._turns.leaving(_statement)
+            if not turn.recipe.session.inherited:
+                kept = self._is_kept(turn.recipe)
+                kept &= await self._end(turn, check=kept)
+        except BaseException:
+            if turn and turn.active and not turn.waiting:
+                await turn.abandon()
             raise
-    return won
+        finally:
+            if not kept:
+                self._block.lost(failed=any(error))
 
 
-class Lock:
+class Lock(_Contest["mutex.Mutex[Lease]"]):
     """A lock that all clients of the cluster share; made by `AsyncClient.lock`."""
 
     def __init__(
@@ -57,9 +117,13 @@ class Lock:
         session: Session[Lease],
         timeout: float | None,
         on_lost: OnLost,
+        thread_local: bool = True,
     ) -> None:
         data = arguments.data("name", name)
-        self._turns = Turns(lambda: Turn(runner, mutex.Mutex(data, session.another())))
+        self._runner = runner
+        self._turns = Turns(
+            lambda: Turn(runner, mutex.Mutex(data, session.another())), thread_local=thread_local
+        )
         self._block = Block(f"the lock {name!r}", timeout, on_lost)
 
     @property
@@ -69,8 +133,10 @@ class Lock:
     @property
     def locked(self) -> bool:
         """Whether the caller has the lock, as far as the client knows."""
-        ours = self._mutex
-        return ours.acquired and ours.hold is not None and ours.hold.lasts
+        return self._is_kept(self._mutex)
+
+    def _is_kept(self, recipe: mutex.Mutex[Lease]) -> bool:
+        return recipe.acquired and recipe.hold is not None and recipe.hold.lasts
 
     @property
     def key(self) -> bytes:
@@ -91,6 +157,7 @@ class Lock:
         """A condition for transactions that holds while the caller has the lock."""
         return self._mutex.held()
 
+    @by_caller
     async def acquire(self, *, blocking: bool = True, timeout: float | None = None) -> bool:
         """Take the lock; False if it was not free (in time).
 
@@ -100,58 +167,35 @@ class Lock:
 
         """
         deadline = arguments.deadline(timeout)
-        turn = self._new_turn(endless=blocking and deadline is None)
-        return await turn.run(self._acquire(turn, deadline, blocking=blocking))
-
-    def _new_turn(
-        self, manager: object = None, *, endless: bool = False
-    ) -> Turn[mutex.Mutex[Lease]]:
-        if self._turns.own(or_orphaned=endless):
+        # A delegated call's caller goes on, and so may yet release what it holds.
+        if self._turns.own() and not Turn.is_delegated():
             raise RuntimeError("the lock is held already")
-        return self._turns.new(manager)
+        orphan = self._turns.orphan() if blocking and deadline is None else None
+        if orphan and not orphan.delegated:
+            raise RuntimeError(f"the lock is held already, by a caller that has ended; {ADVICE}")
+        turn = self._turns.new()
+        winning = self._winning(turn, turn.recipe.acquire(deadline, blocking=blocking))
+        return await turn.run(self._turns.entering(turn, winning))
 
-    def _acquire(
-        self, turn: Turn[mutex.Mutex[Lease]], deadline: float | None, *, blocking: bool
-    ) -> Plan[bool]:
-        winning = turn.recipe.acquire(deadline, blocking=blocking)
-        return self._turns.entering(turn, _watched(turn, winning))
+    async def _win_for_block(self) -> bool:
+        return await self.acquire(timeout=self._block.timeout)
 
+    @by_caller
     async def release(self) -> None:
-        """Release the lock; raises RuntimeError if it is not held."""
+        """Release the lock; raises RuntimeError if the caller does not hold it."""
         try:
-            await self._release(check=False)
+            await self._end(self._turns.ending())
         except BaseException:
             await _abandon(self._turns)
             raise
 
-    async def _release(self, *, check: bool) -> bool:
-        turn = self._turns.current()
-        if turn.waiting:
-            raise RuntimeError("the lock is not held")
+    async def _end(self, turn: Turn[mutex.Mutex[Lease]], *, check: bool = False) -> bool:
+        if turn.waiting or not turn.recipe.key:
+            raise RuntimeError(f"the lock is not held{self._turns.hint()}")
         return await turn.run(turn.recipe.release(check=check))
 
-    async def __aenter__(self) -> Self:
-        turn = self._new_turn(self)
-        winning = self._acquire(turn, arguments.deadline(self._block.timeout), blocking=True)
-        await turn.run(self._block.begin(winning, turn.recipe.line))
-        return self
 
-    @watched_exit
-    async def __aexit__(self, *error: object) -> None:
-        kept = True
-        try:
-            if not self._mutex.session.inherited:
-                kept = self.locked
-                kept &= await self._release(check=kept)
-        except BaseException:
-            await _abandon(self._turns)
-            raise
-        finally:
-            if not kept:
-                self._block.lost(failed=any(error))
-
-
-class Election:
+class Election(_Contest["election.Candidacy[Lease]"]):
     """An election of one leader; made by `AsyncClient.election`."""
 
     def __init__(
@@ -162,13 +206,17 @@ class Election:
         value: Data,
         timeout: float | None,
         on_lost: OnLost,
+        thread_local: bool = True,
     ) -> None:
         self._runner = runner
         self._session = session
         self._name = data = arguments.data("name", name)
         self._value = arguments.data("value", value)
         self._block = Block(f"the lead of {name!r}", timeout, on_lost)
-        self._turns = Turns(lambda: Turn(runner, election.Candidacy(data, session.another())))
+        self._turns = Turns(
+            lambda: Turn(runner, election.Candidacy(data, session.another())),
+            thread_local=thread_local,
+        )
 
     @property
     def _candidacy(self) -> election.Candidacy[Lease]:
@@ -199,74 +247,69 @@ class Election:
         """A condition for transactions that holds while this candidate leads."""
         return self._candidacy.held()
 
+    @by_caller
     async def campaign(self, value: Data = b"", *, timeout: float | None = None) -> bool:
         """Wait until elected; returns False, after withdrawing, if that takes too long."""
         data = arguments.data("value", value)
         deadline = arguments.deadline(timeout)
-        if await self._still_leads(self._turns.own(or_orphaned=True), data):
-            return True
-        turn = self._turns.new()
-        return await turn.run(self._campaign(turn, data, deadline))
-
-    async def _still_leads(
-        self, turn: Turn[election.Candidacy[Lease]] | None, value: bytes
-    ) -> bool:
-        """A leader that campaigns again only announces its value."""
-        if turn:
+        if leader := self._turns.own() or self._inherit_lead():
             with contextlib.suppress(errors.ElectionNotLeader):
-                await self._runner.run(turn.recipe.proclaim(value))
+                await self._runner.run(leader.recipe.proclaim(data))
                 return True
-            await turn.abandon()
-        return False
+            await leader.abandon()
+        turn = self._turns.new()
+        return await turn.run(self._turns.entering(turn, self._campaign(turn, data, deadline)))
+
+    def _inherit_lead(self) -> Turn[election.Candidacy[Lease]] | None:
+        """A leader whose owner has ended: the next campaign counts as its second one."""
+        orphan = self._turns.orphan()
+        if orphan and orphan.recipe.hold and orphan.recipe.hold.lasts:
+            text = f"the thread or task that won {self._name!r} has ended"
+            if self._turns.competed:
+                raise RuntimeError(f"{text}, and several compete; {ADVICE}")
+            try:
+                warnings.warn(f"{text}, so this one leads; {ADVICE}", RuntimeWarning, stacklevel=3)
+            except RuntimeWarning as warning:  # a program with `-W error` may rely on this use
+                logger().warning("%s", warning)
+        return orphan
 
     def _campaign(
         self, turn: Turn[election.Candidacy[Lease]], value: bytes, deadline: float | None
     ) -> Plan[bool]:
-        winning = turn.recipe.campaign(value, deadline)
-        return self._turns.entering(turn, _watched(turn, winning))
+        if won := (yield from self._winning(turn, turn.recipe.campaign(value, deadline))):
+            self._turns.replace_lost()
+        return won
 
+    async def _win_for_block(self) -> bool:
+        return await self.campaign(self._value, timeout=self._block.timeout)
+
+    def _is_kept(self, recipe: election.Candidacy[Lease]) -> bool:
+        return recipe.hold is None or recipe.hold.lasts  # the block may have resigned
+
+    async def _end(self, turn: Turn[election.Candidacy[Lease]], *, check: bool = False) -> bool:
+        return await turn.run(turn.recipe.resign(check=check))
+
+    @by_caller
     async def proclaim(self, value: Data) -> None:
         """Announce another value; raises ElectionNotLeader."""
         await self._runner.run(self._candidacy.proclaim(arguments.data("value", value)))
 
+    @by_caller
     async def resign(self) -> None:
         """Resign as leader or candidate."""
         try:
-            turn = self._turns.current()
-            await turn.run(turn.recipe.resign())
+            await self._end(self._turns.ending())
         except BaseException:
             await _abandon(self._turns)
             raise
 
     async def leader(self) -> KeyValue:
         """The leader and its value; raises ElectionNoLeader."""
-        return await self._runner.run(self._candidacy.leader())
+        return await self._runner.run(election.Candidacy(self._name, self._session).leader())
 
     def observe(self) -> Observer:
         """The values of the leaders, from the present one on."""
         return Observer(self._runner, election.Observation(self._session.engine, self._name))
-
-    async def __aenter__(self) -> Self:
-        if not await self._still_leads(self._turns.own(or_orphaned=True), self._value):
-            turn = self._turns.new(self)
-            winning = self._campaign(turn, self._value, arguments.deadline(self._block.timeout))
-            await turn.run(self._block.begin(winning, turn.recipe.line))
-        return self
-
-    @watched_exit
-    async def __aexit__(self, *error: object) -> None:
-        kept = True
-        try:
-            turn = self._turns.current()
-            if not turn.recipe.session.inherited:
-                kept = self.leading or not turn.recipe.acquired  # it may have resigned
-                kept &= await turn.run(turn.recipe.resign(check=kept))
-        except BaseException:
-            await _abandon(self._turns)
-            raise
-        finally:
-            if not kept:
-                self._block.lost(failed=any(error))
 
 
 class Observer:
@@ -326,29 +369,41 @@ class Barrier:
 class DoubleBarrier:
     """Lets `count` clients enter and leave together; made by `AsyncClient.double_barrier`."""
 
-    def __init__(self, runner: Runner, name: Data, count: int, session: Session[Lease]) -> None:
+    def __init__(
+        self,
+        runner: Runner,
+        name: Data,
+        count: int,
+        session: Session[Lease],
+        thread_local: bool = True,
+    ) -> None:
         number = arguments.integer("count", count, 1)
         key = arguments.key("name", name)
         self._turns = Turns(
-            lambda: Turn(runner, barrier.DoubleBarrier(key, number, session.another()))
+            lambda: Turn(runner, barrier.DoubleBarrier(key, number, session.another())),
+            thread_local=thread_local,
         )
 
+    @by_caller
     async def enter(self, timeout: float | None = None) -> None:
         """Wait until all have entered; raises TimeoutError or TooManyClients."""
         turn = self._turns.new()
         await turn.run(self._turns.entering(turn, turn.recipe.enter(arguments.deadline(timeout))))
 
+    @by_caller
     async def leave(self, timeout: float | None = None) -> None:
         """Wait until all have left; raises TimeoutError, after which it may be called again."""
-        turn = self._turns.current()
+        turn = self._turns.ending()
         await turn.run(turn.recipe.leave(arguments.deadline(timeout)))
 
     async def __aenter__(self) -> Self:
-        turn = self._turns.new(self)
-        await turn.run(self._turns.entering(turn, turn.recipe.enter(None)))
+        await _begin_block(self, self._turns, self.enter)
         return self
 
-    @watched_exit
-    async def __aexit__(self, *_: object) -> None:
-        if not self._turns.current().recipe.session.inherited:
-            await self.leave()
+    @with_statement
+    async def __aexit__(self, *_: object, _statement: Statement | None = None) -> None:
+        block = Statement()
+        block.turn = self._turns.leaving(_statement)
+        if not block.turn.recipe.session.inherited:
+            with self._turns.within(block):
+                await self.leave()

@@ -5,10 +5,12 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import threading
-from typing import TYPE_CHECKING, Any, TypeVar
+from functools import update_wrapper
+from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 from pykvd.client.errors import EtcdError
 from pykvd.client.recipes.turns import BaseTurn, R
+from pykvd.client.runtime.statements import F, Method
 
 if TYPE_CHECKING:
     from pykvd.client.aio.runner import Runner
@@ -17,10 +19,38 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
+_callers: dict[object, object] = {}
+"""For each task that runs a call of another: that caller."""
 
-def watched_exit(method: T) -> T:
-    """Does nothing: a task is cancelled only where it waits, so its `__aexit__` always begins."""
-    return method
+
+def _running() -> object:
+    """The present task; outside of one, the thread."""
+    with contextlib.suppress(RuntimeError):
+        if task := asyncio.current_task():
+            return task
+    return threading.current_thread()
+
+
+class _ByCaller(Method):
+    def __call__(self, /, *args: Any, **kwargs: Any) -> Any:
+        call: Any = self._run(Turn.caller(), args, kwargs)
+        call.__qualname__ = self.func.__qualname__  # for "was never awaited"
+        return call
+
+    async def _run(self, caller: object, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
+        task = _running()
+        if Turn.caller() is caller:
+            return await self.func(*args, **kwargs)
+        _callers[task] = caller
+        try:
+            return await self.func(*args, **kwargs)
+        finally:
+            _callers.pop(task, None)
+
+
+def by_caller(method: F) -> F:
+    """Notes who makes the call, since `wait_for` and `gather` may run it in another task."""
+    return cast(F, update_wrapper(_ByCaller(method), method))
 
 
 class Turn(BaseTurn[R]):
@@ -29,25 +59,25 @@ class Turn(BaseTurn[R]):
     def __init__(self, runner: Runner, recipe: R) -> None:
         super().__init__(recipe)
         self._runner = runner
-        task = self.owner()
-        work = task.get_coro() if isinstance(task, asyncio.Task) else None
-        # `wait_for` and `gather` make a task of the call alone, for a task that goes on.
-        self.for_another = getattr(work, "__qualname__", "") == "Lock.acquire"
 
     @staticmethod
     def caller() -> object:
-        """The present task; outside of one, the thread."""
-        with contextlib.suppress(RuntimeError):
-            if task := asyncio.current_task():
-                return task
-        return threading.current_thread()
+        """The task that made the present call; outside of one, the thread."""
+        task = _running()
+        return _callers.get(task, task)
+
+    @staticmethod
+    def is_delegated() -> bool:
+        """Whether the present call runs in another task than the one that made it."""
+        return _running() in _callers
 
     @property
     def orphaned(self) -> bool:
-        """Whether the task that began it has ended."""
-        task = self.owner()
-        runs = isinstance(task, asyncio.Task) and not task.done()
-        return not (runs or self.in_block or self.for_another)
+        """Whether the task or thread that began it has ended."""
+        owner = self.owner()
+        if isinstance(owner, asyncio.Task):
+            return owner.done()
+        return owner not in threading.enumerate()
 
     async def run(self, plan: Plan[T]) -> T:
         """As `Runner.settle`; any exception abandons the turn."""

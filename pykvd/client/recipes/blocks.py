@@ -23,11 +23,10 @@ class Block:
         self.timeout = None if timeout is None else arguments.seconds("timeout", timeout)
         self._on_lost = arguments.choice("on_lost", on_lost, ("warn", "raise", "ignore"))
 
-    def begin(self, winning: Plan[bool], line: Line) -> Plan[None]:
-        """Raise TimeoutError unless the plan wins."""
-        if not (yield from winning):
-            blocker = yield from line.blocker()
-            raise TimeoutError(f"{self._what} was not free within {self.timeout:g} s: {blocker}")
+    def timed_out(self, line: Line) -> Plan[TimeoutError]:
+        """The error for a block that could not begin."""
+        within = "" if self.timeout is None else f" within {self.timeout:g} s"
+        return TimeoutError(f"{self._what} was not free{within}: {(yield from line.blocker())}")
 
     def lost(self, *, failed: bool) -> None:
         """Report the loss; the exception of a block that has `failed` is not replaced."""

@@ -1,19 +1,33 @@
 """Lets threads or tasks share one lock, election, claim or double barrier.
 
 Each use is a *turn*: a contender of its own, which waits at the servers like any other.
+
+1. A `with` block owns its turn, and ends it in whichever thread or task the block ends.
+2. Any other call means the turn of the thread or task that makes it. A caller that has not
+   competed acts for the holder, and gets a RuntimeError if there are several.
+3. With `thread_local=False` those calls have no owner, and mean the earliest holder.
 """
 
 from __future__ import annotations
 
+import contextlib
+import itertools
 import weakref
-from typing import TYPE_CHECKING, Any, Generic, Protocol, TypeVar
+from contextvars import ContextVar
+from typing import TYPE_CHECKING, Any, Final, Generic, Protocol, TypeVar
 
+from pykvd.client.inputs import arguments
 from pykvd.client.runtime.forking import Owner
+from pykvd.client.runtime.statements import Statement
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Iterator
 
     from pykvd.client.core.steps import Plan
+
+ADVICE: Final = "use `with`, or thread_local=False if any thread or task may act for the holder"
+
+_within: ContextVar[dict[object, Statement] | None] = ContextVar("pykvd_within", default=None)
 
 
 class Recipe(Protocol):
@@ -38,18 +52,24 @@ class BaseTurn(Owner, Generic[R]):
         super().__init__()
         self.recipe = recipe
         self.owner = weakref.ref(self.caller())
+        self.delegated = self.is_delegated()
         self.abandoned = self.in_block = self.waiting = False
-        self.for_another = False
-        """Whether its owner only makes the call for someone else."""
+        self.endings = itertools.count()
+        """Counts the calls that wanted to end it; `next` is atomic."""
 
     @staticmethod
     def caller() -> object:
-        """The present thread or task."""
+        """The thread or task that made the present call."""
         raise NotImplementedError
+
+    @staticmethod
+    def is_delegated() -> bool:
+        """Whether the present call runs in a task of its own, so that its caller may go on."""
+        return False
 
     @property
     def orphaned(self) -> bool:
-        """Whether its owner has ended, and left it to whoever has the object."""
+        """Whether its owner has ended."""
         raise NotImplementedError
 
     @property
@@ -57,33 +77,52 @@ class BaseTurn(Owner, Generic[R]):
         """Whether it waits or holds, in this process."""
         return (self.waiting or self.recipe.acquired) and not (self.abandoned or self.inherited)
 
-    def bind(self, manager: object) -> None:  # noqa: ARG002 - for the blocking client
-        """Note that it belongs to a `with` block."""
-        self.in_block = True
+    def bind(self, statement: Statement) -> None:
+        """Give it to a `with` statement."""
+        self.in_block, statement.turn = True, self
 
 
 U = TypeVar("U", bound=BaseTurn[Any])
 
 
 class Turns(Generic[U]):
-    """The turns of one object. It has no lock, which an interrupt or a fork could leave taken."""
+    """The turns of one object.
 
-    def __init__(self, make: Callable[[], U]) -> None:
+    It has no lock, which an interrupt or a fork could leave taken. It leaves no generator
+    unfinished either: closing one would swallow an interrupt.
+    """
+
+    def __init__(
+        self, make: Callable[[], U], *, thread_local: bool = True, advice: str = ADVICE
+    ) -> None:
         self._make = make
+        self._thread_local = arguments.flag("thread_local", thread_local)
+        self._advice = advice
         self._latest = make()
         self._caller = self._latest.caller
         self._last: weakref.WeakKeyDictionary[object, U] = weakref.WeakKeyDictionary()
         self._entered: dict[U, None] = {}
         """All active turns; those that hold are in the order in which they won."""
-        self._shared = False
-        """Whether two turns have ever overlapped."""
+        self.competed = False
+        """Whether two turns have ever overlapped. Until then the callers count as one."""
 
     def new(self, manager: object = None) -> U:
-        """A turn for the caller, or for its `with` block of `manager`."""
+        """A turn for the caller, or for the `with` statement that is entering `manager`."""
         turn = self._latest = self._last[self._caller()] = self._make()
-        if manager is not None:
-            turn.bind(manager)
+        if statement := self._statement() if manager is None else Statement.entering(manager):
+            turn.bind(statement)
         return turn
+
+    @contextlib.contextmanager
+    def within(self, statement: Statement) -> Iterator[None]:
+        """Calls mean the statement's turn meanwhile, also those of a subclass's method."""
+        before, cell = _within.get(), dict[object, Statement]({self: statement})
+        try:
+            _within.set(cell)
+            yield
+        finally:
+            cell.clear()  # for the tasks and threads that have copied the context
+            _within.set(before)
 
     def entering(self, turn: U, plan: Plan[T]) -> Plan[T]:
         """Wraps the plan by which a turn waits and wins."""
@@ -94,32 +133,84 @@ class Turns(Generic[U]):
                 if not other.active:
                     self._entered.pop(other, None)
                 elif other is not turn:
-                    self._shared = True
+                    self.competed = True
             return (yield from plan)
         finally:
             self._entered[turn] = self._entered.pop(turn, None)
             turn.waiting = False
 
-    def own(self, *, or_orphaned: bool = False) -> U | None:
+    def replace_lost(self) -> None:
+        """For a winner: earlier holders have lost, and stay only for their owners and blocks."""
+        for other in self._holding():
+            if not other.in_block:
+                self._entered.pop(other, None)
+
+    def own(self) -> U | None:
         """The turn by which the caller holds."""
-        caller = self._caller()
-        for turn in self._holding()[::-1]:
-            if turn.owner() is caller or (or_orphaned and turn.orphaned):
-                return turn
-        return None
+        return next(iter(self._own()), None)
+
+    def orphan(self) -> U | None:
+        """A turn that holds, and whose owner has ended."""
+        held = self._holding() if self._thread_local else []
+        return next(iter([turn for turn in held if not turn.in_block and turn.orphaned]), None)
 
     def current(self) -> U:
-        """The turn that the caller means.
+        """The turn that the caller means; raises RuntimeError if that could be one of several."""
+        return self._meant()[0]
 
-        One that does not compete acts for the holder. Of two holders the first has lost, and is the
-        safe guess: its condition fails, and its release frees nothing.
-        """
-        if turn := self.own():
-            return turn
-        turn = next(iter(self._holding()), self._latest)
-        if self._shared and not turn.for_another:
-            return self._last.get(self._caller(), turn)
+    def ending(self) -> U:
+        """Like `current`, for a call that ends the turn: two such calls at once get two turns."""
+        meant = self._meant()
+        if meant[0].waiting and meant[0].owner() is not self._caller():
+            self._require_one([turn for turn in self._entered.copy() if turn.active])
+        for turn in meant:
+            if not next(turn.endings):
+                return turn
+        return meant[0]
+
+    def leaving(self, statement: Statement | None) -> U:
+        """The turn that the end of a `with` statement ends."""
+        if statement is None or statement.turn is None:  # `__exit__` was called by hand
+            return self.ending()
+        turn: U = statement.turn
+        statement.turn = None
+        if not turn.active:  # the block may have released it, and acquired again
+            for later in self._holding():
+                if later.owner() is turn.owner() and not later.in_block:
+                    return later
         return turn
+
+    def hint(self) -> str:
+        """For the error of a caller that holds nothing: what to do if it meant another's turn."""
+        return f" by this caller, but by another; {self._advice}" if self._holding() else ""
+
+    def _meant(self) -> list[U]:
+        """The turns that the caller may mean, the first one first."""
+        if (statement := self._statement()) and statement.turn:
+            return [statement.turn]
+        if own := self._own():
+            return own
+        if self._thread_local and self.competed and (last := self._last.get(self._caller())):
+            return [last]
+        holding = self._holding()
+        if self._thread_local:
+            self._require_one(holding)
+        else:  # a block ends its own turn
+            holding.sort(key=lambda turn: turn.in_block)
+        return holding or [self._latest]
+
+    def _require_one(self, turns: list[U]) -> None:
+        if len(turns) > 1:
+            raise RuntimeError(
+                f"this caller has no turn, and {len(turns)} others have one; {self._advice}"
+            )
+
+    def _own(self) -> list[U]:
+        caller, held = self._caller(), self._holding()[::-1]
+        return [t for t in held if t.owner() is caller and (self._thread_local or t.in_block)]
 
     def _holding(self) -> list[U]:
         return [turn for turn in self._entered.copy() if turn.active and not turn.waiting]
+
+    def _statement(self) -> Statement | None:
+        return (_within.get() or {}).get(self)

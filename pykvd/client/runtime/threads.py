@@ -8,19 +8,24 @@ watch stream.
 from __future__ import annotations
 
 import _thread
+import contextvars
 import os
 import sys
 import threading
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Generic, TypeVar
+
+from pykvd.common import clocks
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+T = TypeVar("T")
+
 WAKE = 0.25
 """Seconds that a caller sleeps at most: an exception from another thread does not wake it."""
 SPARE = 0.02
-"""Seconds that a thread of `run_aside` waits for more work, so that a loop of locks starts few."""
+"""Seconds that a job's thread waits for more work, so that a loop of locks starts few."""
 
 _real_threads: set[int] = set()
 _spares: list[_Spare] = []
@@ -54,38 +59,81 @@ def make_thread(work: Callable[[], None], name: str = "pykvd-client") -> threadi
     return threading.Thread(target=work if _is_patched() else run, name=name, daemon=True)
 
 
-def run_aside(
-    work: Callable[[], None], seconds: float | None = None, then: Callable[[], None] = lambda: None
-) -> None:
-    """Run `work` in another thread, where no signal's handler raises, and wait at most `seconds`.
+class Job(Generic[T]):
+    """Work in another thread, where no signal's handler raises, with the starter's context.
 
-    Unlike `Thread.start` and `Event.wait`, this may be interrupted anywhere. `then` follows in that
-    thread, and is not waited for.
+    Unlike `Thread.start` and `Event.wait`, its methods may be interrupted anywhere.
     """
-    done = _thread.allocate_lock()
-    done.acquire()
-    is_real = not _is_patched()
 
-    def run() -> None:
-        ident = threading.get_ident()
-        if is_real:
-            _real_threads.add(threading.get_native_id())
+    def __init__(self, work: Callable[[], T], then: Callable[[], object] = lambda: None) -> None:
+        """`then` follows in the same thread, and is not waited for."""
+        self._work, self._then = work, then
+        self._results: list[T] = []
+        self._failures: list[BaseException] | None = None
+        """None unless a caller waits; Python then reports an exception, as for any thread."""
+        self._ident: int | None = None
+        self._done = _thread.allocate_lock()
+        self._done.acquire()
+
+    def start(self) -> bool:
+        """False if no thread can start, as when Python exits."""
+        run = partial(contextvars.copy_context().run, self._run)
+        return _start(run) if _is_patched() else _start_or_reuse(partial(_as_real, run))
+
+    def run(self, deadline: float | None = None, undo: Callable[[], None] = lambda: None) -> T:
+        """Start it, and return its result.
+
+        If the caller is interrupted, or gets TimeoutError at the deadline, the work goes on and
+        the caller calls `undo`.
+        """
+        self._failures = failures = list[BaseException]()
         try:
-            try:
-                work()
-            finally:
-                done.release()
-            then()
-        finally:
-            if is_real:
-                _real_threads.discard(threading.get_native_id())
-                vars(threading).get("_active", {}).pop(ident, None)  # logging lists it for ever
+            if not self.start():
+                self._call()  # a lock must be released also at the exit
+            elif not self.wait(deadline):
+                raise TimeoutError  # noqa: TRY301
+            if self._results:
+                return self._results.pop()
+        except BaseException:
+            undo()
+            raise
+        raise failures.pop()
 
-    if _start_or_reuse(run) if is_real else _start(run):
-        while not done.acquire(timeout=seconds or WAKE) and seconds is None:
-            pass
-    else:
-        work()  # a lock must be released also at the exit, or without a thread to spare
+    def wait(self, deadline: float | None) -> bool:
+        """Whether it has ended by the deadline. Its own thread does not wait for it."""
+        left = WAKE
+        while left > 0 and self._ident != threading.get_ident():
+            left = WAKE if deadline is None else max(deadline - clocks.monotonic(), 0)
+            if self._done.acquire(timeout=min(left, WAKE)):
+                self._done.release()
+                return True
+        return False
+
+    def _run(self) -> None:
+        self._ident = threading.get_ident()
+        try:
+            self._call()
+        finally:
+            self._done.release()
+            self._then()
+
+    def _call(self) -> None:
+        try:
+            self._results.append(self._work())
+        except BaseException as failure:
+            if self._failures is None:
+                raise
+            self._failures.append(failure)
+
+
+def _as_real(run: Callable[[], None]) -> None:
+    ident = threading.get_ident()
+    _real_threads.add(threading.get_native_id())
+    try:
+        run()
+    finally:
+        _real_threads.discard(threading.get_native_id())
+        vars(threading).get("_active", {}).pop(ident, None)  # logging lists it for ever
 
 
 class _Spare:

@@ -9,8 +9,9 @@ from typing import TYPE_CHECKING, Self
 
 from pykvd.client.errors import LeaseNotFound
 from pykvd.client.runtime.forking import Owner
+from pykvd.client.runtime.statements import Statement, with_statement
 from pykvd.client.services import leases
-from pykvd.client.sync.turn import Turn, watched_exit
+from pykvd.client.sync.turn import Turn
 
 if TYPE_CHECKING:
     from pykvd.client.core.engine import Engine
@@ -99,12 +100,12 @@ class Lease:
     def __enter__(self) -> Self:
         self._owner.check("lease")
         self._block = Turn(self._runner, _Block(self, self._engine))
-        self._block.bind(self)
+        self._block.bind(Statement.entering(self))
         self.keep_alive()
         return self
 
-    @watched_exit
-    def __exit__(self, *_: object) -> None:
+    @with_statement
+    def __exit__(self, *_: object, _statement: Statement | None = None) -> None:
         if self._runner.closed:
             self.let_go()
         if not self.inherited:

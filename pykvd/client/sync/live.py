@@ -9,7 +9,8 @@ from typing import TYPE_CHECKING, Protocol, Self, TypeVar
 from pykvd.client.inputs import arguments
 from pykvd.client.recipes.mirror import MirrorView
 from pykvd.client.recipes.registration import Registrar
-from pykvd.client.sync.turn import Turn, watched_exit
+from pykvd.client.runtime.statements import Statement, with_statement
+from pykvd.client.sync.turn import Turn
 
 if TYPE_CHECKING:
     from pykvd.client.core.steps import Plan
@@ -103,9 +104,9 @@ class Registration:
             self._turn.run(self._registrar.abandon())
 
     def __enter__(self) -> Self:
-        self._turn.bind(self)
+        self._turn.bind(Statement.entering(self))
         return self
 
-    @watched_exit
-    def __exit__(self, *_: object) -> None:
+    @with_statement
+    def __exit__(self, *_: object, _statement: Statement | None = None) -> None:
         self.close()

@@ -12,7 +12,8 @@ from typing import TYPE_CHECKING
 from pykvd.client.inputs import arguments
 from pykvd.client.recipes import claim, queue
 from pykvd.client.recipes.turns import Turns
-from pykvd.client.sync.turn import Turn, watched_exit
+from pykvd.client.runtime.statements import Statement, with_statement
+from pykvd.client.sync.turn import Turn
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -52,9 +53,9 @@ class Claim:
         turn = self._turns.new(self)
         return turn.run(self._turns.entering(turn, turn.recipe.begin(deadline)))
 
-    @watched_exit
-    def __exit__(self, kind: object, *_: object) -> None:
-        turn = self._turns.current()
+    @with_statement
+    def __exit__(self, kind: object, *_: object, _statement: Statement | None = None) -> None:
+        turn = self._turns.leaving(_statement)
         if not turn.inherited:
             turn.run(turn.recipe.end(done=kind is None))
 

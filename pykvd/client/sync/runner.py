@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import threading
 from collections import deque
+from functools import partial
 from typing import TYPE_CHECKING, Final, TypeVar, cast
 
 from pykvd.client.core.steps import (
@@ -20,7 +21,7 @@ from pykvd.client.core.steps import (
 )
 from pykvd.client.errors import ClientClosed, EtcdError
 from pykvd.client.runtime.forking import Owner, PerProcess
-from pykvd.client.runtime.threads import in_greenlet, make_thread
+from pykvd.client.runtime.threads import Job, in_greenlet
 from pykvd.client.services.cancellation import CLOSE_TIMEOUT
 from pykvd.client.transport import CallError, Stream
 from pykvd.common import clocks
@@ -60,8 +61,8 @@ class Runner(PerProcess):
         self._detached: deque[Plan[None]] = deque()
         """The plans that wait for a thread."""
         self._helpers = 0
-        self._spawned: dict[threading.Thread, Callable[[], None]] = {}
-        """The threads of plans that run until they are stopped, each with its stop function."""
+        self._spawned: dict[Job[None], Callable[[], None]] = {}
+        """The jobs of plans that run until they are stopped, each with its stop function."""
 
     @property
     def closed(self) -> bool:
@@ -113,18 +114,12 @@ class Runner(PerProcess):
 
     def spawn(self, plan: Plan[None], stop: Callable[[], None]) -> None:
         """Run a plan in a thread of its own; `close` calls `stop` to end it."""
-
-        def work() -> None:
-            try:
-                with contextlib.suppress(EtcdError):
-                    self._drive(plan)
-            finally:
-                self._spawned.pop(thread)
-
         self.check()
-        thread = make_thread(work)
-        self._spawned[thread] = stop
-        thread.start()
+        job = Job(partial(self._ignore, plan), lambda: self._spawned.pop(job, None))
+        self._spawned[job] = stop
+        if not job.start():
+            del self._spawned[job]
+            raise RuntimeError("can't start new thread")
 
     def close(self, wake: Callable[[], None]) -> None:
         """End all calls; `wake` ends the waits of plans that may have something to undo."""
@@ -141,9 +136,8 @@ class Runner(PerProcess):
         for transport in transports:
             transport.close()
         self._wait_settled()
-        for thread in spawned.keys() - {threading.current_thread()}:
-            with contextlib.suppress(RuntimeError):  # it is just being started
-                thread.join(CLOSE_TIMEOUT)
+        for job in spawned:
+            job.wait(clocks.monotonic() + CLOSE_TIMEOUT)
 
     def _do(self, step: Step) -> object:
         if isinstance(step, Send):
@@ -162,40 +156,23 @@ class Runner(PerProcess):
         if isinstance(step, Finish):
             if step.deadline is None:
                 return self._drive(step.plan)
-            return self._finish(step.plan, step.deadline)
+            self._unsettled.add(step.plan)  # now, since the caller may leave before the job begins
+            return Job(partial(self.settle_late, step.plan)).run(step.deadline)
         if isinstance(step, Detach):
-            (self._start_expendable if step.expendable else self._detach)(step.plan)
+            if not step.expendable:
+                self._detach(step.plan)
+            elif not self._closed:
+                Job(partial(self._ignore, step.plan)).start()
             return None
         assert isinstance(step, Pause)
         if self._ended.wait(step.seconds):
             raise ClientClosed
         return None
 
-    def _finish(self, plan: Plan[T], deadline: float) -> T:
-        """Run a plan in a thread, which can continue without the caller."""
-        from concurrent.futures import Future  # noqa: PLC0415 - it imports logging
-
-        done: Future[T] = Future()
-
-        def work() -> None:
-            try:
-                done.set_result(self._drive(plan))
-            except BaseException as failure:  # noqa: BLE001 - it is for the caller
-                done.set_exception(failure)
-            finally:
-                self._unsettled.discard(done)
-
-        self._unsettled.add(done)
-        make_thread(work).start()
-        return done.result(max(0.0, deadline - clocks.monotonic()))
-
-    def _start_expendable(self, plan: Plan[None]) -> None:
-        def work() -> None:
-            with contextlib.suppress(EtcdError, TimeoutError):
-                self.run(plan)
-
-        with contextlib.suppress(RuntimeError):  # no thread can start, as when Python exits
-            make_thread(work).start()
+    def _ignore(self, plan: Plan[None]) -> None:
+        """Run a plan whose result no caller waits for."""
+        with contextlib.suppress(EtcdError, TimeoutError):
+            self._drive(plan)
 
     def _detach(self, plan: Plan[None]) -> None:
         with self._lock:
@@ -203,7 +180,9 @@ class Runner(PerProcess):
             if self._helpers == HELPERS:
                 return
             self._helpers += 1
-        make_thread(self._help).start()
+        if not Job(self._help).start():
+            with self._lock:
+                self._helpers -= 1  # the plan waits for the next helper
 
     def _help(self) -> None:
         """Run detached plans until there is none."""
@@ -213,8 +192,7 @@ class Runner(PerProcess):
                     self._helpers -= 1
                     return
                 plan = self._detached.popleft()
-            with contextlib.suppress(EtcdError, TimeoutError):
-                self._drive(plan)
+            self._ignore(plan)
 
     def _wait_settled(self) -> None:
         limit = clocks.monotonic() + CLOSE_TIMEOUT

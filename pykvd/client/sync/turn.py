@@ -14,19 +14,16 @@ from typing import TYPE_CHECKING, Any, TypeVar, cast
 from pykvd.client.core.steps import Await, Pause, Receive
 from pykvd.client.errors import EtcdError
 from pykvd.client.recipes.turns import BaseTurn, R
-from pykvd.client.runtime.threads import run_aside
+from pykvd.client.runtime.threads import Job
 from pykvd.client.services.cancellation import GRACE
-from pykvd.client.sync.exits import if_exit_is_cut, watched_exit
 from pykvd.client.sync.runner import POLL
+from pykvd.common import clocks
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
-
     from pykvd.client.core.steps import Plan, Step
     from pykvd.client.recipes.holding import Hold
+    from pykvd.client.runtime.statements import Statement
     from pykvd.client.sync.runner import Runner
-
-__all__ = ["Turn", "watched_exit"]
 
 T = TypeVar("T")
 
@@ -54,40 +51,33 @@ class Turn(BaseTurn[R]):
     @property
     def orphaned(self) -> bool:
         """Whether the thread that began it has ended."""
-        return not self.in_block and self.owner() not in threading.enumerate()
+        return self.owner() not in threading.enumerate()
 
-    def bind(self, manager: object) -> None:
-        """End the turn with the `with` statement that is entering `manager`."""
-        super().bind(manager)
-        self._guard = if_exit_is_cut(manager, self.abandon)
+    def bind(self, statement: Statement) -> None:
+        """End the turn with the statement, even if an interrupt cuts its `__exit__` short."""
+        super().bind(statement)
+        self._guard = statement.at_end(self.abandon)
 
     def run(self, plan: Plan[T]) -> T:
         """As `Runner.settle`; an interrupt abandons the turn."""
-        results: list[T] = []
-        failures: list[BaseException] = []
+        left: list[bool] = []
 
-        def work() -> None:
+        def work() -> T:
             self._steps[plan] = None
             try:
-                if not left:  # else the undoing may be over already
-                    results.append(self._runner.settle(self._while_wanted(plan, lambda: left)))
-            except BaseException as failure:  # noqa: BLE001 - it is for the caller
-                failures.append(failure)
+                if left:  # the undoing may be over already
+                    raise _Abandoned
+                return self._runner.settle(self._while_wanted(plan, left))
             finally:
                 if not self.recipe.acquired:
                     self._guard = None
                 del self._steps[plan]
 
-        left = False
-        try:
-            run_aside(work, then=self._watch)
-            if results:
-                return results[0]
-        except BaseException:
-            left = True
+        def undo() -> None:
+            left.append(True)
             self.abandon()
-            raise
-        raise failures.pop()
+
+        return Job(work, self._watch).run(undo=undo)
 
     def watch(self, hold: Hold[Any]) -> None:
         """For a plan: watch a key after its end, in its thread. Raises ClientClosed."""
@@ -104,7 +94,8 @@ class Turn(BaseTurn[R]):
         """Give up what it holds or waits for: at once if servers answer, else in the background."""
         if not (self.inherited or sys.is_finalizing()):
             self.abandoned = True
-            run_aside(self._undo, GRACE)
+            with contextlib.suppress(TimeoutError):
+                Job(self._undo).run(clocks.monotonic() + GRACE)
 
     def _undo(self) -> None:
         self._guard = None
@@ -121,13 +112,13 @@ class Turn(BaseTurn[R]):
             yield Pause(POLL)
         yield from self.recipe.abandon()
 
-    def _while_wanted(self, plan: Plan[T], has_left: Callable[[], bool]) -> Plan[T]:
+    def _while_wanted(self, plan: Plan[T], left: list[bool]) -> Plan[T]:
         """Calls are completed, so that their outcome is known and can be undone."""
         try:
             step = next(plan)
             while True:
                 self._steps[plan] = step
-                if has_left() and isinstance(step, Receive | Await | Pause):
+                if left and isinstance(step, Receive | Await | Pause):
                     step = plan.throw(_Abandoned())
                     continue
                 try:

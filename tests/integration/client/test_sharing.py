@@ -1,12 +1,16 @@
 """One recipe object that threads or tasks share."""
 
 import asyncio
+import inspect
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, suppress
+from contextvars import ContextVar
 
 import pytest
 
-from pykvd.client import AsyncClient, Client
-from tests.harness import PYKVD
+from pykvd.client import AsyncClient, Client, LeaseLost
+from pykvd.client.wire.grpcio import GrpcioTransport
+from tests.harness import PYKVD, wait_until
 
 
 @pytest.fixture(scope="module")
@@ -100,3 +104,238 @@ def test_each_thread_has_its_claim_and_its_place_at_the_barrier(client, name):
     with ThreadPoolExecutor(3) as pool:
         assert sorted(pool.map(work, "abc")) == [b"a", b"b", b"c"]
     assert client.count(name, prefix=True) == 0
+
+
+RECIPES = {
+    "lock": ("acquire", "release", "locked"),
+    "election": ("campaign", "resign", "leading"),
+}
+WRAPPERS = {
+    "wait_for": lambda call: asyncio.wait_for(call, 20),
+    "create_task": asyncio.create_task,
+    "shield": asyncio.shield,  # noqa: TID251 - as programs do
+    "gather": asyncio.gather,
+}
+
+
+def calls(shared, recipe):
+    win, end, holds = RECIPES[recipe]
+    return getattr(shared, win), getattr(shared, end), lambda: getattr(shared, holds)
+
+
+@pytest.mark.parametrize("wrapper", [*WRAPPERS, "helper task"])
+@pytest.mark.parametrize("recipe", RECIPES)
+async def test_a_call_belongs_to_the_task_that_makes_it(server, name, recipe, wrapper):
+    async def helper(call):
+        return await call()
+
+    def run(call):
+        return WRAPPERS[wrapper](call()) if local else asyncio.create_task(helper(call))
+
+    async def contenders(count):
+        while await client.count(name, prefix=True) != count:  # noqa: ASYNC110 - the server's
+            await asyncio.sleep(0.005)
+
+    async def later():
+        await run(win)
+        order.append("second")
+        assert holds()
+        await run(end)
+
+    order, local = [], wrapper in WRAPPERS
+    async with AsyncClient(server.endpoint) as client, asyncio.timeout(20):
+        win, end, holds = calls(getattr(client, recipe)(name, thread_local=local), recipe)
+        assert inspect.iscoroutinefunction(win)
+        await run(win)
+        second = asyncio.create_task(later())
+        await contenders(2)
+        order.append("first")
+        await run(end)
+        await second
+        await contenders(0)
+    assert order == ["first", "second"]
+
+
+async def test_a_holder_may_start_a_task_that_waits_for_its_lock(server, name):
+    async with AsyncClient(server.endpoint) as client:
+        lock = client.lock(name)
+        await lock.acquire()
+        with pytest.raises(RuntimeError, match="held already"):
+            await lock.acquire()
+        assert not await asyncio.create_task(lock.acquire(timeout=0.01))
+        await lock.release()
+        assert await client.count(name, prefix=True) == 0
+
+
+def in_a_thread(call, *args, **kwargs):
+    with ThreadPoolExecutor(1) as pool:
+        return pool.submit(call, *args, **kwargs).result()
+
+
+def test_the_turn_of_a_thread_that_has_ended_is_not_taken_in_silence(client, name):
+    lock, election = client.lock(f"{name}lock"), client.election(f"{name}election")
+    in_a_thread(lock.acquire)
+    with pytest.raises(RuntimeError, match=r"held already.*thread_local=False"):
+        lock.acquire()
+    in_a_thread(election.campaign, "first")
+    with pytest.warns(RuntimeWarning, match="thread_local=False"):
+        assert election.campaign("second")
+    assert election.leader().value == b"second"
+    election.resign()
+
+    election.campaign()
+    with ThreadPoolExecutor(1) as pool:
+        pool.submit(election.campaign, "waiter")
+        wait_until(lambda: client.count(f"{name}election/", prefix=True) == 2, "the waiter")
+        election.resign()
+    with pytest.raises(RuntimeError, match=r"several compete.*thread_local=False"):
+        election.campaign("third")
+    assert election.leader().value == b"waiter"
+
+
+@pytest.mark.parametrize("thread_local", [True, False])
+def test_an_election_that_is_won_again_in_a_pool_leads(client, name, thread_local):
+    election = client.election(name, thread_local=thread_local)
+    with ThreadPoolExecutor(1) as one, ThreadPoolExecutor(1) as two:
+        assert one.submit(election.campaign).result()
+        client.delete(election.key)
+        assert two.submit(election.campaign, timeout=20).result()
+        assert election.leading
+        assert client.txn().when(election.held()).commit()
+        if thread_local:
+            assert not client.txn().when(one.submit(election.held).result()).commit()
+        election.resign()
+    assert client.count(name, prefix=True) == 0
+
+
+@pytest.mark.parametrize("recipe", RECIPES)
+def test_any_thread_of_a_pool_acts_for_the_holder_if_asked(client, name, recipe):
+    win, end, holds = calls(getattr(client, recipe)(name, thread_local=False), recipe)
+    with ThreadPoolExecutor(1) as one, ThreadPoolExecutor(1) as two:
+        assert one.submit(win).result()
+        for thread in (one, two):
+            assert not thread.submit(win, timeout=0.01).result()
+        assert two.submit(holds).result()
+        two.submit(end).result()
+    assert client.count(name, prefix=True) == 0
+
+
+def test_a_pool_leaves_a_barrier_once_for_each_entry(client, name):
+    barrier = client.double_barrier(name, 3, thread_local=False)
+    for call in (barrier.enter, barrier.leave):
+        with ThreadPoolExecutor(3) as pool:
+            list(pool.map(call, [20] * 3))
+    assert client.count(name, prefix=True) == 0
+
+
+def test_an_unclear_caller_is_told_what_to_do(client, name):
+    lock = client.lock(name)
+    with ThreadPoolExecutor(1) as one, ThreadPoolExecutor(1) as two:
+        one.submit(lock.acquire).result()
+        assert not two.submit(lock.acquire, blocking=False).result()
+        with pytest.raises(RuntimeError, match=r"not held.*thread_local=False"):
+            two.submit(lock.release).result()
+        client.delete(lock.key)
+        two.submit(lock.acquire).result()
+        for call in (lock.release, lock.held):
+            with pytest.raises(RuntimeError, match=r"2 others.*thread_local=False"):
+                call()
+        assert two.submit(lambda: lock.locked).result()
+
+
+def test_a_bystander_withdraws_none_of_several_candidates(client, name):
+    election = client.election(name)
+    with ThreadPoolExecutor(2) as pool, client.election(name):
+        for _ in range(2):
+            pool.submit(lambda: election.campaign(timeout=20) and election.resign())
+        wait_until(lambda: client.count(name, prefix=True) == 3, "the candidates")
+        with pytest.raises(RuntimeError, match="2 others"):
+            election.resign()
+
+
+def by_statement(manager):
+    with manager as entered:
+        yield entered
+
+
+def by_stack(manager):
+    with ExitStack() as stack:
+        yield stack.enter_context(manager)
+
+
+@pytest.mark.parametrize("block", [by_statement, by_stack])
+def test_blocks_that_end_in_each_others_threads_end_their_own_turns(client, name, block):
+    queue, lock = client.queue(f"{name}jobs"), client.lock(f"{name}lock", on_lost="raise")
+    claim = queue.claim(timeout=20)
+    queue.put("good")
+    queue.put("bad")
+    with ThreadPoolExecutor(1) as one, ThreadPoolExecutor(1) as two:
+        good, bad = block(claim), block(claim)
+        assert [one.submit(next, good).result(), two.submit(next, bad).result()] == [
+            b"good",
+            b"bad",
+        ]
+        two.submit(next, good, None).result()
+        assert one.submit(bad.throw, ValueError()).exception()
+        assert queue.get(timeout=20) == b"bad"
+
+        lost, holder = block(lock), block(lock)
+        client.delete(one.submit(next, lost).result().key)
+        two.submit(next, holder).result()
+        assert isinstance(two.submit(next, lost, None).exception(), LeaseLost)
+        assert client.count(f"{name}lock/", prefix=True) == 1
+        one.submit(next, holder, None).result()
+    assert client.count(name, prefix=True) == 0
+
+
+@pytest.mark.parametrize("recipe", RECIPES)
+def test_a_block_may_let_go_and_win_again(client, name, recipe):
+    with getattr(client, recipe)(name, on_lost="raise") as shared:
+        win, end, _ = calls(shared, recipe)
+        end()
+        assert win()
+    assert client.count(name, prefix=True) == 0
+
+
+BLOCKS = {
+    "acquire": lambda client, name: client.lock(name),
+    "campaign": lambda client, name: client.election(name),
+    "enter": lambda client, name: client.double_barrier(name, 1),
+}
+
+
+@pytest.mark.parametrize("fails", [False, True])
+@pytest.mark.parametrize("method", BLOCKS)
+def test_a_block_calls_an_overridden_method(client, name, method, fails):
+    manager, seen = BLOCKS[method](client, name), []
+    original = getattr(manager, method)
+
+    def override(*args, **kwargs):
+        seen.append(original(*args, **kwargs))
+        if fails:
+            raise ZeroDivisionError
+        return seen[0]
+
+    setattr(manager, method, override)
+    with suppress(ZeroDivisionError), manager:
+        assert client.count(name, prefix=True)
+    assert len(seen) == 1
+    wait_until(lambda: not client.count(name, prefix=True), "the release")
+
+
+def test_a_transport_sees_the_context_of_the_caller(server, name):
+    trace, seen = ContextVar("trace"), []
+
+    class Tracing(GrpcioTransport):
+        def unary(self, path, *args):
+            seen.append(trace.get(None))
+            return super().unary(path, *args)
+
+    with Client(server.endpoint, transport=Tracing) as client:
+        trace.set("mine")
+        for make in BLOCKS.values():
+            with make(client, name):
+                pass
+        client.queue(name).put("")
+        client.queue(name).get(timeout=20)
+    assert set(seen) == {"mine"}
