@@ -29,7 +29,7 @@ def main() -> NoReturn:
 
         sys.exit(f"Error: {needs_package(error)}")
     from pykvctl.terminal.interrupts import end_after_signals  # noqa: PLC0415
-    from pykvctl.terminal.streams import standard_streams  # noqa: PLC0415
+    from pykvctl.terminal.streams import NO_READER, standard_streams  # noqa: PLC0415
 
     streams = standard_streams()
     end_after_signals()
@@ -39,8 +39,10 @@ def main() -> NoReturn:
     try:
         code = run(sys.argv[1:], streams, environ)
     except BrokenPipeError:
+        code = NO_READER
         # The signal was ignored until now, so that a server closing a connection cannot kill us.
-        signal.signal(signal.SIGPIPE, signal.SIG_DFL)
-        signal.raise_signal(signal.SIGPIPE)
+        if hasattr(signal, "SIGPIPE"):
+            signal.signal(signal.SIGPIPE, signal.SIG_DFL)
+            signal.raise_signal(signal.SIGPIPE)
     # Everything is written and closed; shutting down the interpreter would cost another 20 ms.
     os._exit(code)

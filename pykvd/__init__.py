@@ -93,7 +93,7 @@ def _load(name: str) -> object:
                 f"pykvd.{name} is not part of pykvd-client: install pykvd in its place",
                 name=_HOMES[name],
             )
-        value = getattr(import_module(_HOMES[name]), name)
+        value = import_module("pykvd.common.lazy").load(_HOMES[name], name)
     else:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
     globals()[name] = value

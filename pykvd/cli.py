@@ -19,6 +19,7 @@ from pykvd.common.interpreter import GC_THRESHOLDS
 from pykvd.common.logs import STREAMS, get_logger, open_log
 from pykvd.common.optional import remedy
 from pykvd.common.oserrors import opening, reason
+from pykvd.common.platforms import require_unix
 from pykvd.common.version import API_VERSION, VERSION, build
 from pykvd.config import (
     Config,
@@ -106,6 +107,7 @@ def run(arguments: Sequence[str]) -> int:
 def _start(given: dict[str, object], **fixed: Any) -> int:
     if given.get("version"):
         return _print(version_text())
+    require_unix("pykvd's server")
     with open_log(background=True):
         source = click.get_current_context().get_parameter_source("config")
         if source is click.ParameterSource.COMMANDLINE:

@@ -18,6 +18,7 @@ from pykvd.common import durable, methods
 from pykvd.common.flags.values import STRING
 from pykvd.common.gotext.quoting import quote
 from pykvd.common.oserrors import opening
+from pykvd.common.platforms import require_unix
 from pykvd.pb import auth_pb2 as authpb
 from pykvd.pb import rpc_pb2 as rpc
 
@@ -78,6 +79,8 @@ def app(session: Session, args: list[str], replace: str | None) -> None:
         session.warn("auth is off, so the user may do everything until `pykvctl auth init`")
 
     admin = _admin_folder(session)
+    if admin:
+        require_unix("issuing a certificate")
     file = None if admin else Path(f"{name}.password").absolute()
     users = _users(session)
     if name not in users:

@@ -1,6 +1,5 @@
 """init: writes the files of a cluster, and later renews and adds to them."""
 
-import fcntl
 import os
 import shlex
 from collections.abc import Iterator
@@ -16,6 +15,7 @@ from pykvctl.session import Session
 from pykvctl.terminal.prompt import read_password
 from pykvd.common.flags.values import BOOL, INT, STRING
 from pykvd.common.oserrors import opening
+from pykvd.common.platforms import require_unix
 
 if TYPE_CHECKING:
     from pykvctl.provisioning.authority import Authority
@@ -60,6 +60,7 @@ def init(
     refresh: bool,
 ) -> None:
     """Do one of the jobs, and print the next steps."""
+    require_unix("pykvctl init")
     jobs = [add, user_cert is not None, renew, rotate_ca, drop_old_ca, refresh]
     is_new = not any(jobs)
     if sum(jobs) > 1:
@@ -128,6 +129,8 @@ def no_folder(directory: str) -> CommandError:
 @contextmanager
 def locked(directory: str) -> Iterator[None]:
     """Lock a cluster's folder; raises CommandError if another command has locked it."""
+    import fcntl  # noqa: PLC0415 - the help is also shown on Windows
+
     with ExitStack() as stack:
         stack.callback(os.close, lock := os.open(directory, os.O_RDONLY))
         try:
@@ -142,6 +145,7 @@ def locked(directory: str) -> Iterator[None]:
 @contextmanager
 def cluster_folder(session: Session, path: Path, days: int = DAYS) -> Iterator["ClusterFolder"]:
     """The folder of a cluster; in the block, errors of the system name their file."""
+    require_unix("a cluster's folder")
     from pykvctl.provisioning.folder import ClusterFolder  # noqa: PLC0415  # slow to import
 
     try:

@@ -1,7 +1,6 @@
 """make-mirror: keep a copy of a cluster's keys in another cluster."""
 
 import os
-import signal
 import sys
 import threading
 from typing import TYPE_CHECKING
@@ -10,6 +9,7 @@ from pykvctl.errors import BadArgumentsError
 from pykvctl.options.command import command, flag
 from pykvctl.options.global_flags import GlobalFlags
 from pykvctl.session import Session
+from pykvctl.terminal.streams import NO_READER
 from pykvd.common.flags.values import BOOL, INT, STRING, UINT
 
 if TYPE_CHECKING:
@@ -88,7 +88,7 @@ def _report(session: Session, mirror: "Mirror") -> None:
             session.streams.line(str(mirror.written))
         except BrokenPipeError:
             # The usual handling of signals can only be set up in the main thread.
-            os._exit(128 + signal.SIGPIPE)
+            os._exit(NO_READER)
         except OSError:
             pass  # Failing to print the counts (a full disk) must not stop the mirror.
         _report(session, mirror)

@@ -139,7 +139,7 @@ def revoke_permission(session: Session, args: list[str], prefix: bool, from_key:
 
     request = rpc.AuthRoleRevokePermissionRequest(role=name, key=key, range_end=range_end)
     answer = client.unary(ROLE_REVOKE_PERMISSION, request, session.full_timeout_s)
-    what = _what(args[1], os.fsdecode(range_end))
+    what = _what(args[1], range_end.decode(errors="surrogateescape"))
     session.printer.auth_change(f"Permission of {what} is revoked from role {name}", answer)
 
 

@@ -30,6 +30,7 @@ from pykvd.common import durable
 from pykvd.common.flags.values import BOOL, INT, STRING
 from pykvd.common.gotext.quoting import quote
 from pykvd.common.oserrors import reason
+from pykvd.common.platforms import WINDOWS
 
 _V2_FLAGS = {"--snap", "-snap", "--hidden", "-c"}
 
@@ -107,7 +108,8 @@ def _output(session: Session, name: str) -> Iterator[BinaryIO]:
         with durable.atomic_write(path, 0o600) as new:
             yield new
             with suppress(FileNotFoundError):
-                os.fchmod(new.fileno(), stat.S_IMODE(path.stat().st_mode))
+                if not WINDOWS:  # its files have no such modes
+                    os.fchmod(new.fileno(), stat.S_IMODE(path.stat().st_mode))
 
 
 @contextmanager

@@ -1,6 +1,7 @@
 """txn: a transaction read from standard input."""
 
 import os
+import sys
 from collections.abc import Callable
 from typing import BinaryIO, NoReturn, TypeVar
 
@@ -75,10 +76,14 @@ def _refuse_end(session: Session, part: str) -> NoReturn:
 
 def _available(stdin: BinaryIO) -> bytes:
     """The rest of the input, without waiting for a writer that keeps its pipe open."""
-    if stdin.seekable():
-        return stdin.read()
     if stdin.isatty():
         return b""
+    if sys.platform == "win32":
+        from pykvctl.terminal.windows import available  # noqa: PLC0415
+
+        return available(stdin)
+    if stdin.seekable():
+        return stdin.read()
     blocking = os.get_blocking(stdin.fileno())
     os.set_blocking(stdin.fileno(), False)
     try:

@@ -8,12 +8,14 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 from statistics import pstdev
 
-import uvloop
-
 from pykvctl.connection.client import Client
 from pykvctl.errors import RequestError
 from pykvd.client import AsyncClient, EtcdError
+from pykvd.common.platforms import WINDOWS
 from pykvd.common.status import Code
+
+if not WINDOWS:
+    import uvloop
 
 REQUEST_TIMEOUT_S = 30.0
 # Clients that share a connection.
@@ -94,7 +96,7 @@ class Load:
         clients = [client.asynchronous() for _ in range(-(-self.clients // SHARING))]
         with (
             ThreadPoolExecutor(1) as thread,
-            asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner,
+            asyncio.Runner(loop_factory=None if WINDOWS else uvloop.new_event_loop) as runner,
         ):
             running = thread.submit(runner.run, self._put_all(clients, pace, results))
 

@@ -12,6 +12,7 @@ from pykvctl.tasks.clusters import call, revision_of
 from pykvctl.tasks.destinations import FILL, FilledDestination, PlainDestination
 from pykvctl.tasks.replication import Destination, Replicator, Tell
 from pykvd.client import AsyncClient, errors
+from pykvd.common.platforms import WINDOWS
 from pykvd.common.status import Code
 from pykvd.pb.migration_pb2 import FillRequest
 
@@ -69,8 +70,12 @@ class Migration:
             elif time.monotonic() > first + SAME_SIGNAL_S:
                 work.cancel()
 
+        loop = asyncio.get_running_loop()
         for number in (signal.SIGINT, signal.SIGTERM):
-            asyncio.get_running_loop().add_signal_handler(number, interrupt)
+            if WINDOWS:
+                signal.signal(number, lambda *_: loop.call_soon_threadsafe(interrupt))
+            else:
+                loop.add_signal_handler(number, interrupt)
         with suppress(asyncio.CancelledError):
             await work
         return stop.is_set()

@@ -3,6 +3,7 @@
 import os
 import signal
 import subprocess
+import sys
 import threading
 import time
 from collections.abc import Mapping
@@ -47,6 +48,12 @@ def _wait(process: "subprocess.Popen[bytes]", stop: threading.Event | None) -> i
 
 def _terminate(process: "subprocess.Popen[bytes]") -> None:
     """End the whole tree. A process group of its own would take the command off the terminal."""
+    if sys.platform == "win32":
+        from pykvctl.terminal.windows import end_tree  # noqa: PLC0415
+
+        end_tree(process.pid)
+        process.kill()
+        return
     family = _family([process.pid])
     _signal(family, signal.SIGTERM)
     deadline = time.monotonic() + GRACE_S

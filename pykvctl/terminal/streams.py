@@ -4,11 +4,17 @@ Keys and values are bytes and need not be UTF-8, so nothing here is text. Each `
 the process may be ended by a signal at any time, and a reader of a pipe wants events at once.
 """
 
+import errno
 import os
 import sys
 import threading
 from collections import deque
 from typing import BinaryIO, TextIO, cast
+
+from pykvd.common.platforms import WINDOWS
+
+#: The exit status that a shell shows after SIGPIPE.
+NO_READER = 128 + 13
 
 
 class Streams:
@@ -25,8 +31,13 @@ class Streams:
     def write(self, data: bytes) -> None:
         """Write to standard output."""
         with self._lock:
-            self.stdout.write(data)
-            self.stdout.flush()
+            try:
+                self.stdout.write(data)
+                self.stdout.flush()
+            except OSError as error:
+                if WINDOWS and error.errno == errno.EINVAL:  # its word for a pipe without a reader
+                    raise BrokenPipeError from None
+                raise
 
     def line(self, text: str) -> None:
         """Write a line to standard output."""

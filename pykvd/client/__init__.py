@@ -228,17 +228,16 @@ _HOMES = {
 
 def _load(name: str) -> object:
     """Import a name when it is first used: most programs need only a few."""
-    from importlib import import_module  # noqa: PLC0415 - as cheap as can be
+    from pykvd.common.lazy import load  # noqa: PLC0415 - as cheap as can be
 
     module, _, attribute = _HOMES.get(name, name).partition(":")
     try:
-        found: object = import_module(f"{__name__}.{module}")
+        found = load(f"{__name__}.{module}", attribute or name if name in _HOMES else "")
     except ModuleNotFoundError as error:
         if error.name != f"{__name__}.{name}":
             raise
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}") from None
-    if name in _HOMES:
-        found = globals()[name] = getattr(found, attribute or name)
+    globals()[name] = found
     return found
 
 

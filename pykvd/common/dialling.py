@@ -9,9 +9,12 @@ from math import inf
 from typing import Any
 
 from pykvd.common.forks import close_in_forks
+from pykvd.common.platforms import WINDOWS
 from pykvd.common.racing import Race, connect_tcp
 from pykvd.common.resolving import LOOKUP_S, Name, forward
 from pykvd.common.unix_sockets import connect_unix, short_path
+
+_LOOK_S = 0.005
 
 
 async def resolve(name: Name, limit_s: float = LOOKUP_S) -> list[str]:
@@ -76,6 +79,9 @@ async def _race(race: Race) -> socket.socket:
     with closing(race):
         while (sock := race.step()) is None:
             writable = asyncio.Event()
+            if WINDOWS:  # its default loop cannot watch a socket
+                await _wait(writable, min(race.pause, _LOOK_S))
+                continue
             try:
                 for number in race.pending:
                     loop.add_writer(number, writable.set)

@@ -9,6 +9,7 @@ import errno
 import os
 import re
 import shutil
+import socket
 import time
 from binascii import crc32
 from collections.abc import Iterator
@@ -16,6 +17,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import BinaryIO
 
+from pykvd.common.platforms import WINDOWS
 from pykvd.common.system import sync_path
 
 #: Errors of file systems that cannot sync a directory, such as some shared folders.
@@ -31,7 +33,7 @@ def sync(path: Path | str) -> None:
     try:
         sync_path(path)
     except OSError as error:
-        if error.errno == errno.EACCES and error.filename:
+        if error.errno == errno.EACCES and error.filename and not WINDOWS:
             os.sync()  # what may be written but not read cannot be opened for a sync
         elif error.errno not in _UNSUPPORTED or not os.path.isdir(path):
             raise
@@ -90,13 +92,15 @@ def sweep(directory: Path) -> None:
 
 def _machine() -> str:
     """Equal for processes that see the same process IDs, unlike two hosts or containers."""
-    name = os.uname().nodename
+    name = socket.gethostname()
     with suppress(OSError), open("/proc/sys/kernel/random/boot_id") as boot:
         name += boot.read() + os.readlink("/proc/self/ns/pid")
     return f"{crc32(os.fsencode(name)):08x}"
 
 
 def _has_ended(pid: int) -> bool:
+    if WINDOWS:  # signal 0 is Ctrl-C there
+        return False
     try:
         os.kill(pid, 0)
     except OSError as error:

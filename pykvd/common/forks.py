@@ -7,6 +7,8 @@ import os
 from typing import Any
 from weakref import WeakSet
 
+from pykvd.common.platforms import after_fork
+
 _holders: WeakSet[Any] = WeakSet()
 
 
@@ -31,4 +33,4 @@ def _close_inherited() -> None:
                 os.dup2(null.fileno(), number, inheritable=False)
 
 
-os.register_at_fork(after_in_child=_close_inherited)
+after_fork(_close_inherited)

@@ -7,13 +7,12 @@ neither: uvloop lacks it, and it looks the name up itself.
 from __future__ import annotations
 
 import errno
-import os
-import select
 import socket
 from contextlib import closing
 from itertools import chain, zip_longest
 
 from pykvd.common import clocks
+from pykvd.common.platforms import POLLOUT, new_poll, socket_error
 from pykvd.common.resolving import forward
 from pykvd.common.tcp import set_tcp_options
 
@@ -52,9 +51,9 @@ class Race:
 
     def step(self, wait_s: float = 0.0) -> socket.socket | None:
         """The connected, non-blocking socket if there is one. Raises OSError with all reasons."""
-        poll = select.poll()
+        poll = new_poll()
         for number in self.pending:
-            poll.register(number, select.POLLOUT)
+            poll.register(number, POLLOUT)
         for number, _ in poll.poll(wait_s * 1000) if self.pending else ():
             sock, address = self.pending.pop(number)
             code = sock.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
@@ -63,7 +62,7 @@ class Race:
                 set_tcp_options(sock)
                 return sock
             sock.close()
-            self._failed(address, OSError(code, os.strerror(code)))
+            self._failed(address, socket_error(code))
         now = clocks.monotonic()
         if self.pending and now >= self._deadline:
             raise self._error()
@@ -92,7 +91,7 @@ class Race:
         if code not in {0, errno.EINPROGRESS, errno.EWOULDBLOCK}:
             del self.pending[sock.fileno()]
             sock.close()
-            raise OSError(code, os.strerror(code))
+            raise socket_error(code)
 
     def _failed(self, address: str, error: OSError) -> None:
         self._errors[address] = error

@@ -7,7 +7,6 @@ Blocking clients import this module, so it does without asyncio.
 from __future__ import annotations
 
 import _thread
-import os
 import re
 import socket
 from contextlib import contextmanager, suppress
@@ -15,6 +14,7 @@ from functools import lru_cache
 from typing import TYPE_CHECKING
 
 from pykvd.common import clocks
+from pykvd.common.platforms import after_fork
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -153,5 +153,5 @@ def _host_names(address: str) -> list[str]:
 
 
 # A child has none of the threads that it would wait for.
-os.register_at_fork(after_in_child=forward.cache_clear)
-os.register_at_fork(after_in_child=reverse.cache_clear)
+after_fork(forward.cache_clear)
+after_fork(reverse.cache_clear)

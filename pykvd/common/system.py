@@ -1,11 +1,15 @@
 """Differences between Linux and macOS, and a check that the machine fits the file layout."""
 
 import errno
-import fcntl
 import os
 import struct
 import sys
 from contextlib import suppress
+
+from pykvd.common.platforms import WINDOWS
+
+if not WINDOWS:
+    import fcntl
 
 #: Errors of file systems that have no F_FULLFSYNC, such as SMB.
 _UNSUPPORTED = {errno.ENOTSUP, errno.EINVAL, errno.ENOTTY}
@@ -28,7 +32,7 @@ def check_machine() -> None:
 def sync_file(descriptor: int) -> None:
     """Make a file or a directory durable. Raises OSError."""
     # On macOS fsync(2) leaves the data in the drive's cache.
-    if full := getattr(fcntl, "F_FULLFSYNC", 0):
+    if not WINDOWS and (full := getattr(fcntl, "F_FULLFSYNC", 0)):
         try:
             fcntl.fcntl(descriptor, full)
         except OSError as error:
@@ -41,7 +45,9 @@ def sync_file(descriptor: int) -> None:
 
 def sync_path(path: os.PathLike[str] | str) -> None:
     """As `sync_file`, by name."""
-    descriptor = os.open(path, os.O_RDONLY)
+    if WINDOWS and os.path.isdir(path):
+        return  # Windows opens no directory, and syncs only what is open for writing
+    descriptor = os.open(path, os.O_RDWR if WINDOWS else os.O_RDONLY)
     try:
         sync_file(descriptor)
     finally:

@@ -19,7 +19,7 @@ _OPTIONS = {
 
 def set_tcp_options(sock: socket.socket | None) -> None:
     """Turn Nagle's algorithm off, and keep-alive on, so that no firewall forgets the connection."""
-    if sock is None or sock.family == socket.AF_UNIX:
+    if sock is None or sock.family not in {socket.AF_INET, socket.AF_INET6}:
         return
     with suppress(OSError):  # macOS refuses options after a reset
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)

@@ -5,6 +5,8 @@ import socket
 from collections.abc import Iterator
 from contextlib import contextmanager
 
+from pykvd.common.platforms import WINDOWS
+
 #: The longest address on macOS; Linux takes four bytes more.
 MAX_ADDRESS_BYTES = 103
 
@@ -12,6 +14,8 @@ MAX_ADDRESS_BYTES = 103
 @contextmanager
 def short_path(path: str) -> Iterator[str]:
     """Another name of `path` to bind or connect to within the block. Raises OSError."""
+    if WINDOWS:
+        raise OSError("Python has no unix sockets on Windows: give a host and a port")
     directory, name = os.path.split(path)
     if len(os.fsencode(path)) <= MAX_ADDRESS_BYTES or not os.path.isdir(directory):
         yield path
@@ -31,12 +35,12 @@ def short_path(path: str) -> Iterator[str]:
 
 def connect_unix(path: str, timeout_s: float) -> socket.socket:
     """A connected socket with that timeout. Raises OSError."""
-    sock = socket.socket(socket.AF_UNIX)
-    try:
-        sock.settimeout(timeout_s)
-        with short_path(path) as address:
+    with short_path(path) as address:
+        sock = socket.socket(socket.AF_UNIX)
+        try:
+            sock.settimeout(timeout_s)
             sock.connect(address)
-    except BaseException:
-        sock.close()
-        raise
+        except BaseException:
+            sock.close()
+            raise
     return sock

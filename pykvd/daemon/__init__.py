@@ -11,3 +11,7 @@ docs/adr/0017-a-daemon-for-a-directory.md has the design. Read in this order:
 - For rarer cases: `joining`, `preloading`, `legacy`.
 - `holdings` lists the locks of a process, and `reaper` frees them when it has ended.
 """
+
+from pykvd.common.platforms import require_unix
+
+require_unix("pykvd.open")

@@ -4,3 +4,7 @@
 cluster is full). `grpc` answers for the cluster and combines equal requests of many clients (`pykvd
 grpc-proxy start`). `commands` has their flags.
 """
+
+from pykvd.common.platforms import require_unix
+
+require_unix("pykvd's proxy")

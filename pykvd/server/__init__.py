@@ -6,3 +6,7 @@
 work. `settings`, `embedding` and `loop_transport` are for embedded servers, and `unattended` for
 that of `pykvd.open`.
 """
+
+from pykvd.common.platforms import require_unix
+
+require_unix("pykvd's server")

@@ -68,6 +68,7 @@ def pykvd_server(request: pytest.FixtureRequest) -> Iterator[BackgroundServer]:
     `endpoint` is its `host:port`, `client()` a client without a socket; it has the methods `stop`,
     `start`, `restart` and `kill`.
     """
+    _require_unix()
     from pykvd import serve  # noqa: PLC0415 - a run without servers need not import one
 
     with _home(request) as home, serve(_config(request), data_dir=home, port=0) as server:
@@ -81,6 +82,7 @@ def pykvd_cluster(request: pytest.FixtureRequest) -> Iterator[BackgroundCluster]
     Its members have `kill`, `pause`, `resume` and `restart`; `partition` and `heal` cut and restore
     the links between them; `leader()` waits for a leader.
     """
+    _require_unix()
     from pykvd import serve_cluster  # noqa: PLC0415
     from pykvd.embedded.cluster import quick  # noqa: PLC0415
 
@@ -96,6 +98,15 @@ def etcd_client(pykvd_server: BackgroundServer) -> Iterator[Client]:
 
     with Client(pykvd_server.endpoint) as client:
         yield client
+
+
+def _require_unix() -> None:
+    from pykvd.common.platforms import require_unix  # noqa: PLC0415
+
+    try:
+        require_unix("pykvd's server, and so this fixture,")
+    except ImportError as error:
+        raise pytest.fail.Exception(str(error), pytrace=False) from None
 
 
 def _marked(request: pytest.FixtureRequest) -> dict[str, Any]:

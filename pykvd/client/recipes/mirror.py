@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import contextlib
 import inspect
-import os
 import threading
 import weakref
 from collections.abc import Callable, Mapping
@@ -27,6 +26,7 @@ from pykvd.client.services.paging import FIRST_PAGE
 from pykvd.client.services.watching import Watcher
 from pykvd.client.txn import Draft, get
 from pykvd.client.values import RangeResult
+from pykvd.common.platforms import after_fork
 
 if TYPE_CHECKING:
     from collections.abc import ItemsView, Iterator, ValuesView
@@ -340,7 +340,7 @@ def _follow_in_child() -> None:
         replica.forked()
 
 
-os.register_at_fork(after_in_child=_follow_in_child)
+after_fork(_follow_in_child)
 
 
 class MirrorView(Mapping[str, V]):

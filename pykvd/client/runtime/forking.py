@@ -8,6 +8,8 @@ from __future__ import annotations
 import os
 import threading
 
+from pykvd.common.platforms import after_fork
+
 _lock = threading.RLock()
 
 
@@ -16,7 +18,7 @@ def _renew_lock() -> None:
     _lock = threading.RLock()
 
 
-os.register_at_fork(after_in_child=_renew_lock)
+after_fork(_renew_lock)
 
 
 class Owner:

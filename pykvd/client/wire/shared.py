@@ -11,7 +11,6 @@ read first, so that a server that went away is noticed before a request is sent 
 from __future__ import annotations
 
 import contextlib
-import select
 import socket
 import threading
 from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
@@ -25,6 +24,7 @@ from pykvd.client.wire.limits import (
     SILENT,
 )
 from pykvd.common import clocks
+from pykvd.common.platforms import POLLIN, POLLOUT, new_poll
 from pykvd.common.status import Code
 from pykvd.net.transport.client_call import Call, no_listener, timeout_text
 from pykvd.net.transport.client_connection import ClientConnection
@@ -113,9 +113,9 @@ class Connection:
         self._interrupt, self._interrupted = socket.socketpair()
         self._interrupt.setblocking(False)
         self._interrupted.setblocking(False)
-        self._poll = select.poll()
-        self._poll.register(self._interrupted, select.POLLIN)
-        self._poll.register(sock, select.POLLIN)
+        self._poll = new_poll()
+        self._poll.register(self._interrupted.fileno(), POLLIN)
+        self._poll.register(sock.fileno(), POLLIN)
         sock.setblocking(False)
 
     @property
@@ -298,7 +298,7 @@ class Connection:
             with contextlib.suppress(BlockingIOError):
                 self._interrupted.recv(64)
         ready = events.get(self._sock.fileno(), 0)
-        data = self._receive() if ready & ~select.POLLOUT else None
+        data = self._receive() if ready & ~POLLOUT else None
         with self._lock:
             if data is not None:
                 self._received(data)
@@ -360,8 +360,8 @@ class Connection:
             self._unsent = b""
         if bool(self._unsent) != self._polling_out:
             self._polling_out = not self._polling_out
-            events = select.POLLIN | select.POLLOUT if self._polling_out else select.POLLIN
-            self._poll.modify(self._sock, events)
+            events = POLLIN | POLLOUT if self._polling_out else POLLIN
+            self._poll.modify(self._sock.fileno(), events)
             self._wake_leader()
 
     def _wake_leader(self) -> None:

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from pykvd.common import clocks
 from pykvd.common.logs import ROOT, Event
+from pykvd.common.platforms import after_fork
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -33,7 +34,7 @@ DROPPED = "log lines were dropped: the output did not take them"
 
 _AUDIT = f"{ROOT}.audit"
 _open: list[BackgroundHandler] = []
-os.register_at_fork(after_in_child=_open.clear)
+after_fork(_open.clear)
 
 
 def dropped_lines() -> int:

@@ -64,11 +64,11 @@ _HOMES = {
 
 
 def _load(name: str) -> object:
-    from importlib import import_module  # noqa: PLC0415 - as cheap as can be
+    from pykvd.common.lazy import load  # noqa: PLC0415 - as cheap as can be
 
     if name not in _HOMES:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    value: object = getattr(import_module(_HOMES[name]), name)
+    value = load(_HOMES[name], name)
     globals()[name] = value
     return value
 
