@@ -34,7 +34,7 @@ COMPILED_LONG := $(if $(filter compiled,$(BUILD)),$(COMPILED_PYTEST))
 LONG := -p tests.harness.long -n 3 --dist worksteal --hypothesis-profile=long --timeout 1800
 
 .PHONY: help run cluster test integration interop long lint format check protos twins conformance bench crash sim sim-many fuzz soak audit \
-	hosts full-size released lowest dist compiled docs clean
+	recipes recipes-many hosts full-size released lowest dist compiled docs clean
 
 help:
 	@echo "make run          one node on $(CLIENT_URL), data in ./$(DATA_DIR)"
@@ -57,6 +57,8 @@ help:
 	@echo "make crash        kill and restart a node ROUNDS times and look for lost writes"
 	@echo "make sim          show the simulated cluster of SEED, line by line"
 	@echo "make sim-many     run N seeds of the simulation, from FIRST on, on all cores"
+	@echo "make recipes      show the run of SEED in the model of the client's recipes, line by line"
+	@echo "make recipes-many run N seeds of that model, from FIRST on, on all cores"
 	@echo "make fuzz         fuzz each of our parsers, or TARGETS, for FUZZ_SECONDS"
 	@echo "make soak         use a server for long, ROUNDS of each kind, and fail when it keeps growing"
 	@echo "make audit        look for known vulnerabilities in the pinned packages"
@@ -148,6 +150,12 @@ sim: $(VENV)/.dev
 
 sim-many: $(VENV)/.dev
 	$(BIN)/python -m tests.simulation --first $(FIRST) --many $(N)
+
+recipes: $(VENV)/.test
+	$(BIN)/python -m tests.unit.client.simulated --seed $(SEED) $(FLAGS)
+
+recipes-many: $(VENV)/.test
+	$(BIN)/python -m tests.unit.client.simulated --first $(FIRST) --many $(N) $(FLAGS)
 
 fuzz: $(VENV)/.dev
 	$(INSTALL) atheris==3.0.0

@@ -1,6 +1,7 @@
-"""A cluster that loses, delays and repeats messages, for clients in virtual time.
+"""One model of all recipes, with both clients and the real server, on virtual time.
 
-`store` is what the API says that a request does; `network` carries the calls of an `AsyncClient` to
-it, with faults drawn from a seed; `world` runs coroutines in virtual time and cancels them. Equal
-seeds give equal runs.
+`plan` is what a seed draws, `model` carries it out, `storm` makes the faults, and `recipes` has
+what workers do and are promised. `actors` makes their calls in each way of use. Below that,
+`world` joins `member` (the server), `history` (what it did), `network`, `transports` and `threads`.
+Equal seeds give equal runs: `make recipes SEED=n` shows one line by line.
 """

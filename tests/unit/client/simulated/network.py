@@ -1,22 +1,18 @@
-"""Calls between a client and the simulated cluster, and what can happen to them on the way."""
+"""Calls between clients and the simulated server, and what can happen to them on the way.
 
-from __future__ import annotations
+An endpoint is `member:number`. All members lead to one server, and the number tells the clients
+apart. Everything here runs in events of the scheduler, and reports through callbacks.
+"""
 
-import asyncio
 from collections import deque
-from typing import TYPE_CHECKING, Any, NamedTuple
+from functools import partial
+from typing import NamedTuple
 
 from pykvd.client.transport import CallError
-from pykvd.common import methods
-from pykvd.common.status import Code
-from pykvd.pb import rpc_pb2 as rpc
-from tests.unit.client.simulated.store import Store, within
+from pykvd.common.status import Code, RpcError
 
-if TYPE_CHECKING:
-    import random
-    from collections.abc import Callable
-
-    from tests.simulation.simulator.loop import Scheduler
+KEEPALIVE = 15.0
+"""Seconds after which a transport gives up a connection that has fallen silent."""
 
 
 class Faults(NamedTuple):
@@ -38,46 +34,62 @@ class Faults(NamedTuple):
     """The longest way of a message that meets no fault."""
 
 
+def _lost():
+    return CallError(Code.UNAVAILABLE, "the connection was lost")
+
+
+def _refused():
+    return CallError(Code.UNAVAILABLE, "connection refused", sent=False)
+
+
+def _seen(answer):
+    return CallError(answer.code, answer.message) if isinstance(answer, RpcError) else answer
+
+
+def number_of(endpoint):
+    """The client that an endpoint belongs to."""
+    return int(endpoint.rpartition(":")[2])
+
+
 class Network:
-    """All members with the state that they share, and the state of each connection."""
+    """The state of all connections."""
 
-    def __init__(self, scheduler: Scheduler, rng: random.Random, *, identifies: bool) -> None:
-        self._scheduler = scheduler
-        self._rng = rng
-        self.store = Store(lambda: scheduler.now, identifies=identifies)
+    def __init__(self, scheduler, rng, member):
+        self._scheduler, self._rng, self.member = scheduler, rng, member
+        self.after = scheduler.after
         self.faults = Faults()
-        self.frozen: set[str] = set()
-        """Members that take everything and answer nothing."""
-        self._held: dict[str, list[Callable[[], None]]] = {}
-        self.log: list[str] = []
-        """What happened, for a run that failed."""
+        self.frozen = set()
+        """Endpoints that take everything and answer nothing."""
+        self.cut_off = set()
+        """Clients whose messages all vanish."""
+        self.spared = None
+        """A client whose messages meet no `faults`."""
+        self.troubles = []
+        """When a message of a client has met a fault: time and client."""
+        self.log = []
+        self._held = {}
+        self._at_server = {}
+        """For each call and stream that the server has, what breaks it."""
+        member.ended = self._break_all
 
-    def thaw(self, endpoint: str) -> None:
-        """Let a frozen member go on: it carries out all that it was sent."""
-        self.frozen.discard(endpoint)
-        for work in self._held.pop(endpoint, []):
-            work()
+    def note(self, text):
+        """Keep a line for the replay."""
+        self.log.append(f"{self._scheduler.now:9.4f} {text}")
 
-    def delay(self) -> float:
+    def note_trouble(self, endpoint):
+        self.troubles.append((self._scheduler.now, number_of(endpoint)))
+
+    # Chance
+
+    def delay(self):
         """How long a message takes."""
         return self._rng.uniform(0, self.faults.latency)
 
-    def after(self, seconds: float, work: Callable[[], None]) -> None:
-        """Do something later, whatever becomes of the client."""
-        self._scheduler.after(seconds, work)
+    def lateness(self):
+        """How late a late message is."""
+        return self._rng.uniform(0, self.faults.latest)
 
-    def at_member(self, endpoint: str, work: Callable[[], None]) -> None:
-        """Do something as soon as a member is not frozen."""
-        if endpoint in self.frozen:
-            self._held.setdefault(endpoint, []).append(work)
-        else:
-            work()
-
-    def note(self, text: str) -> None:
-        """Keep a line for the log."""
-        self.log.append(f"{self._scheduler.now:9.4f} {text}")
-
-    def fate(self) -> str:
+    def fate(self):
         """Draw what happens to the next message."""
         draw = self._rng.random()
         for name in ("refused", "answer_lost", "request_lost", "late", "silent"):
@@ -86,223 +98,176 @@ class Network:
                 return name
         return ""
 
-    def lateness(self) -> float:
-        """How late a late message is."""
-        return self._rng.uniform(0, self.faults.latest)
+    def fate_at(self, endpoint):
+        """As `fate`, for a server that may be down and a client that may be cut off."""
+        if number_of(endpoint) in self.cut_off:
+            fate = "dropped"
+        elif not self.member.calls:
+            fate = "refused"
+        else:
+            fate = "" if number_of(endpoint) == self.spared else self.fate()
+        if fate or endpoint in self.frozen:
+            self.note_trouble(endpoint)
+        return fate
 
+    # Members
 
-class SimulatedTransport:
-    """An `AsyncTransport` to one member."""
+    def thaw(self, endpoint):
+        """Let a frozen member go on: it carries out all that it was sent."""
+        self.frozen.discard(endpoint)
+        for work in self._held.pop(endpoint, []):
+            self.after(0.0, work)
 
-    def __init__(self, network: Network, endpoint: str, loop: Any) -> None:
-        self._network = network
-        self._endpoint = endpoint
-        self._loop = loop
-        self._closed = False
-        self._waiting: set[asyncio.Future[Any]] = set()
-        self._streams: set[SimulatedStream] = set()
+    def at_member(self, endpoint, work):
+        """Do something as soon as a member is not frozen."""
+        if endpoint in self.frozen:
+            self.note_trouble(endpoint)
+            self._held.setdefault(endpoint, []).append(work)
+        else:
+            work()
 
-    async def unary(self, path: str, request: bytes, deadline: float, metadata: object) -> bytes:
-        """See `AsyncTransport.unary`."""
-        del metadata
-        if self._closed:
-            raise CallError(Code.CANCELLED, "closed", sent=False)
-        network, reply = self._network, self._loop.create_future()
-        fate = network.fate()
-        name = path.rpartition("/")[2]
-        network.note(f"{name} to {self._endpoint} {fate}")
+    def _break_all(self):
+        for lose in list(self._at_server.values()):
+            lose()
+
+    # Calls
+
+    def unary(self, endpoint, path, request, metadata, done):
+        """Start a call; `done` gets bytes or a CallError, perhaps never."""
+        fate, name = self.fate_at(endpoint), f"{path.rpartition('/')[2]} to {endpoint}"
+        self.note(f"    {name} {fate}")
         if fate == "refused":
-            raise CallError(Code.UNAVAILABLE, "connection refused", sent=False)
+            raise _refused()
 
-        def apply() -> None:
-            try:
-                answer: object = network.store.call(path, request)
-            except CallError as failure:
-                answer = failure
-            network.note(f"{name} applied {fate} -> {network.store.revision}")
-            if not fate and not self._closed:
-                network.after(network.delay(), lambda: self._answer(reply, answer))
+        def lose():
+            self.note_trouble(endpoint)
+            answered(_lost())
 
-        if fate != "request_lost":
-            late = network.lateness() if fate in {"late", "silent"} else network.delay()
-            network.after(late, lambda: network.at_member(self._endpoint, apply))
+        def answered(answer):
+            self._at_server.pop(done, None)
+            outcome = answer if isinstance(answer, RpcError) else self.member.history.revision
+            self.note(f"    {name} {fate or 'arrived'}: {outcome}")
+            if number_of(endpoint) in self.cut_off:
+                self.note_trouble(endpoint)
+            elif not fate:
+                self.after(self.delay(), partial(done, _seen(answer)))
+
+        def arrive():
+            if self.member.calls:
+                self._at_server[done] = lose
+                self.member.call(path, request, metadata, answered)
+            else:
+                lose()
+
+        if fate not in {"request_lost", "dropped"}:
+            late = self.lateness() if fate in {"late", "silent"} else self.delay()
+            self.after(late, lambda: self.at_member(endpoint, arrive))
         if fate in {"answer_lost", "request_lost", "late"}:
-            lost = CallError(Code.UNAVAILABLE, "the connection was lost")
-            network.after(2 * network.faults.latency, lambda: self._answer(reply, lost))
-        self._waiting.add(reply)
-        timer = self._loop.call_at(deadline, self._answer, reply, _late())
-        try:
-            result: bytes = await reply
-            return result
-        finally:
-            timer.cancel()
-            self._waiting.discard(reply)
+            self.after(2 * self.faults.latency, partial(done, _lost()))
 
-    def _answer(self, reply: asyncio.Future[Any], answer: object) -> None:
-        def settle() -> None:
-            if not reply.done():
-                if isinstance(answer, BaseException):
-                    reply.set_exception(answer)
-                else:
-                    reply.set_result(answer)
-
-        self._loop.call_soon(settle)
-
-    async def stream(self, path: str, deadline: float, metadata: object) -> SimulatedStream:
-        """See `AsyncTransport.stream`."""
-        del metadata
-        if self._closed:
-            raise CallError(Code.CANCELLED, "closed", sent=False)
-        await asyncio.sleep(self._network.delay())
-        if self._network.fate() == "refused":
-            raise CallError(Code.UNAVAILABLE, "connection refused", sent=False)
-        del deadline
-        kind = KeepAliveStream if path == methods.LEASE_KEEP_ALIVE.path else WatchStream
-        stream = kind(self._network, self._endpoint, self._loop)
-        self._streams.add(stream)
-        return stream
-
-    async def close(self) -> None:
-        """See `AsyncTransport.close`."""
-        self._closed = True
-        for reply in list(self._waiting):
-            self._answer(reply, CallError(Code.CANCELLED, "closed"))
-        for stream in self._streams:
-            stream.close()
+    def stream(self, endpoint, path, metadata, changed):
+        """Open a stream; `changed` is called whenever its client may have something to receive."""
+        if self.fate_at(endpoint) in {"refused", "dropped"}:
+            raise _refused()
+        return Stream(self, endpoint, path, metadata, changed)
 
 
-def _late() -> CallError:
-    return CallError(Code.DEADLINE_EXCEEDED, "context deadline exceeded")
+class Stream:
+    """Both directions of a stream, each in order; a fault of any message breaks it."""
 
+    def __init__(self, network, endpoint, path, metadata, changed):
+        self._network, self._endpoint, self._changed = network, endpoint, changed
+        self._name = f"{path.rpartition('/')[2]} at {endpoint}"
+        self._ready = deque()
+        self._ways = {"up": deque(), "down": deque()}
+        self._interrupted = self._broken = False
+        self._served = None
+        self._carry("up", partial(self._open, path, dict(metadata)))
 
-class SimulatedStream:
-    """An `AsyncStream`; the kinds say what a member does with a message."""
+    def _carry(self, way, work):
+        messages, network = self._ways[way], self._network
+        messages.append(work)
 
-    def __init__(self, network: Network, endpoint: str, loop: Any) -> None:
-        self._network = network
-        self._endpoint = endpoint
-        self._loop = loop
-        self._ready: deque[bytes | CallError] = deque()
-        self._wakes = asyncio.Event()
-        self._interrupted = False
-        self.over = False
+        def arrive():
+            messages.popleft()()  # the oldest, so that none overtakes another
 
-    def send(self, message: bytes, *, last: bool = False) -> None:
-        """See `AsyncStream.send`."""
-        del last
-        network = self._network
-        if network.fate():
-            lost = CallError(Code.UNAVAILABLE, "the connection was lost")
-            network.after(2 * network.faults.latency, lambda: self.put(lost))
-            return
+        network.after(network.delay(), partial(network.at_member, self._endpoint, arrive))
 
-        def arrive() -> None:
-            if not self.over:
-                self.handle(message)
+    # At the server
 
-        network.after(network.delay(), lambda: network.at_member(self._endpoint, arrive))
+    def _open(self, path, metadata):
+        member = self._network.member
+        if not member.calls:
+            self._break()
+        elif not self._broken:
+            self._network._at_server[self] = self._end_with_server
+            member.loop.run(partial(self._serve, member.calls, path, metadata))
 
-    def handle(self, message: bytes) -> None:
-        """Do what the client asks."""
-        raise NotImplementedError
+    def _serve(self, calls, path, metadata):
+        self._served = calls.stream(path, metadata, self._deliver)
 
-    def put(self, message: bytes | CallError) -> None:
-        """Hand something to the client."""
+    def _request(self, message, last):
+        if self._served:
+            self._network.member.loop.run(partial(self._served.request, message, last=last))
 
-        def hand_over() -> None:
-            self._ready.append(message)
-            self._wakes.set()
+    def _deliver(self, event):
+        if not (self._broken or self._meets_fault()):
+            self._carry("down", partial(self._receive, _seen(event)))
 
-        self._loop.call_soon(hand_over)
+    def _leave_server(self):
+        if self._network._at_server.pop(self, None):
+            self._network.member.loop.run(self._served.cancel)
+        self._served = None
 
-    async def receive(self, deadline: float | None = None) -> bytes | None:
-        """See `AsyncStream.receive`."""
-        while not self._ready and not self._interrupted:
-            self._wakes.clear()
-            left = None if deadline is None else max(0.0, deadline - self._loop.time())
-            async with asyncio.timeout(left):
-                await self._wakes.wait()
+    def _end_with_server(self):
+        self._leave_server()
+        self._carry("down", partial(self._receive, _lost()))
+
+    # Faults
+
+    def _meets_fault(self):
+        if fate := self._network.fate_at(self._endpoint):
+            self._break(KEEPALIVE if fate == "dropped" else 0.0)
+        return bool(fate)
+
+    def _break(self, unnoticed=0.0):
+        network, self._broken = self._network, True
+        network.note(f"    {self._name} breaks")
+        network.after(0.0, self._leave_server)
+        network.after(unnoticed + 2 * network.faults.latency, self._notice)
+
+    def _notice(self):
+        self._network.note_trouble(self._endpoint)
+        self._receive(_lost())
+
+    # At the client
+
+    def _receive(self, event):
+        self._ready.append(event)
+        self._changed()
+
+    def send(self, message, *, last=False):
+        if not (self._broken or self._meets_fault()):
+            self._carry("up", partial(self._request, message, last))
+
+    @property
+    def is_ready(self):
+        return bool(self._ready or self._interrupted)
+
+    def take(self):
+        """What `receive` returns or raises, once its wait is over."""
         if not self._ready:
             self._interrupted = False
-            raise TimeoutError("interrupted")
-        message = self._ready[0]
-        if isinstance(message, CallError):
-            self.over = True
-            raise CallError(message.code, message.message, sent=message.sent)
-        self._ready.popleft()
-        return message
+            raise TimeoutError
+        if isinstance(event := self._ready[0], CallError):
+            raise CallError(event.code, event.message, sent=event.sent)
+        return event and self._ready.popleft()
 
-    def interrupt(self) -> None:
-        """See `AsyncStream.interrupt`."""
+    def interrupt(self):
         self._interrupted = True
-        self._wakes.set()
+        self._changed()
 
-    def close(self) -> None:
-        """See `AsyncStream.close`."""
-        if not self.over:
-            self.over = True
-            self._ready.append(CallError(Code.CANCELLED, "closed"))
-            self._wakes.set()
-
-
-class KeepAliveStream(SimulatedStream):
-    """Renews leases."""
-
-    def handle(self, message: bytes) -> None:
-        """Answer with the time to live."""
-        number = rpc.LeaseKeepAliveRequest.FromString(message).ID
-        ttl = self._network.store.renew(number)
-        answer = rpc.LeaseKeepAliveResponse(ID=number, TTL=ttl).SerializeToString()
-        self._network.after(self._network.delay(), lambda: self.put(answer))
-
-
-class WatchStream(SimulatedStream):
-    """Tells about changes, each after the way that it takes."""
-
-    def __init__(self, network: Network, endpoint: str, loop: Any) -> None:
-        super().__init__(network, endpoint, loop)
-        self._watches: dict[int, tuple[rpc.WatchCreateRequest, int]] = {}
-        """What is watched, and the length of the history that was looked at."""
-        self._made = 0
-        network.store.changed.append(self._tell)
-
-    def handle(self, message: bytes) -> None:
-        """Start or end a watch."""
-        request = rpc.WatchRequest.FromString(message)
-        if request.HasField("cancel_request"):
-            self._watches.pop(request.cancel_request.watch_id, None)
-            return
-        create, store = request.create_request, self._network.store
-        number, self._made = self._made, self._made + 1
-        self._watches[number] = create, 0 if create.start_revision else len(store.history)
-        created = rpc.WatchResponse(watch_id=number, created=True)
-        created.header.revision = store.revision
-        self._send(created)
-        self._tell()
-
-    def _tell(self) -> None:
-        if self.over:
-            self._network.store.changed.remove(self._tell)
-            return
-        self._network.at_member(self._endpoint, self._look)
-
-    def _look(self) -> None:
-        store = self._network.store
-        for number, (create, seen) in list(self._watches.items()):
-            events = [
-                event
-                for event in store.history[seen:]
-                if within(event.kv.key, create.key, create.range_end)
-                and event.kv.mod_revision >= create.start_revision
-                and event.type not in create.filters
-            ]
-            self._watches[number] = create, len(store.history)
-            if events:
-                answer = rpc.WatchResponse(watch_id=number, events=events)
-                answer.header.revision = store.revision
-                self._send(answer)
-
-    def _send(self, response: rpc.WatchResponse) -> None:
-        # In order: all on the way take equally long.
-        data = response.SerializeToString()
-        self._network.after(self._network.faults.latency, lambda: self.put(data))
+    def close(self):
+        self._broken = True
+        self._carry("up", self._leave_server)
+        self._receive(CallError(Code.CANCELLED, "closed"))

@@ -1,0 +1,157 @@
+"""One run of the model: workers use a recipe through a storm, and then in peace."""
+
+import asyncio
+import logging
+import warnings
+from contextlib import contextmanager
+
+from pykvd.client import errors
+from tests.unit.client.simulated import threads
+from tests.unit.client.simulated.actors import GaveUp, Program
+from tests.unit.client.simulated.network import KEEPALIVE
+from tests.unit.client.simulated.plan import draw_plan
+from tests.unit.client.simulated.recipes import SCENARIOS
+from tests.unit.client.simulated.recipes.scenario import Violation, require
+from tests.unit.client.simulated.storm import LATEST, OPERATOR, Storm
+from tests.unit.client.simulated.world import World
+
+SETTLE = KEEPALIVE + LATEST + 2
+"""Seconds after the faults until late messages have arrived, and broken streams are noticed."""
+PATIENCE = 120
+"""Seconds that the workers get to finish what they have begun."""
+
+
+class Run:
+    """`given` replaces fields of the seed's plan."""
+
+    namespace = b"app/"
+
+    def __init__(self, seed, **given):
+        self.seed = seed
+        self.plan = draw_plan(seed, SCENARIOS, **given)
+        self.world = World(seed, level=self.plan.level)
+        self.history, self.log = self.world.store.history, self.world.network.log
+        self.storm = Storm(self)
+        self.scenario = SCENARIOS[self.plan.recipe](self)
+        self.is_stormy = True
+        self.compactions = []
+        """The time and the revision of each."""
+
+    @property
+    def now(self):
+        return self.world.scheduler.now
+
+    def check(self):
+        """Carry it out; raises Violation, or what the client should not have raised."""
+        with warnings.catch_warnings(action="error"), self._logging():
+            try:
+                self.world.run(self._run())
+            except Exception as error:
+                error.add_note(f"seed {self.seed} at {self.now:.4f} s: {self.plan}")
+                raise
+
+    def lines(self):
+        """What has happened, with the changes of keys."""
+        changes = [
+            f"{time:9.4f}   revision {kv.mod_revision}: "
+            + (f"delete {kv.key}" if deleted else f"put {kv.key} {kv.value} lease {kv.lease:x}")
+            for time, kv, deleted in self.history
+        ]
+        return sorted(self.log + changes, key=lambda line: float(line[:9]))
+
+    @contextmanager
+    def _logging(self):
+        handler, logger = logging.Handler(), logging.getLogger("pykvd")
+        handler.emit = lambda record: self.world.network.note(f"    log: {record.getMessage()}")
+        logger.addHandler(handler)
+        try:
+            yield
+        finally:
+            logger.removeHandler(handler)
+
+    async def _run(self):
+        plan, scenario = self.plan, self.scenario
+        self.operator = self.world.client(OPERATOR, wait_for_server=True)
+        self.programs = [
+            Program(self, number, kind, self.namespace)
+            for number, kind in enumerate(plan.clients, 1)
+        ]
+        for program in self.programs:
+            actor = program.actor()
+            await actor.start(scenario.prepare(actor))
+        roles = [(each.actor(), role) for each in self.programs for role in scenario.roles()]
+        self._arrived, self._is_calm = 0, False
+        self._workers = [actor.start(self._work(actor, role)) for actor, role in roles]
+        await self._await(self._weather(), "the workers do not return after the faults")
+        await self._await(asyncio.gather(*self._workers), "the work does not finish")
+        await self.storm.make_room()
+        await self._await(scenario.conclude(), "the work does not finish")
+        await self._check_leftovers()
+
+    async def _await(self, work, text):
+        """Raises Violation if that takes too long, and at once what a worker raises."""
+        future, until = asyncio.ensure_future(work), self.now + 2 * self.plan.seconds + PATIENCE
+        while not future.done():
+            require(self.now < until, f"{text}: {self.scenario.state()}")
+            await asyncio.wait([future], timeout=0.5)
+            for each in self._workers:
+                if each.done():
+                    each.result()
+        future.result()
+
+    async def _weather(self):
+        await self.storm.rage()
+        if not self.scenario.works_when_full:
+            await self.storm.make_room()
+        await self.scenario.mend(self.operator)
+        while self._arrived < len(self._workers):  # noqa: ASYNC110 - threads count too
+            await asyncio.sleep(0.5)
+        await asyncio.sleep(SETTLE if self.plan.has_outages else 2)
+        self.world.network.note("now everything has to work")
+        self._is_calm = True
+
+    async def _work(self, actor, role):
+        while self.is_stormy:
+            try:
+                await role(actor)
+            except (GaveUp, TimeoutError, errors.EtcdError) as error:
+                actor.note(f"gets {error!r}")
+                if not self._is_excused(actor, error):
+                    raise Violation(f"{actor.name} got {error!r} without a cause") from error
+            await actor.sleep(self.world.rng.uniform(0, self.scenario.pause))
+        self._arrived += 1
+        while not self._is_calm:
+            await actor.sleep(0.5)
+        await self.scenario.finish(actor, role)
+
+    def _is_excused(self, actor, error):
+        if isinstance(error, GaveUp | TimeoutError):
+            return True
+        if isinstance(error, errors.NoSpace):
+            return self.storm.was_full
+        if isinstance(error, errors.Unavailable):
+            return self.troubled(actor)
+        is_loss = isinstance(error, errors.LeaseLost | errors.LeaseNotFound)
+        return is_loss and (self.troubled(actor) or "meddling" in self.plan.faults)
+
+    def troubled(self, actor, since=0.0, until=float("inf")):
+        """Whether a message of the actor's client has met a fault."""
+        number, troubles = actor.program.number, self.world.network.troubles
+        return any(whose == number and since <= time <= until for time, whose in troubles)
+
+    async def _check_leftovers(self):
+        """First with open clients, which would go on renewing what they have forgotten."""
+        store = self.world.store
+        await asyncio.sleep(self.scenario.ttl + 2 if self.plan.has_outages else 2)
+        keys = [kv.key for kv in self.history.now(self.namespace) if not self.scenario.keeps(kv)]
+        require(not keys, f"keys are left behind: {keys}")
+        leases = set(store.leases) - {each.id for each in self.scenario.leases.values()}
+        require(not leases, f"leases are left behind: {leases}")
+        for program in self.programs:
+            await program.close()
+        await self.operator.close()
+        await asyncio.sleep(2)
+        stacks = threads.where(self.world.threads)
+        require(not stacks, f"threads are left behind: {stacks}")
+        tasks = asyncio.all_tasks() - {asyncio.current_task()}
+        require(not tasks, f"tasks are left behind: {tasks}")

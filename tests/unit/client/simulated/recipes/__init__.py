@@ -1,0 +1,19 @@
+"""For each recipe, what its workers do and what the manual promises them."""
+
+from tests.unit.client.simulated.recipes import barriers, following, locks, queues, standing
+
+SCENARIOS = {
+    "lock": locks.Locking,
+    "election": locks.Electing,
+    "queue get": queues.Getting,
+    "queue claim": queues.Claiming,
+    "priority get": queues.GettingByPriority,
+    "priority claim": queues.ClaimingByPriority,
+    "barrier": barriers.Waiting,
+    "double barrier": barriers.Meeting,
+    "lead": locks.Leading,
+    "register": standing.Registering,
+    "stm": standing.Counting,
+    "mirror": following.Mirroring,
+    "watch": following.Watching,
+}

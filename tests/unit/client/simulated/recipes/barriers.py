@@ -1,0 +1,98 @@
+"""Barriers: nobody passes one that is closed, and all pass one that opens."""
+
+from contextlib import suppress
+from functools import partial
+
+from pykvd.client import errors
+from tests.unit.client.simulated.actors import GaveUp
+from tests.unit.client.simulated.plan import BARE, BLOCKS
+from tests.unit.client.simulated.recipes.scenario import Scenario, require
+
+SLOT = 4.0
+"""Seconds between two meetings at a double barrier."""
+
+
+class Waiting(Scenario):
+    method = "barrier"
+    ways = BARE
+
+    def roles(self):
+        return [self._close, *super().roles()]
+
+    def _barrier(self, actor):
+        return self.kept(actor, partial(self.make, actor, "gate"))
+
+    def _states(self, since):
+        return {bool(keys) for keys in self.history.since(since, self.base + b"gate")}
+
+    async def _close(self, actor):
+        barrier, since = self._barrier(actor), self.history.revision
+        try:
+            await actor.call(barrier.hold)
+        except errors.KeyExists:
+            require(True in self._states(since), f"{actor.name} finds an open barrier closed")
+            return
+        require(True in self._states(since), f"{actor.name} holds a barrier that was never closed")
+        await actor.sleep(self.rng.uniform(0, 2))
+        since = self.history.revision
+        while True:  # it has no lease, so a program has to insist
+            with suppress(GaveUp, errors.Unavailable):
+                await actor.call(barrier.release)
+                break
+        require(False in self._states(since), f"{actor.name} has released a barrier that stays")
+
+    async def round(self, actor):
+        since = self.history.revision
+        wait = partial(self._barrier(actor).wait, self.timeout())
+        await actor.call(wait, limit=10 if self.run.is_stormy else None)
+        require(False in self._states(since), f"{actor.name} has passed a closed barrier")
+
+    async def finish(self, actor, role):
+        if self.run.troubled(actor):  # a `hold` with an unknown outcome may have closed it
+            await actor.do(self._barrier(actor).release)
+        await role(actor)
+
+
+class Meeting(Scenario):
+    """All workers meet once in each slot of time, at a barrier with the slot's number."""
+
+    method = "double_barrier"
+    ways = (*BLOCKS, *BARE, "with", "pool")
+
+    def __init__(self, run):
+        super().__init__(run)
+        self._count = len(self.plan.clients) * self.plan.workers
+
+    async def round(self, actor):
+        await actor.sleep(SLOT - self.run.now % SLOT + self.rng.uniform(0, 0.5))
+        await self._meet(actor, f"b{self.run.now // SLOT:.0f}", SLOT)
+
+    async def finish(self, actor, role):
+        await self._meet(actor, "last", None)
+
+    async def _meet(self, actor, name, limit):
+        in_pool = self.plan.way == "pool"
+        options = {"thread_local": False} if in_pool else {}
+        make = partial(self.make, actor, name, self._count, ttl=self.ttl, **options)
+        barrier, prefix = self.kept(actor, make, name), self.base + name.encode() + b"/waiters"
+        since, met = self.history.revision, []
+
+        async def body(_):
+            met.extend(max(self.history.since(since, prefix), key=len))
+            require(len(met) >= self._count, f"{actor.name} has entered with {len(met)} in all")
+            await actor.sleep(self.rng.uniform(0, 1))
+
+        try:
+            if self.plan.way in BLOCKS:
+                await actor.within(barrier, body, limit=limit)
+            else:
+                timeout = limit and self.rng.choice([self.timeout(), None, None])
+                await actor.call(partial(barrier.enter, timeout), elsewhere=in_pool, limit=limit)
+                await body(None)
+                leave = partial(barrier.leave, limit and self.timeout())
+                await actor.call(leave, elsewhere=in_pool, limit=limit)
+        except errors.TooManyClients:
+            require(self.run.troubled(actor), f"{actor.name} is one too many of {self._count}")
+        else:
+            inside = [kv.key for kv in met if self.history.has(kv)]
+            require(not inside, f"{actor.name} has left before {inside}")

@@ -1,0 +1,142 @@
+"""Watches and mirrors: every change, in order and once, and no end without a cause."""
+
+from functools import partial
+
+from pykvd.client import delete, errors, put
+from tests.unit.client.simulated.member import PROGRESS
+from tests.unit.client.simulated.plan import BARE
+from tests.unit.client.simulated.recipes.scenario import Scenario, require
+
+RECONNECT = 6.0
+"""Seconds that a client may take to find a server that is back."""
+
+
+class Following(Scenario):
+    """One worker of each program writes, in some runs hardly ever below the followed `f/`."""
+
+    ways = BARE
+
+    def __init__(self, run):
+        super().__init__(run)
+        self.prefix = self.base + b"f/"
+        self._share = self.rng.choice([0.0, 0.1, 0.7])
+        self.open = {}
+
+    def roles(self):
+        return [self._write, *super().roles()]
+
+    async def _write(self, actor):
+        folder = "f" if self.rng.random() < self._share else "other"
+        keys = [f"{folder}/{name}" for name in self.rng.sample("abcd", self.rng.randint(1, 3))]
+        value = str(self.rng.getrandbits(16))
+        changes = [delete(key) if self.rng.random() < 0.3 else put(key, value) for key in keys]
+        await actor.do(actor.client.txn().then(*changes).commit)
+
+    async def finish(self, actor, role):
+        if role == self.round:
+            await self.catch_up(actor)
+            self.open.pop(actor).close()
+
+    def keeps(self, kv):
+        return True
+
+
+class Mirroring(Following):
+    method = "mirror"
+
+    async def _mirror(self, actor):
+        if actor not in self.open:
+            self.open[actor] = await actor.call(
+                partial(self.make, actor, "f/", timeout=self.timeout())
+            )
+        return self.open[actor]
+
+    def _check(self, actor, mirror):
+        true = self.history.at(mirror.revision, self.prefix)
+        expected = {kv.key.removeprefix(self.prefix).decode(): kv.value for kv in true}
+        require(mirror.snapshot() == expected, f"the mirror of {actor.name} is no revision's")
+
+    async def round(self, actor):
+        mirror = await self._mirror(actor)
+        self._check(actor, mirror)
+        revision = self.history.revision
+        wanted = self.rng.choice([None, revision])
+        await actor.call(partial(mirror.wait, wanted, timeout=self.timeout()))
+        require(mirror.revision >= revision, f"{actor.name} has waited for {revision} in vain")
+        self._check(actor, mirror)
+
+    async def catch_up(self, actor):
+        await self.round(actor)
+        require(not self.open[actor].stale, f"the mirror of {actor.name} stays stale")
+
+
+class Watching(Following):
+    method = "watch"
+    pause = 0.05
+
+    def __init__(self, run):
+        super().__init__(run)
+        self._began, self._next = {}, {}
+        """By actor: when its watch began, and from which change of the history events are due."""
+
+    async def _write(self, actor):
+        await actor.sleep(self.rng.uniform(0, 1))
+        await super()._write(actor)
+
+    async def _watch(self, actor):
+        if actor not in self.open:
+            start, self._next[actor] = self.history.revision + 1, len(self.history.changes)
+            watch = partial(self.make, actor, "f/", prefix=True, start_revision=start)
+            self.open[actor] = await actor.call(partial(watch, timeout=self.timeout()))
+            self._began[actor] = self.run.now
+        return self.open[actor]
+
+    def _due(self, actor):
+        later = enumerate(self.history.changes[self._next[actor] :], self._next[actor])
+        return next(((at, each) for at, each in later if each.kv.key.startswith(self.prefix)), None)
+
+    async def round(self, actor, seconds=None):
+        try:
+            watch = await self._watch(actor)
+            event = await actor.call(partial(watch.get, seconds or self.timeout() or 1))
+        except errors.Compacted:
+            if watch := self.open.pop(actor, None):
+                watch.close()
+                self._check_compacted(actor)
+            return
+        due = self._due(actor)
+        require(due, f"{actor.name} gets {event}, which has not happened or comes twice")
+        self._next[actor], (_, kv, deleted) = due[0] + 1, due[1]
+        true = kv.key.removeprefix(self.base), kv.value, kv.mod_revision, deleted
+        got = event.key, event.value, event.revision, event.deleted
+        require(got == true, f"{actor.name} gets {got} instead of {true}")
+
+    def _check_compacted(self, actor):
+        """The watch must have missed an event, or have had no way to know that it has not."""
+        compacted = max(revision for _, revision in self.run.compactions)
+        due = self._due(actor)
+        if not (due and due[1].kv.mod_revision <= compacted):
+            known = self.history.revision_at(self._last_progress(actor))
+            require(compacted > known, f"{actor.name} has missed nothing, and gets Compacted")
+
+    def _last_progress(self, actor):
+        """A time up to which the server has certainly reported its progress to the watch."""
+        began, number, slack = self._began[actor], actor.program.number, 1 + 4 * self.plan.latency
+        outages = self.run.storm.outages
+        troubles = [time for time, whose in self.run.world.network.troubles if whose == number]
+        troubles += [min(time, self.run.now) for outage in outages for time in outage[:2]]
+        told, quiet_since = 0.0, began + slack
+        for time in sorted(time for time in (*troubles, self.run.now) if time >= began):
+            quiet = time - quiet_since
+            if quiet > 0 and any(in_order and went == time for went, _, in_order in outages):
+                told = time - 1e-3
+            elif quiet > 2.2 * PROGRESS + slack:
+                told = time - 2.2 * PROGRESS - slack
+            quiet_since = time + RECONNECT
+        return told
+
+    async def catch_up(self, actor):
+        await self._watch(actor)
+        while self._due(actor):
+            await self.round(actor, 10)
+            await self._watch(actor)

@@ -1,0 +1,267 @@
+"""Locks, elections and `lead`: one holder at a time, and whoever was told so is the holder."""
+
+import warnings
+from contextlib import suppress
+from functools import partial
+
+from pykvd.client import create_revision, delete, errors
+from tests.unit.client.simulated.actors import GaveUp
+from tests.unit.client.simulated.plan import BARE, BLOCKS
+from tests.unit.client.simulated.recipes.scenario import Scenario, require
+
+NOTICE = 3.0
+"""Seconds in which a holder with a sound connection learns that its key is gone."""
+
+
+class Line(Scenario):
+    """Checks what contenders are told against the keys below `x/`."""
+
+    def __init__(self, run):
+        super().__init__(run)
+        self.prefix = self.base + b"x/"
+        self._won = set()
+        self._taken_away = set()
+        """The creations of the keys that the operator has deleted."""
+        self._revoked = set()
+
+    def won(self, actor, revision, since):
+        """The key of a contender that was told that it holds, by a call made at `since`."""
+        actor.note(f"holds with revision {revision}")
+        first = [line[0] for line in self.history.since(since, self.prefix) if line]
+        key = next((kv for kv in first if kv.create_revision == revision), None)
+        require(key, f"{actor.name} has won, but revision {revision} was never first in line")
+        require(revision not in self._won, f"{actor.name} is the second holder of {revision}")
+        self._won.add(revision)
+        return key
+
+    def is_lost(self, actor, key):
+        """Whether a holder's key is gone, which no other contender may cause."""
+        if self.history.has(key):
+            return False
+        has_cause = key.lease in self.history.expired | self._revoked
+        has_cause |= key.create_revision in self._taken_away
+        require(has_cause, f"{actor.name} holds, and another has released {key.key}")
+        return True
+
+    def check_belief(self, actor, key, *, holds):
+        if not self.is_lost(actor, key):
+            require(holds or self.run.troubled(actor), f"{actor.name} holds and is told otherwise")
+        elif holds and not self.run.troubled(actor):
+            seconds = self.run.now - self.history.time_of(self.history.end_of(key))
+            require(seconds < NOTICE, f"{actor.name} still holds {seconds:.1f} s after its loss")
+
+    async def check_condition(self, actor, key, condition):
+        with suppress(errors.Unavailable):
+            done = await actor.do(actor.client.txn().when(condition).commit)
+            holds = self.history.has(key, done.revision)
+            require(bool(done) == holds, f"held() of {actor.name} is {bool(done)}")
+
+    async def meddle(self, operator):
+        if line := self.history.now(self.prefix):
+            key = self.rng.choice([line[0], self.rng.choice(line)])
+            # With a program's own lease, its next contender has the same key.
+            self._taken_away.add(key.create_revision)
+            same = create_revision(name := key.key.removeprefix(self.base)) == key.create_revision
+            await operator.txn().when(same).then(delete(name)).commit()
+
+
+class Contest(Line):
+    """A lock or an election. The helpers of the `pool` ways are threads that stay, or tasks."""
+
+    ways = (*BLOCKS, *BARE, "with", "pool", "pool", "pool takes", "pool releases")
+
+    def __init__(self, run):
+        super().__init__(run)
+        if self.plan.way == "pool takes":  # only `thread_local=False` lets them share
+            self.plan = self.plan._replace(shared=False)
+        self._gives_lease = self.rng.random() < 0.25
+        self._inside = {}
+        """For each object, the actors that hold it and have not yet released it."""
+
+    async def prepare(self, actor):
+        if self._gives_lease:
+            lease = self.leases[actor.program] = await actor.do(partial(actor.client.lease, 600))
+            lease.keep_alive()
+
+    async def mend(self, operator):
+        # What a client cannot undo within ten seconds ends only with its lease.
+        if self.plan.has_outages or self.run.storm.was_full:
+            self._objects.clear()
+            while self.leases:
+                _, lease = self.leases.popitem()
+                self._revoked.add(lease.id)
+                await (await operator.existing_lease(lease.id)).revoke()
+
+    def keeps(self, kv):
+        return kv.key.startswith(self.base + b"x\0")  # the marker under a program's lease
+
+    def _make(self, actor):
+        options = {"thread_local": False} if self.plan.way == "pool" else {}
+        options |= {"lease": self.leases.get(actor.program), "timeout": self.timeout()}
+        return self.make(actor, "x", ttl=self.ttl, on_lost="raise", **options)
+
+    async def round(self, actor):
+        contender = self.kept(actor, partial(self._make, actor), self.run.is_stormy)
+        await (self._block if self.plan.way in BLOCKS else self._bare)(actor, contender)
+
+    async def _block(self, actor, contender):
+        since, keys, was_lost = self.history.revision, [], False
+
+        async def body(_):
+            nonlocal was_lost
+            keys.append(self.won(actor, contender.revision, since))
+            await self._hold(actor, contender, *keys)
+            was_lost = self.is_lost(actor, *keys)
+
+        try:
+            await actor.within(contender, body)
+        except errors.LeaseLost:
+            is_true = not keys or self.run.troubled(actor) or self.is_lost(actor, *keys)
+            require(is_true, f"the block of {actor.name} reports a loss without one")
+            raise
+        require(not was_lost or self.run.troubled(actor), f"{actor.name} is not told of its loss")
+        self._check_gone(actor, *keys)
+
+    async def _bare(self, actor, contender):
+        since, way = self.history.revision, self.plan.way
+        try:
+            take = partial(self.take, contender, self.timeout())
+            has_won = await actor.call(take, elsewhere=way in {"pool", "pool takes"})
+        except (GaveUp, errors.EtcdError):
+            await self._check_outsider(actor, contender)
+            raise
+        if not has_won:
+            await self._check_outsider(actor, contender)
+        elif way == "pool" and self.plan.shared:
+            await self._hold_as_any(actor, contender, since)
+        else:
+            key = self.won(actor, contender.revision, since)
+            await self._hold(actor, contender, key)
+            await self._release(actor, contender, key)
+
+    async def _hold(self, actor, contender, key):
+        for _ in range(self.rng.randint(1, 2)):
+            await actor.sleep(self.rng.uniform(0, self.rng.choice([0.05, 0.5, 0.5, 4])))
+            self.check_belief(actor, key, holds=self.holds(contender))
+            await self.check_condition(actor, key, contender.held())
+        self.is_lost(actor, key)
+
+    async def _hold_as_any(self, actor, contender, since):
+        """The object means the earliest turn that was not released, which may be another's."""
+        turns = self._inside.setdefault(contender, [])
+        turns.append(actor)
+        try:
+            if len(turns) == 1 and not (self.plan.has_outages or self._taken_away):
+                await self._hold(actor, contender, self.won(actor, contender.revision, since))
+            else:
+                require(self.plan.has_outages or self._taken_away, f"{actor.name} holds too")
+                await actor.sleep(self.rng.uniform(0, 1))
+        finally:
+            turns.remove(actor)
+        await actor.call(partial(self.release, contender), elsewhere=True)
+
+    async def _release(self, actor, contender, key):
+        release = partial(self.release, contender)
+        try:
+            await actor.call(release, elsewhere=self.plan.way in {"pool", "pool releases"})
+        except RuntimeError:
+            is_ambiguous = self.plan.way == "pool releases" and self.plan.shared
+            if not (is_ambiguous and (self.plan.has_outages or self._taken_away)):
+                raise
+            await actor.call(release)
+        self._check_gone(actor, key)
+
+    def _check_gone(self, actor, key):
+        is_gone = not self.history.has(key) or self.run.troubled(actor)
+        require(is_gone, f"{actor.name} has released, and {key.key} still holds")
+
+    async def _check_outsider(self, actor, contender):
+        """One whose attempt has failed does not hold, and cannot release for another."""
+        if self.plan.way != "pool":
+            require(not self.holds(contender), f"{actor.name} has not won, and is told it holds")
+            if self.plan.shared and self.rng.random() < 0.5:
+                with suppress(RuntimeError):
+                    await actor.do(partial(self.release, contender))
+
+
+class Locking(Contest):
+    method = "lock"
+    frees_room = True
+
+    def take(self, lock, timeout):
+        if timeout and self.rng.random() < 0.3:
+            return lock.acquire(blocking=False)
+        return lock.acquire(timeout=timeout)
+
+    def holds(self, lock):
+        return lock.locked
+
+    def release(self, lock):
+        return lock.release()
+
+
+class Electing(Contest):
+    method = "election"
+
+    def take(self, election, timeout):
+        return election.campaign("elected", timeout=timeout)
+
+    def holds(self, election):
+        return election.leading
+
+    def release(self, election):
+        return election.resign()
+
+    async def prepare(self, actor):
+        if self.plan.way == "pool takes":  # the helper task that has won and lost has ended
+            warnings.filterwarnings("ignore", category=RuntimeWarning, message=".*campaign")
+        await super().prepare(actor)
+
+    async def _hold(self, actor, election, key):
+        await super()._hold(actor, election, key)
+        try:
+            await actor.do(partial(election.proclaim, actor.name))
+            leader = await actor.do(election.leader)
+        except (errors.ElectionNotLeader, errors.ElectionNoLeader):
+            self.check_belief(actor, key, holds=False)
+        except (errors.Unavailable, errors.NoSpace):
+            pass
+        else:
+            is_told = leader.value == actor.name.encode() or self.is_lost(actor, key)
+            require(is_told, f"{actor.name} leads, and others see {leader.value}")
+
+    async def _release(self, actor, election, key):
+        """A candidate that has lost the lead may just campaign again."""
+        may_skip = self.plan.way in {*BARE, "pool takes"} and self.run.is_stormy
+        while may_skip and not election.leading and self.is_lost(actor, key):
+            since, take = self.history.revision, partial(self.take, election, None)
+            if await actor.call(take, elsewhere=self.plan.way == "pool takes"):
+                key = self.won(actor, election.revision, since)
+                await self._hold(actor, election, key)
+            may_skip = False
+        await super()._release(actor, election, key)
+
+
+class Leading(Line):
+    method = "lead"
+    ways = BARE
+
+    async def round(self, actor):
+        since, results = self.history.revision, []
+
+        async def work(term):
+            key = self.won(actor, term.revision, since)
+            for _ in range(self.rng.randint(1, 8)):
+                self.check_belief(actor, key, holds=term.leading)
+                if not term.leading:
+                    return "too late"
+                require(key.lease not in self.history.expired, f"{actor.name} leads for too long")
+                await actor.sleep(self.rng.uniform(0, 0.5))
+            await self.check_condition(actor, key, term.held())
+            results.append(key)
+            return key
+
+        key = await actor.call(partial(self.make, actor, "x", actor.function(work), ttl=self.ttl))
+        require(results and key is results[-1], f"lead gives {actor.name} the result {key}")
+        is_gone = not self.history.has(key) or self.may_lag(actor)
+        require(is_gone, f"{actor.name} has not resigned")

@@ -1,0 +1,96 @@
+"""What has to stand in the store: the key of `register`, and the writes of `stm`."""
+
+from contextlib import suppress
+from functools import partial
+
+from pykvd.client import errors
+from tests.unit.client.simulated.actors import GaveUp
+from tests.unit.client.simulated.plan import BARE
+from tests.unit.client.simulated.recipes.scenario import Scenario, require
+
+
+class Registering(Scenario):
+    """The key is there with its last value, again after any fault, and gone after `close`."""
+
+    method = "register"
+    ways = ("with", *BARE)
+
+    def __init__(self, run):
+        super().__init__(run)
+        self.ttl = self.rng.choice([3, 6])  # it paces the repairs
+        self._open = {}
+
+    def _key(self, actor):
+        return next(iter(self.history.now(self.base + actor.name.encode())), None)
+
+    async def round(self, actor):
+        if actor not in self._open:
+            register = partial(self.make, actor, actor.name, "0", ttl=self.ttl)
+            since = self.history.revision
+            self._open[actor] = await actor.call(partial(register, timeout=self.timeout())), {b"0"}
+            states = self.history.since(since, self.base + actor.name.encode())
+            require(any(states), f"{actor.name} has registered no key")
+        await actor.sleep(self.rng.uniform(0, 2))
+        await (self._close if self.rng.random() < 0.3 else self._update)(actor)
+
+    async def _update(self, actor):
+        registration, values = self._open[actor]
+        value = b"%d" % self.rng.getrandbits(16)
+        values.add(value)
+        with suppress(errors.EtcdError):  # it is still written as soon as possible
+            await actor.call(partial(registration.update, value, timeout=self.timeout()))
+        self._open[actor] = registration, {value}
+
+    async def _close(self, actor):
+        registration, _ = self._open.pop(actor)
+        if self.plan.way == "with":
+            await actor.within(registration, lambda _: actor.sleep(0))
+        else:
+            await actor.call(registration.close)
+        require(self.may_lag(actor) or not self._key(actor), f"the key of {actor.name} stays")
+
+    async def meddle(self, operator):
+        if keys := self.history.now(self.base):
+            await operator.delete(self.rng.choice(keys).key.removeprefix(self.base))
+
+    async def finish(self, actor, role):
+        if actor in self._open:
+            await actor.sleep(self.ttl)
+            (registration, values), key = self._open[actor], self._key(actor)
+            require(key and registration.registered, f"{actor.name} is not registered again")
+            require(key.value in values, f"{actor.name} is registered with an old value")
+            await self._close(actor)
+
+
+class Counting(Scenario):
+    """Each `stm` that returns has counted once, and one that fails at most once."""
+
+    method = "stm"
+    ways = BARE
+
+    def __init__(self, run):
+        super().__init__(run)
+        self._results, self._doubtful = [], 0
+
+    async def round(self, actor):
+        async def count(stm):
+            number = int(await actor.do(partial(stm.get, "n")) or 0) + 1
+            stm.put("n", str(number))
+            return number
+
+        count_once = partial(self.make, actor, actor.function(count), timeout=self.timeout())
+        try:
+            self._results.append(await actor.call(count_once))
+        except (GaveUp, errors.EtcdError) as error:
+            self._doubtful += getattr(error, "maybe_applied", True)
+            raise
+
+    async def conclude(self):
+        counted = [int(change.kv.value) for change in self.history]
+        require(counted == list(range(1, len(counted) + 1)), f"updates are lost: {counted}")
+        require(len(set(self._results)) == len(self._results), "two have got the same result")
+        unknown = len(counted) - len(self._results)
+        require(0 <= unknown <= self._doubtful, f"{unknown} more have counted than were told so")
+
+    def keeps(self, kv):
+        return kv.key == self.base + b"n"
