@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import time
 from itertools import count
 from typing import TYPE_CHECKING
@@ -29,6 +30,15 @@ def timed_keys(prefix: bytes) -> Iterator[bytes]:
     yield b"%b/%d" % (prefix, time.time_ns() + next(_made))
     while True:
         yield b"%b/%d" % (prefix, time.time_ns() + int.from_bytes(os.urandom(4)))
+
+
+def returned_key(item: KeyValue) -> bytes:
+    """A key for an item that was deleted and comes back; `create_next` may reuse its old one.
+
+    It sorts right behind the old key, and ends with the same number, from which producers count on.
+    """
+    key = re.sub(rb"/back-\d+/[^/]*\Z", b"", item.key)
+    return b"%b/back-%d/%b" % (key, item.mod_revision, key.rpartition(b"/")[2])
 
 
 def create_unique(

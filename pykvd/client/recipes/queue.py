@@ -10,6 +10,7 @@ moment. `claim.Claim` delivers it at least once. For the item `<queue>/<name>` t
 
 from __future__ import annotations
 
+import contextlib
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
@@ -19,10 +20,11 @@ from pykvd.client.core.identity import Extension
 from pykvd.client.inputs import arguments
 from pykvd.client.inputs.requests import range_request
 from pykvd.client.recipes.items import Items
-from pykvd.client.recipes.keys import create_next, create_unique
+from pykvd.client.recipes.keys import create_next, create_unique, returned_key
 from pykvd.client.recipes.waiting import commit, read
-from pykvd.client.services.cancellation import finished
-from pykvd.client.txn import Draft, create_revision, delete, put
+from pykvd.client.runtime.log import logger
+from pykvd.client.services.cancellation import GRACE, UNDO_TIMEOUT, finished
+from pykvd.client.txn import Draft, delete, put
 from pykvd.client.values import DeleteResult, KeyValue
 from pykvd.pb.writes_pb2 import WriteRequest
 
@@ -95,16 +97,13 @@ class BaseQueue:
             return removed[0].value if removed else None
 
         def give_back(timeout: float) -> Plan[None]:
-            while removed:
-                item = removed.pop()
-                draft = Draft().when(create_revision(item.key) == 0)
-                try:
-                    yield from commit(self.engine, draft.then(put(item.key, item.value)), timeout)
-                except errors.Unavailable as error:
-                    # A second put could bring back what another client has taken after the first.
-                    if not error.maybe_applied:
-                        removed.append(item)
-                    raise
+            if removed and timeout >= UNDO_TIMEOUT:
+                yield from self._restore(removed.pop())
+            elif removed:
+                # It cannot be sent twice, so it goes on when the caller stops waiting for it.
+                restoring, now = self._restore(removed.pop()), self.engine.clock()
+                with contextlib.suppress(TimeoutError):
+                    yield from finished(self.engine, restoring, give_back, now + timeout - GRACE)
 
         try:
             return (yield from finished(self.engine, remove(), give_back, deadline))
@@ -112,6 +111,14 @@ class BaseQueue:
             raise
         except TimeoutError:
             raise TimeoutError("no item in time: the servers are slow") from None
+
+    def _restore(self, item: KeyValue) -> Plan[None]:
+        """Add an item again that was removed for a caller who has left."""
+        draft = Draft().then(put(returned_key(item), item.value))
+        try:
+            yield from commit(self.engine, draft, UNDO_TIMEOUT)
+        except errors.EtcdError as error:
+            logger().warning("%r may be lost, as putting it back failed: %s", item.key, error)
 
 
 class Queue(BaseQueue):
