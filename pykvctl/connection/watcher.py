@@ -8,6 +8,7 @@ from typing import Self
 from pykvctl.connection.client import Client
 from pykvctl.errors import RequestError
 from pykvd.client.errors import Compacted, FutureRevision, NoLeader
+from pykvd.client.services.watch_multiplexer import ALL
 from pykvd.client.services.watching import BaseWatcher, Progress
 from pykvd.client.transport import CallError
 from pykvd.pb import rpc_pb2 as rpc
@@ -71,7 +72,8 @@ class Watch(BaseWatcher[WatchUpdate]):
             reason = Compacted.text if response.compact_revision else response.cancel_reason
             self._end = WatchUpdate(response, reason or FutureRevision.text)
         fresh = self._progress.receive(response)
-        if response.created or (response.events and not fresh):
+        unasked = not (response.events or self._progress.wanted or response.watch_id == ALL)
+        if response.created or unasked or (response.events and not fresh):
             return []
         if len(fresh) < len(response.events):
             del response.events[:]

@@ -79,7 +79,7 @@ def run(files: Files, seat: handover.Seat | None, starter: socket.socket, hello:
             remember(files, settings, holder)
         seat = seat._replace(callers={**seat.callers, starter: hello})
         control = Control(files, holder, seat, settings, starter if is_new else None)
-        return _Daemon(files, holder, settings, config, control).serve()
+        return _Daemon(files, holder, settings, config, control, hello).serve()
 
 
 def _last_and_next(files: Files, hello: Hello) -> tuple[Settings | None, Settings]:
@@ -117,8 +117,16 @@ def _hold(files: Files) -> Holder:
 
 class _Daemon:
     def __init__(
-        self, files: Files, holder: Holder, settings: Settings, config: Config, control: Control
+        self,
+        files: Files,
+        holder: Holder,
+        settings: Settings,
+        config: Config,
+        control: Control,
+        starter: Hello,
     ) -> None:
+        #: Whether it follows a server whose clients are still open.
+        self._has_old_clients = starter.step in {"return", "take over"}
         self._files = files
         self._holder = holder
         self._settings = settings
@@ -198,7 +206,8 @@ class _Daemon:
             reporting.cancel()
         running = server._running
         if running and running.node and running.maintenance and not self._fails_if_separate(server):
-            await running.maintenance.catch_up()
+            if not self._has_old_clients:  # their watches need the history to resume
+                await running.maintenance.catch_up()
             self._term = running.node.applier.header.term
             home = self._holder.path(self._files.home)
             await reaper.reap(server, home)

@@ -3,7 +3,8 @@
 After a lost stream (see `watch_multiplexer`) it continues with the revision after the last
 received one, so that each event comes exactly once. Large batches may come in fragments, cut inside
 of a revision; only whole revisions are handed out. If the history from which a watch would continue
-is compacted, `Compacted` is raised.
+is compacted, `Compacted` is raised. To spare a quiet watch that, every watch asks for progress
+notifications, and continues after the last one.
 """
 
 from __future__ import annotations
@@ -42,6 +43,10 @@ class Progress:
         self._held: list[kv_pb2.Event] = []
         """The events of the revision that a fragment may have cut."""
         self.next_revision = request.start_revision
+        self._after_progress = 0
+        """The revision after the last progress notification."""
+        self.wanted = request.progress_notify
+        """Whether the consumer has asked for those; only then they advance `next_revision`."""
         self.confirmed = False
         """Whether the present stream has confirmed it."""
 
@@ -54,7 +59,8 @@ class Progress:
         """The request that starts or resumes it on another stream."""
         create = rpc.WatchCreateRequest()
         create.CopyFrom(self._request)
-        create.start_revision = self.next_revision
+        create.start_revision = max(self.next_revision, self._after_progress)
+        create.progress_notify = True
         create.fragment = self._fragments
         return create
 
@@ -81,7 +87,9 @@ class Progress:
         elif response.watch_id != -1:
             # A progress notification. One for the whole stream (-1) must not advance the watch:
             # servers before 3.4.25 send it even while the watch is still catching up.
-            self.next_revision = max(first, response.header.revision + 1)
+            self._after_progress = max(self._after_progress, response.header.revision + 1)
+            if self.wanted:
+                self.next_revision = max(first, self._after_progress)
         return events
 
     def _whole(self, fragment: list[kv_pb2.Event], *, last: bool) -> list[kv_pb2.Event]:
@@ -203,7 +211,8 @@ class BaseWatcher(Generic[T]):
         if events:
             self._events += events
             self.backlog += size
-        self.signal.set()
+        if events or response.created:
+            self.signal.set()
 
     def read(self, response: rpc.WatchResponse) -> list[T]:
         """Convert a message to items for the consumer; raises like `Progress.receive`."""

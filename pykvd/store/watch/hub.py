@@ -98,6 +98,9 @@ class Hub:
         self._newest_next = False
         #: No lagging watcher needs revisions that a compaction up to here removed; -2 if unknown.
         self._compacted = -2
+        #: Called by `flush` after a compaction.
+        self.on_compaction: Callable[[], None] = lambda: None
+        self._announced = store.compact_revision
         #: Events sent, counted for every watcher.
         self.events_sent = 0
         self.cancellations = Cancellations()
@@ -219,6 +222,9 @@ class Hub:
                 self._sending = self._holding(needed, work)
                 next(self._sending)
                 self._schedule(self._send_more)
+        if self._announced != self._store.compact_revision:
+            self._announced = self._store.compact_revision
+            self.on_compaction()
 
     def _send_step(self, work: Work[None]) -> bool:
         try:

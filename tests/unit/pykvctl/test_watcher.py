@@ -42,7 +42,15 @@ def test_progress_of_the_stream_hides_no_history() -> None:
     progress = response(header=9)
     progress.watch_id = -1
     assert [update.is_progress for update in watched.read(progress)] == [True]
+    assert watched.create().start_revision == 3
     assert revisions(watched.read(response(4))) == [[4]]
+
+
+def test_progress_that_was_not_asked_for_is_followed_and_not_printed() -> None:
+    watched = watch(3)
+    assert watched.create().progress_notify
+    assert watched.read(response(header=9)) == []
+    assert watched.create().start_revision == 10
 
 
 def test_what_was_delivered_is_not_delivered_again() -> None:
