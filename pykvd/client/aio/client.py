@@ -405,7 +405,7 @@ class AsyncClient:
             prefix: all keys that begin with `key`.
             start_revision: from this revision on; 0 for changes from now on.
             prev_kv: events include the previous key and value.
-            progress: request regular progress notifications.
+            progress: let the watch's `revision` advance also while there are no events.
             skip: leave out `put` or `delete` events.
             patience: seconds without any server before it raises Unavailable; None for ever.
             timeout: seconds until the server has confirmed it.
