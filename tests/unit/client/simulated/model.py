@@ -44,6 +44,7 @@ class Run:
     def check(self):
         """Carry it out; raises Violation, or what the client should not have raised."""
         with warnings.catch_warnings(action="error"), self._logging():
+            warnings.simplefilter("ignore", errors.LeaseLostWarning)  # of blocks that fail
             try:
                 self.world.run(self._run())
             except Exception as error:
@@ -132,7 +133,7 @@ class Run:
         if isinstance(error, errors.Unavailable):
             return self.troubled(actor)
         is_loss = isinstance(error, errors.LeaseLost | errors.LeaseNotFound)
-        return is_loss and (self.troubled(actor) or "meddling" in self.plan.faults)
+        return is_loss and self.plan.has_losses
 
     def troubled(self, actor, since=0.0, until=float("inf")):
         """Whether a message of the actor's client has met a fault."""
@@ -142,7 +143,7 @@ class Run:
     async def _check_leftovers(self):
         """First with open clients, which would go on renewing what they have forgotten."""
         store = self.world.store
-        await asyncio.sleep(self.scenario.ttl + 2 if self.plan.has_outages else 2)
+        await asyncio.sleep(self.scenario.ttl + 2 if self.plan.has_losses else 2)
         keys = [kv.key for kv in self.history.now(self.namespace) if not self.scenario.keeps(kv)]
         require(not keys, f"keys are left behind: {keys}")
         leases = set(store.leases) - {each.id for each in self.scenario.leases.values()}

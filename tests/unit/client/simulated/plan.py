@@ -34,6 +34,11 @@ class Plan(NamedTuple):
     def has_outages(self):
         return any(each in OUTAGES for each in self.faults)
 
+    @property
+    def has_losses(self):
+        """Whether a holder may lose its key."""
+        return self.has_outages or "meddling" in self.faults
+
     def __str__(self):
         return "; ".join(
             f"{name} {', '.join(value) if isinstance(value, tuple) else value}"

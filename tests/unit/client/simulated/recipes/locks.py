@@ -213,8 +213,8 @@ class Electing(Contest):
         return election.resign()
 
     async def prepare(self, actor):
-        if self.plan.way == "pool takes":  # the helper task that has won and lost has ended
-            warnings.filterwarnings("ignore", category=RuntimeWarning, message=".*campaign")
+        if self.plan.way == "pool takes":  # a helper task has won and ended
+            warnings.filterwarnings("ignore", "the thread or task that won", RuntimeWarning)
         await super().prepare(actor)
 
     async def _hold(self, actor, election, key):

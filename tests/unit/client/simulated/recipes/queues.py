@@ -16,6 +16,8 @@ NEAR = 10.0
 @dataclass
 class Item:
     priority: int
+    since: int
+    """The revision at which its put was called."""
     is_put: bool | None = None
     """What its producer was told; None if the outcome is unknown."""
     workers: list = field(default_factory=list)
@@ -55,7 +57,8 @@ class Queueing(Scenario):
 
     async def _put(self, actor, call):
         value = b"item %d" % len(self.items)
-        item = self.items[value] = Item(self.rng.randrange(3) * self.by_priority)
+        item = Item(self.rng.randrange(3) * self.by_priority, self.history.revision)
+        self.items[value] = item
         try:
             await call(partial(self.queue(actor).put, value, *[item.priority] * self.by_priority))
         except errors.EtcdError as error:
@@ -106,8 +109,9 @@ class Queueing(Scenario):
         first, second = self.items[one.value].priority, self.items[other.value].priority
         if first != second:
             return first < second
-        # In a priority queue, an item that `get` gives back may keep its place.
-        other = self.puts_of(other.value)[0] if self.by_priority else other
+        if self.by_priority and len(self.puts_of(one.value) + self.puts_of(other.value)) > 2:
+            # An item that `get` gives back keeps its place, if a put has not taken that.
+            return one.mod_revision <= self.items[other.value].since
         return one.mod_revision < other.mod_revision
 
     async def conclude(self):

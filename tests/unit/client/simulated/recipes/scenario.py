@@ -28,7 +28,7 @@ class Scenario:
         self.run, self.plan, self.history, self.rng = run, run.plan, run.history, run.world.rng
         self.base = run.namespace
         # Where no lease should end, one that is forgotten must not end either.
-        self.ttl = self.rng.choice([3, 6]) if self.plan.has_outages else 600
+        self.ttl = self.rng.choice([3, 6]) if self.plan.has_losses else 600
         self.works_when_full = self.frees_room and self.plan.level >= Level.V0_7
         self.leases = {}
         """Those that programs keep for their recipes."""
