@@ -284,7 +284,7 @@ class Election(_Contest["election.Candidacy[Lease]"]):
         return await self.campaign(self._value, timeout=self._block.timeout)
 
     def _is_kept(self, recipe: election.Candidacy[Lease]) -> bool:
-        return recipe.hold is None or recipe.hold.lasts  # the block may have resigned
+        return recipe.hold.lasts if recipe.hold else not recipe.deposed  # or it has resigned
 
     async def _end(self, turn: Turn[election.Candidacy[Lease]], *, check: bool = False) -> bool:
         return await turn.run(turn.recipe.resign(check=check))

@@ -39,6 +39,8 @@ class Candidacy(Generic[L]):
         """Its lead, from being elected until it resigns."""
         self.revision = 0
         """The revision at which our key was created."""
+        self.deposed = False
+        """Whether `proclaim` has found its lead lost, and it has not resigned since."""
 
     @property
     def acquired(self) -> bool:
@@ -81,6 +83,7 @@ class Candidacy(Generic[L]):
             raise errors.ElectionNotLeader
         if not (yield from entry.change(value)):
             self._step_down()
+            self.deposed = True
             if self.session.lease and not self.session.given:
                 self.session.lease.let_go()
             raise errors.ElectionNotLeader
@@ -109,7 +112,7 @@ class Candidacy(Generic[L]):
         return found
 
     def _step_down(self) -> None:
-        hold, self.hold, self._entry = self.hold, None, None
+        hold, self.hold, self._entry, self.deposed = self.hold, None, None, False
         if hold:
             hold.stop()
 

@@ -283,7 +283,7 @@ class Election(_Contest["election.Candidacy[Lease]"]):
         return self.campaign(self._value, timeout=self._block.timeout)
 
     def _is_kept(self, recipe: election.Candidacy[Lease]) -> bool:
-        return recipe.hold is None or recipe.hold.lasts  # the block may have resigned
+        return recipe.hold.lasts if recipe.hold else not recipe.deposed  # or it has resigned
 
     def _end(self, turn: Turn[election.Candidacy[Lease]], *, check: bool = False) -> bool:
         return turn.run(turn.recipe.resign(check=check))

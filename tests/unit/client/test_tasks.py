@@ -8,6 +8,7 @@ from unittest.mock import patch
 import pytest
 
 from pykvd.client import AsyncClient, EtcdError, LeaseLost, put
+from pykvd.client.errors import ElectionNotLeader
 from pykvd.client.recipes import items
 from tests.unit.client.simulated.network import Faults
 from tests.unit.client.simulated.world import MEMBERS, World
@@ -130,6 +131,19 @@ def test_the_end_of_a_block_notices_a_deleted_key(world, shares_lease):
         with pytest.raises(LeaseLost):
             await hold(client)
         assert not world.store.keys(b"x")
+
+
+def test_the_end_of_a_block_reports_a_loss_that_proclaim_has_found(world):
+    async def lead(client):
+        async with client.election("x", on_lost="raise") as election:
+            await client.delete(election.key)
+            with pytest.raises(ElectionNotLeader):
+                await election.proclaim("still here")
+
+    @running(world)
+    async def _(client):
+        with pytest.raises(LeaseLost):
+            await lead(client)
 
 
 def test_a_failing_item_waits_and_lets_others_pass(world):
