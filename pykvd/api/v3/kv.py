@@ -30,6 +30,7 @@ from pykvd.pb import rpc_pb2 as rpc
 from pykvd.pb.writes_pb2 import WriteRequest
 from pykvd.store.apply.applier import Applier
 from pykvd.store.apply.commands import Command
+from pykvd.store.apply.picking import check_permissions
 from pykvd.store.apply.validate import (
     check_put,
     check_txn,
@@ -288,6 +289,18 @@ class KVService:
         seconds = perf_counter() - started
         self._timings.transaction_read(call, request, seconds, len(response), waited)
         return response
+
+    def look(self, call: Call, template: TxnOp, order: int) -> None:
+        """Answer a pick that only reads, outside the log."""
+        self._tasks.run(call, self._look(call, template, order))
+
+    async def _look(self, call: Call, template: TxnOp, order: int) -> None:
+        await self._reads.read_barrier()
+        self._access.permit(call, "txn", partial(check_permissions, self._auth), template)
+        picking, wanted = self._applier.picker.pick(template, order), partial(check_connected, call)
+        reply = self._read_txn(call, await self._turns.run(picking, lambda _: None, wanted), 0.0)
+        if reply is not None:
+            call.reply(reply)
 
     def compact(self, call: Call, payload: bytes) -> None:
         """Propose a compaction; a physical one is answered when the records are gone."""

@@ -18,7 +18,7 @@ from pykvd.client.recipes.waiting import commit
 from pykvd.client.runtime.log import logger
 from pykvd.client.services import leases
 from pykvd.client.services.cancellation import bounded
-from pykvd.client.txn import Draft, create_revision, delete, get, lease_of, mod_revision, put
+from pykvd.client.txn import Draft, delete, get, lease_of, mod_revision, put
 from pykvd.client.values import PutResult, RangeResult
 from pykvd.pb.writes_pb2 import WriteRequest
 
@@ -88,7 +88,8 @@ class Claim(Generic[L]):
     def _claim(self, items: Items, deadline: float | None) -> Plan[TxnResult | None]:
         if self.session.lease is None:
             with contextlib.suppress(errors.Unimplemented):
-                return (yield from self._pick(items, deadline))
+                if (done := (yield from self._pick(items, deadline))) or not items.saw_copies:
+                    return done
         if not (free := (yield from items.candidates(deadline))):
             return None
         self._lease_id = (yield from self.session.begin(deadline)).id
@@ -96,13 +97,13 @@ class Claim(Generic[L]):
 
     def _pick(self, items: Items, deadline: float | None) -> Plan[TxnResult | None]:
         self._lease_id = leases.new_id()
-        template, fields = self._claiming(b"").request, WriteRequest(pick=self._queue.order)
+        template, fields = items.template(self._claiming), WriteRequest(pick=self._queue.order)
         answer = yield from self.session.begin_with(self._lease_id, template, fields, deadline)
         return items.picked(template, answer) if answer else None
 
     def _claiming(self, name: bytes) -> Draft:
         queue = self._queue
-        draft = Draft().when(create_revision(queue.claims + name) == 0)
+        draft = Draft()
         draft.then(get(queue.prefix + name), put(queue.claims + name, b"", lease=self._lease_id))
         if self._attempts:
             draft.then(put(queue.attempts + name, b"", prev_kv=True))

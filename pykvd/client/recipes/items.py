@@ -7,16 +7,18 @@ An item's *name* is its key without the queue's prefix.
 
 from __future__ import annotations
 
+import contextlib
 from dataclasses import dataclass
 from functools import lru_cache
 from typing import TYPE_CHECKING, Final, NamedTuple, TypeVar
 
 from pykvd.client import errors, txn
-from pykvd.client.core import retry
+from pykvd.client.core import methods, retry
+from pykvd.client.core.identity import Extension
 from pykvd.client.core.steps import Pause
 from pykvd.client.recipes.waiting import commit, until_put
 from pykvd.client.services.cancellation import bounded
-from pykvd.client.txn import Draft, get, mod_revision, nested
+from pykvd.client.txn import Draft, create_revision, get, lease_of, mod_revision, nested
 from pykvd.client.values import RangeResult, TxnResult
 from pykvd.pb.writes_pb2 import WriteRequest
 
@@ -35,6 +37,8 @@ LOOK_PAUSE: Final = 1.0
 """Seconds between checks of the claims while no item is free."""
 PAGE: Final = 16
 """Items that are read at once to find a free one."""
+CLAIMS_PAGE: Final = 64
+"""Claims that are read with them; if there are more, the member is asked to find the item."""
 WINDOW = 256
 """With etcd's calls: items that are taken for each sorting of the whole queue."""
 CANDIDATES: Final = 8
@@ -63,20 +67,24 @@ def _hints(_client: object, _prefix: bytes) -> _Hints:
 
 class _Look(NamedTuple):
     free: list[KeyValue]
-    """Without values."""
     items: RangeResult
     revision: int
+    has_copies: bool = False
+    """Whether a claim has no lease, as `make-mirror` and `import` leave it."""
 
 
 class Items:
-    """One search in the keys below `prefix`. It passes those whose name is below `claims`."""
+    """One search in the keys below `prefix`. It passes those whose name is below `claims`.
+
+    A claim without a lease would never end, so it does not count.
+    """
 
     def __init__(
         self, engine: Engine, prefix: bytes, order: WriteRequest.Pick, claims: bytes = b""
     ) -> None:
         self._engine = engine
         self._prefix = prefix
-        self._by_key = order == WriteRequest.BY_KEY
+        self._order = order
         self._claims = claims
         namespace = engine.namespace
         self._hints = _hints(engine.writers, namespace.enter(prefix) if namespace else prefix)
@@ -98,6 +106,22 @@ class Items:
             if deadline is not None and clock() >= deadline:
                 raise TimeoutError("no item in time: others were faster")
 
+    @property
+    def saw_copies(self) -> bool:
+        """Whether a pick below level 5 may miss an item, because its claim has no lease."""
+        return self._seen is not None and self._seen.has_copies
+
+    def template(self, make: Callable[[bytes], Draft]) -> rpc.TxnRequest:
+        """The Txn by which a member runs `make(name)` for the first free item."""
+        draft = make(b"")
+        return (draft.when(create_revision(self._claims) == 0) if self._claims else draft).request
+
+    def pick(self, make: Callable[[bytes], Draft], timeout: float | None) -> Plan[TxnResult | None]:
+        """Send that Txn, if it needs no lease; raises Unimplemented."""
+        template, extension = self.template(make), Extension(WriteRequest(pick=self._order))
+        answer = yield from self._engine.call(methods.TXN, template, timeout, extension=extension)
+        return self.picked(template, answer)
+
     def picked(self, template: rpc.TxnRequest, answer: rpc.TxnResponse) -> TxnResult | None:
         """The result of a write with `pick`; None if no item was free."""
         self._hints.has_more = len(answer.responses) > len(template.success)
@@ -106,7 +130,7 @@ class Items:
 
     def candidates(self, deadline: float | None) -> Plan[list[KeyValue]]:
         """With etcd's calls: the first free items, in order."""
-        if self._by_key:
+        if self._order == WriteRequest.BY_KEY:
             free = (self._seen or (yield from self._look(self._page(), deadline))).free
         elif self._seen and not self._seen.items.more:
             free = sorted(self._seen.free, key=lambda item: item.mod_revision)
@@ -121,7 +145,9 @@ class Items:
         """In one write, run `make(name)` for the first candidate that is still free."""
         others: list[Operation] = []
         for item in reversed(candidates):
-            draft = make(item.key.removeprefix(self._prefix))
+            draft = make(name := item.key.removeprefix(self._prefix))
+            if self._claims:
+                draft.when(lease_of(self._claims + name) == 0)
             draft.when(mod_revision(item.key) == item.mod_revision).otherwise(*others)
             others = [nested(draft)]
         done = yield from commit(self._engine, draft, timeout)
@@ -174,15 +200,30 @@ class Items:
         """Read items, and beyond the limit if all are claimed."""
         draft = Draft().then(read)
         if self._claims:
-            draft.then(get(self._claims, prefix=True, keys_only=True))
+            draft.then(get(self._claims, prefix=True, limit=CLAIMS_PAGE))
         while True:
             timeout = bounded(self._engine, deadline)
             done = yield from txn.commit(self._engine, draft.request, timeout)
             if not done:
                 raise errors.DataLoss("the server has refused a read without a condition")
             items, *claims = (each for each in done.responses if isinstance(each, RangeResult))
-            taken = {claim.key.removeprefix(self._claims) for each in claims for claim in each}
+            if items and claims and claims[0].more:
+                with contextlib.suppress(errors.Unimplemented, errors.InvalidArgument):  # level 5
+                    return _Look((yield from self._ask(deadline)), items, done.revision)
+                draft.request.success[1].request_range.limit = 0
+                continue
+            found = [claim for each in claims for claim in each]
+            taken = {claim.key.removeprefix(self._claims) for claim in found if claim.lease}
             free = [item for item in items if item.key.removeprefix(self._prefix) not in taken]
             if free or not (items.more and taken):
-                return _Look(free, items, done.revision)
+                copies = {claim.key.removeprefix(self._claims) for claim in found} - taken
+                has_copies = any(item.key.removeprefix(self._prefix) in copies for item in free)
+                return _Look(free, items, done.revision, has_copies)
             draft.request.success[0].request_range.limit += len(taken)
+
+    def _ask(self, deadline: float | None) -> Plan[list[KeyValue]]:
+        """The first free item, if there is one, by a pick that only reads."""
+        timeout = bounded(self._engine, deadline)
+        done = yield from self.pick(lambda name: Draft().then(get(self._prefix + name)), timeout)
+        found = done.responses[0] if done else None
+        return found.kvs if isinstance(found, RangeResult) else []

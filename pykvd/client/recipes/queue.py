@@ -15,8 +15,6 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from pykvd.client import errors
-from pykvd.client.core import methods
-from pykvd.client.core.identity import Extension
 from pykvd.client.inputs import arguments
 from pykvd.client.inputs.requests import range_request
 from pykvd.client.recipes.items import Items
@@ -71,7 +69,7 @@ class BaseQueue:
 
     def _take(self, items: Items, deadline: float | None) -> Plan[bytes | None]:
         try:
-            return (yield from self._remove(self._pick(items), deadline))
+            return (yield from self._remove(items.pick(self._deleting, None), deadline))
         except errors.Unimplemented:
             pass
         if free := (yield from items.candidates(deadline)):
@@ -80,11 +78,6 @@ class BaseQueue:
 
     def _deleting(self, name: bytes) -> Draft:
         return Draft().then(delete(self.prefix + name, prev_kv=True))
-
-    def _pick(self, items: Items) -> Plan[TxnResult | None]:
-        template, extension = self._deleting(b"").request, Extension(WriteRequest(pick=self.order))
-        answer = yield from self.engine.call(methods.TXN, template, extension=extension)
-        return items.picked(template, answer)
 
     def _remove(self, write: Plan[TxnResult | None], deadline: float | None) -> Plan[bytes | None]:
         """The item that a write deletes. If the caller gives up, the item is put back."""

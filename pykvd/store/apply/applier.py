@@ -76,7 +76,7 @@ class Applier:
         self.cluster = ClusterState(store.backend.set)
         self.auth = AuthStore(store.backend.set)
         self.receipts = Receipts(store.backend.set)
-        self.picker = Picker(store)
+        self.picker = Picker(store, self.cluster)
         self.tokens: Tokens = tokens or SimpleTokens(DEFAULT_TTL, clock)
         self.permissions = permissions = Permissions(self.auth, self.lessor)
         self.auth_commands = AuthCommands(self.auth, self.tokens)

@@ -1,43 +1,54 @@
 """Picks the first free item of a queue, and makes the Txn for it (`WriteRequest.pick`, ADR 20).
 
-To order items by mod_revision, a member keeps the *head* of each busy queue: its oldest keys,
-sorted. Invariant: every live key that is not in the head sorts behind all that are, since a later
-put has a higher revision. So a head only saves time, and members need not agree on it.
+A member keeps the free items of each long queue sorted, and updates them with each change of an
+item or a claim. They are always what a pass over the queue would find. So they only save time, and
+members need not agree on which queues they follow.
 """
 
-from collections import OrderedDict, deque
-from typing import Final
+from collections import OrderedDict
+from collections.abc import Sequence
+from itertools import islice
+from typing import Final, NamedTuple
+
+from sortedcontainers import SortedList
 
 from pykvd.common.keyrange import prefix_end
-from pykvd.common.steps import Budget, Work
+from pykvd.common.levels import Level
+from pykvd.common.steps import ITEM_BYTES, Work
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.pb.writes_pb2 import WriteRequest
+from pykvd.store.apply.cluster_state import ClusterState
 from pykvd.store.auth.identity import Identity
 from pykvd.store.auth.store import AuthStore
 from pykvd.store.mvcc.operations import DeleteOp, Op, PutOp, RangeOp, TxnOp
 from pykvd.store.mvcc.store import Store
 
 OPERATIONS_MAX: Final = 4
-#: Keys that one pass over a queue adds to its head.
-HEAD_KEYS = 8192
-#: The memory of all heads, in which a key counts as its length and _KEY_BYTES.
-HEADS_BYTES = 32 << 20
-_KEY_BYTES: Final = 128
+#: A queue is not followed if its first so many keys show which item is next.
+SHORT = 16
+#: What following a queue weighs, beside one for each item and each byte of its prefixes.
+QUEUE_WEIGHT = 64
+#: All followed queues weigh at most this many times the store's keys, and WEIGHT_MIN.
+WEIGHT_FACTOR = 4
+WEIGHT_MIN = 1 << 16
+#: Queues that are followed with the same prefix; each makes a write below it slower.
+SHARING_MAX: Final = 8
 #: The item, and one more to tell the worker whether to come again.
 _WANTED: Final = 2
 
-#: A mod_revision and its key.
+#: A mod_revision, or 0 in the order of keys, and the key.
 _Item = tuple[int, bytes]
 
 
 def is_template(request: TxnOp) -> bool:
-    """Whether a Txn has the form that `pick` needs."""
+    """Whether a Txn has the form that `pick` needs; one without a write only looks."""
     absent = (rpc.Compare.CREATE, rpc.Compare.EQUAL, 0)
     reads = [op for op in request.success if isinstance(op, RangeOp)]
     return (
         request.single_keys
         and not request.failure
-        and len(reads) < len(request.success) <= OPERATIONS_MAX
+        and 0 < len(request.success) <= OPERATIONS_MAX
+        and len(reads) < len(request.success) + len(request.compare)
         and not any(op.options or op.revision for op in reads)
         and [(each.target, each.result, each.number) for each in request.compare] in ([], [absent])
     )
@@ -52,86 +63,140 @@ def check_permissions(auth: AuthStore, caller: Identity | None, template: TxnOp)
         check(caller, _prefix(op), prefix_end(_prefix(op)))
 
 
-class Picker:
-    """Reads the store; nothing may write between the steps of `pick`."""
+class _Queue(NamedTuple):
+    """What decides the item of a pick."""
 
-    def __init__(self, store: Store) -> None:
+    prefix: bytes
+    claims: bytes
+    by_key: bool
+    #: Whether only a claim with a lease hides its item. Copies of keys have none, and never end.
+    needs_lease: bool
+
+    def item(self, store: Store, key: bytes) -> _Item | None:
+        """The item with this key, if it exists and is free."""
+        revision = store.index.mod_revision(key)
+        taken = store.lease_of if self.needs_lease else store.index.live
+        if not revision or (self.claims and self.claims + key[len(self.prefix) :] in taken):
+            return None
+        return 0 if self.by_key else revision, key
+
+
+class _FreeItems:
+    """The free items of a queue, in order; complete once nothing is `unread`."""
+
+    def __init__(self, store: Store, queue: _Queue) -> None:
         self._store = store
-        #: Each head and its bytes, by prefix; the one that was used last is at the end.
-        self._heads: OrderedDict[bytes, tuple[deque[_Item], int]] = OrderedDict()
-        self._bytes = 0
+        self.queue = queue
+        self.sorted: SortedList[_Item] = SortedList()
+        self._by_key: dict[bytes, _Item] = {}
+        self.unread: tuple[bytes, bytes] | None = queue.prefix, prefix_end(queue.prefix)
+        self.weight = 0
+        #: Changes since the last pick.
+        self.changes = 0
+
+    def update(self, key: bytes) -> None:
+        if old := self._by_key.pop(key, None):
+            self.sorted.remove(old)
+        if new := self.queue.item(self._store, key):
+            self._by_key[key] = new
+            self.sorted.add(new)
+
+    def read(self) -> Work[None]:
+        step = 1 + self._store.step // (2 + len(self.queue.claims) // ITEM_BYTES)
+        while self.unread:
+            keys, self.unread = self._store.index.first_keys(*self.unread, step)
+            for key in keys:
+                self.update(key)
+            if self.unread:
+                yield
+
+
+class Picker:
+    """Finds free items. If anything writes between the steps of `pick`, its item is only a hint."""
+
+    def __init__(self, store: Store, cluster: ClusterState) -> None:
+        self._store = store
+        self._cluster = cluster
+        #: The one that was used last is at the end.
+        self._followed: OrderedDict[_Queue, _FreeItems] = OrderedDict()
+        self._weight = 0
+        #: The same by the prefixes of their items and of their claims, and the lengths of those.
+        self._by_prefix: dict[bytes, tuple[_FreeItems, ...]] = {}
+        self._lengths: set[int] = set()
 
     def forget(self) -> None:
-        """Drop the heads, because keys may appear with old revisions."""
-        self._heads.clear()
-        self._bytes = 0
+        """Follow no queue, because the store was replaced."""
+        self._followed.clear()
+        self._by_prefix.clear()
+        self._weight = 0
+        self._listen()
 
     def pick(self, template: TxnOp, order: int) -> Work[TxnOp]:
         """The Txn for the first free item; an empty one if there is none."""
         prefix = _prefix(template.success[0])
         claims = template.compare[0].key if template.compare else b""
-        search = self._by_key if order == WriteRequest.BY_KEY else self._by_revision
-        free = yield from search(prefix, claims, Budget(self._store.step))
+        needs_lease = self._cluster.level >= Level.V0_7
+        queue = _Queue(prefix, claims, order == WriteRequest.BY_KEY, needs_lease)
+        free = [key for _, key in (yield from self._first(queue))]
         ops = [_completed(op, key[len(prefix) :]) for key in free[:1] for op in template.success]
         for key in free[1:]:
             ops.append(RangeOp(key, 0, False, rpc.RangeRequest(key=key, count_only=True)))  # noqa: PERF401
         return TxnOp([], ops, [], True)
 
-    def _by_key(self, prefix: bytes, claims: bytes, budget: Budget) -> Work[list[bytes]]:
-        index, free = self._store.index, []
-        for key in index.keys(prefix, prefix_end(prefix)):
-            if not (claims and claims + key[len(prefix) :] in index.live):
-                free.append(key)
-                if len(free) == _WANTED:
-                    break
-            if budget.spend(1, len(claims) + len(key)):
-                yield
-        return free
+    def _first(self, queue: _Queue) -> Work[list[_Item]]:
+        store = self._store
+        count = store.index.count(queue.prefix, prefix_end(queue.prefix))
+        if count <= SHORT:
+            self._drop(queue)
+        if queue not in self._followed:
+            keys = islice(store.index.keys(queue.prefix, prefix_end(queue.prefix)), SHORT)
+            free = sorted(item for key in keys if (item := queue.item(store, key)))
+            if count <= SHORT or (queue.by_key and len(free) >= _WANTED):
+                return free[:_WANTED]
+        items = self._follow(queue, count)
+        yield from items.read()
+        return list(islice(items.sorted, _WANTED))
 
-    def _by_revision(self, prefix: bytes, claims: bytes, budget: Budget) -> Work[list[bytes]]:
-        index, free, passed = self._store.index, list[bytes](), list[_Item]()
-        head, size = self._heads.pop(prefix, (deque(), 0))
-        self._bytes -= size
-        has_more, passed_bytes = True, 0
-        while len(free) < _WANTED and (head or has_more):
-            if not head:
-                head += yield from self._oldest(prefix, passed[-1] if passed else (0, b""))
-                has_more = len(head) == HEAD_KEYS
-                size = passed_bytes + sum(len(key) + _KEY_BYTES for _, key in head)
-                continue
-            revision, key = item = head.popleft()
-            if index.mod_revision(key) == revision:
-                passed.append(item)
-                passed_bytes += len(key) + _KEY_BYTES
-                if not (claims and claims + key[len(prefix) :] in index.live):
-                    free.append(key)
-            if budget.spend(1, len(claims) + len(key)):
-                yield
-        head.extendleft(reversed(passed))
-        self._keep(prefix, head, size)
-        return free
+    def _follow(self, queue: _Queue, count: int) -> _FreeItems:
+        items = self._followed.get(queue) or self._add(queue)
+        self._followed.move_to_end(queue)
+        weight = QUEUE_WEIGHT + count + len(queue.prefix) + len(queue.claims)
+        self._weight += weight - items.weight
+        items.weight, items.changes = weight, 0
+        while self._weight > WEIGHT_MIN + WEIGHT_FACTOR * len(self._store.index.live):
+            self._drop(next(iter(self._followed)))
+        return items
 
-    def _oldest(self, prefix: bytes, after: _Item) -> Work[list[_Item]]:
-        """The next HEAD_KEYS items, by a pass over the whole queue."""
-        index, found = self._store.index, list[_Item]()
-        rest: tuple[bytes, bytes] | None = prefix, prefix_end(prefix)
-        while rest:
-            keys, rest = index.first_keys(*rest, self._store.step)
-            revisions = list(map(index.mod_revision, keys))
-            if len(found) < HEAD_KEYS or min(revisions) < found[-1][0]:
-                found += [item for item in zip(revisions, keys, strict=True) if item > after]
-                found.sort()
-                del found[HEAD_KEYS:]
-            if rest:
-                yield
-        return found
+    def _add(self, queue: _Queue) -> _FreeItems:
+        items = self._followed[queue] = _FreeItems(self._store, queue)
+        for prefix in {queue.prefix, queue.claims} - {b""}:
+            sharing = self._by_prefix[prefix] = (*self._by_prefix.get(prefix, ()), items)
+            if len(sharing) > SHARING_MAX:
+                self._drop(sharing[0].queue)
+        self._listen()
+        return items
 
-    def _keep(self, prefix: bytes, head: deque[_Item], size: int) -> None:
-        if len(head) > _WANTED:
-            self._heads[prefix] = head, size
-            self._bytes += size
-        while self._bytes > HEADS_BYTES:
-            self._bytes -= self._heads.popitem(last=False)[1][1]
+    def _drop(self, queue: _Queue) -> None:
+        if items := self._followed.pop(queue, None):
+            self._weight -= items.weight
+            for prefix in {queue.prefix, queue.claims} - {b""}:
+                if others := tuple(x for x in self._by_prefix.pop(prefix) if x is not items):
+                    self._by_prefix[prefix] = others
+            self._listen()
+
+    def _listen(self) -> None:
+        self._lengths = set(map(len, self._by_prefix))
+        self._store.on_change = self._changed if self._followed else None
+
+    def _changed(self, keys: Sequence[bytes]) -> None:
+        for length in self._lengths:
+            for key in keys:
+                for items in self._by_prefix.get(key[:length], ()):
+                    items.update(items.queue.prefix + key[length:])
+                    items.changes += 1
+                    # Nobody takes from it, and a new pass would cost less than this has.
+                    if items.changes > 2 * items.weight:
+                        self._drop(items.queue)
 
 
 def _prefix(op: Op) -> bytes:

@@ -133,6 +133,8 @@ class Store:
         self.released: Callable[[], object] = lambda: None
         #: Set while there are quotas.
         self.accounts: Accounts | None = None
+        #: Called with keys right after they were put or deleted.
+        self.on_change: Callable[[Sequence[bytes]], None] | None = None
         #: Lease id of each live key that has one.
         self.lease_of: dict[bytes, int] = {}
         #: Whether a write in progress is paused; reads then come from outside it and must not see
@@ -388,6 +390,8 @@ class Store:
         self.backend.add(record_id, framed)
         self._events.append(Event(key, record_id, framed))
         self._sub += 1
+        if self.on_change is not None:
+            self.on_change((key,))
         return previous
 
     def delete(self, *keys: bytes) -> list[tuple[bytes, int]]:
@@ -405,7 +409,10 @@ class Store:
             ascending = sorted(keys)  # they usually are, so this is faster than `min` and `max`
             self._extremes += ascending[0], ascending[-1]
         leased = filter(self.lease_of.__contains__, keys) if self.lease_of else ()
-        return [(key, self.lease_of.pop(key)) for key in leased]
+        detached = [(key, self.lease_of.pop(key)) for key in leased]
+        if self.on_change is not None:
+            self.on_change(keys)
+        return detached
 
     def end(self) -> Events:
         """Finish the write; returns its events, which are empty if it changed nothing."""

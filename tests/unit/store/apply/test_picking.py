@@ -5,8 +5,10 @@ import random
 import pytest
 
 from pykvd.pb import rpc_pb2 as rpc
+from pykvd.pb.pykvd_pb2 import LevelRequest
 from pykvd.pb.writes_pb2 import WriteRequest
 from pykvd.store.apply import picking
+from pykvd.store.apply.commands import Command
 from tests.unit.store.apply import test_identified
 from tests.unit.store.apply.machine import decoded, delete_op, put_op, range_op
 from tests.unit.store.apply.test_identified import restart, send
@@ -14,49 +16,107 @@ from tests.unit.store.apply.test_identified import restart, send
 machine = test_identified.machine
 FREE = rpc.Compare(key=b"c/", target=rpc.Compare.CREATE, create_revision=0)
 CLAIM = rpc.TxnRequest(compare=[FREE], success=[range_op(b"q/"), put_op(b"c/")])
+ORDERS = [WriteRequest.BY_KEY, WriteRequest.BY_MOD_REVISION]
 
 
-@pytest.mark.parametrize("order", [WriteRequest.BY_KEY, WriteRequest.BY_MOD_REVISION])
-@pytest.mark.parametrize(("keys", "size"), [(1, 9999), (4, 9999), (4, 600), (99, 9999)])
-def test_it_picks_what_a_sort_gives(machine, monkeypatch, order, keys, size):
-    monkeypatch.setattr(picking, "HEAD_KEYS", keys)
-    monkeypatch.setattr(picking, "HEADS_BYTES", size)
-    rng, items, claims = random.Random(keys), {}, set()
+def rise(machine, level):
+    machine.apply(Command.LEVEL, LevelRequest(level=level))
+
+
+def picked(machine, order, template=CLAIM):
+    """The keys of the Txn for the first free item, and the steps that finding it took."""
+    work, steps = machine.applier.picker.pick(decoded(template), order), 0
+    try:
+        while True:
+            steps += 1
+            next(work)
+    except StopIteration as end:
+        return [op.key for op in end.value.success], steps
+
+
+@pytest.mark.parametrize("order", ORDERS)
+@pytest.mark.parametrize(
+    "limits",
+    [{}, {"SHORT": 1}, {"SHORT": 1, "QUEUE_WEIGHT": -10}, {"SHORT": 4, "QUEUE_WEIGHT": 1 << 20}],
+    ids=["seldom followed", "followed", "dropped when unused", "too heavy"],
+)
+def test_it_picks_what_a_sort_gives(machine, monkeypatch, order, limits):
+    """From level 5 on, only a claim with a lease hides its item."""
+    for name, value in limits.items():
+        monkeypatch.setattr(picking, name, value)
+    rng, items, claims = random.Random(len(limits)), {}, {}
+    machine.grant(7)
     for step in range(1, 600):
-        if step == 300:
+        if step == 200:
+            rise(machine, 5)
+        if step == 400:
             restart(machine)
         machine.applier.store.step = rng.choice([2, 1000])
         names = [b"%d" % number for number in rng.sample(range(20), 3)]
-        match rng.randrange(5):
-            case 0:
+        lease = rng.choice([0, 7, 7])
+        match rng.randrange(9):
+            case 0 | 1:
                 machine.txn(rpc.TxnRequest(success=[put_op(b"q/" + name) for name in names]))
                 items |= dict.fromkeys(names, 0 if order == WriteRequest.BY_KEY else step)
-            case 1:
+            case 2:
                 machine.delete(b"q/" + names[0])
                 items.pop(names[0], None)
-            case 2:
-                machine.txn(rpc.TxnRequest(success=[delete_op(b"c/" + name) for name in names]))
-                claims -= set(names)
+            case 3:
+                machine.delete(b"c/" + names[0], b"c0")
+                claims = {name: each for name, each in claims.items() if name < names[0]}
+            case 4:
+                machine.put(b"c/" + names[0], lease=lease)
+                claims[names[0]] = lease
+            case 5 if not lease:
+                machine.apply(Command.LEASE_REVOKE, rpc.LeaseRevokeRequest(ID=7))
+                machine.grant(7)
+                claims = {name: each for name, each in claims.items() if not each}
             case _:
-                free = sorted(items.keys() - claims, key=lambda name: (items[name], name))
-                answer = send(machine, CLAIM, step, pick=order)
-                assert send(machine, CLAIM, step, pick=order) == answer
+                taken = {name for name, each in claims.items() if each or step < 200}
+                free = sorted(items.keys() - taken, key=lambda name: (items[name], name))
+                ops = [range_op(b"q/"), put_op(b"c/", lease=lease)]
+                claim = rpc.TxnRequest(compare=[FREE], success=ops)
+                answer = send(machine, claim, step, pick=order)
+                assert send(machine, claim, step, pick=order) == answer
                 responses = rpc.TxnResponse.FromString(answer).responses
                 assert len(responses) == (0, 2, 3)[min(len(free), 2)]
                 assert not free or responses[0].response_range.kvs[0].key == b"q/" + free[0]
-                claims.update(free[:1])
+                claims |= dict.fromkeys(free[:1], lease)
 
 
-def test_a_backlog_is_read_in_steps_and_not_for_each_item(machine):
-    for number in range(500):
+@pytest.mark.parametrize("order", ORDERS)
+def test_a_queue_is_read_once_and_in_steps_also_while_it_changes(machine, order):
+    for number in range(100, 600):
         machine.put(b"q/%d" % number)
-    machine.applier.store.step = 10
-    steps = []
-    for number in range(20):
-        work = machine.applier.picker.pick(decoded(CLAIM), WriteRequest.BY_MOD_REVISION)
-        steps.append(len(list(work)))
-        machine.delete(b"q/%d" % number)
-    assert steps == [49] + [0] * 19
+        machine.put(b"c/%d" % number)
+    machine.applier.store.step = 18
+    look = machine.applier.picker.pick(decoded(CLAIM), order)
+    for _ in range(10):
+        next(look)
+    machine.delete(b"c/100")
+    assert picked(machine, order) == ([b"q/100", b"c/100"], 40)
+    for number in range(101, 120):
+        machine.delete(b"q/%d" % (number - 1))
+        machine.delete(b"c/%d" % number)
+        assert picked(machine, order) == ([b"q/%d" % number, b"c/%d" % number], 1)
+
+
+@pytest.mark.parametrize("limit", ["weight", "sharing", "changes"])
+def test_what_is_followed_is_bounded(machine, monkeypatch, limit):
+    order = WriteRequest.BY_MOD_REVISION
+    for number in range(100):
+        machine.put(b"q/%d" % number)
+    machine.applier.store.step = 18
+    if limit == "weight":
+        monkeypatch.setattr(picking, "WEIGHT_MIN", 0)
+    assert [picked(machine, order)[1] for _ in range(2)] == [10, 1]
+    for number in range({"weight": 2, "sharing": 8, "changes": 0}[limit]):
+        other = rpc.TxnRequest(compare=[FREE], success=[delete_op(b"q/")])
+        other.compare[0].key = b"c%d/" % number
+        picked(machine, order, other)
+    for _ in range(400 if limit == "changes" else 0):
+        machine.put(b"q/0")
+    assert picked(machine, order)[1] == 10
 
 
 def test_an_empty_queue_leaves_no_lease(machine):
