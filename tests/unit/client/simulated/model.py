@@ -4,6 +4,7 @@ import asyncio
 import logging
 import warnings
 from contextlib import contextmanager
+from operator import itemgetter
 
 from pykvd.client import errors
 from tests.unit.client.simulated import threads
@@ -53,12 +54,11 @@ class Run:
 
     def lines(self):
         """What has happened, with the changes of keys."""
-        changes = [
-            f"{time:9.4f}   revision {kv.mod_revision}: "
-            + (f"delete {kv.key}" if deleted else f"put {kv.key} {kv.value} lease {kv.lease:x}")
-            for time, kv, deleted in self.history
-        ]
-        return sorted(self.log + changes, key=lambda line: float(line[:9]))
+        lines = list(self.log)
+        for time, kv, deleted in self.history:
+            change = f"delete {kv.key}" if deleted else f"put {kv.key} {kv.value} {kv.lease:x}"
+            lines.append((time, f"  revision {kv.mod_revision}: {change}"))
+        return [f"{time:9.4f} {text}" for time, text in sorted(lines, key=itemgetter(0))]
 
     @contextmanager
     def _logging(self):

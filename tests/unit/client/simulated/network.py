@@ -8,8 +8,11 @@ from collections import deque
 from functools import partial
 from typing import NamedTuple
 
+from google.protobuf.text_format import MessageToString
+
 from pykvd.client.transport import CallError
 from pykvd.common.status import Code, RpcError
+from pykvd.pb import rpc_pb2 as rpc
 
 KEEPALIVE = 15.0
 """Seconds after which a transport gives up a connection that has fallen silent."""
@@ -74,7 +77,7 @@ class Network:
 
     def note(self, text):
         """Keep a line for the replay."""
-        self.log.append(f"{self._scheduler.now:9.4f} {text}")
+        self.log.append((self._scheduler.now, text))
 
     def note_trouble(self, endpoint):
         self.troubles.append((self._scheduler.now, number_of(endpoint)))
@@ -172,6 +175,21 @@ class Network:
         return Stream(self, endpoint, path, metadata, changed)
 
 
+class _Message(NamedTuple):
+    """A line of the replay, which is decoded only there."""
+
+    stream: str
+    kind: str
+    data: object
+
+    def __str__(self):
+        shown = self.data
+        if isinstance(shown, bytes):
+            message = getattr(rpc, self.stream.split()[0] + self.kind).FromString(shown)
+            shown = MessageToString(message, as_one_line=True)
+        return f"    {self.stream}: {self.kind.lower()} {shown}"
+
+
 class Stream:
     """Both directions of a stream, each in order; a fault of any message breaks it."""
 
@@ -208,9 +226,11 @@ class Stream:
 
     def _request(self, message, last):
         if self._served:
+            self._network.note(_Message(self._name, "Request", message))
             self._network.member.loop.run(partial(self._served.request, message, last=last))
 
     def _deliver(self, event):
+        self._network.note(_Message(self._name, "Response", event))
         if not (self._broken or self._meets_fault()):
             self._carry("down", partial(self._receive, _seen(event)))
 
