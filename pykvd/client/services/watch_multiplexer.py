@@ -187,7 +187,7 @@ class Watches:
         self._watchers.pop(watcher, None)
         if not self._watchers:
             self._drop()
-        elif watcher.watch_id in self._by_id:
+        elif self._by_id.get(watcher.watch_id) is watcher:  # a later stream uses its id again
             self._cancel(watcher.watch_id)
 
     def _cancel(self, watch_id: int) -> None:
