@@ -6,6 +6,9 @@ makes such requests fail. Under a lease that the caller keeps, a delayed request
 deleted key. So each creation also requires that a marker key, `<name>\0<token>`, is absent. The
 marker is written only if a request's outcome is unknown when the contender leaves; it expires with
 the lease.
+
+Contenders with one lease have one key, and after a lost answer each knows its own by the value. A
+candidate's value is the caller's choice, so it also puts its token into `<name>\0<lease>`.
 """
 
 from __future__ import annotations
@@ -46,8 +49,9 @@ class ContenderKey:
         lease_id: int,
         *,
         shared: bool,
+        unique: bool = True,
     ) -> None:
-        """`shared` says that the lease is the caller's and outlives the key."""
+        """`shared` says that the lease is the caller's; `unique` that no other has this content."""
         self.key = key
         self.revision = 0
         """The revision that created it; 0 while it is not there, as far as we know."""
@@ -60,8 +64,11 @@ class ContenderKey:
         self._left: list[bool] = []
         self._changed = 0
         """The revision that changed it last."""
-        self._void = name + b"\0" + new_token() if shared else b""
+        self._token = new_token() if shared else b""
+        self._void = name + b"\0" + self._token if shared else b""
         """The marker key, whose presence turns our create requests into no-ops."""
+        self._signature = name + b"\0%x" % lease_id if shared and not unique else b""
+        """The key that has the token of whoever created ours."""
         self._doubtful = False
         """Whether a create request may still be applied late."""
         self._may_have_left = False
@@ -136,15 +143,19 @@ class ContenderKey:
                 void = [put(self._void, b"", lease=self._lease_id)]
             mine = self.exists() if self.revision else value(self.key) == self._content
             draft = Draft().when(mine).then(delete(self.key), *also, *void).otherwise(*void)
+            if self._signature:
+                draft.then(delete(self._signature))
+                if not self.revision:
+                    draft.when(value(self._signature) == self._token)
             try:
                 done = yield from commit(
                     self._engine, draft, timeout, guarded=True, in_doubt=self._leaving_in_doubt
                 )
                 self.vanished = not (done.succeeded or self._may_have_left)
             except errors.PermissionDenied:
-                if not void:
+                if not (void or self._signature):
                     raise
-                self._void = b""
+                self._void = self._signature = b""
                 continue
             except errors.LeaseNotFound:
                 self.vanished = True  # with its lease
@@ -160,6 +171,9 @@ class ContenderKey:
                 draft.when(create_revision(self._void) == 0)
             draft.then(put(self.key, self._content, lease=self._lease_id), *reads)
             draft.otherwise(get(self.key), *reads)
+            if self._signature:
+                draft.then(put(self._signature, self._token, lease=self._lease_id))
+                draft.otherwise(get(self._signature))
             try:
                 done = yield from commit(
                     self._engine, draft, timeout, guarded=True, in_doubt=self._in_doubt
@@ -167,7 +181,7 @@ class ContenderKey:
             except errors.PermissionDenied:
                 if not self._void:
                     raise
-                self._void = b""  # the user's role covers the contenders' keys only
+                self._void = self._signature = b""  # the role covers the contenders' keys only
                 continue
             if done.succeeded:
                 self.revision = self._changed = done.revision
@@ -175,6 +189,8 @@ class ContenderKey:
             found = _first(done)
             self._changed = done.revision
             if found is None or not self._doubtful or found.value != self._content:
+                return None
+            if self._signature and getattr(_first(done, -1), "value", b"") != self._token:
                 return None
             # Made by an attempt whose answer was lost.
             self.revision, self._changed = found.create_revision, found.mod_revision
@@ -187,7 +203,7 @@ class ContenderKey:
         self._doubtful = True
 
 
-def _first(done: TxnResult) -> KeyValue | None:
-    answer = done.responses[0]
+def _first(done: TxnResult, at: int = 0) -> KeyValue | None:
+    answer = done.responses[at]
     assert isinstance(answer, RangeResult)
     return only(answer)

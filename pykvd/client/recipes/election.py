@@ -119,8 +119,9 @@ class Candidacy(Generic[L]):
     def _stand(self, value: bytes, deadline: float | None) -> Plan[ContenderKey]:
         lease = yield from self.session.begin(deadline)
         key = self._prefix + b"%x" % lease.id
-        shared = self.session.given
-        entry = ContenderKey(self._engine, self._name, key, value, lease.id, shared=shared)
+        entry = ContenderKey(
+            self._engine, self._name, key, value, lease.id, shared=self.session.given, unique=False
+        )
         yield from entry.enter_after_others(self.line, deadline)
         self._entry, self.revision = entry, entry.revision
         if (yield from self.line.wait(entry.revision, deadline)):

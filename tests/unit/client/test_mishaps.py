@@ -1,10 +1,11 @@
 """Runs in which the model of the recipes has found a fault, with their events written out."""
 
 import asyncio
+from contextlib import suppress
 
 import pytest
 
-from pykvd.client import AsyncClient
+from pykvd.client import AsyncClient, Unavailable
 from tests.unit.client.simulated.world import MEMBERS
 
 
@@ -35,3 +36,28 @@ def test_a_watch_that_is_closed_twice_leaves_the_next_one_alone(world):
         await asyncio.sleep(1)
         await client.put("b", "seen")
         assert (await second.get(timeout=5)).value == b"seen"
+
+
+def meet_fates(world, *fates):
+    """Give the next messages these fates, and none to those after them."""
+    coming = iter(fates)
+    world.network.fate = lambda: next(coming, "")
+
+
+@pytest.mark.parametrize("gives_up", [False, True])
+def test_candidates_with_one_lease_and_one_value_are_told_apart(world, gives_up):
+    """They have the same key, and one of them does not know what its request has done."""
+
+    @running(world)
+    async def _(client):
+        lease = await client.lease(600)
+        leader, other = (client.election("x", lease=lease) for _ in range(2))
+        assert await leader.campaign("same")
+        await asyncio.sleep(1)
+        meet_fates(world, "silent" if gives_up else "answer_lost")
+        with suppress(Unavailable):
+            assert not await other.campaign("same", timeout=2)
+        await asyncio.sleep(30)
+        assert await client.txn().when(leader.held()).commit()
+        await leader.resign()
+        assert not world.store.keys(b"x/")
