@@ -157,6 +157,11 @@ class ContenderKey:
                     raise
                 self._void = self._signature = b""
                 continue
+            except errors.NoSpace:
+                if not void:
+                    raise
+                self._void = b""  # a late request would find no room either
+                continue
             except errors.LeaseNotFound:
                 self.vanished = True  # with its lease
             self.revision, self._doubtful = 0, False

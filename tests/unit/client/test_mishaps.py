@@ -61,3 +61,22 @@ def test_candidates_with_one_lease_and_one_value_are_told_apart(world, gives_up)
         assert await client.txn().when(leader.held()).commit()
         await leader.resign()
         assert not world.store.keys(b"x/")
+
+
+def test_a_contender_in_doubt_leaves_although_the_store_is_full(world):
+    """Its marker against late requests finds no room, and its lease would stay for long."""
+
+    @running(world)
+    async def _(client):
+        lock = client.lock("x", lease=await client.lease(600))
+        await client.put("ticket", "")
+        world.network.fate = lambda: "refused" if world.store.keys(b"x/") else "answer_lost"
+        acquiring = asyncio.ensure_future(lock.acquire(timeout=1))
+        await asyncio.sleep(0.5)
+        assert world.store.keys(b"x/")
+        world.store.fill(is_full=True)
+        with pytest.raises(Unavailable):
+            await acquiring
+        meet_fates(world)
+        await asyncio.sleep(30)
+        assert not world.store.keys(b"x/")

@@ -85,7 +85,7 @@ class Contest(Line):
 
     async def mend(self, operator):
         # What a client cannot undo within ten seconds ends only with its lease.
-        if self.plan.has_outages or self.run.storm.was_full:
+        if self.plan.has_outages:
             self._objects.clear()
             while self.leases:
                 _, lease = self.leases.popitem()
