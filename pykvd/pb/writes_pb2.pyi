@@ -21,7 +21,7 @@ class Ticket(_message.Message):
     def __init__(self, epoch: _Optional[int] = ..., since: _Optional[int] = ...) -> None: ...
 
 class WriteRequest(_message.Message):
-    __slots__ = ("epoch", "since", "writer", "sequence", "doubted", "request", "leases", "increment", "pick", "max_bytes")
+    __slots__ = ("epoch", "since", "writer", "sequence", "doubted", "request", "leases", "increment", "pick", "max_bytes", "spare_room")
     class Pick(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
         __slots__ = ()
         NONE: _ClassVar[WriteRequest.Pick]
@@ -40,6 +40,7 @@ class WriteRequest(_message.Message):
     INCREMENT_FIELD_NUMBER: _ClassVar[int]
     PICK_FIELD_NUMBER: _ClassVar[int]
     MAX_BYTES_FIELD_NUMBER: _ClassVar[int]
+    SPARE_ROOM_FIELD_NUMBER: _ClassVar[int]
     epoch: int
     since: int
     writer: bytes
@@ -50,4 +51,5 @@ class WriteRequest(_message.Message):
     increment: bool
     pick: WriteRequest.Pick
     max_bytes: int
-    def __init__(self, epoch: _Optional[int] = ..., since: _Optional[int] = ..., writer: _Optional[bytes] = ..., sequence: _Optional[int] = ..., doubted: _Optional[bool] = ..., request: _Optional[bytes] = ..., leases: _Optional[_Iterable[_Union[_rpc_pb2.LeaseGrantRequest, _Mapping]]] = ..., increment: _Optional[bool] = ..., pick: _Optional[_Union[WriteRequest.Pick, str]] = ..., max_bytes: _Optional[int] = ...) -> None: ...
+    spare_room: bool
+    def __init__(self, epoch: _Optional[int] = ..., since: _Optional[int] = ..., writer: _Optional[bytes] = ..., sequence: _Optional[int] = ..., doubted: _Optional[bool] = ..., request: _Optional[bytes] = ..., leases: _Optional[_Iterable[_Union[_rpc_pb2.LeaseGrantRequest, _Mapping]]] = ..., increment: _Optional[bool] = ..., pick: _Optional[_Union[WriteRequest.Pick, str]] = ..., max_bytes: _Optional[int] = ..., spare_room: _Optional[bool] = ...) -> None: ...

@@ -158,8 +158,10 @@ class KVService:
         copied = self._store.size_of(request.key) if request.ignore_value else 0
         self._proposals.propose(_PUT, payload, request, call, caller, False, write, copied)
 
-    def _with_room(self, call: Call, cost: int, write: Callable[[], object]) -> None:
-        self._tasks.run(call, write_with_room(self._quota, call, cost, write))
+    def _with_room(
+        self, call: Call, cost: int, write: Callable[[], object], spare: bool = False
+    ) -> None:
+        self._tasks.run(call, write_with_room(self._quota, call, cost, write, spare=spare))
 
     def delete_range(self, call: Call, payload: bytes, write: Envelope = None) -> None:
         """Propose a DeleteRange."""
@@ -244,10 +246,11 @@ class KVService:
         """Run a transaction whose permissions were checked just now."""
         if not (fits or self._quota.has_room(len(payload) * COST_FACTOR)):
             cost = max(_put_cost(request.success), _put_cost(request.failure))
-            if not self._quota.admit(cost):
+            spare = write is not None and write.spare_room
+            if not self._quota.admit(cost, spare=spare):
                 # It writes, so its permissions are checked again when it is applied.
                 again = partial(self._run_txn, call, request, payload, write, caller, valid, True)
-                self._with_room(call, cost, again)
+                self._with_room(call, cost, again, spare)
                 return None
         if not valid:
             check_txn(request, self._max_txn_ops)

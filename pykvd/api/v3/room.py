@@ -8,9 +8,9 @@ from pykvd.net.transport import Call
 
 
 async def write_with_room(
-    quota: SpaceQuota, call: Call, cost: int, write: Callable[[], object]
+    quota: SpaceQuota, call: Call, cost: int, write: Callable[[], object], *, spare: bool = False
 ) -> None:
     """Call `write` once it fits, unless its client has left. Raises RpcError."""
-    await quota.make_room(cost)
+    await quota.make_room(cost, spare=spare)
     check_connected(call)
     write()

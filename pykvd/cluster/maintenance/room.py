@@ -91,17 +91,17 @@ class RoomKeeper(PeriodicTask):
         self._credit -= cost
         return True
 
-    async def reserve(self, cost: int) -> None:
+    async def reserve(self, cost: int, *, spare: bool) -> None:
         """See `Room`."""
         try:
             with self._counting(cost):
                 async with asyncio.timeout(WAIT_S), self._reserving:
                     if not self.take(cost):
-                        await self._renew_credit(cost)
+                        await self._renew_credit(cost, spare=spare)
         except TimeoutError:
             raise Failure.TIMEOUT.error() from None
 
-    async def _renew_credit(self, cost: int) -> None:
+    async def _renew_credit(self, cost: int, *, spare: bool) -> None:
         if self._is_crowded():
             self._spawn(self._drop_half())
         # If the disk has the room, one turn of the thread serves all writes that wait.
@@ -110,6 +110,8 @@ class RoomKeeper(PeriodicTask):
                 self._credit, self._is_disk_full = credit, False
                 return
         self._credit, self._is_disk_full = 0, True
+        if spare and await self._reserve.take(cost, spare=True):
+            return
         if self._repeats.wants(text := "no space left on device; refusing writes"):
             _log.warn(text, path=self._local.directory)
         raise Failure.NO_SPACE.error()

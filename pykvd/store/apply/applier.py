@@ -98,7 +98,7 @@ class Applier:
         self._min_lease_ttl = min_lease_ttl
         self._writer = Writer(store, self.lessor)
         self.quotas = Quotas(store, header, self.cluster)
-        self._quota_check = QuotaCheck(store, self.quotas)
+        self.quota_check = QuotaCheck(store, self.quotas)
         self.migration = MigrationState(
             store,
             self.lessor,
@@ -107,7 +107,7 @@ class Applier:
             clock=clock,
             end_write=self._end,
             compact=self._compact,
-            check_quotas=self._quota_check.events,
+            check_quotas=self.quota_check.events,
         )
         self._alarmed = self._space_exceeded = self._corrupt = False
         #: The version of an announced downgrade, or empty.
@@ -199,7 +199,7 @@ class Applier:
         if self._alarmed:
             self._check_alarms(command, request, caller)
         if self.quotas.by_prefix:
-            self._quota_check.unmetered = self._is_unmetered(caller)
+            self.quota_check.unmetered = self._is_unmetered(caller)
         if self.auth.enabled and command in self._checks:
             self._checks[command](caller, request)
         if self.migration.active and command is not Command.FILL:
@@ -244,6 +244,8 @@ class Applier:
             raise Failure.CORRUPT.error()
         if not self._space_exceeded or self._is_unmetered(caller):
             return
+        if self.quota_check.spare is not None:
+            return  # the proposing member has checked that its store has the spare room
         grows = command in (Command.PUT, Command.LEASE_GRANT)
         if isinstance(request, TxnOp):
             grows = bool(puts_of(request.success + request.failure))
@@ -276,7 +278,7 @@ class Applier:
         if request.lease or request.ignore_value or request.ignore_lease:
             self._writer.check_put(request)
         if self.quotas.by_prefix:
-            self._quota_check.put(request)
+            self.quota_check.put(request)
         store.begin()
         previous = self._writer.put(request)
         self._end()
@@ -334,7 +336,7 @@ class Applier:
         ops = request.success if succeeded else request.failure
         txn.check_ops(store, ops, [], self._writer, None)
         if self.quotas.by_prefix:
-            finish(self._quota_check.operations(ops, Budget(store.step)))
+            finish(self.quota_check.operations(ops, Budget(store.step)))
         store.begin()
         body = txn.run(store, succeeded, ops, self._writer)
         self._end()
@@ -344,7 +346,7 @@ class Applier:
         planned = yield from txn.plan_in_steps(self.store, request, budget)
         txn.check_ops(self.store, planned.ops, planned.nested, self._writer, None)
         if self.quotas.by_prefix:
-            yield from self._quota_check.operations(txn.operations_of(planned), budget)
+            yield from self.quota_check.operations(txn.operations_of(planned), budget)
         return (yield from txn.run_in_steps(self.store, planned, self._writer, budget))
 
     def read_txn(self, request: TxnOp) -> bytes | None:

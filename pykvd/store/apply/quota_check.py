@@ -4,7 +4,8 @@ A write counts as a whole, by its net effect. It exceeds a limit if it increases
 it above the limit, so a write that shrinks a prefix passes however full that is.
 
 Programs such as Kubernetes begin to delete an object with an update that grows it. So a write that
-adds no key may take a little of the prefix's headroom (`PrefixQuota.headroom`).
+adds no key may take a little of the prefix's headroom (`PrefixQuota.headroom`). Claims and locks
+must add keys before they can delete any, and get `PrefixQuota.spare_room`.
 """
 
 from collections.abc import Iterable, Iterator
@@ -31,6 +32,8 @@ class QuotaCheck:
         self._quotas = quotas
         #: Whether the command in progress passes all quotas.
         self.unmetered = False
+        #: If it may use the spare room: the argument of `PrefixQuota.spare_room`.
+        self.spare: int | None = None
 
     def put(self, request: PutOp) -> None:
         """Check a Put."""
@@ -101,10 +104,17 @@ class QuotaCheck:
         """Whether a growth by so many bytes and keys is beyond the quota."""
         if quota.uncounted:
             return False
-        if keys > 0 and 0 < quota.max_keys < quota.used_keys + keys:
+        if self.spare is not None:
+            spare_bytes, spare_keys = quota.spare_room(self.spare)
+        else:
+            spare_bytes = quota.headroom if keys <= 0 and self._quotas.has_headroom else 0
+            spare_keys = 0
+        if quota.max_keys and min(keys, quota.used_keys + keys - quota.max_keys) > max(
+            0, spare_keys
+        ):
             return True
         excess = min(size, quota.used_bytes + size - quota.max_bytes) if quota.max_bytes else 0
-        return excess > 0 and (keys > 0 or excess > quota.headroom or not self._quotas.has_headroom)
+        return excess > max(0, spare_bytes)
 
     def _keys_in(self, ranges: list[_Range], prefix: bytes) -> Iterator[bytes]:
         """The live keys with a prefix in sorted ranges, which may overlap; each key once."""

@@ -41,6 +41,13 @@ LOOKUP_ITEMS: Final = 3
 HEADROOM_PART: Final = 10
 HEADROOM_MIN: Final = 64 << 10
 HEADROOM_STEP: Final = 8 << 10
+#: The spare room of a full prefix is its headroom, and the same part of its keys, at least so many.
+#: These are part of level 5.
+SPARE_KEYS_MIN: Final = 64
+#: Keys that end by themselves get further room: claims so many keys, and locks as many again. So
+#: counts of attempts cannot leave claims without room, nor claims the lock of a clean-up.
+SPARE_LEASED_KEYS: Final = 1024
+SPARE_KEY_BYTES: Final = 256
 
 
 @dataclass(slots=True, eq=False)
@@ -61,14 +68,21 @@ class PrefixQuota:
     """Writes beyond the limits since this member loaded the quota."""
     borrowed: int = 0
     """Bytes of the headroom in use: growth above the limit since it was set, less shrinking."""
+    borrowed_keys: int = 0
+    """The same for keys, from level 5 on."""
     earlier: tuple[int, int, int] = (0, 0, 0)
     """The store's revision when the use last began to change, and the bytes and keys at it."""
 
     @property
     def headroom(self) -> int:
         """Bytes by which the next write may still grow existing keys of a full prefix."""
-        whole = max(HEADROOM_MIN, self.max_bytes // HEADROOM_PART)
-        return min(HEADROOM_STEP, whole - self.borrowed)
+        return min(HEADROOM_STEP, self.spare_room(0)[0])
+
+    def spare_room(self, further_keys: int) -> tuple[int, int]:
+        """The bytes and keys beyond the limits that are left for a write that frees space."""
+        size = max(HEADROOM_MIN, self.max_bytes // HEADROOM_PART) + further_keys * SPARE_KEY_BYTES
+        keys = max(SPARE_KEYS_MIN, self.max_keys // HEADROOM_PART) + further_keys
+        return size - self.borrowed, keys - self.borrowed_keys
 
     def message(self, revision: int) -> pb.Quota:
         """The quota as the API shows it, at the store's revision: without a write in progress."""
@@ -129,7 +143,8 @@ class Quotas:
             if name.startswith(QUOTA_KEY):
                 prefix = name.removeprefix(QUOTA_KEY)
                 quota = self.by_prefix[prefix] = PrefixQuota(prefix, *QUOTA_LIMITS.unpack(value))
-                quota.borrowed = int(meta.get(QUOTA_BORROWED_KEY + prefix, 0))
+                size, _, keys = meta.get(QUOTA_BORROWED_KEY + prefix, b"0").partition(b" ")
+                quota.borrowed, quota.borrowed_keys = int(size), int(keys or 0)
                 self._load_use(quota, meta.get(QUOTA_USE_KEY + prefix))
         self._arrange()
 
@@ -170,7 +185,7 @@ class Quotas:
 
     def change(self, keys: Sequence[bytes], value: bytes | None) -> None:
         """`Accounts.change`: update the use before the keys get a value (None: are deleted)."""
-        changed: dict[PrefixQuota, int] = {}
+        changed: dict[PrefixQuota, tuple[int, int]] = {}
         revision = self._store.revision
         for key in keys:
             old = self._sizes.pop(key, -1)
@@ -182,17 +197,22 @@ class Quotas:
                         quota.earlier = revision, quota.used_bytes, quota.used_keys
                     quota.used_bytes += new - old
                     quota.used_keys += bool(new) - bool(old)
-                    changed[quota] = changed.get(quota, 0) + new - old
-        for quota, growth in changed.items():
+                    size, count = changed.get(quota, (0, 0))
+                    changed[quota] = size + new - old, count + bool(new) - bool(old)
+        for quota, (size, count) in changed.items():
             self._save_use(quota)
-            if quota.max_bytes and not quota.uncounted and self.has_headroom:
-                above = quota.used_bytes - quota.max_bytes
-                self._set_borrowed(quota, max(0, min(quota.borrowed + growth, above)))
+            if not quota.uncounted and self.has_headroom:
+                max_keys = quota.max_keys if self._cluster.level >= Level.V0_7 else 0
+                self._set_borrowed(
+                    quota,
+                    _beyond(quota.borrowed + size, quota.used_bytes, quota.max_bytes),
+                    _beyond(quota.borrowed_keys + count, quota.used_keys, max_keys),
+                )
 
-    def _set_borrowed(self, quota: PrefixQuota, borrowed: int) -> None:
-        if borrowed != quota.borrowed:
-            quota.borrowed = borrowed
-            value = b"%d" % borrowed if borrowed else None
+    def _set_borrowed(self, quota: PrefixQuota, size: int, keys: int = 0) -> None:
+        if (size, keys) != (quota.borrowed, quota.borrowed_keys):
+            quota.borrowed, quota.borrowed_keys = size, keys
+            value = b"%d %d" % (size, keys) if keys else b"%d" % size if size else None
             self._store.backend.set(META_TABLE, QUOTA_BORROWED_KEY + quota.prefix, value)
 
     def _save_use(self, quota: PrefixQuota) -> None:
@@ -254,6 +274,11 @@ class Quotas:
         quota.used_keys += keys
         quota.used_bytes += size
         self._save_use(quota)
+
+
+def _beyond(borrowed: int, used: int, limit: int) -> int:
+    """The part of `borrowed` that still lies above a limit; 0 is no limit."""
+    return max(0, min(borrowed, used - limit)) if limit else 0
 
 
 def _innermost(quota: PrefixQuota | None, key: bytes) -> PrefixQuota | None:

@@ -2,6 +2,7 @@
 
 The blocks lie behind the ends of the log and the store, where no other program can take them, also
 between two starts. Starts, deletions and expiries live on a spare part that writes must leave.
+Claims and locks, which lead to deletions, may take half of it.
 """
 
 import asyncio
@@ -37,7 +38,7 @@ class Reserve:
         self._thread = ThreadPool(1, "pykvd-reserve")
         wal.may_cut = lambda: free_bytes(wal.directory) >= 2 * SPARE_BYTES
 
-    async def take(self, size: int) -> bool:
+    async def take(self, size: int, *, spare: bool = False) -> bool:
         """Reserve room for `size` more bytes of writes; returns whether the disk has it."""
         backend, written = self._backend, self._wal.written_bytes
         coming = max(0, self._promised - written) + size
@@ -47,9 +48,12 @@ class Reserve:
 
         def allocate() -> bool:
             # Writes leave some of the disk, for the copy that makes an emptied store smaller.
-            if size and free_bytes(store) < 2 * SPARE_BYTES:
+            if size and not spare and free_bytes(store) < 2 * SPARE_BYTES:
                 return False
-            return _allocate(self._wal.last_segment, coming) and _allocate(store, pages)
+            kept = SPARE_BYTES // 2 if spare else SPARE_BYTES
+            return _allocate(self._wal.last_segment, coming + kept) and _allocate(
+                store, pages + kept
+            )
 
         if not await asyncio.wrap_future(self._thread.submit(allocate)):
             return False
@@ -70,7 +74,6 @@ def free_bytes(path: Path) -> int:
 
 
 def _allocate(path: Path, size: int) -> bool:
-    size += SPARE_BYTES
     # The file may have been replaced just now, and not every system can allocate.
     with suppress(OSError, ImportError, AttributeError), path.open("r+b", buffering=0) as file:
         error = _fallocate()(file.fileno(), os.fstat(file.fileno()).st_size, size)

@@ -58,6 +58,7 @@ QUOTA_LIMITS = Struct(">qq?")
 QUOTA_USE_KEY = b"quota_use/"
 QUOTA_USE = Struct(">qq")
 #: Table `meta`, from format 3 on: followed by a prefix, the used bytes of its headroom, in decimal.
+#: From format 5 on a space and the number of keys beyond its limit may follow.
 QUOTA_BORROWED_KEY = b"quota_borrowed/"
 #: Table `meta`, from format 4 on: followed by a writer's id, its receipt (`apply/receipts.py`).
 RECEIPT_KEY = b"receipt/"

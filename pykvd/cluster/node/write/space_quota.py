@@ -1,5 +1,6 @@
 """The space quota: refuses requests that would exceed it, and raises the NOSPACE alarm."""
 
+from math import inf
 from typing import Protocol
 
 from pykvd.cluster.node.responder import IGNORED
@@ -16,6 +17,9 @@ _log = get_logger("quota")
 
 #: The most that etcd recommends.
 RECOMMENDED_BYTES = 8 << 30
+#: The spare room beyond the quota is this part of it, and at least so many bytes.
+SPARE_PART = 10
+SPARE_MIN = 1 << 20
 
 
 def _report(limit: int) -> None:
@@ -44,15 +48,18 @@ class Room(Protocol):
     def take(self, cost: int) -> bool:
         """Take disk space for a write; returns False if that needs `reserve`."""
 
-    async def reserve(self, cost: int) -> None:
-        """As `take`, but waits for the disk. Raises RpcError."""
+    async def reserve(self, cost: int, *, spare: bool) -> None:
+        """As `take`, but waits for the disk, and may use `spare` room. Raises RpcError."""
 
     async def make(self, cost: int) -> bool:
         """Drop history for a write; returns whether it fits. Raises RpcError."""
 
 
 class SpaceQuota:
-    """Limits the store's file to `limit` bytes; 0 or less means no limit."""
+    """Limits the store's file to `limit` bytes; 0 or less means no limit.
+
+    A write that serves to free space may use `spare` room (`WriteRequest.spare_room`).
+    """
 
     def __init__(self, member_id: int, applier: Applier, proposals: Proposals, limit: int) -> None:
         self._member_id = member_id
@@ -62,6 +69,8 @@ class SpaceQuota:
         self.limit = limit
         #: Size of the file when this member last raised the alarm; 0 if it never did.
         self.alarmed_at = 0.0
+        #: The least size in use since then; writes in flight may have gone far beyond the limit.
+        self._least_used = inf
         self.room: Room | None = None
         _report(limit)
 
@@ -69,24 +78,34 @@ class SpaceQuota:
         """Whether a request of this cost fits without `admit`."""
         return self.room is None and (self._backend.size + cost < self.limit or self.limit <= 0)
 
-    def admit(self, cost: int) -> bool:
+    def admit(self, cost: int, *, spare: bool = False) -> bool:
         """Raise NO_SPACE, or return False if the request has to wait for `make_room`; 0 fits."""
         room = self.room
+        spare = spare and self._has_spare_room(cost)
         if room is not None and room.drops_history and cost:
-            return room.fits(cost) and room.take(cost)
+            return (spare or room.fits(cost)) and room.take(cost)
         if cost and 0 < self.limit <= self._backend.size + cost:
             self._raise_alarm()
-            raise Failure.NO_SPACE.error()
+            if not spare:
+                raise Failure.NO_SPACE.error()
         return room is None or room.take(cost)
 
-    async def make_room(self, cost: int) -> None:
+    async def make_room(self, cost: int, *, spare: bool = False) -> None:
         """Wait while history is dropped and disk space is reserved. Raises RpcError."""
         room = self.room
         assert room is not None
-        if room.drops_history and not (room.fits(cost) or await room.make(cost)):
+        needs_quota = room.drops_history and not (spare and self._has_spare_room(cost))
+        if needs_quota and not (room.fits(cost) or await room.make(cost)):
             self._raise_alarm()
             raise Failure.NO_SPACE.error()
-        await room.reserve(cost)
+        await room.reserve(cost, spare=spare)
+
+    def _has_spare_room(self, cost: int) -> bool:
+        """Free pages count as room, so a compaction gives back what history has taken."""
+        used = self._backend.size_in_use + self._backend.uncommitted_bytes
+        self._least_used = min(self._least_used, used)
+        beyond = used + cost - max(self.limit, self._least_used)
+        return self.limit > 0 and beyond < max(SPARE_MIN, self.limit // SPARE_PART)
 
     def _raise_alarm(self) -> None:
         member = self._member_id
@@ -95,7 +114,7 @@ class SpaceQuota:
         request = rpc.AlarmRequest(
             memberID=member, action=rpc.AlarmRequest.ACTIVATE, alarm=rpc.NOSPACE
         )
-        self.alarmed_at = float(self._backend.size)
+        self.alarmed_at, self._least_used = float(self._backend.size), inf
         _log.warn(
             "database space exceeded: `pykvctl doctor` says how to make room",
             size=self._backend.size,

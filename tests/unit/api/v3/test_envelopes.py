@@ -3,8 +3,9 @@
 import pytest
 
 from pykvd.common.errors import Code, Failure
+from pykvd.pb import auth_pb2
 from pykvd.pb import rpc_pb2 as rpc
-from tests.unit.api.v3.secured import OK, secured, verdict
+from tests.unit.api.v3.secured import DENIED, EVERYTHING, OK, all_but, secured, verdict
 
 PUT, DELETE = rpc.PutRequest(key=b"k", value=b"1"), rpc.DeleteRangeRequest(key=b"k")
 READ, TAKE = {"request_range": {"key": b"q/"}}, {"request_delete_range": {"key": b"q/"}}
@@ -25,6 +26,7 @@ WRONG = [
     *(("Put", PUT, {"writer": bytes(size)}, "must have 16 bytes") for size in (0, 15, 17)),
     ("DeleteRange", DELETE, {"increment": True}, "only a Put can increment"),
     ("Txn", rpc.TxnRequest(success=[TAKE]), {"increment": True}, "only a Put can increment"),
+    ("Put", PUT, {"spare_room": True}, "only a Txn can use the spare room"),
     ("Put", PUT, leases(2049), Failure.TOO_MANY_OPS.text),
     ("Put", PUT, {"leases": [{"ID": 1, "TTL": 60}, {"TTL": 60}]}, "each needs an ID"),
     ("DeleteRange", DELETE, leases(1), "only a Put or a Txn can bring leases"),
@@ -69,3 +71,17 @@ async def test_none_is_taken_below_level_4(tmp_path, epoch):
         before = await log_index(member)
         answer = await member.write("root", "Writes.Put", PUT, epoch=epoch)
         assert (answer.code, await log_index(member)) == (Code.UNIMPLEMENTED, before)
+
+
+async def test_a_pick_that_only_looks_needs_both_prefixes_and_no_log(tmp_path):
+    async with secured(tmp_path) as member:
+        await member.root("KV.Put", key=b"q/1")
+        _, look, fields = pick(READ, compare=[IS_FREE])
+        for key in (b"q/2", b"c/2"):
+            await member.grant(all_but(auth_pb2.Permission.READ, key))
+            assert verdict(await member.write("user", "Writes.Txn", look, **fields)) == DENIED
+        await member.grant(EVERYTHING)
+        before = await log_index(member)
+        answer = await member.write("user", "Writes.Txn", look, **fields)
+        assert answer.responses[0].response_range.kvs[0].key == b"q/1"
+        assert await log_index(member) == before

@@ -10,7 +10,7 @@ from pykvd.common.errors import RpcError
 
 async def test_it_is_not_made_if_its_client_has_left_meanwhile():
     call, write = Mock(done=False), Mock()
-    quota = Mock(make_room=AsyncMock(side_effect=lambda _: setattr(call, "done", True)))
+    quota = Mock(make_room=AsyncMock(side_effect=lambda *_, **__: setattr(call, "done", True)))
     with pytest.raises(RpcError, match="canceled"):
         await write_with_room(quota, call, 1, write)
     write.assert_not_called()
