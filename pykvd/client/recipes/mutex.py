@@ -130,8 +130,9 @@ class Mutex(Generic[L]):
         request.success.add(request_put=entry.put_request())
         count = request.success.add().request_range
         count.key, count.range_end, count.count_only = self._prefix, prefix_end(self._prefix), True
+        fields = WriteRequest(spare_room=True)  # it may guard the clean-up of a full store
         try:
-            done = yield from self.session.begin_with(lease_id, request, WriteRequest(), deadline)
+            done = yield from self.session.begin_with(lease_id, request, fields, deadline)
         except errors.Unimplemented:
             return None
         if done is None:
