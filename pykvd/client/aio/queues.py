@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING
 from pykvd.client.aio.turn import Turn, watched_exit
 from pykvd.client.inputs import arguments
 from pykvd.client.recipes import claim, queue
+from pykvd.client.recipes.blocks import Block
 from pykvd.client.recipes.turns import Turns
 
 if TYPE_CHECKING:
@@ -18,7 +19,9 @@ if TYPE_CHECKING:
     from pykvd.client.aio.lease import Lease
     from pykvd.client.aio.runner import Runner
     from pykvd.client.inputs.arguments import Data
+    from pykvd.client.recipes.blocks import OnLost
     from pykvd.client.recipes.session import Session
+    from pykvd.client.txn import Condition
     from pykvd.client.values import KeyValue
 
     MakeSession = Callable[[int], Session[Lease]]
@@ -39,22 +42,63 @@ class Claim:
         timeout: float | None,
         attempts: int | None = None,
         retry_delay: float = 0,
+        *,
+        blocking: bool = True,
+        on_lost: OnLost = "warn",
     ) -> None:
         self._turns = Turns(
             lambda: Turn(runner, claim.Claim(items, session.another(), attempts, retry_delay))
         )
         self._timeout = timeout
+        self._blocking = arguments.flag("blocking", blocking)
+        name = items.prefix[:-1].decode(errors="backslashreplace")
+        self._block = Block(f"the claim of an item of {name!r}", None, on_lost)
+
+    @property
+    def key(self) -> bytes:
+        """The key of the item; empty before the block."""
+        return self._turns.current().recipe.key
+
+    @property
+    def attempt(self) -> int:
+        """Which attempt at the item this is, from 1.
+
+        Without `attempts` only blocks that raised are counted, not workers that died.
+        """
+        return self._turns.current().recipe.attempt
+
+    def held(self) -> Condition:
+        """A condition for transactions that holds while the caller has the item."""
+        return self._turns.current().recipe.held()
+
+    async def give_back(self) -> None:
+        """Free the item at once, without using an attempt; the end of the block then does nothing.
+
+        Raises RuntimeError if the caller has no item. A claim that was lost is reported as
+        `on_lost` says.
+        """
+        turn = self._turns.current()
+        if not turn.recipe.has_item:
+            raise RuntimeError("the claim has no item")
+        await turn.run(turn.recipe.give_back())
+        if turn.recipe.was_lost:
+            self._block.lost(failed=False)
 
     async def __aenter__(self) -> bytes:
         deadline = arguments.deadline(self._timeout)
         turn = self._turns.new(self)
-        return await turn.run(self._turns.entering(turn, turn.recipe.begin(deadline)))
+        claiming = turn.recipe.begin(deadline, blocking=self._blocking)
+        return await turn.run(self._turns.entering(turn, claiming))
 
     @watched_exit
     async def __aexit__(self, kind: object, *_: object) -> None:
         turn = self._turns.current()
         if not turn.inherited:
-            await turn.run(turn.recipe.end(done=kind is None))
+            try:
+                await turn.run(turn.recipe.end(done=kind is None))
+            finally:
+                if turn.recipe.was_lost:
+                    self._block.lost(failed=kind is not None)
 
 
 class _Taking:
@@ -64,13 +108,14 @@ class _Taking:
     _session: MakeSession
     _queue: queue.Queue | queue.PriorityQueue
 
-    async def get(self, timeout: float | None = None) -> bytes:
+    async def get(self, timeout: float | None = None, *, blocking: bool = True) -> bytes:
         """Remove the first item and return it, waiting for one if there is none.
 
         It is delivered at most once: an item is lost if the process, or the connection, dies at
-        that moment. Raises TimeoutError.
+        that moment. Raises TimeoutError; unless it is `blocking`, at once if no item is free.
         """
-        return await self._runner.settle(self._queue.take(arguments.deadline(timeout)))
+        deadline, blocking = arguments.deadline(timeout), arguments.flag("blocking", blocking)
+        return await self._runner.settle(self._queue.take(deadline, blocking=blocking))
 
     def claim(
         self,
@@ -79,6 +124,8 @@ class _Taking:
         ttl: int = 60,
         attempts: int | None = None,
         retry_delay: float = 0,
+        blocking: bool = True,
+        on_lost: OnLost = "warn",
     ) -> Claim:
         """Work on the first item that is free: `async with queue.claim() as item:`.
 
@@ -91,9 +138,13 @@ class _Taking:
             attempts: how often an item is delivered before it is set aside; see `failed`.
             retry_delay: the least seconds after an exception until the item is free. Those
                 behind it go first meanwhile.
+            blocking: if False, entering raises TimeoutError at once if no item is free.
+            on_lost: what the end of the block does if the claim was lost meanwhile, as for a lock:
+                `"warn"`, `"raise"` LeaseLost, or `"ignore"`.
 
         """
-        return Claim(self._runner, self._queue, self._session(ttl), timeout, attempts, retry_delay)
+        options = self._session(ttl), timeout, attempts, retry_delay
+        return Claim(self._runner, self._queue, *options, blocking=blocking, on_lost=on_lost)
 
     async def failed(self, *, limit: int = 0) -> list[KeyValue]:
         """The items that `claim` has set aside, or `limit` of them; delete a key to drop one."""
@@ -113,9 +164,9 @@ class Queue(_Taking):
         self._runner, self._session = runner, session
         self._queue = queue.Queue(session(1).engine, arguments.key("name", name))
 
-    async def put(self, value: Data) -> None:
-        """Add an item."""
-        await self._runner.run(self._queue.put(arguments.data("value", value)))
+    async def put(self, value: Data, *, delay: float = 0) -> None:
+        """Add an item, which workers get after `delay` seconds at the earliest."""
+        await self._runner.run(self._queue.put(arguments.data("value", value), delay))
 
 
 class PriorityQueue(_Taking):
@@ -127,6 +178,6 @@ class PriorityQueue(_Taking):
         self._runner, self._session = runner, session
         self._queue = queue.PriorityQueue(session(1).engine, arguments.key("name", name))
 
-    async def put(self, value: Data, priority: int) -> None:
-        """Add an item with a priority from 0 (first) to 65535."""
-        await self._runner.run(self._queue.put(arguments.data("value", value), priority))
+    async def put(self, value: Data, priority: int, *, delay: float = 0) -> None:
+        """Add an item with a priority from 0 (first) to 65535, due after `delay` seconds."""
+        await self._runner.run(self._queue.put(arguments.data("value", value), priority, delay))

@@ -1,32 +1,35 @@
 """Work on an item of a queue, which is delivered again if that fails; `queue` lists the keys.
 
-An attempt is counted by the write that claims the item, so a worker's death counts too.
+An attempt is counted by the write that claims the item, so a worker's death counts too. If
+attempts have no limit, or a quota has no room for the count, only a block that fails counts one.
 """
 
 from __future__ import annotations
 
 import contextlib
-import math
 from functools import partial
 from typing import TYPE_CHECKING, Generic
 
-from pykvd.client import errors, txn
+from pykvd.client import errors
 from pykvd.client.inputs import arguments
 from pykvd.client.recipes.items import Items
+from pykvd.client.recipes.keys import whole_seconds
 from pykvd.client.recipes.session import L
-from pykvd.client.recipes.waiting import commit
+from pykvd.client.recipes.waiting import commit, commit_spare, only
 from pykvd.client.runtime.log import logger
 from pykvd.client.services import leases
 from pykvd.client.services.cancellation import bounded
-from pykvd.client.txn import Draft, delete, get, lease_of, mod_revision, put
+from pykvd.client.txn import Draft, delete, get, lease_of, mod_revision, nested, never, put, version
 from pykvd.client.values import PutResult, RangeResult
 from pykvd.pb.writes_pb2 import WriteRequest
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from pykvd.client.core.steps import Plan
     from pykvd.client.recipes.queue import BaseQueue
     from pykvd.client.recipes.session import Session
-    from pykvd.client.txn import Operation
+    from pykvd.client.txn import Condition, Operation
     from pykvd.client.values import KeyValue, TxnResult
 
 
@@ -40,52 +43,86 @@ class Claim(Generic[L]):
         self._engine = queue.engine
         self.session = session
         self._attempts = 0 if attempts is None else arguments.integer("attempts", attempts, 1)
-        self._delay = 0
-        if retry_delay != 0:
-            self._delay = math.ceil(arguments.seconds("retry_delay", retry_delay))
+        self._delay = whole_seconds("retry_delay", retry_delay)
+        self._counts_ahead = bool(self._attempts)
+        """Whether the write that claims an item counts the attempt."""
         self._item: KeyValue | None = None
-        self._claim_key = self._count_key = b""
-        self._lease_id = self._attempt = 0
+        self._claim_key = self._count_key = self._returns_key = self.key = b""
+        self._lease_id = self.attempt = 0
+        self.acquired = False
+        """Whether its block has begun and not ended; it may have given its item back."""
+        self.was_lost = False
+        """Whether the last `end` or `give_back` found that it no longer had its item."""
 
     @property
-    def acquired(self) -> bool:
-        """Whether it has an item."""
-        return self._item is not None
+    def has_item(self) -> bool:
+        """Whether it has claimed an item and not let go of it."""
+        return self._item is not None and not self.session.inherited
+
+    def held(self) -> Condition:
+        """A condition that holds while this worker has the item."""
+        if self.has_item:
+            return lease_of(self._claim_key) == self._lease_id
+        return never(self._queue.prefix)
 
     def abandon(self) -> Plan[None]:
         """Leave the item to others."""
-        self._item = None
+        self._item, self.acquired = None, False
         yield from self.session.give_up(None, None)
 
-    def begin(self, deadline: float | None) -> Plan[bytes]:
+    def begin(self, deadline: float | None, *, blocking: bool = True) -> Plan[bytes]:
         """Claim the first item that is free, waiting for one; raises TimeoutError."""
         items = Items(self._engine, self._queue.prefix, self._queue.order, self._queue.claims)
+        attempt = partial(self._claim, items, deadline)
         try:
             while self._item is None:
-                done = yield from items.first(partial(self._claim, items, deadline), deadline)
+                done = yield from items.first(attempt, deadline, blocking=blocking)
                 self._item = yield from self._accept(done, deadline)
         except GeneratorExit:
             raise
         except BaseException as failure:
             yield from self.session.give_up(failure, deadline)
             raise
+        self.key, self.acquired, self.was_lost = self._item.key, True, False
         return self._item.value
 
     def end(self, *, done: bool) -> Plan[None]:
         """Delete the item if it is done; else leave it to others, or set it aside."""
+        self.acquired = False
+        try:
+            yield from self._let_go(self._finish if done else self._fail)
+        except errors.EtcdError:
+            if done:  # else the block's error counts
+                raise
+
+    def give_back(self) -> Plan[None]:
+        """Free the item at once, and do not count this attempt."""
+        return self._let_go(self._return)
+
+    def _let_go(self, how: Callable[[KeyValue], Plan[None]]) -> Plan[None]:
         item, self._item = self._item, None
+        self.was_lost = item is not None and not self._is_alive()
         try:
             if item is not None:
-                yield from self._finish(item) if done else self._fail(item)
+                yield from how(item)
         except GeneratorExit:
             raise
         except BaseException as failure:
             yield from self.session.give_up(failure, None)
-            if done or not isinstance(failure, errors.EtcdError):  # else the block's error counts
-                raise
+            raise
         yield from self.session.end_quietly()
 
+    def _is_alive(self) -> bool:
+        return self.session.lease is not None and self.session.lease.alive
+
     def _claim(self, items: Items, deadline: float | None) -> Plan[TxnResult | None]:
+        if self._counts_ahead:
+            with contextlib.suppress(errors.NoSpace):
+                return (yield from self._try(items, deadline))
+            self._counts_ahead = False
+        return (yield from self._try(items, deadline))
+
+    def _try(self, items: Items, deadline: float | None) -> Plan[TxnResult | None]:
         if self.session.lease is None:
             with contextlib.suppress(errors.Unimplemented):
                 if (done := (yield from self._pick(items, deadline))) or not items.saw_copies:
@@ -97,54 +134,75 @@ class Claim(Generic[L]):
 
     def _pick(self, items: Items, deadline: float | None) -> Plan[TxnResult | None]:
         self._lease_id = leases.new_id()
-        template, fields = items.template(self._claiming), WriteRequest(pick=self._queue.order)
+        template = items.template(self._claiming)
+        fields = WriteRequest(pick=self._queue.order, spare_room=True)
         answer = yield from self.session.begin_with(self._lease_id, template, fields, deadline)
         return items.picked(template, answer) if answer else None
 
     def _claiming(self, name: bytes) -> Draft:
-        queue = self._queue
+        queue, count = self._queue, self._queue.attempts + name
         draft = Draft()
         draft.then(get(queue.prefix + name), put(queue.claims + name, b"", lease=self._lease_id))
-        if self._attempts:
-            draft.then(put(queue.attempts + name, b"", prev_kv=True))
-        return draft
+        draft.then(put(count, b"", prev_kv=True) if self._counts_ahead else get(count))
+        return draft.then(get(queue.returns + name))
 
     def _accept(self, done: TxnResult, deadline: float | None) -> Plan[KeyValue | None]:
         """The item that was claimed; None if it had to be given up again."""
-        found, counted = done.responses[0], done.responses[-1]
-        assert isinstance(found, RangeResult)
-        assert isinstance(counted, PutResult)
-        item, count = found[0], counted.previous
-        name = item.key.removeprefix(self._queue.prefix)
-        self._claim_key, self._count_key = self._queue.claims + name, self._queue.attempts + name
-        self._attempt = count.version + 1 if count else 1
-        if count and count.create_revision < item.mod_revision:
+        item, _, count, returns = map(_pair, done.responses)
+        assert item is not None
+        queue, name = self._queue, item.key.removeprefix(self._queue.prefix)
+        self._claim_key, self._count_key = queue.claims + name, queue.attempts + name
+        self._returns_key = queue.returns + name
+        earlier = (count.version if count else 0) - (returns.version if returns else 0)
+        self.attempt = max(earlier, 0) + 1
+        if any(each and each.create_revision < item.mod_revision for each in (count, returns)):
             # The count of an earlier item with this key, which a worker of another kind has done.
-            yield from self._release(item, deadline, delete(self._count_key))
-        elif 0 < self._attempts < self._attempt:
+            yield from self._release(item, deadline, *self._uncounting())
+        elif 0 < self._attempts < self.attempt:
             yield from self._set_aside(item, deadline)
         else:
             return item
         yield from self.session.end_quietly(deadline)
         return None
 
+    def _uncounting(self) -> list[Operation]:
+        return [delete(self._count_key), delete(self._returns_key)]
+
     def _finish(self, item: KeyValue) -> Plan[None]:
-        removal = delete(item.key), delete(self._count_key)
+        removal = delete(item.key), *self._uncounting()
         if not (yield from self._release(item, None, *removal)):
-            # The claim has expired, but the work is done.
+            # The claim has expired, or the block has deleted the item, but the work is done.
             draft = Draft().when(mod_revision(item.key) == item.mod_revision)
+            draft.otherwise(nested(Draft().when(version(item.key) == 0).then(*self._uncounting())))
             yield from commit(self._engine, draft.then(*removal), guarded=True)
 
     def _fail(self, item: KeyValue) -> Plan[None]:
-        if self._attempt == self._attempts:
+        if self.attempt == self._attempts:
             yield from self._set_aside(item, None)
-        elif self._delay:
+            return
+        if not self._counts_ahead:
+            yield from self._count(item, self._count_key)
+        if self._delay:
             yield from self._postpone(item, self._delay, None)
+        else:
+            yield from self._release(item, None)
+
+    def _return(self, item: KeyValue) -> Plan[None]:
+        if self._counts_ahead and self.attempt > 1:
+            yield from self._count(item, self._returns_key)
+        yield from self._release(item, None, *(self._uncounting() if self.attempt == 1 else ()))
+
+    def _count(self, item: KeyValue, key: bytes) -> Plan[None]:
+        """Raise the version of a key, unless that would keep the item from being released."""
+        try:
+            yield from commit_spare(self._engine, self._if_ours(item).then(put(key, b"")), None)
+        except errors.NoSpace as refusal:
+            logger().warning("cannot count the attempts of %r: %s", item.key, refusal)
 
     def _set_aside(self, item: KeyValue, deadline: float | None) -> Plan[None]:
         # With the revision, because a priority queue uses its keys again.
         name = b"%b/%d" % (item.key.removeprefix(self._queue.prefix), item.mod_revision)
-        move = delete(item.key), delete(self._count_key), put(self._queue.aside + name, item.value)
+        move = delete(item.key), *self._uncounting(), put(self._queue.aside + name, item.value)
         try:
             if (yield from self._release(item, deadline, *move)):
                 logger().warning("set %r aside after attempt %d", item.key, self._attempts)
@@ -157,17 +215,34 @@ class Claim(Generic[L]):
     def _postpone(self, item: KeyValue, seconds: int, deadline: float | None) -> Plan[None]:
         """Leave the claim to a lease that nobody renews."""
         draft = self._if_ours(item).then(put(self._claim_key, b"", ttl=seconds))
-        if (yield from txn.commit(self._engine, draft.request, bounded(self._engine, deadline))):
-            self.session.emptied()
+        self._note((yield from commit_spare(self._engine, draft, bounded(self._engine, deadline))))
 
     def _release(self, item: KeyValue, deadline: float | None, *also: Operation) -> Plan[bool]:
         """Delete the claim and apply `also`; False if the item is no longer ours."""
-        draft = self._if_ours(item).then(*also, delete(self._claim_key))
-        done = yield from commit(self._engine, draft, bounded(self._engine, deadline), guarded=True)
-        if done:
-            self.session.emptied()
+        draft, doubts = self._if_ours(item).then(*also, delete(self._claim_key)), list[bool]()
+        timeout, tell = bounded(self._engine, deadline), partial(doubts.append, True)
+        done = yield from commit(self._engine, draft, timeout, guarded=True, in_doubt=tell)
+        # With etcd's calls a repeat does not find the claim that its first attempt has deleted.
+        if done or not doubts:
+            self._note(done)
         return done.succeeded
 
     def _if_ours(self, item: KeyValue) -> Draft:
         is_same = mod_revision(item.key) == item.mod_revision
-        return Draft().when(is_same, lease_of(self._claim_key) == self._lease_id)
+        draft = Draft().when(is_same, lease_of(self._claim_key) == self._lease_id)
+        return draft.otherwise(get(self._claim_key))
+
+    def _note(self, done: TxnResult) -> None:
+        """Note the outcome of a write `_if_ours` that takes the claim off its lease."""
+        if done:
+            self.session.emptied()
+        elif not (claim := _pair(done.responses[0])) or claim.lease != self._lease_id:
+            self.was_lost = True
+
+
+def _pair(response: object) -> KeyValue | None:
+    """The key that a get has found, or that a put has replaced."""
+    if isinstance(response, PutResult):
+        return response.previous
+    assert isinstance(response, RangeResult)
+    return only(response)

@@ -44,6 +44,8 @@ WINDOW = 256
 CANDIDATES: Final = 8
 """With etcd's calls: items that one transaction tries, if workers compete."""
 CROWD_MAX: Final = 6
+DENIED_S: Final = 60.0
+"""Seconds for which a user who may not read the delays does not try it again."""
 _MISSED: Final = "no item came in time"
 
 
@@ -55,6 +57,7 @@ class _Hints:
     crowd: int = 0
     """Rises when another worker was faster, and falls with each item."""
     write_seconds: float = 0.0
+    denied_until: float = 0.0
     window: Operation | None = None
     """Reads the oldest items only. Later puts sort behind them."""
 
@@ -76,27 +79,50 @@ class _Look(NamedTuple):
 class Items:
     """One search in the keys below `prefix`. It passes those whose name is below `claims`.
 
-    A claim without a lease would never end, so it does not count.
+    A claim without a lease would never end, so it does not count. If they `are_delays`, they come
+    only with a put of their item, and a user who may not read them ignores them.
     """
 
     def __init__(
-        self, engine: Engine, prefix: bytes, order: WriteRequest.Pick, claims: bytes = b""
+        self,
+        engine: Engine,
+        prefix: bytes,
+        order: WriteRequest.Pick,
+        claims: bytes,
+        *,
+        are_delays: bool = False,
     ) -> None:
         self._engine = engine
         self._prefix = prefix
         self._order = order
-        self._claims = claims
+        self._are_delays = are_delays
         namespace = engine.namespace
         self._hints = _hints(engine.writers, namespace.enter(prefix) if namespace else prefix)
+        self._claims = b"" if are_delays and engine.clock() < self._hints.denied_until else claims
         self._seen: _Look | None = None
 
-    def first(self, attempt: Callable[[], Plan[T | None]], deadline: float | None) -> Plan[T]:
+    def first(
+        self, attempt: Callable[[], Plan[T | None]], deadline: float | None, *, blocking: bool
+    ) -> Plan[T]:
         """Make an attempt whenever an item seems free, until one has a result; or TimeoutError."""
+        if not blocking:
+            deadline = deadline or self._engine.deadline(None)
+        try:
+            return (yield from self._first(attempt, deadline, blocking=blocking))
+        except errors.PermissionDenied:
+            if not (self._are_delays and self._claims):
+                raise
+        self._claims, self._hints.denied_until = b"", self._engine.clock() + DENIED_S
+        return (yield from self._first(attempt, deadline, blocking=blocking))
+
+    def _first(
+        self, attempt: Callable[[], Plan[T | None]], deadline: float | None, *, blocking: bool
+    ) -> Plan[T]:
         hints, clock = self._hints, self._engine.clock
         while True:
             self._seen = None
             if not hints.has_more:
-                yield from self._until_free(deadline)
+                yield from self._until_free(deadline, blocking=blocking)
             began = clock()
             if (result := (yield from attempt())) is not None:
                 hints.crowd = max(hints.crowd - 1, 0)
@@ -155,12 +181,17 @@ class Items:
             done, self._hints.crowd = done.responses[0], CROWD_MAX
         return done or None
 
-    def _until_free(self, deadline: float | None) -> Plan[None]:
+    def _until_free(self, deadline: float | None, *, blocking: bool) -> Plan[None]:
         engine, hints = self._engine, self._hints
         while not (seen := (yield from self._look(self._page(), deadline))).free:
+            if not blocking:
+                raise TimeoutError("no item is free")
             if deadline is not None and engine.clock() >= deadline:
-                raise TimeoutError(_MISSED + (" that others do not work on" if seen.items else ""))
-            if (yield from self._until_put(seen.revision + 1, deadline)):
+                hidden = (
+                    " that is not delayed" if self._are_delays else " that others do not work on"
+                )
+                raise TimeoutError(_MISSED + (hidden if seen.items else ""))
+            if (yield from self._until_put(seen, deadline)):
                 if not hints.crowd:
                     return
                 # All idle workers see the put. After random pauses most find the item taken.
@@ -168,14 +199,15 @@ class Items:
                 yield Pause(pause if deadline is None else min(pause, engine.left(deadline)))
         self._seen = seen
 
-    def _until_put(self, revision: int, deadline: float | None) -> Plan[bool]:
+    def _until_put(self, seen: _Look, deadline: float | None) -> Plan[bool]:
         """False if it is time to look at the claims again."""
         look = self._engine.clock() + LOOK_PAUSE
-        until = min(look, deadline or look) if self._claims else deadline
+        polls, revision = bool(seen.items) or not self._are_delays, seen.revision + 1
+        until = min(look, deadline or look) if polls else deadline
         try:
             yield from until_put(self._engine, self._prefix, revision, until, _MISSED, prefix=True)
         except TimeoutError as error:
-            if not self._claims or isinstance(error, errors.EtcdError):
+            if not polls or isinstance(error, errors.EtcdError):
                 raise
             return False
         return True

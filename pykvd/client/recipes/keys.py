@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import os
 import re
 import time
@@ -9,18 +10,24 @@ from itertools import count
 from typing import TYPE_CHECKING
 
 from pykvd.client import errors
+from pykvd.client.core import methods
+from pykvd.client.inputs import arguments
 from pykvd.client.inputs.requests import range_request
-from pykvd.client.recipes.waiting import commit, only, read
-from pykvd.client.txn import Draft, delete, get, mod_revision, put, version
+from pykvd.client.recipes.waiting import only, read
+from pykvd.client.services import expiring
+from pykvd.client.txn import Draft, delete, get, mod_revision, put, txn_result, version
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
     from pykvd.client.core.engine import Engine
     from pykvd.client.core.steps import Plan
+    from pykvd.client.txn import Operation
     from pykvd.client.values import KeyValue
 
 SEQUENCE_DIGITS = 16
+CLAIMS = b"__claims/"
+DELAYS = b"__delays/"
 
 _made = count()
 
@@ -32,36 +39,44 @@ def timed_keys(prefix: bytes) -> Iterator[bytes]:
         yield b"%b/%d" % (prefix, time.time_ns() + int.from_bytes(os.urandom(4)))
 
 
-def returned_key(item: KeyValue) -> bytes:
-    """A key for an item that was deleted and comes back; `create_next` may reuse its old one.
+def unique_key(key: bytes, revision: int) -> bytes:
+    """A key in the place of one that `create_next` may use again; each revision gives another.
 
-    It sorts right behind the old key, and ends with the same number, from which producers count on.
+    It sorts right behind that key, and ends with the same number, from which producers count on.
     """
-    key = re.sub(rb"/back-\d+/[^/]*\Z", b"", item.key)
-    return b"%b/back-%d/%b" % (key, item.mod_revision, key.rpartition(b"/")[2])
+    key = re.sub(rb"/at-\d+/[^/]*\Z", b"", key)
+    return b"%b/at-%d/%b" % (key, revision, key.rpartition(b"/")[2])
+
+
+def whole_seconds(field: str, delay: float) -> int:
+    """The time to live of the lease that times a delay; 0 for none."""
+    return 0 if delay == 0 else math.ceil(arguments.seconds(field, delay))
 
 
 def create_unique(
-    engine: Engine, prefix: bytes, value: bytes, source: KeyValue | None = None
+    engine: Engine, prefix: bytes, value: bytes, source: KeyValue | None = None, delay: int = 0
 ) -> Plan[bool]:
-    """Make one of `timed_keys`. That deletes `source`; False, and no key, if it is gone."""
+    """Make one of `timed_keys`. That deletes `source`; False, and no key, if it is gone.
+
+    Workers see it after `delay` seconds.
+    """
     until, keys = engine.deadline(None), timed_keys(prefix)
     while True:
         _check_time(engine, until)
         key = next(keys)
-        draft = Draft().when(version(key) == 0).then(put(key, value))
+        draft = Draft().when(version(key) == 0).then(put(key, value), *_hiding(key, delay))
         if (made := (yield from _create(engine, draft, source))) is not None:
             return made
 
 
 def create_next(
-    engine: Engine, prefix: bytes, value: bytes, source: KeyValue | None = None
+    engine: Engine, prefix: bytes, value: bytes, source: KeyValue | None = None, delay: int = 0
 ) -> Plan[bool]:
     """Create a key `<prefix>/<number>`, numbered one above the last existing key.
 
     The transaction also writes `__<prefix>`, and requires that it has not changed since the last
     number was read. So concurrent callers never get the same number, even if keys are removed
-    meanwhile. For `source` and the result see `create_unique`.
+    meanwhile. For `source`, `delay` and the result see `create_unique`.
     """
     last_key = range_request(prefix, prefix=True, sort_by="key", descending=True, limit=1)
     guard = b"__" + prefix
@@ -72,10 +87,17 @@ def create_next(
         last = only(found)
         number = int(last.key.rpartition(b"/")[2]) + 1 if last else 0
         key = prefix + b"/%0*d" % (SEQUENCE_DIGITS, number)
+        if delay:  # if it is deleted early, what hides it must not hide the next item
+            key = unique_key(key, found.revision)
         draft = Draft().when(mod_revision(guard) < found.revision + 1)
-        draft.then(put(guard, b""), put(key, value))
+        draft.then(put(guard, b""), put(key, value), *_hiding(key, delay))
         if (made := (yield from _create(engine, draft, source))) is not None:
             return made
+
+
+def _hiding(key: bytes, delay: int) -> list[Operation]:
+    """Hide an item from `claim`, also that of earlier releases, and from `get`."""
+    return [put(prefix + key, b"", ttl=delay) for prefix in (CLAIMS, DELAYS) if delay]
 
 
 def _create(engine: Engine, draft: Draft, source: KeyValue | None) -> Plan[bool | None]:
@@ -83,7 +105,8 @@ def _create(engine: Engine, draft: Draft, source: KeyValue | None) -> Plan[bool 
     if source:
         draft.when(version(source.key) > 0).then(delete(source.key))
         draft.otherwise(get(source.key, keys_only=True))
-    done = yield from commit(engine, draft)
+    answer = yield from expiring.write(engine, methods.TXN, draft.request, None, one_lease=True)
+    done = txn_result(draft.request, answer)
     return done.succeeded if done or (source and not done.responses[0]) else None
 
 

@@ -3,8 +3,10 @@
 `take` deletes an item and returns it: it is delivered once, or never if the caller dies at that
 moment. `claim.Claim` delivers it at least once. For the item `<queue>/<name>` there may be:
 
-- `__claims/<queue>/<name>`, with a lease, while a worker has it or its retry is delayed;
-- `__claims/<queue>/attempts/<name>`, whose version counts its attempts;
+- `__claims/<queue>/<name>`, with a lease, while a worker has it or it is delayed;
+- `__delays/<queue>/<name>`, with the same lease, while `put` delays it: `take` ignores claims;
+- `__claims/<queue>/attempts/<name>`, whose version counts its attempts, less that of
+  `__claims/<queue>/returns/<name>`, as a version cannot be lowered;
 - `__failed/<queue>/<name>/<revision>` in its place, once it is set aside.
 """
 
@@ -18,8 +20,15 @@ from pykvd.client import errors
 from pykvd.client.inputs import arguments
 from pykvd.client.inputs.requests import range_request
 from pykvd.client.recipes.items import Items
-from pykvd.client.recipes.keys import create_next, create_unique, returned_key
-from pykvd.client.recipes.waiting import commit, read
+from pykvd.client.recipes.keys import (
+    CLAIMS,
+    DELAYS,
+    create_next,
+    create_unique,
+    unique_key,
+    whole_seconds,
+)
+from pykvd.client.recipes.waiting import commit_spare, read
 from pykvd.client.runtime.log import logger
 from pykvd.client.services.cancellation import GRACE, UNDO_TIMEOUT, finished
 from pykvd.client.txn import Draft, delete, put
@@ -41,19 +50,20 @@ class BaseQueue:
         self.engine = engine
         self.order = order
         self.prefix = prefix
-        self.claims = b"__claims/" + prefix
+        self.claims = CLAIMS + prefix
         self.attempts = self.claims + b"attempts/"
+        self.returns = self.claims + b"returns/"
         self.aside = b"__failed/" + prefix
 
-    def take(self, deadline: float | None) -> Plan[bytes]:
+    def take(self, deadline: float | None, *, blocking: bool = True) -> Plan[bytes]:
         """Remove the first item and return it, and wait for one if there is none.
 
         Raises:
             TimeoutError: none came by the deadline, or others were always faster.
 
         """
-        items = Items(self.engine, self.prefix, self.order)
-        return items.first(partial(self._take, items, deadline), deadline)
+        items = Items(self.engine, self.prefix, self.order, DELAYS + self.prefix, are_delays=True)
+        return items.first(partial(self._take, items, deadline), deadline, blocking=blocking)
 
     def failed(self, limit: int) -> Plan[list[KeyValue]]:
         """The items that were set aside."""
@@ -68,10 +78,10 @@ class BaseQueue:
         return item.key.removeprefix(self.aside)
 
     def _take(self, items: Items, deadline: float | None) -> Plan[bytes | None]:
-        try:
-            return (yield from self._remove(items.pick(self._deleting, None), deadline))
-        except errors.Unimplemented:
-            pass
+        with contextlib.suppress(errors.Unimplemented):
+            value = yield from self._remove(items.pick(self._deleting, None), deadline)
+            if value is not None or not items.saw_copies:
+                return value
         if free := (yield from items.candidates(deadline)):
             return (yield from self._remove(items.try_each(free, self._deleting, None), deadline))
         return None
@@ -107,9 +117,9 @@ class BaseQueue:
 
     def _restore(self, item: KeyValue) -> Plan[None]:
         """Add an item again that was removed for a caller who has left."""
-        draft = Draft().then(put(returned_key(item), item.value))
+        draft = Draft().then(put(unique_key(item.key, item.mod_revision), item.value))
         try:
-            yield from commit(self.engine, draft, UNDO_TIMEOUT)
+            yield from commit_spare(self.engine, draft, UNDO_TIMEOUT)
         except errors.EtcdError as error:
             logger().warning("%r may be lost, as putting it back failed: %s", item.key, error)
 
@@ -122,9 +132,9 @@ class Queue(BaseQueue):
         super().__init__(engine, name.removesuffix(b"/") + b"/", WriteRequest.BY_MOD_REVISION)
         self._name = name
 
-    def put(self, value: bytes) -> Plan[bool]:
+    def put(self, value: bytes, delay: float = 0) -> Plan[bool]:
         """Add an item."""
-        return create_unique(self.engine, self._name, value)
+        return create_unique(self.engine, self._name, value, None, whole_seconds("delay", delay))
 
     def put_back(self, item: KeyValue) -> Plan[bool]:
         """Move a failed item to the end; False if it is gone."""
@@ -141,10 +151,11 @@ class PriorityQueue(BaseQueue):
     def __init__(self, engine: Engine, name: bytes) -> None:
         super().__init__(engine, name + b"/", WriteRequest.BY_KEY)
 
-    def put(self, value: bytes, priority: int) -> Plan[bool]:
+    def put(self, value: bytes, priority: int, delay: float = 0) -> Plan[bool]:
         """Add an item."""
         arguments.integer("priority", priority, 0, MAX_PRIORITY)
-        return create_next(self.engine, self.prefix + b"%05d" % priority, value)
+        prefix = self.prefix + b"%05d" % priority
+        return create_next(self.engine, prefix, value, None, whole_seconds("delay", delay))
 
     def put_back(self, item: KeyValue) -> Plan[bool]:
         """Move a failed item behind those of its priority; False if it is gone."""

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 from pykvd.client import errors
 from pykvd.client.core import methods
 from pykvd.client.inputs import requests
+from pykvd.client.services import expiring
 from pykvd.client.services.cancellation import bounded
 from pykvd.client.services.watching import Watcher
 from pykvd.client.txn import txn_result
@@ -46,6 +47,13 @@ def commit(
     method = methods.GUARDED_TXN if guarded else methods.TXN
     answer = yield from engine.call(method, draft.request, timeout, in_doubt=in_doubt)
     return txn_result(draft.request, answer)
+
+
+def commit_spare(engine: Engine, draft: Draft, timeout: float | None) -> Plan[TxnResult]:
+    """As `commit`, for a write that workers need also when a quota is full; it may have a `ttl`."""
+    request = draft.request
+    answer = yield from expiring.write(engine, methods.TXN, request, timeout, spare_room=True)
+    return txn_result(request, answer)
 
 
 def until_put(

@@ -24,24 +24,35 @@ if TYPE_CHECKING:
 
 
 def write(
-    engine: Engine, method: Method[Req, Resp], request: Req, timeout: float | None
+    engine: Engine,
+    method: Method[Req, Resp],
+    request: Req,
+    timeout: float | None,
+    *,
+    one_lease: bool = False,
+    spare_room: bool = False,
 ) -> Plan[Resp]:
-    """Make a Put or a Txn; each `ttl` in the request is replaced with a new lease."""
+    """Make a Put or a Txn; each `ttl` in the request is replaced with a new lease.
+
+    With `one_lease` they are equal, and share it. For `spare_room` see `WriteRequest`.
+    """
     deadline = engine.deadline(timeout)
-    fields = WriteRequest()
-    puts = [(put, ttl) for put in puts_of(request) if (ttl := ttl_of(put))]
-    for put, ttl in puts:
-        put.lease, put.ignore_lease = leases.new_id(), False
-        fields.leases.add(ID=put.lease, TTL=ttl)
+    fields = WriteRequest(spare_room=spare_room)
+    groups = [([put], ttl) for put in puts_of(request) if (ttl := ttl_of(put))]
+    if one_lease and groups:
+        groups = [([puts[0] for puts, _ in groups], groups[0][1])]
+    for puts, ttl in groups:
+        _attach(puts, fields.leases.add(ID=leases.new_id(), TTL=ttl).ID)
     try:
         return (yield from engine.call(method, request, timeout, extension=Extension(fields)))
     except errors.Unimplemented:
         pass
     granted, is_sent = [], False
     try:
-        for put, ttl in puts:
-            put.lease, _ = yield from leases.grant(engine, ttl, 0, engine.left(deadline))
-            granted.append(put.lease)
+        for puts, ttl in groups:
+            lease_id, _ = yield from leases.grant(engine, ttl, 0, engine.left(deadline))
+            granted.append(lease_id)
+            _attach(puts, lease_id)
         is_sent = True
         answer = yield from engine.call(method, request, engine.left(deadline))
     except errors.EtcdError as error:
@@ -52,6 +63,11 @@ def write(
     if isinstance(request, rpc.TxnRequest) and isinstance(answer, rpc.TxnResponse):
         yield from _revoke(engine, set(granted).difference(_used(request, answer)), None)
     return answer
+
+
+def _attach(puts: list[rpc.PutRequest], lease_id: int) -> None:
+    for put in puts:
+        put.lease, put.ignore_lease = lease_id, False
 
 
 def _used(request: rpc.TxnRequest, answer: rpc.TxnResponse) -> Iterator[int]:

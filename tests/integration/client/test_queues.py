@@ -62,7 +62,34 @@ def test_an_item_is_set_aside_listed_and_put_back(app, name, which, rest):
     for expected in (b"good", b"bad"):
         with queue.claim(timeout=30, attempts=1) as item:
             assert item == expected
-    assert view.count("q/", prefix=True) == view.count("__claims/", prefix=True) == 1
+    # The slow item, its claim, and the count of its attempts.
+    assert (view.count("q/", prefix=True), view.count("__claims/", prefix=True)) == (1, 2)
+
+
+def test_get_needs_no_permission_beyond_its_queue(app, name):
+    queue = app.queue(f"narrow/{name}")
+    with pytest.raises(PermissionDenied):
+        queue.put("later", delay=600)
+    queue.put("now")
+    assert queue.get(blocking=False) == b"now"
+    with pytest.raises(PermissionDenied):
+        app.queue("foreign").get(blocking=False)
+
+
+def test_a_worker_delays_gives_back_and_fences(app, name):
+    view = app.namespace(f"app/{name}")
+    queue = view.queue("q")
+    queue.put("later", delay=600)
+    queue.put("now")
+    claim = queue.claim(blocking=False, attempts=1, on_lost="raise")
+    with claim:
+        claim.give_back()
+    with claim as item:
+        assert (item, claim.attempt, view.get(claim.key).value) == (b"now", 1, b"now")
+        assert view.txn().when(claim.held()).then(put("result", "")).commit()
+    for take in (lambda: queue.get(blocking=False), claim.__enter__):
+        with pytest.raises(TimeoutError, match="no item is free"):
+            take()
 
 
 def test_an_item_that_cannot_be_set_aside_does_not_stop_the_queue(app, name, caplog):

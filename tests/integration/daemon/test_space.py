@@ -1,5 +1,6 @@
 """History gives way to writes, and a full disk stops only writes."""
 
+import contextlib
 import shutil
 import subprocess
 from concurrent.futures import ThreadPoolExecutor
@@ -90,6 +91,45 @@ db.put("more", bytes(1 << 20))
 db.wait_stopped()
 """
     on_disk(path, "32m", code)
+
+
+def test_workers_and_locks_have_a_bounded_room_on_a_full_disk(path):
+    code = """
+db = pykvd.open(path, timeout=60)
+queue = db.queue("q")
+for _ in range(20):
+    queue.put("job")
+fill()
+with pytest.raises(NoSpace):
+    while True:
+        db.put("k", bytes(1000))
+with db.lock("clean-up"):
+    for _ in range(20):
+        with queue.claim(blocking=False, attempts=3):
+            pass
+with pytest.raises(NoSpace):
+    for _ in range(1000):
+        with db.lock("x" * 20_000):
+            pass
+assert db.delete("k") and not db.count("q/", prefix=True) and starts(path) == 1
+other.unlink()
+db.wait_stopped()
+"""
+    on_disk(path, "32m", code)
+
+
+def test_workers_drain_a_quota_that_live_keys_have_filled(path):
+    with pykvd.open(path, pykvd.Config(quota_backend_bytes=QUOTA), timeout=60) as db:
+        queue, count = db.queue("q"), 0
+        with contextlib.suppress(NoSpace):
+            while True:
+                queue.put(VALUE)
+                count += 1
+        with db.lock("clean-up"):
+            for _ in range(count):
+                with queue.claim(blocking=False, attempts=3):
+                    pass
+        assert not db.count("q/", prefix=True)
 
 
 def test_a_store_that_has_filled_the_disk_can_be_emptied(path):

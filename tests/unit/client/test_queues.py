@@ -1,11 +1,14 @@
 """What queues promise their workers, for each kind of queue and of server; on virtual time."""
 
 import asyncio
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 
 import pytest
 
+from pykvd.client import LeaseLost, delete
+from pykvd.client.errors import LeaseLostWarning, NoSpace
 from pykvd.pb.pykvd_pb2 import LevelRequest
+from pykvd.pb.quota_pb2 import QuotaSetRequest
 from pykvd.store.apply.commands import Command
 from tests.unit.client.simulated.network import Faults
 from tests.unit.client.simulated.world import World
@@ -55,4 +58,238 @@ def test_callers_that_give_up_beside_a_producer_lose_no_item(world, jobs, way):
         await asyncio.sleep(20)
         left = await client.range("q/", prefix=True)
         assert sorted(taken + [each.value for each in left]) == items
-        assert all(each.key.count(b"back") <= 1 for each in left)
+        assert all(each.key.count(b"at-") <= 1 for each in left)
+
+
+async def work(queue, *, fails=False, **options):
+    """The item and the attempt of one claim."""
+    claim = queue.claim(**{"timeout": 100} | options)
+    with suppress(ZeroDivisionError):
+        async with claim as item:
+            seen = item, claim.attempt
+            if fails:
+                raise ZeroDivisionError
+    return seen
+
+
+@pytest.mark.parametrize(("level", "held"), [("etcd", 1), ("etcd", 70), (4, 1), (5, 1), (5, 70)])
+def test_a_claim_without_a_lease_hides_nothing(jobs, level, held):
+    world = at_level(level)
+
+    @running(world)
+    async def _(client):
+        queue, put = jobs(client)
+        for _ in range(held):
+            await put("held")
+            await queue.claim(ttl=600).__aenter__()
+        await put("copied")
+        await client.put(b"__claims/" + world.store.keys(b"q/")[-1], "")
+        async with queue.claim(timeout=1) as item:
+            assert item == b"copied"
+            with pytest.raises(TimeoutError):
+                await queue.claim(timeout=1).__aenter__()
+        assert len(world.store.keys(b"q/")) == len(world.store.keys(b"__claims/")) == held
+
+
+@pytest.mark.parametrize("attempts", [None, 3])
+def test_attempts_count_except_those_given_back(world, jobs, attempts):
+    @running(world)
+    async def _(client):
+        queue, put = jobs(client)
+        await put("a")
+        for attempt in (1, 2, 3):
+            for raises in (False, True):
+                claim = queue.claim(attempts=attempts, retry_delay=600, blocking=False)
+                with suppress(ZeroDivisionError):
+                    async with claim:
+                        assert (claim.attempt, [claim.key]) == (attempt, world.store.keys(b"q/"))
+                        await claim.give_back()
+                        assert not await client.txn().when(claim.held()).commit()
+                        with pytest.raises(RuntimeError, match="has no item"):
+                            await claim.give_back()
+                        _ = 1 / (not raises)
+            assert await work(queue, attempts=attempts, fails=attempt < 3) == (b"a", attempt)
+        assert not world.store.keys(b"q/") + world.store.keys(b"__c") + world.store.keys(b"__f")
+        assert not world.store.leases
+
+
+def test_a_cancelled_block_uses_an_attempt(world, jobs):
+    async def hang(queue):
+        async with queue.claim(attempts=1):
+            await asyncio.sleep(100)
+
+    @running(world)
+    async def _(client):
+        queue, put = jobs(client)
+        await put("a")
+        with pytest.raises(TimeoutError):
+            await asyncio.wait_for(hang(queue), 5)
+        assert len(await queue.failed()) == 1
+
+
+@pytest.mark.parametrize("ending", ["done", "retry", "delay", "aside", "give_back"])
+@pytest.mark.parametrize("on_lost", ["warn", "raise", "ignore"])
+def test_a_lost_claim_is_reported_as_a_lost_lock_is(world, ending, on_lost):
+    options = {"delay": {"retry_delay": 5}, "aside": {"attempts": 1}}.get(ending, {})
+    fails = ending not in {"done", "give_back"}
+    told = nullcontext() if on_lost == "ignore" else pytest.warns(LeaseLostWarning, match="of 'q'")
+    if on_lost == "raise" and not fails:
+        told = pytest.raises(LeaseLost)
+
+    @running(world)
+    async def _(client):
+        await client.queue("q").put("a")
+        claim = client.queue("q").claim(on_lost=on_lost, **options)
+        with told, suppress(ZeroDivisionError):
+            async with claim:
+                assert await client.txn().when(claim.held()).commit()
+                await client.delete(b"__claims/" + claim.key)
+                await client.queue("q").claim().__aenter__()
+                assert not await client.txn().when(claim.held()).commit()
+                if ending == "give_back":
+                    await claim.give_back()
+                _ = 1 / (not fails)
+
+
+@pytest.mark.parametrize("event", ["deletes its item", "an answer is lost"])
+def test_a_claim_that_was_kept_is_not_reported(world, event):
+    @running(world)
+    async def _(client):
+        await client.queue("q").put("a")
+        claim = client.queue("q").claim(attempts=3, on_lost="raise")
+        async with claim:
+            if event == "deletes its item":
+                assert await client.txn().when(claim.held()).then(delete(claim.key)).commit()
+            else:
+                fates = iter(["answer_lost"])
+                world.network.fate = lambda: next(fates, "")
+        assert not world.store.keys(b"_") + world.store.keys(b"q")
+        assert not world.store.leases
+
+
+async def take(queue, call, **options):
+    return await queue.get(**options) if call == "get" else (await work(queue, **options))[0]
+
+
+@pytest.mark.parametrize("call", ["get", "claim"])
+def test_a_delayed_item_comes_when_it_is_due_and_others_pass(world, jobs, call):
+    @running(world)
+    async def _(client):
+        queue, put = jobs(client)
+        began = world.loop.time()
+        await put("later", delay=29.5)
+        assert len(world.store.leases) == 1
+        await put("now")
+        assert await take(queue, call, blocking=False) == b"now"
+        writes = world.store.writes
+        with pytest.raises(TimeoutError, match="no item is free"):
+            await take(queue, call, blocking=False)
+        assert world.loop.time() - began < 1
+        assert world.store.writes == writes
+        assert await take(queue, call, timeout=100) == b"later"
+        assert 29.5 < world.loop.time() - began < 32
+        assert not world.store.keys(b"__c") + world.store.keys(b"__d")
+
+
+@pytest.mark.parametrize("call", ["get", "claim"])
+def test_a_delayed_item_that_was_deleted_hides_no_other(world, jobs, call):
+    @running(world)
+    async def _(client):
+        queue, put = jobs(client)
+        await put("called off", delay=600)
+        await client.delete("q/", prefix=True)
+        await put("next")
+        assert await take(queue, call, blocking=False) == b"next"
+
+
+@pytest.mark.parametrize("call", ["get", "claim"])
+def test_takes_that_do_not_wait_get_all_that_is_free(world, jobs, call):
+    @running(world)
+    async def _(client):
+        queue, put = jobs(client)
+        for number in range(12):
+            await put(b"%02d" % number)
+        taken = await asyncio.gather(*(take(queue, call, blocking=False) for _ in range(12)))
+        assert sorted(taken) == [b"%02d" % number for number in range(12)]
+
+
+@pytest.mark.parametrize("call", ["get", "claim"])
+def test_a_queue_takes_the_items_of_those_below_it(world, call):
+    @running(world)
+    async def _(client):
+        await client.queue("jobs/high").put("later", delay=600)
+        await client.queue("jobs/high").put("now")
+        assert await take(client.queue("jobs"), call, blocking=False) == b"now"
+
+
+@pytest.mark.parametrize(
+    ("call", "error"),
+    [
+        (lambda queue, _: queue.get(blocking=0), TypeError),
+        (lambda queue, _: queue.claim(blocking=None), TypeError),
+        (lambda queue, _: queue.claim(on_lost="log"), ValueError),
+        (lambda queue, _: queue.claim().give_back(), RuntimeError),
+        (lambda _, put: put("a", delay=-1), ValueError),
+        (lambda _, put: put("a", delay="1"), TypeError),
+    ],
+)
+def test_wrong_calls_change_nothing(jobs, call, error):
+    world = at_level(5)
+
+    @running(world)
+    async def _(client):
+        with pytest.raises(error):
+            await call(*jobs(client))
+        assert not world.store.writes
+
+
+async def fill(world, put, **limit):
+    """Returns the number of items that a quota for all keys has room for."""
+    world.store.machine.apply(Command.QUOTA_SET, QuotaSetRequest(prefix=b"", **limit))
+    for count in range(1000):
+        try:
+            await put("job")
+        except NoSpace:
+            return count
+    pytest.fail("the quota refuses nothing")
+
+
+@pytest.mark.parametrize("limit", [{"max_keys": 90}, {"max_bytes": 2500}], ids=str)
+def test_a_full_quota_is_drained_although_each_job_fails_first(jobs, limit):
+    """More items fail than there is room for counts of attempts."""
+    world = at_level(5)
+
+    @running(world)
+    async def _(client):
+        queue, put = jobs(client)
+        count = await fill(world, put, **limit)
+        for _ in range(count):
+            await work(queue, fails=True, attempts=3, retry_delay=100)
+        for refused in (put("job"), put("job", delay=5), client.put("k", "", ttl=5)):
+            with pytest.raises(NoSpace):
+                await refused
+        async with client.lock("clean-up"):
+            pass
+        for _ in range(count):
+            await work(queue, attempts=3, timeout=200)
+        assert not world.store.keys(b"q/") + world.store.keys(b"__c") + world.store.keys(b"__f")
+
+
+def test_an_abandoned_get_loses_no_item_to_a_full_quota(jobs):
+    world = at_level(5)
+
+    @running(world)
+    async def _(client):
+        queue, put = jobs(client)
+        count = await fill(world, put, max_keys=5)
+
+        def take_its_room():
+            world.store.changed.remove(take_its_room)
+            world.loop.call_soon(world.store.machine.put, b"other")
+            getting.cancel()
+
+        world.store.changed.append(take_its_room)
+        getting = asyncio.ensure_future(queue.get())
+        await asyncio.sleep(20)
+        assert getting.cancelled()
+        assert (len(world.store.keys(b"q/")), len(world.store.keys(b"other"))) == (count, 1)

@@ -168,7 +168,7 @@ def test_a_worker_that_lost_its_claim_leaves_the_next_one_alone(world, fails):
         queue = client.queue("q")
         await queue.put("a")
         with suppress(ZeroDivisionError):
-            async with queue.claim(attempts=1):
+            async with queue.claim(attempts=1, on_lost="ignore"):
                 await client.delete("__claims/", prefix=True)
                 await queue.claim().__aenter__()
                 if fails:

@@ -1,0 +1,162 @@
+"""Long queues on a real member: what a take costs, and how a full store is drained."""
+
+from collections import Counter
+from contextlib import contextmanager, suppress
+
+import pytest
+
+import pykvd
+from pykvd.client import put
+from pykvd.client.errors import NoSpace
+from pykvd.store.apply import picking
+from tests.harness import wait_until
+
+
+@contextmanager
+def serving(tmp_path, **options):
+    options |= {"listen_client_urls": [], "listen_peer_urls": [], "unsafe_no_fsync": True}
+    with pykvd.serve(pykvd.Config(data_dir=tmp_path / "d", max_txn_ops=2000, **options)) as server:
+        yield server
+
+
+class Counting:
+    """A transport that counts the bytes of calls."""
+
+    carries_any_method = True
+
+    def __init__(self, transport, work):
+        self._transport, self._work = transport, work
+
+    def __getattr__(self, name):
+        return getattr(self._transport, name)
+
+    def unary(self, path, request, *rest):
+        answer = self._transport.unary(path, request, *rest)
+        self._work["bytes"] += len(request) + len(answer)
+        return answer
+
+
+def add(client, name, count, hidden_by=(), ttl=600):
+    """Items as `put` leaves them, with the keys of a claim or a delay; each has its own lease."""
+    for first in range(0, count, 500):
+        keys = [f"{name}{number:07}" for number in range(first, min(first + 500, count))]
+        hiding = [put(prefix + key, "", ttl=ttl) for key in keys for prefix in hidden_by]
+        client.txn().then(*(put(key, "job") for key in keys), *hiding).commit()
+
+
+@pytest.mark.parametrize("kind", ["queue", "priority_queue"])
+@pytest.mark.parametrize("count", [2000, pytest.param(100_000, marks=pytest.mark.long)])
+def test_a_take_costs_the_same_in_a_queue_of_any_length(tmp_path, monkeypatch, kind, count):
+    work, item = Counter(), picking._Queue.item
+    monkeypatch.setattr(picking._Queue, "item", lambda *a: (work.update(["keys"]), item(*a))[1])
+
+    def cost(call):
+        """Of a call after the first, for which the member reads the queue."""
+        for _ in range(2):
+            work.clear()
+            with suppress(TimeoutError):
+                call()
+        return work["keys"], work["bytes"]
+
+    def costs(client, name, length):
+        queue = getattr(client, kind)(name)
+
+        def job():
+            with queue.claim(blocking=False, attempts=3):
+                pass
+
+        add(client, f"{name}/1", length, ["__claims/", "__delays/"])
+        found = [cost(lambda: queue.get(blocking=False))]
+        add(client, f"{name}/2", length, ["__claims/"])
+        index = client.maintenance.status().raft_index
+        found.append(cost(job))
+        assert client.maintenance.status().raft_index == index
+        add(client, f"{name}/3", length)
+        found += cost(job), cost(queue.get)
+        assert client.count(name + "/", prefix=True) == 3 * length - 4
+        return found
+
+    with (
+        serving(tmp_path) as server,
+        pykvd.Client(transport=Counting(server.transport(), work), timeout=100) as client,
+    ):
+        short, long = costs(client, "a", 100), costs(client, "b", count)
+    assert [keys for keys, _ in long] == [keys for keys, _ in short]
+    assert max(keys for keys, _ in long) < 20
+    assert all(size < usual * 1.2 for (_, size), (_, usual) in zip(long, short, strict=True))
+
+
+@pytest.mark.parametrize("count", [4000, pytest.param(100_000, marks=pytest.mark.long)])
+def test_a_write_waits_for_few_of_the_delays_that_end(tmp_path, count):
+    with serving(tmp_path) as server, pykvd.Client(transport=server.transport()) as client:
+        add(client, "q/", count, ["__claims/"])
+        with pytest.raises(TimeoutError):
+            client.queue("q").claim(blocking=False).__enter__()
+        node = server._server._node
+        lessor, passed = node.applier.lessor, []
+
+        def end_all():
+            for lease in lessor.leases.values():
+                lessor._run_until(lease, 0)
+
+        node.lease_keeper._loop.call_soon_threadsafe(end_all)
+        while client.count("__claims/", prefix=True):
+            passed.append(-client.put("a", "").revision + client.put("b", "").revision)
+        # The revisions between two puts are delays that ended; 500 are proposed at a time.
+        assert 1 < max(passed) <= count // 2
+        assert sorted(passed)[len(passed) // 2] <= 2000
+        with client.queue("q").claim(blocking=False) as item:
+            assert item == b"job"
+
+
+def fill(client):
+    """Returns the number of items with which the store is full."""
+    count, queue = 0, client.queue("q")
+    with suppress(NoSpace):
+        while True:
+            queue.put(bytes(50_000))
+            client.maintenance.hash()  # commits, so that the file grows
+            count += 1
+    wait_until(client.maintenance.alarms, "the alarm")
+    return count
+
+
+def test_a_store_at_its_quota_is_drained(tmp_path):
+    with (
+        serving(tmp_path, quota_backend_bytes=2 << 20) as server,
+        pykvd.Client(transport=server.transport()) as client,
+    ):
+        count, queue = fill(client), client.queue("q")
+        with suppress(ZeroDivisionError), queue.claim(attempts=3, retry_delay=600):
+            raise ZeroDivisionError
+        with client.lock("clean-up"):
+            for _ in range(count - 2):
+                with queue.claim(blocking=False, attempts=3):
+                    pass
+        assert client.count("q/", prefix=True) == 2
+        assert queue.get(blocking=False)
+        for refused in (lambda: client.put("k", "", ttl=5), lambda: client.lease(5)):
+            with pytest.raises(NoSpace):
+                refused()
+        with pytest.raises(NoSpace):
+            queue.put("", delay=5)
+
+
+def test_the_spare_room_of_a_store_ends_and_returns_with_a_compaction(tmp_path):
+    def use_up():
+        for _ in range(100):
+            with client.lock("x" * 20_000):
+                client.maintenance.hash()
+
+    with (
+        serving(tmp_path, quota_backend_bytes=2 << 20) as server,
+        pykvd.Client(transport=server.transport()) as client,
+    ):
+        fill(client)
+        with pytest.raises(NoSpace):
+            use_up()
+        assert 3 << 20 > client.maintenance.status().db_size_in_use - 200_000 > 2 << 20
+        client.compact(client.range("q").revision, physical=True)
+        client.maintenance.hash()
+        with client.lock("x" * 20_000):
+            pass
