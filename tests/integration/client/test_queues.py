@@ -1,4 +1,4 @@
-"""Queues with failing items on real servers: with auth, in a namespace, beside release 0.5.0."""
+"""Queues with failing items on real servers: with auth, in a namespace, beside earlier releases."""
 
 import subprocess
 import sys
@@ -118,23 +118,25 @@ def test_workers_that_compete_get_each_item_once(app, name):
 OLD_WORKER = """
 import sys, pykvd
 with pykvd.Client(sys.argv[1]) as client:
-    client.queue("shared").put("c")
-    with client.queue("shared").claim(timeout=30, ttl=600) as item:
+    client.queue(pykvd.__version__).put("c")
+    with client.queue(pykvd.__version__).claim(timeout=30, ttl=600) as item:
         print(pykvd.__version__, item.decode(), flush=True)
         sys.stdin.read()
 """
 
 
-def test_release_0_5_shares_a_queue(server, tmp_path):
-    released("0.5.0", tmp_path, ("pykvd",))
+@pytest.mark.parametrize("release", ["0.5.0", "0.6.0"])
+def test_a_worker_of_an_earlier_release_shares_a_queue(server, tmp_path, release):
+    released(release, tmp_path, ("pykvd",))
     command, pipe = [sys.executable, "-c", OLD_WORKER, server.endpoint], subprocess.PIPE
     with pykvd.Client(server.endpoint) as client:
-        queue = client.queue("shared")
+        queue = client.queue(release)
+        queue.put("later", delay=600)
         for item in "ab":
             queue.put(item)
         assert fail(queue, attempts=3, retry_delay=600) == b"a"
         with subprocess.Popen(command, cwd=tmp_path, stdin=pipe, stdout=pipe) as old:
-            assert old.stdout.readline() == b"0.5.0 b\n"
+            assert old.stdout.readline() == f"{release} b\n".encode()
             assert fail(queue) == b"c"
 
 
