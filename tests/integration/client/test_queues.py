@@ -1,4 +1,4 @@
-"""Queues with failing items on real servers: with auth, in a namespace, beside release 0.5.0."""
+"""Queues with failing items on real servers: with auth, in a namespace, beside earlier releases."""
 
 import subprocess
 import sys
@@ -62,7 +62,34 @@ def test_an_item_is_set_aside_listed_and_put_back(app, name, which, rest):
     for expected in (b"good", b"bad"):
         with queue.claim(timeout=30, attempts=1) as item:
             assert item == expected
-    assert view.count("q/", prefix=True) == view.count("__claims/", prefix=True) == 1
+    # The slow item, its claim, and the count of its attempts.
+    assert (view.count("q/", prefix=True), view.count("__claims/", prefix=True)) == (1, 2)
+
+
+def test_get_needs_no_permission_beyond_its_queue(app, name):
+    queue = app.queue(f"narrow/{name}")
+    with pytest.raises(PermissionDenied):
+        queue.put("later", delay=600)
+    queue.put("now")
+    assert queue.get(blocking=False) == b"now"
+    with pytest.raises(PermissionDenied):
+        app.queue("foreign").get(blocking=False)
+
+
+def test_a_worker_delays_gives_back_and_fences(app, name):
+    view = app.namespace(f"app/{name}")
+    queue = view.queue("q")
+    queue.put("later", delay=600)
+    queue.put("now")
+    claim = queue.claim(blocking=False, attempts=1, on_lost="raise")
+    with claim:
+        claim.give_back()
+    with claim as item:
+        assert (item, claim.attempt, view.get(claim.key).value) == (b"now", 1, b"now")
+        assert view.txn().when(claim.held()).then(put("result", "")).commit()
+    for take in (lambda: queue.get(blocking=False), claim.__enter__):
+        with pytest.raises(TimeoutError, match="no item is free"):
+            take()
 
 
 def test_an_item_that_cannot_be_set_aside_does_not_stop_the_queue(app, name, caplog):
@@ -91,23 +118,25 @@ def test_workers_that_compete_get_each_item_once(app, name):
 OLD_WORKER = """
 import sys, pykvd
 with pykvd.Client(sys.argv[1]) as client:
-    client.queue("shared").put("c")
-    with client.queue("shared").claim(timeout=30, ttl=600) as item:
+    client.queue(pykvd.__version__).put("c")
+    with client.queue(pykvd.__version__).claim(timeout=30, ttl=600) as item:
         print(pykvd.__version__, item.decode(), flush=True)
         sys.stdin.read()
 """
 
 
-def test_release_0_5_shares_a_queue(server, tmp_path):
-    released("0.5.0", tmp_path, ("pykvd",))
+@pytest.mark.parametrize("release", ["0.5.0", "0.6.0"])
+def test_a_worker_of_an_earlier_release_shares_a_queue(server, tmp_path, release):
+    released(release, tmp_path, ("pykvd",))
     command, pipe = [sys.executable, "-c", OLD_WORKER, server.endpoint], subprocess.PIPE
     with pykvd.Client(server.endpoint) as client:
-        queue = client.queue("shared")
+        queue = client.queue(release)
+        queue.put("later", delay=600)
         for item in "ab":
             queue.put(item)
         assert fail(queue, attempts=3, retry_delay=600) == b"a"
         with subprocess.Popen(command, cwd=tmp_path, stdin=pipe, stdout=pipe) as old:
-            assert old.stdout.readline() == b"0.5.0 b\n"
+            assert old.stdout.readline() == f"{release} b\n".encode()
             assert fail(queue) == b"c"
 
 
