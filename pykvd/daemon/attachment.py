@@ -43,6 +43,7 @@ from pykvd.daemon.protocol import (
 )
 
 if TYPE_CHECKING:
+    import threading
     from collections.abc import Iterator
 
     from pykvd.config import Config
@@ -56,6 +57,8 @@ CHECK_S = 0.25
 BACKOFF_S = 3.0
 #: How often a caller starts a daemon that dies without giving a reason.
 STARTS = 3
+_SILENT = "it does not answer"
+_CLOSED = "the client is closed"
 
 
 class Retry(NamedTuple):
@@ -81,6 +84,10 @@ class Attachment:
         self._hello = hello._replace(step="return", directory=self.files.directory)
         self._connections: list[socket.socket] = []
         self._closed = self._was_alone = False
+        #: The thread that attaches again, whether or not a call still waits for it.
+        self._start: threading.Thread | None = None
+        self._waiting_for = _SILENT
+        #: Until when no new start is tried, and why the last one has failed.
         self._backoff = (-math.inf, "")
         self._supervisor_pid = 0
         weakref.finalize(self, _close_all, self._connections).atexit = False
@@ -127,23 +134,47 @@ class Attachment:
             raise OpenError(f"{loss}: open the directory again")
 
     def ensure(self, deadline: float) -> None:
-        """Attach again if the daemon has ended; raises OSError."""
+        """Attach again if the daemon has ended; that goes on past the deadline. Raises OSError."""
         if self._supervisor_pid:
             self._supervise()
         if any(map(_is_open, self._connections.copy())):
             self._check_store()
             return
-        until, reason = self._backoff
-        if clocks.monotonic() < until:
+        if not (self._is_starting() or clocks.monotonic() < self._backoff[0]):
+            start = make_thread(lambda: self._attach_again(math.inf), "pykvd-start")
+            try:
+                start.start()
+            except RuntimeError:  # no thread can start, as when Python exits
+                self._attach_again(deadline)
+            self._start = start
+        self._wait_for_start(deadline)
+        if reason := self._backoff[1]:
             raise OpenError(reason)
+
+    def _attach_again(self, deadline: float) -> None:
         try:
             self._attach(self._hello, deadline)
-        except OpenError as error:
-            if str(error) != reason and not self._closed:
+        except OSError as error:
+            if str(error) != self._backoff[1] and not self._closed:
                 logger().warning("cannot restart the server of %s: %s", self.files.directory, error)
-            self._backoff = clocks.monotonic() + BACKOFF_S, str(error)
-            raise
-        self._backoff = -math.inf, ""
+            pause = BACKOFF_S if isinstance(error, OpenError) else 0
+            self._backoff = clocks.monotonic() + pause, str(error)
+        else:
+            self._backoff = -math.inf, ""
+
+    def _is_starting(self) -> bool:
+        return self._start is not None and self._start.is_alive()
+
+    def _wait_for_start(self, deadline: float) -> None:
+        # Not `join`: a thread from before gevent's patching would block all greenlets.
+        while self._is_starting():
+            time.sleep(min(RETRY_S, self._left(deadline)))
+
+    def _left(self, deadline: float) -> float:
+        """Seconds until the deadline; raises TimeoutError after it."""
+        if (left := deadline - clocks.monotonic()) <= 0:
+            raise TimeoutError(f"the server is not ready in time: {self._waiting_for}")
+        return left
 
     def close(self) -> None:
         """Detach; forks of this process stay attached."""
@@ -156,6 +187,7 @@ class Attachment:
     def wait_stopped(self, timeout: float) -> None:
         """Wait until no daemon runs; raises TimeoutError."""
         deadline = clocks.monotonic() + arguments.seconds("timeout", timeout)
+        self._wait_for_start(deadline)  # its daemon may not listen yet
         with (
             suppress(FileNotFoundError, ConnectionError),
             connect_unix(self.files.control, timeout) as connection,
@@ -210,6 +242,8 @@ class Attachment:
 
     def _attempt(self, hello: Hello, deadline: float) -> Outcome:
         """Ask the running daemon, or a new one."""
+        if self._closed:
+            raise OpenError(_CLOSED)
         if not os.path.isdir(self.files.home):
             raise OpenError("the directory was removed or renamed")
         self._check_store()
@@ -270,7 +304,7 @@ class Attachment:
         finally:
             connection.close()
             if child:
-                spawning.reap(child)
+                spawning.reap(child, exiting=self._closed and child == launcher)
         if child == launcher and output:
             raise OpenError(f"sys.executable did not run pykvd: {output}")
         return Retry(has_died=bool(child))
@@ -280,11 +314,9 @@ class Attachment:
     ) -> Iterator[Answer | str]:
         """Say hello, and yield what arrives until the connection ends."""
         send(connection, hello._replace(process=_this_process()))
-        unread, waiting_for = b"", "it does not answer"
+        unread, self._waiting_for = b"", _SILENT
         while not self._closed:
-            if (left := deadline - clocks.monotonic()) <= 0:
-                raise TimeoutError(f"the server is not ready in time: {waiting_for}")
-            connection.settimeout(min(left, CHECK_S))
+            connection.settimeout(min(self._left(deadline), CHECK_S))
             try:
                 data = connection.recv(1 << 16)
             except TimeoutError:
@@ -296,9 +328,9 @@ class Attachment:
             *lines, unread = (unread + data).split(b"\n")
             for answer in [each for line in lines if (each := _parse(line))]:
                 if isinstance(answer, Waiting):
-                    waiting_for = answer.reason
+                    self._waiting_for = answer.reason
                 yield answer
-        raise OpenError("the client is closed")
+        raise OpenError(_CLOSED)
 
     def _supervise(self) -> None:
         """Have a thread of this process restart the daemon without waiting for a call."""
@@ -310,7 +342,7 @@ class Attachment:
         def run() -> None:
             while (attachment := weak()) and not attachment._closed:
                 with suppress(OSError):
-                    attachment.ensure(math.inf)
+                    attachment.ensure(-math.inf)
                 del attachment
                 time.sleep(CHECK_S)
 
