@@ -12,8 +12,9 @@ T = TypeVar("T")
 async def in_thread(work: Callable[[], T]) -> T:
     """Run `work` in a new thread and return its result.
 
-    A program waits for the loop's own thread pool when it ends, which an unresponsive store or name
-    server would delay. If the call is cancelled, the thread continues and its result is dropped.
+    A program may fill the loop's own thread pool, and waits for it when it ends, which an
+    unresponsive store or name server would delay. If the call is cancelled, the thread continues
+    and its result is dropped.
     """
     loop = asyncio.get_running_loop()
     future: asyncio.Future[T] = loop.create_future()

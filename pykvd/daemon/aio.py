@@ -1,4 +1,7 @@
-"""`pykvd.open_async` and its client. A thread waits for the daemon, so the loop never does."""
+"""`pykvd.open_async` and its client.
+
+Threads of its own wait for the daemon: the application's jobs may fill the loop's executor.
+"""
 
 from __future__ import annotations
 
@@ -11,6 +14,7 @@ from pykvd.client.inputs import arguments
 from pykvd.client.wire.asynchronous import AsyncioTransport
 from pykvd.client.wire.endpoint import Endpoint
 from pykvd.common import clocks
+from pykvd.common.threads import in_thread
 from pykvd.daemon.attachment import START_TIMEOUT_S, Attachment
 from pykvd.daemon.protocol import LINGER_S
 from pykvd.daemon.sync import ClientOptions, adopt_limit, client_options
@@ -42,7 +46,7 @@ class AsyncDatabase(AsyncClient):
     async def wait_stopped(self, timeout: float = START_TIMEOUT_S) -> None:  # noqa: ASYNC109
         """As `Database.wait_stopped`."""
         await self.close()
-        await asyncio.to_thread(self._attachment.wait_stopped, timeout)
+        await in_thread(lambda: self._attachment.wait_stopped(timeout))
 
 
 class _Transport(AsyncioTransport):
@@ -51,8 +55,8 @@ class _Transport(AsyncioTransport):
         self._attachment = attachment
 
     async def _connect(self) -> ClientDriver:
-        # Short, since the loop's end waits for this thread; a call dials again until its deadline.
-        await asyncio.to_thread(self._attachment.ensure, clocks.monotonic() + LINGER_S)
+        # Short, so that a call learns what the start waits for; it dials again until its deadline.
+        await in_thread(lambda: self._attachment.ensure(clocks.monotonic() + LINGER_S))
         return await super()._connect()
 
 
@@ -70,7 +74,7 @@ def open_async(
 
     async def start() -> AsyncDatabase:
         try:
-            await asyncio.to_thread(attachment.open, timeout)
+            await in_thread(lambda: attachment.open(timeout))
         except asyncio.CancelledError:
             attachment.close()
             raise
