@@ -13,6 +13,7 @@ from pykvd.cluster.maintenance.scrubber import Scrubber
 from pykvd.cluster.maintenance.token_uses import TokenUses
 from pykvd.cluster.node.node import Node
 from pykvd.common.logs import get_logger
+from pykvd.common.threads import in_thread
 from pykvd.config import Config, ConfigError
 from pykvd.server.addresses import Addresses
 from pykvd.server.machine_memory import memory_use
@@ -180,7 +181,7 @@ class MaintenanceTasks:
     async def send_last_spans(self) -> None:
         """Send the spans of the last calls, which have ended."""
         if self._tracer:
-            await asyncio.to_thread(self._tracer.close)
+            await in_thread(self._tracer.close)
 
 
 def open_archive(config: Config) -> "Archive | None":

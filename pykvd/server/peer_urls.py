@@ -9,10 +9,12 @@ from __future__ import annotations
 import asyncio
 import ipaddress
 import socket
+from functools import partial
 from typing import TYPE_CHECKING
 
 from pykvd.common.hostport import is_ip
 from pykvd.common.logs import get_logger
+from pykvd.common.threads import in_thread
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping, Sequence
@@ -98,7 +100,7 @@ async def resolve(
     found: dict[str, frozenset[str]] = {}
     while True:
         rest = [url for url in urls if _host(url) not in found]
-        found |= await asyncio.to_thread(look_up, rest)
+        found |= await in_thread(partial(look_up, rest))
         if _names(urls) <= found.keys() or loop.time() + RETRY > deadline:
             return found
         await asyncio.sleep(RETRY)

@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING
 from pykvd.cluster.discovery.errors import DiscoveryError
 from pykvd.cluster.discovery.srv import Host, LookupFailed, lookup, with_suffix
 from pykvd.common.logs import get_logger
+from pykvd.common.threads import in_thread
 from pykvd.config.urls import URL, format_urls
 from pykvd.config.values import quote
 
@@ -110,7 +111,7 @@ async def _targets(config: Config, service: str, scheme: str) -> list[Target]:
     hosts: list[Host] = []
     failure = None
     try:
-        hosts = await asyncio.to_thread(lookup, service, config.discovery_srv)
+        hosts = await in_thread(lambda: lookup(service, config.discovery_srv))
     except LookupFailed as error:
         failure = error
     try:
@@ -141,7 +142,7 @@ async def _resolve_all(urls: Sequence[URL]) -> list[Places]:
 async def _resolve(url: URL) -> Places:
     port = url.port or 0
     try:
-        found = await asyncio.to_thread(socket.getaddrinfo, url.host, port, type=socket.SOCK_STREAM)
+        found = await in_thread(lambda: socket.getaddrinfo(url.host, port, type=socket.SOCK_STREAM))
     except OSError as error:
         _log.warn("failed to resolve URL Host", url=url, host=url.authority, error=error)
         found = []

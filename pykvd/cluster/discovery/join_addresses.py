@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import asyncio
 import socket
 from ipaddress import ip_address
 from typing import TYPE_CHECKING, NamedTuple
 
 from pykvd.cluster.discovery.srv import LookupFailed, lookup
+from pykvd.common.threads import in_thread
 from pykvd.config.urls import URL, parse_address
 
 if TYPE_CHECKING:
@@ -31,7 +31,7 @@ async def find_addresses(config: Config, failures: dict[str, str]) -> list[JoinA
     A name that does not resolve yet keeps its position. Errors of SRV look-ups are added to
     `failures`, by address.
     """
-    found = await asyncio.to_thread(lambda: [*_addresses(config, failures)])
+    found = await in_thread(lambda: [*_addresses(config, failures)])
     return list(dict.fromkeys(found))
 
 

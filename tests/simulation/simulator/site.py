@@ -186,6 +186,8 @@ class Site:
             ).hex(),
             "pykvd.cluster.maintenance.autopilot.member_id": lambda *_: self.rng.getrandbits(63),
             "pykvd.server.addresses.look_up": lambda _: {},
+            "pykvd.cluster.discovery.join_addresses.in_thread": at_once,
+            "pykvd.server.peer_urls.in_thread": at_once,
             "asyncio.to_thread": at_once,
         }
 
