@@ -1,24 +1,29 @@
-"""The attempts at one call, without I/O."""
+"""The one loop that repeats a call, without I/O."""
 
 from __future__ import annotations
 
 import math
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from pykvd.client import errors
 from pykvd.client.core import health, retry
 from pykvd.client.core.retry import Verdict
-from pykvd.client.core.steps import REQUIRE_LEADER, Pause
-from pykvd.client.transport import CallError
-from pykvd.common.status import Code
+from pykvd.client.core.steps import REQUIRE_LEADER, Pause, Send
+from pykvd.client.transport import CallError, decode
+from pykvd.common.methods import IDENTIFIED
+from pykvd.common.status import ANSWER_DROPPED, FINAL_REFUSALS, FORGOTTEN, Code
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from google.protobuf.message import Message
 
     from pykvd.client.core.engine import Engine
     from pykvd.client.core.methods import Method
     from pykvd.client.core.steps import Plan
     from pykvd.client.transport import Metadata
+
+T = TypeVar("T")
 
 ATTEMPT_MIN: Final = 1.0
 """Minimum seconds that each of several endpoints gets to answer a repeatable call."""
@@ -37,19 +42,22 @@ class Attempts:
         deadline: float,
         method: Method[Any, Any],
         request: Message,
+        data: bytes,
         *,
-        only: str | None,
+        only: str | None = None,
         patience: float = math.inf,
-        identified: bool = False,
+        on_doubt: Callable[[], None] | None = None,
     ) -> None:
-        """`patience`: the most seconds that one of several endpoints gets for a repeatable call."""
+        """`data` is the serialized `request`; for `on_doubt` see `in_doubt` of `Engine.call`.
+
+        `patience`: the most seconds that one of several endpoints gets for a repeatable call.
+        """
         self._patience = patience
         self._engine = engine
         self.deadline = deadline
-        self._repeatable = method.repeatable or identified
-        self._reads = method.repeatable and not method.changes
+        self._method, self._request, self.data = method, request, data
         self._only = only
-        self._path, self._request = method.path, request
+        self._on_doubt = on_doubt
         self._needs_leader = self._demands_leader = False
         self._tried: tuple[str, ...] = ()
         """The endpoints that have failed in this round."""
@@ -59,30 +67,82 @@ class Attempts:
         self._reason: errors.EtcdError | None = None
         """The last error other than a timeout."""
         self._logged_in = False
-        self._in_doubt = False
+        self.identified = False
+        """Whether it is a write with an identity, which makes all attempts count as one."""
+        self.in_doubt = False
         """Whether an attempt may have been carried out although it failed."""
-        self._chosen: tuple[str, Metadata] | None = None
         self.until = deadline
         """The deadline of the current attempt."""
 
-    def begin(self) -> Plan[tuple[str, Metadata]]:
+    def run(self, attempt: Callable[[str, Metadata], Plan[T]], *, logs_in: bool = True) -> Plan[T]:
+        """Repeat `attempt` with an endpoint and metadata until it succeeds; raises EtcdError."""
+        engine = self._engine
+        logs_in &= engine.has_login
+        try:
+            while True:
+                token = (yield from engine.metadata(self.deadline)) if logs_in else ()
+                endpoint, demand = yield from self._choose()
+                try:
+                    result = yield from attempt(endpoint, token + demand)
+                except CallError as failure:
+                    yield from self._failed(endpoint, failure, token if logs_in else None)
+                else:
+                    engine.pool.answered(endpoint, recovered=self._needs_leader)
+                    return result
+        except BaseException as error:
+            if self.identified:
+                self._give_up(error)
+            raise
+
+    def send(self, endpoint: str, metadata: Metadata, envelope: bytes | None = None) -> Plan[Any]:
+        """One attempt at a unary call: the request itself, or the `envelope` that identifies it."""
+        path = self._method.path if envelope is None else IDENTIFIED[self._method.path]
+        try:
+            reply = yield Send(endpoint, path, envelope or self.data, self.until, metadata)
+            return decode(self._method.response, reply)
+        except BaseException as failure:
+            if not isinstance(failure, CallError):  # the caller leaves, and the request may arrive
+                self._doubt()
+            raise
+
+    def drop_identity(self) -> None:
+        """Go on as a plain write, from the present attempt on: its endpoint knows no identities."""
+        self.identified = False
+        if not self._method.repeatable:
+            self.until = self.deadline
+
+    def _doubt(self) -> None:
+        self.in_doubt = True
+        if self._on_doubt and not self.identified:
+            self._on_doubt()
+            self.data = self._request.SerializeToString()
+
+    def _give_up(self, error: BaseException) -> None:
+        """Report the doubt about an identified write, unless its answer has settled that."""
+        in_doubt = self.in_doubt
+        if isinstance(error, errors.EtcdError):
+            in_doubt &= error.message not in FINAL_REFUSALS
+            error.maybe_applied = in_doubt
+            error.repeated &= in_doubt
+        if in_doubt and self._on_doubt:
+            self._on_doubt()
+
+    def _choose(self) -> Plan[tuple[str, Metadata]]:
         """The endpoint of the next attempt, and metadata to add.
 
         A call that can be repeated leaves some time for another endpoint, so that one member that
         does not answer costs a part of the time, not all.
         """
-        if self._chosen:
-            chosen, self._chosen = self._chosen, None
-            return chosen
         pool, now = self._engine.pool, self._engine.clock()
         if self._only or len(pool) == 1:
             self._demands_leader = False
             return self._only or pool.pick(now), ()
-        if self._repeatable:
+        if self._method.repeatable or self.identified:
             share = max((self.deadline - now) / 2, ATTEMPT_MIN)
             self.until = min(self.deadline, now + share, now + self._patience)
         yield from self._engine.probe(now)
-        self._needs_leader = self._demands_leader = health.needs_leader(self._path, self._request)
+        self._needs_leader = health.needs_leader(self._method.path, self._request)
+        self._demands_leader = self._needs_leader
         if self._leaderless and not pool.has_quick(now, self._tried):
             endpoint = pool.last_to_fail(self._leaderless, self._tried)
             if endpoint in self._leaderless:
@@ -94,52 +154,39 @@ class Attempts:
         pool.asked(endpoint, now)
         return endpoint, REQUIRE_LEADER if self._demands_leader else ()
 
-    def without_identity(self, method: Method[Any, Any], endpoint: str, demand: Metadata) -> None:
-        """Begin the same attempt again, for a write to an endpoint that knows no identities."""
-        self._repeatable, self._chosen = method.repeatable, (endpoint, demand)
-        if not method.repeatable:
-            self.until = self.deadline
-
-    def answered(self, endpoint: str) -> None:
-        """Record that the attempt has succeeded."""
-        self._engine.pool.answered(endpoint, recovered=self._needs_leader)
-
-    def lacked_leader(self, failure: BaseException) -> bool:
-        """Whether the attempt was refused because of `hasleader`, and so not carried out."""
-        refusal = isinstance(failure, CallError) and failure.message == errors.NoLeader.text
-        return refusal and self._demands_leader
-
-    def failed(
-        self, endpoint: str, failure: CallError, metadata: Metadata | None = None
-    ) -> Plan[None]:
+    def _failed(self, endpoint: str, failure: CallError, token: Metadata | None) -> Plan[None]:
         """Return when to make the next attempt; raises EtcdError if there is none.
 
-        `metadata` is what the failed attempt carried; None if it was a login itself.
+        `token` is what the failed attempt carried; None if no login can help.
         """
         engine, now = self._engine, self._engine.clock()
-        if self.lacked_leader(failure):
+        if self._demands_leader and failure.message == errors.NoLeader.text:  # not carried out
             engine.pool.failed(endpoint, now, reason=failure.message)
             self._tried += (endpoint,)
             self._leaderless += (endpoint,)
             return
         verdict = retry.judge(
             failure,
-            repeatable=self._repeatable,
-            has_login=metadata is not None and engine.has_login and not self._logged_in,
+            repeatable=self._method.repeatable or self.identified,
+            has_login=token is not None and not self._logged_in,
             alone=self._only is not None or len(engine.pool) == 1,
         )
-        error = retry.translate(failure, repeatable=self._reads)
-        error.repeated = self._in_doubt
-        self._in_doubt |= retry.may_be_applied(failure)
+        reads = self._method.repeatable and not self._method.changes
+        error = retry.translate(failure, repeatable=reads)
+        error.repeated = self.in_doubt
+        if retry.may_be_applied(failure):
+            self._doubt()
+        if failure.sent and failure.message in (FORGOTTEN, ANSWER_DROPPED):  # no repeat mends these
+            raise errors.Unavailable(failure.message) from None
         if verdict is Verdict.AGAIN or (failure.sent and retry.blames_member(failure)):
             engine.pool.failed(endpoint, now, absent=failure.absent, reason=failure.message)
         elif failure.sent:
             engine.pool.answered(endpoint, recovered=False)
         if verdict is Verdict.RAISE:
             raise error from None
-        if verdict is Verdict.LOGIN and metadata is not None:
+        if verdict is Verdict.LOGIN and token is not None:
             self._logged_in = True
-            engine.forget_token(metadata)
+            engine.forget_token(token)
             return
         if failure.code != Code.DEADLINE_EXCEEDED:
             self._reason = error
@@ -154,7 +201,7 @@ class Attempts:
         if left <= retry.PAUSE_MIN:
             yield Pause(max(0.0, left))
             last = self._reason or error
-            last.maybe_applied = self._in_doubt and not self._reads
+            last.maybe_applied = self.in_doubt and not reads
             last.timed_out = True
             raise last from None
         if seconds:

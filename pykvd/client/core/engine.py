@@ -9,18 +9,18 @@ from __future__ import annotations
 import contextlib
 import math
 import threading
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from pykvd.client import errors
 from pykvd.client.core import health, identity, methods, retry
 from pykvd.client.core.attempts import Attempts
-from pykvd.client.core.steps import Detach, Open, Pause, Receive, Send, mapped
+from pykvd.client.core.steps import Detach, Open, Pause, Receive, mapped
 from pykvd.client.inputs import arguments
 from pykvd.client.runtime.forking import PerProcess
 from pykvd.client.runtime.log import logger
 from pykvd.client.runtime.threads import in_greenlet
 from pykvd.client.services.watch_multiplexer import Watches
-from pykvd.client.transport import CallError, decode
+from pykvd.client.transport import CallError
 from pykvd.common import clocks
 from pykvd.common.methods import IDENTIFIED
 from pykvd.common.status import Code
@@ -28,8 +28,6 @@ from pykvd.pb import rpc_pb2 as rpc
 
 if TYPE_CHECKING:
     from collections.abc import Callable
-
-    from google.protobuf.message import Message
 
     from pykvd.client.core.methods import Method, Req, Resp
     from pykvd.client.core.namespace import Namespace
@@ -141,45 +139,18 @@ class Engine(PerProcess):
         writes = (method.changes or not method.repeatable) and method.path in IDENTIFIED
         # The first answer to a grant may name a lease that has run out since.
         identified = writes and self._identifies() and method is not methods.GRANT
-        attempts = Attempts(self, deadline, method, request, only=endpoint, identified=identified)
-        doubts = None if in_doubt is None else _Doubts(request, in_doubt)
-        return self._call(method, data, attempts, doubts, extension, identified=identified)
+        attempts = Attempts(self, deadline, method, request, data, only=endpoint, on_doubt=in_doubt)
+        attempts.identified = identified
+        return self._call(attempts, extension)
 
-    def _call(
-        self,
-        method: Method[Req, Resp],
-        data: bytes,
-        attempts: Attempts,
-        doubts: _Doubts | None,
-        extension: identity.Extension | None,
-        *,
-        identified: bool,
-    ) -> Plan[Resp]:
-        deadline = attempts.deadline
+    def _call(self, attempts: Attempts, extension: identity.Extension | None) -> Plan[Any]:
         if self._sync_interval and self.clock() >= self._sync_due:
-            yield from self._sync_when_due(deadline)
-        if identified:
-            tell = doubts.tell if doubts else None
-            answer = yield from identity.write(self, method, data, attempts, extension, tell)
-            if answer is not None:
-                return answer
+            yield from self._sync_when_due(attempts.deadline)
+        if attempts.identified:
+            return (yield from identity.write(self, attempts, extension))
         if extension is not None:
-            raise errors.Unimplemented("this endpoint has only etcd's writes")
-        while True:
-            metadata = (yield from self.metadata(deadline)) if self._login else ()
-            endpoint, demand = yield from attempts.begin()
-            try:
-                reply = yield Send(endpoint, method.path, data, attempts.until, metadata + demand)
-                answer = decode(method.response, reply)
-            except BaseException as failure:
-                if doubts is not None and not attempts.lacked_leader(failure):
-                    data = doubts.after(failure, data)
-                if not isinstance(failure, CallError):
-                    raise
-                yield from attempts.failed(endpoint, failure, metadata)
-            else:
-                attempts.answered(endpoint)
-                return answer
+            raise errors.Unimplemented(identity.ONLY_ETCD)
+        return (yield from attempts.run(attempts.send))
 
     def download(
         self,
@@ -200,23 +171,17 @@ class Engine(PerProcess):
         deadline = self.deadline(timeout)
         search = deadline if reach is None else self.deadline(reach)
         data = arguments.message(request, self._max_request_bytes)
-        attempts = Attempts(self, search, method, request, only=only, patience=patience)
-        while True:
-            metadata = yield from self.metadata(search)
-            endpoint, demand = yield from attempts.begin()
+        attempts = Attempts(self, search, method, request, data, only=only, patience=patience)
+
+        def attempt(endpoint: str, metadata: Metadata) -> Plan[tuple[Any, bytes | None]]:
             if before:
                 yield from before(endpoint, metadata, self.left(attempts.until))
-            try:
-                stream: Stream | AsyncStream
-                stream = yield Open(endpoint, method.path, attempts.until, metadata + demand)
-                stream.send(data, last=True)
-                until = attempts.until if reach is None else deadline
-                first: bytes | None = yield from _first(stream, until)
-            except CallError as failure:
-                yield from attempts.failed(endpoint, failure, metadata)
-            else:
-                attempts.answered(endpoint)
-                return stream, first
+            stream = yield Open(endpoint, method.path, attempts.until, metadata)
+            stream.send(data, last=True)
+            until = attempts.until if reach is None else deadline
+            return stream, (yield from _first(stream, until))
+
+        return (yield from attempts.run(attempt))
 
     def probe(self, now: float) -> Plan[None]:
         """Start the probes that are due, in the background; a lone endpoint needs none."""
@@ -291,21 +256,18 @@ class Engine(PerProcess):
 
     def _log_in(self, login: tuple[str, str], deadline: float) -> Plan[None]:
         request = rpc.AuthenticateRequest(name=login[0], password=login[1])
-        method = methods.AUTHENTICATE
-        attempts = Attempts(self, deadline, method, request, only=None)
-        while True:
-            endpoint, demand = yield from attempts.begin()
-            data = request.SerializeToString()
+        data = request.SerializeToString()
+        attempts = Attempts(self, deadline, methods.AUTHENTICATE, request, data)
+
+        def attempt(endpoint: str, metadata: Metadata) -> Plan[str]:
             try:
-                reply: bytes = yield Send(endpoint, method.path, data, attempts.until, demand)
-                self._token = decode(method.response, reply).token
+                return str((yield from attempts.send(endpoint, metadata)).token)
             except CallError as failure:
                 if failure.message != errors.AuthNotEnabled.text:
-                    yield from attempts.failed(endpoint, failure)
-                    continue
-                self._token = ""
-            attempts.answered(endpoint)
-            return
+                    raise
+                return ""
+
+        self._token = yield from attempts.run(attempt, logs_in=False)
 
 
 def _first(stream: Stream | AsyncStream, deadline: float) -> Plan[bytes | None]:
@@ -329,19 +291,3 @@ def later_message(stream: Stream | AsyncStream, deadline: float | None) -> Plan[
     except TimeoutError as timeout:
         raise errors.DeadlineExceeded(str(timeout)) from None
     return message
-
-
-class _Doubts:
-    """Notifies the caller of failed attempts that may still be applied."""
-
-    def __init__(self, request: Message, tell: Callable[[], None]) -> None:
-        self._request = request
-        self.tell = tell
-
-    def after(self, failure: BaseException, data: bytes) -> bytes:
-        """What to send next after a failed attempt."""
-        certain = isinstance(failure, CallError) and not retry.may_be_applied(failure)
-        if certain:
-            return data
-        self.tell()
-        return self._request.SerializeToString()

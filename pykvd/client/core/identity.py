@@ -2,32 +2,32 @@
 
 from __future__ import annotations
 
+import math
 import os
 from collections import deque
 from functools import lru_cache
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from pykvd.client import errors
 from pykvd.client.core import retry
 from pykvd.client.core.steps import Send
 from pykvd.client.transport import CallError, decode
-from pykvd.common.methods import IDENTIFIED, WRITES_BEGIN
-from pykvd.common.status import ANSWER_DROPPED, FINAL_REFUSALS, FORGOTTEN, Code
+from pykvd.common.methods import WRITES_BEGIN
+from pykvd.common.status import FORGOTTEN, Code
 from pykvd.pb import writes_pb2 as pb
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
-
     from pykvd.client.core.attempts import Attempts
     from pykvd.client.core.engine import Engine
-    from pykvd.client.core.methods import Method, Req, Resp
     from pykvd.client.core.steps import Plan
+    from pykvd.client.transport import Metadata
 
 TICKET_S: Final = 10.0
 """Seconds that an endpoint's ticket, or its lack of the service, is relied on."""
 RISING_S: Final = 0.5
 """The same for a cluster below level 4, which may be about to rise."""
 IDLE_WRITERS: Final = 1024
+ONLY_ETCD: Final = "this endpoint has only etcd's writes"
 
 
 class Ticket(NamedTuple):
@@ -38,6 +38,9 @@ class Ticket(NamedTuple):
     until: float
 
 
+_NO_TICKET: Final = Ticket(0, 0, -math.inf)
+
+
 class Writer:
     """The identity of a series of writes, each of which ends before the next begins."""
 
@@ -45,6 +48,7 @@ class Writer:
         self.id = os.urandom(16)
         self.sequence = 0
         self.doubted = False
+        """Whether one of its writes has been in doubt, and so may still arrive."""
 
 
 class Writers:
@@ -71,55 +75,39 @@ class Extension(NamedTuple):
     """A writer that the caller has taken, to order a later write after this one."""
 
 
-def write(
-    engine: Engine,
-    method: Method[Req, Resp],
-    data: bytes,
-    attempts: Attempts,
-    extension: Extension | None,
-    tell_doubt: Callable[[], None] | None,
-) -> Plan[Resp | None]:
-    """Repeat a write until it is answered; None if it has to be sent without an identity."""
+def write(engine: Engine, attempts: Attempts, extension: Extension | None) -> Plan[Any]:
+    """Repeat a write until it is answered; without an identity if its endpoint knows none."""
     writers, given = engine.writers, extension and extension.writer
     writer = given or writers.take()
     # From the clock, so that copies of a process, as from a machine's snapshot, differ too.
     writer.sequence = max(writer.sequence + 1, int(engine.clock() * 1e9))
-    # The ticket of the first attempt that may have been applied; all later ones must use it.
-    pinned: Ticket | None = None
-    try:
-        while True:
-            metadata = (yield from engine.metadata(attempts.deadline)) if engine.has_login else ()
-            endpoint, demand = yield from attempts.begin()
-            ticket = pinned or writers.tickets.get(endpoint)
-            if ticket is None or (not pinned and ticket.until <= engine.clock()):
-                ticket = yield from _fetch_ticket(engine, endpoint, attempts)
-                if ticket is None:
-                    continue
-            if not ticket.epoch:
-                attempts.without_identity(method, endpoint, demand)
-                return None
-            sent = _envelope(ticket, writer, data, extension)
+    ticket = _NO_TICKET
+
+    def attempt(endpoint: str, metadata: Metadata) -> Plan[Any]:
+        nonlocal ticket
+        # Once an attempt may have been applied, all later ones must use its ticket.
+        if attempts.identified and not attempts.in_doubt:
+            ticket = writers.tickets.get(endpoint, _NO_TICKET)
+            if ticket.until <= engine.clock():
+                ticket = yield from _fetch_ticket(engine, endpoint, attempts.until)
+        if ticket.epoch:
+            writer.doubted |= attempts.in_doubt
+            envelope = _envelope(ticket, writer, attempts.data, extension)
             try:
-                path = IDENTIFIED[method.path]
-                reply = yield Send(endpoint, path, sent, attempts.until, metadata + demand)
-                answer = decode(method.response, reply)
+                return (yield from attempts.send(endpoint, metadata, envelope))
             except CallError as failure:
-                if not pinned and _is_outdated(failure):
-                    yield from _start_over(engine, writer, endpoint, attempts, failure)
-                    continue
-                if retry.may_be_applied(failure) and not attempts.lacked_leader(failure):
-                    pinned, writer.doubted = ticket, True
-                yield from attempts.failed(endpoint, _for_repeat(failure), metadata)
-            except BaseException:
-                pinned, writer.doubted = ticket, True
-                raise
-            else:
-                attempts.answered(endpoint)
-                return answer
-    except BaseException as error:
-        _give_up(error, tell_doubt, in_doubt=pinned is not None)
-        raise
+                if failure.code != Code.UNIMPLEMENTED or attempts.in_doubt:
+                    raise _for_repeat(failure, writers, writer, attempts) from None
+            ticket = writers.tickets[endpoint] = Ticket(0, 0, engine.clock() + RISING_S)
+        if extension is not None:
+            raise errors.Unimplemented(ONLY_ETCD)
+        attempts.drop_identity()
+        return (yield from attempts.send(endpoint, metadata))
+
+    try:
+        return (yield from attempts.run(attempt))
     finally:
+        writer.doubted |= attempts.identified and attempts.in_doubt
         if not given:
             writers.idle.append(writer)
 
@@ -137,15 +125,14 @@ def _steady_fields(ticket: Ticket, writer: bytes, doubted: bool) -> bytes:
     return fields.SerializeToString()
 
 
-def _fetch_ticket(engine: Engine, endpoint: str, attempts: Attempts) -> Plan[Ticket | None]:
-    """Ask an endpoint for a ticket; None if another attempt has to be made."""
+def _fetch_ticket(engine: Engine, endpoint: str, deadline: float) -> Plan[Ticket]:
+    """Ask an endpoint for a ticket; raises CallError if another attempt has to be made."""
     try:
-        given = decode(pb.Ticket, (yield Send(endpoint, WRITES_BEGIN, b"", attempts.until, ())))
+        given = decode(pb.Ticket, (yield Send(endpoint, WRITES_BEGIN, b"", deadline, ())))
         seconds = TICKET_S if given.epoch else RISING_S
     except CallError as failure:
         if retry.blames_member(failure) or not failure.sent:
-            yield from attempts.failed(endpoint, _unsent(failure))
-            return None
+            raise _unsent(failure) from None
         # Not only Unimplemented: a gateway may forbid the methods that it does not know.
         given, seconds = pb.Ticket(), TICKET_S
     engine.pool.exists()
@@ -154,26 +141,15 @@ def _fetch_ticket(engine: Engine, endpoint: str, attempts: Attempts) -> Plan[Tic
     return ticket
 
 
-def _is_outdated(failure: CallError) -> bool:
-    return failure.code == Code.UNIMPLEMENTED or failure.message == FORGOTTEN
-
-
-def _start_over(
-    engine: Engine, writer: Writer, endpoint: str, attempts: Attempts, refusal: CallError
-) -> Plan[None]:
-    """Replace the ticket of a write that certainly was not applied."""
-    if refusal.code == Code.UNIMPLEMENTED:
-        engine.writers.tickets[endpoint] = Ticket(0, 0, engine.clock() + RISING_S)
-        return
-    writer.id, writer.doubted = os.urandom(16), False
-    engine.writers.tickets.clear()
-    yield from attempts.failed(endpoint, _unsent(refusal))
-
-
-def _for_repeat(failure: CallError) -> CallError:
-    """The failure as `Attempts` has to judge it; raises those that no repeat can mend."""
-    if failure.message in (FORGOTTEN, ANSWER_DROPPED):
-        raise errors.Unavailable(failure.message) from None
+def _for_repeat(
+    failure: CallError, writers: Writers, writer: Writer, attempts: Attempts
+) -> CallError:
+    """The failure of an envelope as `Attempts` has to judge it."""
+    if failure.message == FORGOTTEN and not attempts.in_doubt:
+        # It certainly was not applied, so it starts over with a new ticket.
+        writer.id, writer.doubted = os.urandom(16), False
+        writers.tickets.clear()
+        return _unsent(failure)
     # Another endpoint may have the service.
     return _unsent(failure) if failure.code == Code.UNIMPLEMENTED else failure
 
@@ -183,12 +159,3 @@ def _unsent(failure: CallError) -> CallError:
         return failure
     code = failure.code if failure.code == Code.DEADLINE_EXCEEDED else Code.UNAVAILABLE
     return CallError(code, failure.message, sent=False)
-
-
-def _give_up(error: BaseException, tell: Callable[[], None] | None, *, in_doubt: bool) -> None:
-    if isinstance(error, errors.EtcdError):
-        in_doubt &= error.message not in FINAL_REFUSALS
-        error.maybe_applied = in_doubt
-        error.repeated &= in_doubt
-    if in_doubt and tell is not None:
-        tell()
