@@ -7,19 +7,16 @@ import pytest
 
 from pykvd.client import LeaseLost, delete
 from pykvd.client.errors import LeaseLostWarning, NoSpace
-from pykvd.pb.pykvd_pb2 import LevelRequest
-from pykvd.pb.quota_pb2 import QuotaSetRequest
-from pykvd.store.apply.commands import Command
+from pykvd.common import methods
+from pykvd.pb import rpc_pb2 as rpc
+from tests.unit.client.simulated.member import ETCD
 from tests.unit.client.simulated.network import Faults
 from tests.unit.client.simulated.world import World
 from tests.unit.client.test_tasks import running
 
 
 def at_level(level):
-    world = World(1, identifies=level != "etcd")
-    if level == 5:
-        world.store.machine.apply(Command.LEVEL, LevelRequest(level=5))
-    return world
+    return World(1, level=ETCD if level == "etcd" else level)
 
 
 @pytest.fixture(params=["etcd", 4, 5])
@@ -243,9 +240,9 @@ def test_wrong_calls_change_nothing(jobs, call, error):
         assert not world.store.writes
 
 
-async def fill(world, put, **limit):
+async def fill(client, put, **limit):
     """Returns the number of items that a quota for all keys has room for."""
-    world.store.machine.apply(Command.QUOTA_SET, QuotaSetRequest(prefix=b"", **limit))
+    await client.quotas.set("", **limit)
     for count in range(1000):
         try:
             await put("job")
@@ -262,7 +259,7 @@ def test_a_full_quota_is_drained_although_each_job_fails_first(jobs, limit):
     @running(world)
     async def _(client):
         queue, put = jobs(client)
-        count = await fill(world, put, **limit)
+        count = await fill(client, put, **limit)
         for _ in range(count):
             await work(queue, fails=True, attempts=3, retry_delay=100)
         for refused in (put("job"), put("job", delay=5), client.put("k", "", ttl=5)):
@@ -281,12 +278,13 @@ def test_an_abandoned_get_loses_no_item_to_a_full_quota(jobs):
     @running(world)
     async def _(client):
         queue, put = jobs(client)
-        count = await fill(world, put, max_keys=5)
+        count = await fill(client, put, max_keys=5)
 
         def take_its_room():
             world.store.changed.remove(take_its_room)
-            world.loop.call_soon(world.store.machine.put, b"other")
-            getting.cancel()
+            other = rpc.PutRequest(key=b"other").SerializeToString()
+            world.network.after(0, lambda: world.store.call(methods.PUT.path, other, (), id))
+            world.loop.call_soon(getting.cancel)
 
         world.store.changed.append(take_its_room)
         getting = asyncio.ensure_future(queue.get())

@@ -54,6 +54,8 @@ class Member:
         self.history = History()
         self.writes, self.reads = 0, []
         """How many requests to write have arrived, and the ranges that were asked for."""
+        self.changed = []
+        """Called after each change."""
         self.calls = None
         """Takes calls while the server is up."""
         self.ended = lambda: None
@@ -167,6 +169,8 @@ class Member:
             kv.mod_revision = revision
             changes.append(Change(self._scheduler.now, kv, bool(event.record_id & TOMBSTONE)))
         self.history.add(revision, changes)
+        for tell in list(self.changed):
+            tell()
 
     def _note_expiries(self, keeper):
         propose = keeper._propose

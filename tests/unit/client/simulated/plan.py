@@ -9,7 +9,8 @@ BLOCKS = ("with", "with, ended elsewhere")
 WRAPPED = ("wait_for", "gather", "shield", "create_task")
 """Ways of asyncio; the blocking client makes bare calls instead."""
 BARE = ("bare", *WRAPPED)
-CLIENTS = (("asyncio",) * 2, ("blocking",) * 2, ("asyncio", "blocking"))
+KINDS = ("asyncio", "blocking")
+CLIENTS = (KINDS, KINDS, *((kind,) * count for kind in KINDS for count in (1, 2)))
 OUTAGES = ("lost messages", "frozen member", "cut off", "restart", "crash")
 """The faults after which calls may fail and leases may end."""
 FAULTS = (*OUTAGES, "interrupts", "compaction", "prefix quota", "store quota", "meddling")

@@ -1,14 +1,14 @@
 """For each recipe, what its workers do and what the manual promises them."""
 
-from tests.unit.client.simulated.recipes import barriers, following, locks, queues, standing
+from tests.unit.client.simulated.recipes import barriers, claims, following, locks, queues, standing
 
 SCENARIOS = {
     "lock": locks.Locking,
     "election": locks.Electing,
     "queue get": queues.Getting,
-    "queue claim": queues.Claiming,
+    "queue claim": claims.Claiming,
     "priority get": queues.GettingByPriority,
-    "priority claim": queues.ClaimingByPriority,
+    "priority claim": claims.ClaimingByPriority,
     "barrier": barriers.Waiting,
     "double barrier": barriers.Meeting,
     "lead": locks.Leading,

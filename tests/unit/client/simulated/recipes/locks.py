@@ -75,6 +75,7 @@ class Contest(Line):
         if self.plan.way == "pool takes":  # only `thread_local=False` lets them share
             self.plan = self.plan._replace(shared=False)
         self._gives_lease = self.rng.random() < 0.25
+        self.works_when_full &= not self._gives_lease
         self._inside = {}
         """For each object, the actors that hold it and have not yet released it."""
 

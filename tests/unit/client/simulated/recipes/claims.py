@@ -1,0 +1,174 @@
+"""Claims: one worker at a time has an item, which leaves only when it is finished or set aside."""
+
+from contextlib import suppress
+from functools import partial
+
+from pykvd.client import errors, put, version
+from pykvd.common.levels import Level
+from tests.unit.client.simulated.actors import GaveUp
+from tests.unit.client.simulated.plan import BLOCKS
+from tests.unit.client.simulated.recipes.queues import Queueing
+from tests.unit.client.simulated.recipes.scenario import require
+
+
+class WorkFailed(Exception):
+    pass
+
+
+class Claiming(Queueing):
+    ways = BLOCKS
+    hidden_by = b"__claims/"
+
+    def __init__(self, run):
+        super().__init__(run)
+        self._attempts = self.rng.choice([None, 2, 3])
+        self._delay = self.rng.choice([0, 0, 2])
+        self._told = []
+        """The claims that workers were told of."""
+        self._may_hide = len(self.plan.clients) * self.plan.workers > 1
+        """Whether a claim that no worker knows is excused: it is on its way, or was given up."""
+
+    def _make(self, actor, timeout):
+        options = {"ttl": self.ttl, "attempts": self._attempts, "retry_delay": self._delay}
+        blocking = self.waits() or self.plan.shared
+        return self.queue(actor).claim(
+            timeout=timeout, blocking=blocking, on_lost="raise", **options
+        )
+
+    async def take(self, actor, timeout):  # noqa: ASYNC109
+        make = partial(self._make, actor, timeout)
+        claim = self.kept(actor, make, self.run.is_stormy) if self.plan.shared else make()
+        job = _Job(self, actor, claim)
+        try:
+            await actor.within(claim, job.work, limit=10 if self.run.is_stormy else None)
+        except WorkFailed:
+            if self._delay and not (job.was_lost or self.is_disturbed(actor)):
+                job.item.not_before = job.ended + self._delay
+        except errors.LeaseLost:
+            require(self.run.troubled(actor) or job.is_lost(), f"{actor.name} has lost nothing")
+            raise
+        except (GaveUp, TimeoutError):
+            self._may_hide = True
+            raise
+        except errors.Unavailable:
+            self._may_hide |= self.run.now - job.began >= min(timeout or 5, 5)
+            raise
+        else:
+            job.check_end()
+
+    def is_disturbed(self, actor):
+        interrupts = self.plan.way != "with" or "interrupts" in self.plan.faults
+        return interrupts or self.run.troubled(actor) or self.run.storm.was_full
+
+    def hides(self, kv):
+        if not kv.lease:
+            return self.plan.level < Level.V0_7  # there its item comes when no other is free
+        if self._may_hide or self.run.storm.was_full:
+            return True
+        is_delay = any(each.lease == kv.lease for each in self._puts(b"__delays/"))
+        return is_delay or any(each.create_revision == kv.create_revision for each in self._told)
+
+    def _puts(self, prefix):
+        return [kv for kv in self.history.puts[b""] if kv.key.startswith(self.base + prefix)]
+
+    def claims_of(self, kv):
+        key = self.hiding + kv.key.removeprefix(self.prefix)
+        return [each for each in self._puts(self.hidden_by) if each.key == key and each.lease]
+
+    def told(self, actor, claim, kv, since):
+        """The key that hides an item from others while this worker has it."""
+        lease = claim.held().lease
+        mine = next((each for each in self.claims_of(kv) if each.lease == lease), None)
+        require(mine and mine not in self._told, f"{actor.name} has no claim of {kv.value}")
+        require(claim.key == kv.key.removeprefix(self.base), f"{actor.name} is told {claim.key}")
+        self._told.append(mine)
+        self.check_order(actor, kv, since, mine.mod_revision)
+        self._check_attempt(claim.attempt, kv)
+        return mine
+
+    def _check_attempt(self, attempt, kv):
+        item = self.items[kv.value]
+        require(1 <= attempt <= len(self.claims_of(kv)), f"{kv.value} has no attempt {attempt}")
+        if self._attempts and not self.run.storm.was_full:
+            least = len(item.workers) - item.returns
+            require(least <= attempt <= self._attempts, f"{kv.value} comes as attempt {attempt}")
+            is_exact = not (self.plan.has_outages or self._may_hide)
+            require(attempt == least or not is_exact, f"{kv.value} has lost an attempt")
+
+    async def meddle(self, operator):
+        """Leave a claim without a lease, as `make-mirror` and `import` do."""
+        if waiting := self.waiting():
+            item = self.rng.choice(waiting).key.removeprefix(self.base)
+            is_free = version(self.hidden_by + item) == 0, version(item) > 0
+            self.has_copies = True
+            await operator.txn().when(*is_free).then(put(self.hidden_by + item, "")).commit()
+
+    def _aside(self):
+        return self.history.now(self.base + b"__failed/q/")
+
+    def check_fate(self, value, item, keys):
+        require(len(keys) == 1, f"{value} was put {len(keys)} times")
+        aside = [kv for kv in self._aside() if kv.value == value]
+        require(item.is_done or aside, f"{value} is gone, but neither finished nor set aside")
+        require(len(aside) <= 1, f"{value} is set aside {len(aside)} times")
+        has_used_all = self._attempts and len(self.claims_of(keys[0])) >= self._attempts
+        require(has_used_all or not aside, f"{value} is set aside too early")
+
+    def keeps(self, kv):
+        return super().keeps(kv) or kv in self._aside()
+
+
+class _Job:
+    """One `with` block of a claim."""
+
+    def __init__(self, scenario, actor, claim):
+        self._scenario, self._actor, self._claim = scenario, actor, claim
+        self._run, self._history, self._rng = scenario.run, scenario.history, scenario.rng
+        self._since, self.began = self._history.revision, self._run.now
+        self.was_lost = self._gives_back = False
+
+    async def work(self, value):
+        scenario, actor = self._scenario, self._actor
+        self.item, self._kv = scenario.delivered(actor, value), scenario.puts_of(value)[-1]
+        self._mine = scenario.told(actor, self._claim, self._kv, self._since)
+        await actor.sleep(self._rng.uniform(0, self._rng.choice([0.05, 0.5, 0.5, 4])))
+        with suppress(errors.Unavailable):
+            done = await actor.do(actor.client.txn().when(self._claim.held()).commit)
+            require(bool(done) != self.is_lost(done.revision), f"held() of {actor.name} is wrong")
+        self.was_lost, self.ended = self.is_lost(), self._run.now
+        match self._rng.choice(["finishes"] * 6 + ["fails"] * 3 + ["gives back"]):
+            case "fails":
+                actor.note(f"fails at {value}")
+                raise WorkFailed
+            case "gives back":
+                actor.note(f"gives {value} back")
+                self.item.returns += 1
+                self._gives_back = True
+                await actor.do(self._claim.give_back)
+            case _:
+                self.item.is_done = True
+
+    def _has_claim(self, revision):
+        claims = self._history.at(revision or self._history.revision, self._mine.key)
+        return any(each.lease == self._mine.lease for each in claims)
+
+    def is_lost(self, revision=None):
+        """Whether the claim has expired; nothing else may end it."""
+        if self._has_claim(revision):
+            return False
+        has_cause = self._mine.lease in self._history.expired
+        require(has_cause, f"another has ended the claim of {self._actor.name}")
+        return True
+
+    def check_end(self):
+        """After a block that has ended without an error."""
+        name, value = self._actor.name, self._kv.value
+        require(not self.was_lost or self._run.troubled(self._actor), f"{name} has lost in silence")
+        if self._gives_back:
+            require(not self._has_claim(None), f"{value} is given back and stays hidden")
+        else:
+            require(not self._history.has(self._kv), f"{value} is finished and stays")
+
+
+class ClaimingByPriority(Claiming):
+    method = "priority_queue"
