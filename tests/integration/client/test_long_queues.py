@@ -36,11 +36,12 @@ class Counting:
         return answer
 
 
-def add(client, name, count, hidden_by=(), ttl=600):
-    """Items as `put` leaves them, with the keys of a claim or a delay; each has its own lease."""
+def add(client, name, count, hidden_by=(), *, own_leases=False):
+    """Items as `put` leaves them, with the keys of a claim or a delay."""
+    lease = {"ttl": 3600} if own_leases else {"lease": client.lease(3600)}
     for first in range(0, count, 500):
         keys = [f"{name}{number:07}" for number in range(first, min(first + 500, count))]
-        hiding = [put(prefix + key, "", ttl=ttl) for key in keys for prefix in hidden_by]
+        hiding = [put(prefix + key, "", **lease) for key in keys for prefix in hidden_by]
         client.txn().then(*(put(key, "job") for key in keys), *hiding).commit()
 
 
@@ -89,7 +90,7 @@ def test_a_take_costs_the_same_in_a_queue_of_any_length(tmp_path, monkeypatch, k
 @pytest.mark.parametrize("count", [4000, pytest.param(100_000, marks=pytest.mark.long)])
 def test_a_write_waits_for_few_of_the_delays_that_end(tmp_path, count):
     with serving(tmp_path) as server, pykvd.Client(transport=server.transport()) as client:
-        add(client, "q/", count, ["__claims/"])
+        add(client, "q/", count, ["__claims/"], own_leases=True)
         with pytest.raises(TimeoutError):
             client.queue("q").claim(blocking=False).__enter__()
         node = server._server._node
