@@ -141,7 +141,7 @@ class Attachment:
             self._check_store()
             return
         if not (self._is_starting() or clocks.monotonic() < self._backoff[0]):
-            start = make_thread(lambda: self._attach_again(math.inf), "pykvd-start")
+            start = make_thread(self._keep_attaching, "pykvd-start")
             try:
                 start.start()
             except RuntimeError:  # no thread can start, as when Python exits
@@ -151,7 +151,13 @@ class Attachment:
         if reason := self._backoff[1]:
             raise OpenError(reason)
 
-    def _attach_again(self, deadline: float) -> None:
+    def _keep_attaching(self) -> None:
+        # Not one endless wait: a fork may hold the launcher's connection open after its end.
+        while not self._attach_again(clocks.monotonic() + START_TIMEOUT_S):
+            pass
+
+    def _attach_again(self, deadline: float) -> bool:
+        """Record how a start ends; False if it has not ended by the deadline."""
         try:
             self._attach(self._hello, deadline)
         except OSError as error:
@@ -159,8 +165,9 @@ class Attachment:
                 logger().warning("cannot restart the server of %s: %s", self.files.directory, error)
             pause = BACKOFF_S if isinstance(error, OpenError) else 0
             self._backoff = clocks.monotonic() + pause, str(error)
-        else:
-            self._backoff = -math.inf, ""
+            return not isinstance(error, TimeoutError)
+        self._backoff = -math.inf, ""
+        return True
 
     def _is_starting(self) -> bool:
         return self._start is not None and self._start.is_alive()

@@ -96,6 +96,18 @@ def test_a_start_outlives_the_calls_that_wait_for_it(path, db, slow_python):
     assert (slow_python.read_text(), starts(path)) == ("\n", 2)
 
 
+@pytest.mark.parametrize("db", ["sync"], indirect=True)
+def test_a_launcher_that_stays_silent_is_not_waited_for_for_ever(
+    db, slow_python, monkeypatch, caplog
+):
+    monkeypatch.setattr("pykvd.daemon.attachment.START_TIMEOUT_S", 0.2)
+    with pytest.raises(Unavailable):
+        db.get("k", timeout=0.01)
+    wait_until(lambda: "not ready in time" in caplog.text, "a warning")
+    monkeypatch.undo()
+    assert db.get_text("k", timeout=60) == "v"
+
+
 async def test_a_start_outlives_a_cancelled_call(path):
     async with pykvd.open_async(path) as db:
         await asyncio.to_thread(kill, path)
