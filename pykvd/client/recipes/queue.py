@@ -108,6 +108,8 @@ class BaseQueue:
                 with contextlib.suppress(TimeoutError):
                     yield from finished(self.engine, restoring, give_back, now + timeout - GRACE)
 
+        # Only with a deadline does the blocking client write in a thread that no interrupt reaches.
+        deadline = deadline or self.engine.deadline(None)
         try:
             return (yield from finished(self.engine, remove(), give_back, deadline))
         except errors.EtcdError:

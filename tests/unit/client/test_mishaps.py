@@ -6,6 +6,8 @@ from contextlib import suppress
 import pytest
 
 from pykvd.client import AsyncClient, Unavailable
+from tests.unit.client.simulated.actors import Interrupt
+from tests.unit.client.simulated.threads import Thread
 from tests.unit.client.simulated.world import MEMBERS
 
 
@@ -80,3 +82,28 @@ def test_a_contender_in_doubt_leaves_although_the_store_is_full(world):
         meet_fates(world)
         await asyncio.sleep(30)
         assert not world.store.keys(b"x/")
+
+
+@pytest.mark.parametrize("timeout", [None, 30])
+def test_an_interrupt_of_a_blocking_get_loses_no_item(world, timeout):
+    """It comes when the server has deleted the item, and the answer is on its way."""
+    threads, getting = world.threads, []
+
+    def get():
+        getting.append(threads.current)
+        with world.blocking_client() as client, suppress(Interrupt):
+            client.queue("q").get(timeout)
+        getting.clear()
+
+    def interrupt():
+        world.store.changed.clear()
+        world.network.after(0, lambda: threads.interrupt(getting[0], Interrupt()))
+
+    @running(world)
+    async def _(client):
+        await client.queue("q").put("kept")
+        world.store.changed.append(interrupt)
+        Thread(threads, target=get).start()
+        await asyncio.sleep(5)
+        assert not getting
+        assert await client.queue("q").get(1) == b"kept"
