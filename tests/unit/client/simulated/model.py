@@ -119,6 +119,8 @@ class Run:
                 actor.note(f"gets {error!r}")
                 if not self._is_excused(actor, error):
                     raise Violation(f"{actor.name} got {error!r} without a cause") from error
+                if getattr(error, "maybe_applied", False) and self.world.rng.random() < 0.7:
+                    continue  # at once, while the client still undoes that call
             await actor.sleep(self.world.rng.uniform(0, self.scenario.pause))
         self._arrived += 1
         while not self._is_calm:

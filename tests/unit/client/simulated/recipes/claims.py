@@ -25,8 +25,8 @@ class Claiming(Queueing):
         self._delay = self.rng.choice([0, 0, 2])
         self._told = []
         """The claims that workers were told of."""
-        self._may_hide = len(self.plan.clients) * self.plan.workers > 1
-        """Whether a claim that no worker knows is excused: it is on its way, or was given up."""
+        self._given_up = []
+        """When each claim that was interrupted or ran out of time began, and when it ended."""
 
     def _make(self, actor, timeout):
         options = {"ttl": self.ttl, "attempts": self._attempts, "retry_delay": self._delay}
@@ -47,11 +47,10 @@ class Claiming(Queueing):
         except errors.LeaseLost:
             require(self.run.troubled(actor) or job.is_lost(), f"{actor.name} has lost nothing")
             raise
-        except (GaveUp, TimeoutError):
-            self._may_hide = True
-            raise
-        except errors.Unavailable:
-            self._may_hide |= self.run.now - job.began >= min(timeout or 5, 5)
+        except (GaveUp, TimeoutError, errors.Unavailable) as error:
+            is_late = self.run.now - job.began >= min(timeout or 5, 5)
+            if is_late or not isinstance(error, errors.Unavailable):
+                self._given_up.append((job.began, self.run.now))
             raise
         else:
             job.check_end()
@@ -63,10 +62,16 @@ class Claiming(Queueing):
     def hides(self, kv):
         if not kv.lease:
             return self.plan.level < Level.V0_7  # there its item comes when no other is free
-        if self._may_hide or self.run.storm.was_full:
+        if len(self.plan.clients) * self.plan.workers > 1 or self.run.storm.was_full:
+            return True  # it may be on its way to another worker
+        if self._was_given_up(kv):
             return True
         is_delay = any(each.lease == kv.lease for each in self._puts(b"__delays/"))
         return is_delay or any(each.create_revision == kv.create_revision for each in self._told)
+
+    def _was_given_up(self, claim):
+        time = self.history.time_of(claim.mod_revision)
+        return any(began <= time <= ended + 1 for began, ended in self._given_up)
 
     def _puts(self, prefix):
         return [kv for kv in self.history.puts[b""] if kv.key.startswith(self.base + prefix)]
@@ -92,7 +97,7 @@ class Claiming(Queueing):
         if self._attempts and not self.run.storm.was_full:
             least = len(item.workers) - item.returns
             require(least <= attempt <= self._attempts, f"{kv.value} comes as attempt {attempt}")
-            is_exact = not (self.plan.has_outages or self._may_hide)
+            is_exact = not (self.plan.has_outages or self._given_up)
             require(attempt == least or not is_exact, f"{kv.value} has lost an attempt")
 
     async def meddle(self, operator):
