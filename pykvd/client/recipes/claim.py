@@ -129,8 +129,18 @@ class Claim(Generic[L]):
                     return done
         if not (free := (yield from items.candidates(deadline))):
             return None
-        self._lease_id = (yield from self.session.begin(deadline)).id
-        return (yield from items.try_each(free, self._claiming, bounded(self._engine, deadline)))
+        lease = yield from self.session.begin(deadline)
+        self._lease_id, timeout = lease.id, bounded(self._engine, deadline)
+        try:
+            return (yield from items.try_each(free, self._claiming, timeout))
+        except errors.Unavailable as error:
+            if isinstance(error, TimeoutError) or not error.maybe_applied:
+                raise
+        # The claim may hide the first item, which the next one would pass if this did not wait.
+        with contextlib.suppress(errors.LeaseNotFound):
+            yield from leases.revoke(self._engine, lease.id, bounded(self._engine, deadline))
+        lease.let_go()
+        return None
 
     def _pick(self, items: Items, deadline: float | None) -> Plan[TxnResult | None]:
         self._lease_id = leases.new_id()

@@ -2,10 +2,13 @@
 
 import asyncio
 from contextlib import suppress
+from functools import partial
 
 import pytest
 
 from pykvd.client import AsyncClient, Unavailable
+from pykvd.client.transport import CallError
+from pykvd.common.status import Code
 from tests.unit.client.simulated.actors import Interrupt
 from tests.unit.client.simulated.threads import Thread
 from tests.unit.client.simulated.world import MEMBERS
@@ -107,3 +110,32 @@ def test_an_interrupt_of_a_blocking_get_loses_no_item(world, timeout):
         await asyncio.sleep(5)
         assert not getting
         assert await client.queue("q").get(1) == b"kept"
+
+
+@pytest.mark.parametrize("kind", ["queue", "priority_queue"])
+def test_a_claim_without_an_answer_lets_no_later_item_pass(world, kind):
+    """With etcd's calls it cannot be repeated, and hides its item until it is undone."""
+    taken, lost, unary = [], [], world.network.unary
+
+    def losing_a_claim(endpoint, path, request, metadata, done):
+        def answered(answer):
+            if world.store.keys(b"__claims/") and not lost:
+                lost.append(answer)
+                answer = CallError(Code.UNAVAILABLE, "the connection was lost")
+            done(answer)
+
+        send = partial(unary, endpoint, path, request, metadata, answered)
+        world.network.after(1 if path.endswith("LeaseRevoke") else 0, send)
+
+    @running(world)
+    async def _(client):
+        queue = getattr(client, kind)("q")
+        for item in "abc":
+            await queue.put(item, *[1] * (kind == "priority_queue"))
+        world.network.unary = losing_a_claim
+        while world.store.keys(b"q/"):
+            with suppress(Unavailable):
+                async with queue.claim() as item:
+                    taken.append(item)
+        assert taken == [b"a", b"b", b"c"]
+        assert not world.store.leases
