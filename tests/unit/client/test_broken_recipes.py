@@ -1,0 +1,76 @@
+"""Faults that releases have had, planted again: the model of the recipes has to find each."""
+
+import pytest
+
+from pykvd.client import errors
+from pykvd.client.aio import turn
+from pykvd.client.recipes import claim, items, queue, turns
+from pykvd.client.recipes.waiting import commit
+from pykvd.client.services.watching import Progress
+from pykvd.client.txn import Draft, put, version
+from tests.unit.client.simulated.member import ETCD
+from tests.unit.client.simulated.model import Run
+from tests.unit.client.simulated.recipes.scenario import Violation
+
+TRIES = 40
+
+
+def finds(text, error=Violation, **plan):
+    """Some seed of this plan fails with that text."""
+    plan = {"clients": ("asyncio",), "latency": 0.02, "seconds": 8, "faults": (), **plan}
+
+    def run_all():
+        for seed in range(TRIES):
+            Run(seed, **plan).check()
+
+    with pytest.raises(error, match=text):
+        run_all()
+
+
+def test_a_call_belongs_to_the_task_that_wait_for_makes(monkeypatch):
+    monkeypatch.setattr(turn.Turn, "caller", staticmethod(turn._running))
+    plan = {"recipe": "election", "way": "wait_for", "shared": True, "workers": 3}
+    finds("second holder|is told it holds|several compete", (Violation, RuntimeError), **plan)
+
+
+def test_a_block_ends_the_turn_of_the_thread_that_it_ends_in(monkeypatch):
+    monkeypatch.setattr(turns.Turns, "leaving", lambda self, _: self._holding()[0])
+    plan = {"way": "with, ended elsewhere", "shared": True, "workers": 3, "clients": ("blocking",)}
+    finds("finished and stays|another has ended", recipe="queue claim", **plan)
+
+
+def test_an_item_goes_back_only_if_its_old_key_is_free(monkeypatch):
+    def restore(self, item):
+        draft = Draft().when(version(item.key) == 0).then(put(item.key, item.value))
+        yield from commit(self.engine, draft)
+
+    monkeypatch.setattr(queue.BaseQueue, "_restore", restore)
+    plan = {"faults": ("interrupts",), "latency": 0.2, "workers": 3, "clients": ("asyncio",) * 2}
+    finds("is lost", recipe="priority get", **plan)
+
+
+@pytest.mark.parametrize("quota", ["prefix quota", "store quota"])
+def test_a_claim_gets_no_spare_room(monkeypatch, quota):
+    make = claim.WriteRequest
+    monkeypatch.setattr(claim, "WriteRequest", lambda pick, spare_room: make(pick=pick))
+    finds("space exceeded", errors.NoSpace, recipe="queue claim", level=5, faults=(quota,))
+
+
+def test_a_claim_without_a_lease_hides_its_item(monkeypatch):
+    def look(self, read, deadline):
+        seen = yield from sound(self, read, deadline)
+        return seen._replace(free=[]) if seen.has_copies else seen
+
+    sound = items.Items._look
+    monkeypatch.setattr(items.Items, "_look", look)
+    finds("does not finish", recipe="queue claim", level=ETCD, workers=1, faults=("meddling",))
+
+
+def test_a_watch_resumes_after_its_last_event(monkeypatch):
+    def create(self):
+        self._after_progress = 0
+        return sound(self)
+
+    sound = Progress.create
+    monkeypatch.setattr(Progress, "create", create)
+    finds("has missed nothing", recipe="watch", faults=("restart", "compaction"))
