@@ -1,4 +1,4 @@
-"""Recipes and leases while messages are lost, late and repeated, and callers give up at any step.
+"""Beside `test_model.py`: limits of time, short leases, closing, and each cancellation.
 
 A failure names its seed, which gives the same run again in `SEEDS`; `make long` draws new ones.
 """
@@ -13,14 +13,14 @@ import pytest
 
 from pykvd.client import AsyncClient, EtcdError, LeaseLost, Unavailable, put
 from pykvd.client.services.cancellation import GRACE
-from tests.harness.models import new_seed
+from tests.harness.models import new_seed, seeds
 from tests.unit.client.simulated.network import Faults
 from tests.unit.client.simulated.world import MEMBERS, Interrupted, World
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
-SEEDS = (*range(12), 1836839508)  # the last: a timeout while the double barrier was left
+SEEDS = (*seeds(12, short=2), 1836839508)  # the last: a timeout while the double barrier was left
 NEW_RUNS = 50
 BAD = Faults(late=0.1, answer_lost=0.1, silent=0.05, request_lost=0.05)
 """A network in which every third message meets a fault."""
@@ -31,7 +31,7 @@ GIVING_UP = (EtcdError, TimeoutError)
 
 @pytest.fixture(
     params=[
-        *(pytest.param(seed, id=f"seed{seed}") for seed in SEEDS),
+        *SEEDS,
         *(pytest.param(None, id=f"new{n}", marks=pytest.mark.long) for n in range(NEW_RUNS)),
     ]
 )
@@ -173,7 +173,9 @@ def test_a_lock_has_one_holder_at_a_time(world: World) -> None:
 
 @pytest.mark.parametrize("work", WORKS)
 @pytest.mark.parametrize("own", [True, False], ids=["own lease", "caller's lease"])
-@pytest.mark.parametrize("again", [0, 1, 2], ids=["once", "twice", "twice later"])
+@pytest.mark.parametrize(
+    "again", [0, 1, pytest.param(2, marks=pytest.mark.long)], ids=["once", "twice", "twice later"]
+)
 def test_nothing_is_left_wherever_a_task_is_cancelled(
     make_world, work: str, own: bool, again: int
 ) -> None:
