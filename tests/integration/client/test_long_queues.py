@@ -1,5 +1,6 @@
 """Long queues on a real member: what a take costs, and how a full store is drained."""
 
+import asyncio
 from collections import Counter
 from contextlib import contextmanager, suppress
 
@@ -8,8 +9,14 @@ import pytest
 import pykvd
 from pykvd.client import put
 from pykvd.client.errors import NoSpace
+from pykvd.pb import rpc_pb2 as rpc
 from pykvd.store.apply import picking
+from pykvd.store.apply.commands import Command
+from pykvd.store.auth.identity import ITSELF
 from tests.harness import wait_until
+from tests.unit.api.v3.secured import secured
+from tests.unit.store.apply.machine import range_op
+from tests.unit.store.apply.test_picking import FREE
 
 
 @contextmanager
@@ -36,12 +43,12 @@ class Counting:
         return answer
 
 
-def add(client, name, count, hidden_by=(), *, own_leases=False):
+def add(client, name, count, hidden_by=()):
     """Items as `put` leaves them, with the keys of a claim or a delay."""
-    lease = {"ttl": 3600} if own_leases else {"lease": client.lease(3600)}
+    lease = client.lease(3600)
     for first in range(0, count, 500):
         keys = [f"{name}{number:07}" for number in range(first, min(first + 500, count))]
-        hiding = [put(prefix + key, "", **lease) for key in keys for prefix in hidden_by]
+        hiding = [put(prefix + key, "", lease=lease) for key in keys for prefix in hidden_by]
         client.txn().then(*(put(key, "job") for key in keys), *hiding).commit()
 
 
@@ -88,26 +95,24 @@ def test_a_take_costs_the_same_in_a_queue_of_any_length(tmp_path, monkeypatch, k
 
 
 @pytest.mark.parametrize("count", [4000, pytest.param(100_000, marks=pytest.mark.long)])
-def test_a_write_waits_for_few_of_the_delays_that_end(tmp_path, count):
-    with serving(tmp_path) as server, pykvd.Client(transport=server.transport()) as client:
-        add(client, "q/", count, ["__claims/"], own_leases=True)
-        with pytest.raises(TimeoutError):
-            client.queue("q").claim(blocking=False).__enter__()
-        node = server._server._node
-        lessor, passed = node.applier.lessor, []
-
-        def end_all():
-            for lease in lessor.leases.values():
-                lessor._run_until(lease, 0)
-
-        node.lease_keeper._loop.call_soon_threadsafe(end_all)
-        while client.count("__claims/", prefix=True):
-            passed.append(-client.put("a", "").revision + client.put("b", "").revision)
-        # The revisions between two puts are delays that ended; 500 are proposed at a time.
-        assert 1 < max(passed) <= count // 2
-        assert sorted(passed)[len(passed) // 2] <= 2000
-        with client.queue("q").claim(blocking=False) as item:
-            assert item == b"job"
+async def test_a_write_waits_for_few_of_the_delays_that_end(tmp_path, count):
+    """The writer shares the member's loop, so no thread's luck decides what passes it."""
+    async with secured(tmp_path) as member:
+        applier = member.node.applier
+        for number in range(1, count + 1):
+            applier.grant(rpc.LeaseGrantRequest(ID=number, TTL=3600), bound=True)
+            for key, lease in ((b"q/%d" % number, 0), (b"c/%d" % number, number)):
+                applier.apply(Command.PUT, rpc.PutRequest(key=key, lease=lease), ITSELF)
+            await asyncio.sleep(0)
+        look = rpc.TxnRequest(compare=[FREE], success=[range_op(b"q/")])
+        assert not (await member.write("root", "Writes.Txn", look, pick="BY_KEY")).responses
+        for lease in applier.lessor.leases.values():
+            applier.lessor._run_until(lease, 0)
+        member.node.lease_keeper.expire()
+        while applier.lessor.leases:
+            before = applier.store.revision
+            assert (await member.root("KV.Put", key=b"k")).header.revision - before <= 1001
+        assert (await member.write("root", "Writes.Txn", look, pick="BY_KEY")).responses
 
 
 def fill(client):
