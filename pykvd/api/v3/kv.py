@@ -30,6 +30,7 @@ from pykvd.pb import rpc_pb2 as rpc
 from pykvd.pb.writes_pb2 import WriteRequest
 from pykvd.store.apply.applier import Applier
 from pykvd.store.apply.commands import Command
+from pykvd.store.apply.picking import check_permissions
 from pykvd.store.apply.validate import (
     check_put,
     check_txn,
@@ -157,8 +158,10 @@ class KVService:
         copied = self._store.size_of(request.key) if request.ignore_value else 0
         self._proposals.propose(_PUT, payload, request, call, caller, False, write, copied)
 
-    def _with_room(self, call: Call, cost: int, write: Callable[[], object]) -> None:
-        self._tasks.run(call, write_with_room(self._quota, call, cost, write))
+    def _with_room(
+        self, call: Call, cost: int, write: Callable[[], object], spare: bool = False
+    ) -> None:
+        self._tasks.run(call, write_with_room(self._quota, call, cost, write, spare=spare))
 
     def delete_range(self, call: Call, payload: bytes, write: Envelope = None) -> None:
         """Propose a DeleteRange."""
@@ -243,10 +246,11 @@ class KVService:
         """Run a transaction whose permissions were checked just now."""
         if not (fits or self._quota.has_room(len(payload) * COST_FACTOR)):
             cost = max(_put_cost(request.success), _put_cost(request.failure))
-            if not self._quota.admit(cost):
+            spare = write is not None and write.spare_room
+            if not self._quota.admit(cost, spare=spare):
                 # It writes, so its permissions are checked again when it is applied.
                 again = partial(self._run_txn, call, request, payload, write, caller, valid, True)
-                self._with_room(call, cost, again)
+                self._with_room(call, cost, again, spare)
                 return None
         if not valid:
             check_txn(request, self._max_txn_ops)
@@ -288,6 +292,18 @@ class KVService:
         seconds = perf_counter() - started
         self._timings.transaction_read(call, request, seconds, len(response), waited)
         return response
+
+    def look(self, call: Call, template: TxnOp, order: int) -> None:
+        """Answer a pick that only reads, outside the log."""
+        self._tasks.run(call, self._look(call, template, order))
+
+    async def _look(self, call: Call, template: TxnOp, order: int) -> None:
+        await self._reads.read_barrier()
+        self._access.permit(call, "txn", partial(check_permissions, self._auth), template)
+        picking, wanted = self._applier.picker.pick(template, order), partial(check_connected, call)
+        reply = self._read_txn(call, await self._turns.run(picking, lambda _: None, wanted), 0.0)
+        if reply is not None:
+            call.reply(reply)
 
     def compact(self, call: Call, payload: bytes) -> None:
         """Propose a compaction; a physical one is answered when the records are gone."""

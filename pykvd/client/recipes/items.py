@@ -7,16 +7,18 @@ An item's *name* is its key without the queue's prefix.
 
 from __future__ import annotations
 
+import contextlib
 from dataclasses import dataclass
 from functools import lru_cache
 from typing import TYPE_CHECKING, Final, NamedTuple, TypeVar
 
 from pykvd.client import errors, txn
-from pykvd.client.core import retry
+from pykvd.client.core import methods, retry
+from pykvd.client.core.identity import Extension
 from pykvd.client.core.steps import Pause
 from pykvd.client.recipes.waiting import commit, until_put
 from pykvd.client.services.cancellation import bounded
-from pykvd.client.txn import Draft, get, mod_revision, nested
+from pykvd.client.txn import Draft, create_revision, get, lease_of, mod_revision, nested
 from pykvd.client.values import RangeResult, TxnResult
 from pykvd.pb.writes_pb2 import WriteRequest
 
@@ -35,11 +37,15 @@ LOOK_PAUSE: Final = 1.0
 """Seconds between checks of the claims while no item is free."""
 PAGE: Final = 16
 """Items that are read at once to find a free one."""
+CLAIMS_PAGE: Final = 64
+"""Claims that are read with them; if there are more, the member is asked to find the item."""
 WINDOW = 256
 """With etcd's calls: items that are taken for each sorting of the whole queue."""
 CANDIDATES: Final = 8
 """With etcd's calls: items that one transaction tries, if workers compete."""
 CROWD_MAX: Final = 6
+DENIED_S: Final = 60.0
+"""Seconds for which a user who may not read the delays does not try it again."""
 _MISSED: Final = "no item came in time"
 
 
@@ -51,6 +57,7 @@ class _Hints:
     crowd: int = 0
     """Rises when another worker was faster, and falls with each item."""
     write_seconds: float = 0.0
+    denied_until: float = 0.0
     window: Operation | None = None
     """Reads the oldest items only. Later puts sort behind them."""
 
@@ -63,32 +70,59 @@ def _hints(_client: object, _prefix: bytes) -> _Hints:
 
 class _Look(NamedTuple):
     free: list[KeyValue]
-    """Without values."""
     items: RangeResult
     revision: int
+    has_copies: bool = False
+    """Whether a claim has no lease, as `make-mirror` and `import` leave it."""
 
 
 class Items:
-    """One search in the keys below `prefix`. It passes those whose name is below `claims`."""
+    """One search in the keys below `prefix`. It passes those whose name is below `claims`.
+
+    A claim without a lease would never end, so it does not count. If they `are_delays`, they come
+    only with a put of their item, and a user who may not read them ignores them.
+    """
 
     def __init__(
-        self, engine: Engine, prefix: bytes, order: WriteRequest.Pick, claims: bytes = b""
+        self,
+        engine: Engine,
+        prefix: bytes,
+        order: WriteRequest.Pick,
+        claims: bytes,
+        *,
+        are_delays: bool = False,
     ) -> None:
         self._engine = engine
         self._prefix = prefix
-        self._by_key = order == WriteRequest.BY_KEY
-        self._claims = claims
+        self._order = order
+        self._are_delays = are_delays
         namespace = engine.namespace
         self._hints = _hints(engine.writers, namespace.enter(prefix) if namespace else prefix)
+        self._claims = b"" if are_delays and engine.clock() < self._hints.denied_until else claims
         self._seen: _Look | None = None
 
-    def first(self, attempt: Callable[[], Plan[T | None]], deadline: float | None) -> Plan[T]:
+    def first(
+        self, attempt: Callable[[], Plan[T | None]], deadline: float | None, *, blocking: bool
+    ) -> Plan[T]:
         """Make an attempt whenever an item seems free, until one has a result; or TimeoutError."""
+        if not blocking:
+            deadline = deadline or self._engine.deadline(None)
+        try:
+            return (yield from self._first(attempt, deadline, blocking=blocking))
+        except errors.PermissionDenied:
+            if not (self._are_delays and self._claims):
+                raise
+        self._claims, self._hints.denied_until = b"", self._engine.clock() + DENIED_S
+        return (yield from self._first(attempt, deadline, blocking=blocking))
+
+    def _first(
+        self, attempt: Callable[[], Plan[T | None]], deadline: float | None, *, blocking: bool
+    ) -> Plan[T]:
         hints, clock = self._hints, self._engine.clock
         while True:
             self._seen = None
             if not hints.has_more:
-                yield from self._until_free(deadline)
+                yield from self._until_free(deadline, blocking=blocking)
             began = clock()
             if (result := (yield from attempt())) is not None:
                 hints.crowd = max(hints.crowd - 1, 0)
@@ -98,6 +132,22 @@ class Items:
             if deadline is not None and clock() >= deadline:
                 raise TimeoutError("no item in time: others were faster")
 
+    @property
+    def saw_copies(self) -> bool:
+        """Whether a pick below level 5 may miss an item, because its claim has no lease."""
+        return self._seen is not None and self._seen.has_copies
+
+    def template(self, make: Callable[[bytes], Draft]) -> rpc.TxnRequest:
+        """The Txn by which a member runs `make(name)` for the first free item."""
+        draft = make(b"")
+        return (draft.when(create_revision(self._claims) == 0) if self._claims else draft).request
+
+    def pick(self, make: Callable[[bytes], Draft], timeout: float | None) -> Plan[TxnResult | None]:
+        """Send that Txn, if it needs no lease; raises Unimplemented."""
+        template, extension = self.template(make), Extension(WriteRequest(pick=self._order))
+        answer = yield from self._engine.call(methods.TXN, template, timeout, extension=extension)
+        return self.picked(template, answer)
+
     def picked(self, template: rpc.TxnRequest, answer: rpc.TxnResponse) -> TxnResult | None:
         """The result of a write with `pick`; None if no item was free."""
         self._hints.has_more = len(answer.responses) > len(template.success)
@@ -106,7 +156,7 @@ class Items:
 
     def candidates(self, deadline: float | None) -> Plan[list[KeyValue]]:
         """With etcd's calls: the first free items, in order."""
-        if self._by_key:
+        if self._order == WriteRequest.BY_KEY:
             free = (self._seen or (yield from self._look(self._page(), deadline))).free
         elif self._seen and not self._seen.items.more:
             free = sorted(self._seen.free, key=lambda item: item.mod_revision)
@@ -121,7 +171,9 @@ class Items:
         """In one write, run `make(name)` for the first candidate that is still free."""
         others: list[Operation] = []
         for item in reversed(candidates):
-            draft = make(item.key.removeprefix(self._prefix))
+            draft = make(name := item.key.removeprefix(self._prefix))
+            if self._claims:
+                draft.when(lease_of(self._claims + name) == 0)
             draft.when(mod_revision(item.key) == item.mod_revision).otherwise(*others)
             others = [nested(draft)]
         done = yield from commit(self._engine, draft, timeout)
@@ -129,12 +181,17 @@ class Items:
             done, self._hints.crowd = done.responses[0], CROWD_MAX
         return done or None
 
-    def _until_free(self, deadline: float | None) -> Plan[None]:
+    def _until_free(self, deadline: float | None, *, blocking: bool) -> Plan[None]:
         engine, hints = self._engine, self._hints
         while not (seen := (yield from self._look(self._page(), deadline))).free:
+            if not blocking:
+                raise TimeoutError("no item is free")
             if deadline is not None and engine.clock() >= deadline:
-                raise TimeoutError(_MISSED + (" that others do not work on" if seen.items else ""))
-            if (yield from self._until_put(seen.revision + 1, deadline)):
+                hidden = (
+                    " that is not delayed" if self._are_delays else " that others do not work on"
+                )
+                raise TimeoutError(_MISSED + (hidden if seen.items else ""))
+            if (yield from self._until_put(seen, deadline)):
                 if not hints.crowd:
                     return
                 # All idle workers see the put. After random pauses most find the item taken.
@@ -142,14 +199,15 @@ class Items:
                 yield Pause(pause if deadline is None else min(pause, engine.left(deadline)))
         self._seen = seen
 
-    def _until_put(self, revision: int, deadline: float | None) -> Plan[bool]:
+    def _until_put(self, seen: _Look, deadline: float | None) -> Plan[bool]:
         """False if it is time to look at the claims again."""
         look = self._engine.clock() + LOOK_PAUSE
-        until = min(look, deadline or look) if self._claims else deadline
+        polls, revision = bool(seen.items) or not self._are_delays, seen.revision + 1
+        until = min(look, deadline or look) if polls else deadline
         try:
             yield from until_put(self._engine, self._prefix, revision, until, _MISSED, prefix=True)
         except TimeoutError as error:
-            if not self._claims or isinstance(error, errors.EtcdError):
+            if not polls or isinstance(error, errors.EtcdError):
                 raise
             return False
         return True
@@ -174,15 +232,30 @@ class Items:
         """Read items, and beyond the limit if all are claimed."""
         draft = Draft().then(read)
         if self._claims:
-            draft.then(get(self._claims, prefix=True, keys_only=True))
+            draft.then(get(self._claims, prefix=True, limit=CLAIMS_PAGE))
         while True:
             timeout = bounded(self._engine, deadline)
             done = yield from txn.commit(self._engine, draft.request, timeout)
             if not done:
                 raise errors.DataLoss("the server has refused a read without a condition")
             items, *claims = (each for each in done.responses if isinstance(each, RangeResult))
-            taken = {claim.key.removeprefix(self._claims) for each in claims for claim in each}
+            if items and claims and claims[0].more:
+                with contextlib.suppress(errors.Unimplemented, errors.InvalidArgument):  # level 5
+                    return _Look((yield from self._ask(deadline)), items, done.revision)
+                draft.request.success[1].request_range.limit = 0
+                continue
+            found = [claim for each in claims for claim in each]
+            taken = {claim.key.removeprefix(self._claims) for claim in found if claim.lease}
             free = [item for item in items if item.key.removeprefix(self._prefix) not in taken]
             if free or not (items.more and taken):
-                return _Look(free, items, done.revision)
+                copies = {claim.key.removeprefix(self._claims) for claim in found} - taken
+                has_copies = any(item.key.removeprefix(self._prefix) in copies for item in free)
+                return _Look(free, items, done.revision, has_copies)
             draft.request.success[0].request_range.limit += len(taken)
+
+    def _ask(self, deadline: float | None) -> Plan[list[KeyValue]]:
+        """The first free item, if there is one, by a pick that only reads."""
+        timeout = bounded(self._engine, deadline)
+        done = yield from self.pick(lambda name: Draft().then(get(self._prefix + name)), timeout)
+        found = done.responses[0] if done else None
+        return found.kvs if isinstance(found, RangeResult) else []

@@ -1,0 +1,168 @@
+"""Long queues on a real member: what a take costs, and how a full store is drained."""
+
+import asyncio
+from collections import Counter
+from contextlib import contextmanager, suppress
+
+import pytest
+
+import pykvd
+from pykvd.client import put
+from pykvd.client.errors import NoSpace
+from pykvd.pb import rpc_pb2 as rpc
+from pykvd.store.apply import picking
+from pykvd.store.apply.commands import Command
+from pykvd.store.auth.identity import ITSELF
+from tests.harness import wait_until
+from tests.unit.api.v3.secured import secured
+from tests.unit.store.apply.machine import range_op
+from tests.unit.store.apply.test_picking import FREE
+
+
+@contextmanager
+def serving(tmp_path, **options):
+    options |= {"listen_client_urls": [], "listen_peer_urls": [], "unsafe_no_fsync": True}
+    with pykvd.serve(pykvd.Config(data_dir=tmp_path / "d", max_txn_ops=2000, **options)) as server:
+        yield server
+
+
+class Counting:
+    """A transport that counts the bytes of calls."""
+
+    carries_any_method = True
+
+    def __init__(self, transport, work):
+        self._transport, self._work = transport, work
+
+    def __getattr__(self, name):
+        return getattr(self._transport, name)
+
+    def unary(self, path, request, *rest):
+        answer = self._transport.unary(path, request, *rest)
+        self._work["bytes"] += len(request) + len(answer)
+        return answer
+
+
+def add(client, name, count, hidden_by=()):
+    """Items as `put` leaves them, with the keys of a claim or a delay."""
+    lease = client.lease(3600)
+    for first in range(0, count, 500):
+        keys = [f"{name}{number:07}" for number in range(first, min(first + 500, count))]
+        hiding = [put(prefix + key, "", lease=lease) for key in keys for prefix in hidden_by]
+        client.txn().then(*(put(key, "job") for key in keys), *hiding).commit()
+
+
+@pytest.mark.parametrize("kind", ["queue", "priority_queue"])
+@pytest.mark.parametrize("count", [2000, pytest.param(100_000, marks=pytest.mark.long)])
+def test_a_take_costs_the_same_in_a_queue_of_any_length(tmp_path, monkeypatch, kind, count):
+    work, item = Counter(), picking._Queue.item
+    monkeypatch.setattr(picking._Queue, "item", lambda *a: (work.update(["keys"]), item(*a))[1])
+
+    def cost(call):
+        """Of a call after the first, for which the member reads the queue."""
+        for _ in range(2):
+            work.clear()
+            with suppress(TimeoutError):
+                call()
+        return work["keys"], work["bytes"]
+
+    def costs(client, name, length):
+        queue = getattr(client, kind)(name)
+
+        def job():
+            with queue.claim(blocking=False, attempts=3):
+                pass
+
+        add(client, f"{name}/1", length, ["__claims/", "__delays/"])
+        found = [cost(lambda: queue.get(blocking=False))]
+        add(client, f"{name}/2", length, ["__claims/"])
+        index = client.maintenance.status().raft_index
+        found.append(cost(job))
+        assert client.maintenance.status().raft_index == index
+        add(client, f"{name}/3", length)
+        found += cost(job), cost(queue.get)
+        assert client.count(name + "/", prefix=True) == 3 * length - 4
+        return found
+
+    with (
+        serving(tmp_path) as server,
+        pykvd.Client(transport=Counting(server.transport(), work), timeout=100) as client,
+    ):
+        short, long = costs(client, "a", 100), costs(client, "b", count)
+    assert [keys for keys, _ in long] == [keys for keys, _ in short]
+    assert max(keys for keys, _ in long) < 20
+    assert all(size < usual * 1.2 for (_, size), (_, usual) in zip(long, short, strict=True))
+
+
+@pytest.mark.parametrize("count", [4000, pytest.param(100_000, marks=pytest.mark.long)])
+async def test_a_write_waits_for_few_of_the_delays_that_end(tmp_path, count):
+    """The writer shares the member's loop, so no thread's luck decides what passes it."""
+    async with secured(tmp_path) as member:
+        applier = member.node.applier
+        for number in range(1, count + 1):
+            applier.grant(rpc.LeaseGrantRequest(ID=number, TTL=3600), bound=True)
+            for key, lease in ((b"q/%d" % number, 0), (b"c/%d" % number, number)):
+                applier.apply(Command.PUT, rpc.PutRequest(key=key, lease=lease), ITSELF)
+            await asyncio.sleep(0)
+        look = rpc.TxnRequest(compare=[FREE], success=[range_op(b"q/")])
+        assert not (await member.write("root", "Writes.Txn", look, pick="BY_KEY")).responses
+        for lease in applier.lessor.leases.values():
+            applier.lessor._run_until(lease, 0)
+        member.node.lease_keeper.expire()
+        while applier.lessor.leases:
+            before = applier.store.revision
+            assert (await member.root("KV.Put", key=b"k")).header.revision - before <= 1001
+        assert (await member.write("root", "Writes.Txn", look, pick="BY_KEY")).responses
+
+
+def fill(client):
+    """Returns the number of items with which the store is full."""
+    count, queue = 0, client.queue("q")
+    with suppress(NoSpace):
+        while True:
+            queue.put(bytes(50_000))
+            client.maintenance.hash()  # commits, so that the file grows
+            count += 1
+    wait_until(client.maintenance.alarms, "the alarm")
+    return count
+
+
+def test_a_store_at_its_quota_is_drained(tmp_path):
+    with (
+        serving(tmp_path, quota_backend_bytes=2 << 20) as server,
+        pykvd.Client(transport=server.transport()) as client,
+    ):
+        count, queue = fill(client), client.queue("q")
+        with suppress(ZeroDivisionError), queue.claim(attempts=3, retry_delay=600):
+            raise ZeroDivisionError
+        with client.lock("clean-up"):
+            for _ in range(count - 2):
+                with queue.claim(blocking=False, attempts=3):
+                    pass
+        assert client.count("q/", prefix=True) == 2
+        assert queue.get(blocking=False)
+        for refused in (lambda: client.put("k", "", ttl=5), lambda: client.lease(5)):
+            with pytest.raises(NoSpace):
+                refused()
+        with pytest.raises(NoSpace):
+            queue.put("", delay=5)
+
+
+def test_the_spare_room_of_a_store_ends_and_returns_with_a_compaction(tmp_path):
+    def use_up():
+        for _ in range(100):
+            with client.lock("x" * 20_000):
+                client.maintenance.hash()
+
+    with (
+        serving(tmp_path, quota_backend_bytes=2 << 20) as server,
+        pykvd.Client(transport=server.transport()) as client,
+    ):
+        fill(client)
+        with pytest.raises(NoSpace):
+            use_up()
+        assert 3 << 20 > client.maintenance.status().db_size_in_use - 200_000 > 2 << 20
+        client.compact(client.range("q").revision, physical=True)
+        client.maintenance.hash()
+        with client.lock("x" * 20_000):
+            pass

@@ -1,0 +1,173 @@
+"""Queues: every item is finished, waiting or set aside, and items come in their order."""
+
+from contextlib import suppress
+from dataclasses import dataclass, field
+from functools import partial
+
+from pykvd.client import errors
+from pykvd.common.levels import Level
+from tests.unit.client.simulated.actors import GaveUp
+from tests.unit.client.simulated.member import ETCD
+from tests.unit.client.simulated.plan import BARE
+from tests.unit.client.simulated.recipes.scenario import Scenario, require
+
+NEAR = 10.0
+"""Seconds around a take in which a fault of the connection may lose the item of a `get`."""
+
+
+@dataclass
+class Item:
+    priority: int
+    not_before: float = 0.0
+    """The time until which it is delayed."""
+    is_put: bool | None = None
+    """What its producer was told; None if the outcome is unknown."""
+    workers: list = field(default_factory=list)
+    """The actors that it was delivered to."""
+    returns: int = 0
+    is_done: bool = False
+
+
+class Queueing(Scenario):
+    """One worker of each program puts items, each with a value of its own."""
+
+    method = "queue"
+    frees_room = True
+    hidden_by = b"__delays/"
+
+    def __init__(self, run):
+        super().__init__(run)
+        self.prefix, self.hiding = self.base + b"q/", self.base + self.hidden_by + b"q/"
+        self.by_priority = self.method == "priority_queue"
+        self.items = {}
+        self.has_copies = False
+        """Whether there were claims without a lease."""
+
+    def queue(self, actor):
+        return self.kept(actor, partial(self.make, actor, "q"))
+
+    def roles(self):
+        return [self._produce, *super().roles()]
+
+    async def prepare(self, actor):
+        for _ in range(self.rng.choice([0, 3, 12])):
+            await self._put(actor, actor.do)
+
+    async def _produce(self, actor):
+        for _ in range(self.rng.randint(1, 3)):
+            await self._put(actor, actor.call)
+
+    async def _put(self, actor, call):
+        value = b"item %d" % len(self.items)
+        item = Item(self.rng.randrange(3) * self.by_priority)
+        self.items[value] = item
+        delay = self.rng.choice([0] * 7 + [3])
+        item.not_before = self.run.now + delay
+        put = partial(self.queue(actor).put, value, *[item.priority] * self.by_priority)
+        try:
+            await call(partial(put, delay=delay))
+        except errors.EtcdError as error:
+            item.is_put = None if error.maybe_applied else False
+            raise
+        item.is_put = True
+
+    async def finish(self, actor, role):
+        while role == self.round and self.waiting():
+            with suppress(TimeoutError):
+                await self.take(actor, 2.0)
+
+    async def round(self, actor):
+        await self.take(actor, self.timeout())
+
+    def waits(self):
+        """Whether the next take is `blocking`."""
+        return self.rng.random() < 0.85
+
+    def hides(self, kv):
+        """Whether a key below `hiding` rightly keeps its item from workers."""
+        return bool(kv.lease)
+
+    def waiting(self):
+        return self.history.now(self.prefix)
+
+    def puts_of(self, value):
+        """The keys that an item has had in the queue."""
+        return [kv for kv in self.history.puts[value] if kv.key.startswith(self.prefix)]
+
+    def delivered(self, actor, value):
+        actor.note(f"gets {value}")
+        require(value in self.items, f"{actor.name} gets {value}, which nobody has put")
+        item = self.items[value]
+        require(self.run.now >= item.not_before, f"{value} comes before its delay is over")
+        item.workers.append(actor)
+        return item
+
+    def check_order(self, actor, kv, since, taken):
+        """No item that belongs before `kv` was free from the call at `since` until its take."""
+        if self.plan.level >= Level.V0_7 or (self.plan.level > ETCD and not self.has_copies):
+            since = taken - 1  # the server picks
+        passed = None
+        for revision in range(min(since, taken - 1), taken):
+            hiding = filter(self.hides, self.history.at(revision, self.hiding))
+            hidden = {each.key[len(self.hiding) :] for each in hiding}
+            free = {
+                (each.value, each.mod_revision)
+                for each in self.history.at(revision, self.prefix)
+                if each.key[len(self.prefix) :] not in hidden and self._is_before(each, kv)
+            }
+            passed = free if passed is None else passed & free
+        require(not passed, f"{actor.name} gets {kv.value} before {sorted(passed)}")
+
+    def _is_before(self, one, other):
+        first, second = self.items[one.value].priority, self.items[other.value].priority
+        if first != second:
+            return first < second
+        if self.by_priority and len(self.puts_of(one.value) + self.puts_of(other.value)) > 2:
+            return False  # an item that `get` gives back may be anywhere among its priority
+        return one.mod_revision < other.mod_revision
+
+    async def conclude(self):
+        for value, item in self.items.items():
+            keys = self.puts_of(value)
+            require(item.is_put in (None, bool(keys)), f"the put of {value} has told an untruth")
+            if keys:
+                self.check_fate(value, item, keys)
+
+    def keeps(self, kv):
+        return kv.key.startswith(self.base + b"__q/")  # a priority queue numbers its items there
+
+
+class Getting(Queueing):
+    ways = BARE
+
+    def __init__(self, run):
+        super().__init__(run)
+        self._calls = []
+        """Of `get`, without an item: the actor, and the times of the call and of its end."""
+
+    async def take(self, actor, timeout):  # noqa: ASYNC109
+        since, began = self.history.revision, self.run.now
+        try:
+            get = partial(self.queue(actor).get, timeout, blocking=self.waits())
+            value = await actor.call(get, limit=None if timeout else 5)
+        except (GaveUp, TimeoutError, errors.EtcdError):
+            self._calls.append((actor, began, self.run.now))
+            raise
+        item, kv = self.delivered(actor, value), self.puts_of(value)[-1]
+        require(len(item.workers) == 1, f"{value} is delivered twice")
+        require(taken := self.history.end_of(kv), f"{value} is delivered and stays")
+        self.check_order(actor, kv, since, taken)
+
+    def check_fate(self, value, item, keys):
+        if not item.workers:
+            time = self.history.time_of(self.history.end_of(keys[-1]))
+            is_named = any(
+                began <= time <= ended + NEAR and self.run.troubled(actor, began, time + NEAR)
+                for actor, began, ended in self._calls
+            )
+            is_named |= self.run.storm.was_full and not self.works_when_full
+            require(is_named, f"{value} is lost at {time:.4f} s, with a sound connection")
+
+
+class GettingByPriority(Getting):
+    method = "priority_queue"

@@ -1,0 +1,141 @@
+"""Runs in which the model of the recipes has found a fault, with their events written out."""
+
+import asyncio
+from contextlib import suppress
+from functools import partial
+
+import pytest
+
+from pykvd.client import AsyncClient, Unavailable
+from pykvd.client.transport import CallError
+from pykvd.common.status import Code
+from tests.unit.client.simulated.actors import Interrupt
+from tests.unit.client.simulated.threads import Thread
+from tests.unit.client.simulated.world import MEMBERS
+
+
+@pytest.fixture
+def world(make_world):
+    return make_world(1)
+
+
+def running(world):
+    """Decorates a scenario, and runs it with a client of one member."""
+
+    async def run(scenario):
+        async with AsyncClient(MEMBERS[0]) as client:
+            await scenario(client)
+
+    return lambda scenario: world.run(run(scenario))
+
+
+def test_a_watch_that_is_closed_twice_leaves_the_next_one_alone(world):
+    """The next stream gives the same id. A holder whose key was deleted closes its watch twice."""
+
+    @running(world)
+    async def _(client):
+        first = await client.watch("a")
+        first.close()
+        second = await client.watch("b")
+        first.close()
+        await asyncio.sleep(1)
+        await client.put("b", "seen")
+        assert (await second.get(timeout=5)).value == b"seen"
+
+
+def meet_fates(world, *fates):
+    """Give the next messages these fates, and none to those after them."""
+    coming = iter(fates)
+    world.network.fate = lambda: next(coming, "")
+
+
+@pytest.mark.parametrize("gives_up", [False, True])
+def test_candidates_with_one_lease_and_one_value_are_told_apart(world, gives_up):
+    """They have the same key, and one of them does not know what its request has done."""
+
+    @running(world)
+    async def _(client):
+        lease = await client.lease(600)
+        leader, other = (client.election("x", lease=lease) for _ in range(2))
+        assert await leader.campaign("same")
+        await asyncio.sleep(1)
+        meet_fates(world, "silent" if gives_up else "answer_lost")
+        with suppress(Unavailable):
+            assert not await other.campaign("same", timeout=2)
+        await asyncio.sleep(30)
+        assert await client.txn().when(leader.held()).commit()
+        await leader.resign()
+        assert not world.store.keys(b"x/")
+
+
+def test_a_contender_in_doubt_leaves_although_the_store_is_full(world):
+    """Its marker against late requests finds no room, and its lease would stay for long."""
+
+    @running(world)
+    async def _(client):
+        lock = client.lock("x", lease=await client.lease(600))
+        await client.put("ticket", "")
+        world.network.fate = lambda: "refused" if world.store.keys(b"x/") else "answer_lost"
+        acquiring = asyncio.ensure_future(lock.acquire(timeout=1))
+        await asyncio.sleep(0.5)
+        assert world.store.keys(b"x/")
+        world.store.fill(is_full=True)
+        with pytest.raises(Unavailable):
+            await acquiring
+        meet_fates(world)
+        await asyncio.sleep(30)
+        assert not world.store.keys(b"x/")
+
+
+@pytest.mark.parametrize("timeout", [None, 30])
+def test_an_interrupt_of_a_blocking_get_loses_no_item(world, timeout):
+    """It comes when the server has deleted the item, and the answer is on its way."""
+    threads, getting = world.threads, []
+
+    def get():
+        getting.append(threads.current)
+        with world.blocking_client() as client, suppress(Interrupt):
+            client.queue("q").get(timeout)
+        getting.clear()
+
+    def interrupt():
+        world.store.changed.clear()
+        world.network.after(0, lambda: threads.interrupt(getting[0], Interrupt()))
+
+    @running(world)
+    async def _(client):
+        await client.queue("q").put("kept")
+        world.store.changed.append(interrupt)
+        Thread(threads, target=get).start()
+        await asyncio.sleep(5)
+        assert not getting
+        assert await client.queue("q").get(1) == b"kept"
+
+
+@pytest.mark.parametrize("kind", ["queue", "priority_queue"])
+def test_a_claim_without_an_answer_lets_no_later_item_pass(world, kind):
+    """With etcd's calls it cannot be repeated, and hides its item until it is undone."""
+    taken, lost, unary = [], [], world.network.unary
+
+    def losing_a_claim(endpoint, path, request, metadata, done):
+        def answered(answer):
+            if world.store.keys(b"__claims/") and not lost:
+                lost.append(answer)
+                answer = CallError(Code.UNAVAILABLE, "the connection was lost")
+            done(answer)
+
+        send = partial(unary, endpoint, path, request, metadata, answered)
+        world.network.after(1 if path.endswith("LeaseRevoke") else 0, send)
+
+    @running(world)
+    async def _(client):
+        queue = getattr(client, kind)("q")
+        for item in "abc":
+            await queue.put(item, *[1] * (kind == "priority_queue"))
+        world.network.unary = losing_a_claim
+        while world.store.keys(b"q/"):
+            with suppress(Unavailable):
+                async with queue.claim() as item:
+                    taken.append(item)
+        assert taken == [b"a", b"b", b"c"]
+        assert not world.store.leases
