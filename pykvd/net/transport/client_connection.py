@@ -302,6 +302,9 @@ class ClientConnection:
 
     def _on_frame(self, kind: int, flags: int, stream_id: int, payload: bytes) -> None:
         if not self.greeted and (kind != frames.SETTINGS or flags & frames.ACK):
+            if kind == frames.GOAWAY and len(payload) > 8:  # see `frames.refusal`
+                self.close(payload[8:].decode("utf-8", "replace"))
+                return
             raise Http2ConnectionError(ErrorCode.PROTOCOL_ERROR, "no SETTINGS at the start")
         if self._block is not None and kind != frames.CONTINUATION:
             raise Http2ConnectionError(ErrorCode.PROTOCOL_ERROR, "header block interrupted")

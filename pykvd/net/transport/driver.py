@@ -16,7 +16,7 @@ from pykvd.common.forks import close_in_forks
 from pykvd.common.steps import REQUESTS_SLICE_S
 from pykvd.common.tcp import GIVE_UP_S, set_tcp_options
 from pykvd.net.transport.cutoffs import Limit
-from pykvd.net.transport.frames import CLIENT_PREFACE, ErrorCode
+from pykvd.net.transport.frames import CLIENT_PREFACE, ErrorCode, refusal
 from pykvd.net.transport.pacing import ClientQueue, Pacing, is_crowded
 
 if TYPE_CHECKING:
@@ -327,6 +327,7 @@ class Http2Protocol(asyncio.Protocol):
             self._server.hand_over(self._transport, data, self._connection.peer, acceptor)
             return b""
         if not self._server.limits.http2:
+            self._transport.write(refusal("the member is starting, and serves no clients yet"))
             self.cut()
             return b""
         self._speaking = True

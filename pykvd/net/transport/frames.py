@@ -115,6 +115,11 @@ def goaway_frame(last_stream_id: int, code: int, debug: bytes = b"") -> bytes:
     return frame_header(8 + len(debug), GOAWAY, 0, 0) + _GOAWAY.pack(last_stream_id, code) + debug
 
 
+def refusal(reason: str) -> bytes:
+    """Tells a new connection why it is closed. Without SETTINGS no client counts as connected."""
+    return goaway_frame(0, ErrorCode.REFUSED_STREAM, reason.encode())
+
+
 def headers_frame(stream_id: int, block: bytes, *, end_stream: bool) -> bytes:
     """A complete header block as one HEADERS frame; the server's blocks always fit one."""
     flags = END_HEADERS | END_STREAM if end_stream else END_HEADERS
