@@ -191,6 +191,7 @@ class Session:
             self._tell_waiting,
         )
         self._clients.append(client)
+        client.skip_silent(min(flags.dial_timeout, flags.command_timeout) / SECOND)
         try:
             client.authenticate(flags.dial_timeout / SECOND)
         except RequestError as error:

@@ -89,11 +89,11 @@ def write(session: Session, prefix: str, pairs: int, clients: int) -> "Results":
 
 
 def _memory(session: Session, when: str) -> float:
-    """Bytes of memory of the member at the first endpoint; raises ReportedError if unknown."""
+    """Bytes of memory of the member that the client began with; raises ReportedError if unknown."""
     from pykvctl.connection.metrics import read_metrics  # noqa: PLC0415  # loads HTTP
 
     timeout_s = session.flags.dial_timeout / SECOND
-    size = read_metrics(session.endpoints[0], session.flags, timeout_s).get(METRIC, 0.0)
+    size = read_metrics(session.client.endpoints[0], session.flags, timeout_s).get(METRIC, 0.0)
     if not size:
         session.streams.line(f"FAIL: Could not read {METRIC} {when} the put operations.")
         raise ReportedError

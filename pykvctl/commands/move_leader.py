@@ -21,7 +21,7 @@ def move_leader(session: Session, args: list[str]) -> None:
     client = session.client
 
     has_leader = False
-    for endpoint in session.endpoints:
+    for endpoint in client.endpoints:
         member = client.only(endpoint)
         try:
             status = member.unary(STATUS, rpc.StatusRequest(), session.full_timeout_s)

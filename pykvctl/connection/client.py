@@ -153,6 +153,16 @@ class Client:
         """Close all connections."""
         self.runner.close(self.engine.watches.shut)
 
+    def skip_silent(self, timeout_s: float) -> None:
+        """Rotate `endpoints`, so that all calls begin with one that answers."""
+        if len(self.endpoints) > 1:
+            from pykvctl.connection.racing import first_to_answer  # noqa: PLC0415
+
+            texts = [endpoint.text for endpoint in self.endpoints]
+            first = first_to_answer(self.runner, texts, min(max(timeout_s, 0), MAX_SECONDS))
+            self.endpoints = self.endpoints[first:] + self.endpoints[:first]
+            self.engine.pool.replace(endpoint.text for endpoint in self.endpoints)
+
     def authenticate(self, timeout_s: float) -> None:
         """Get a token for the user; without a user, or while auth is off, calls carry none."""
         if not self.engine.has_login:

@@ -1,0 +1,50 @@
+"""Finds an endpoint that answers, before a command begins.
+
+etcdctl connects to all endpoints at once. Tried in turn, each silent one would cost the command a
+dial timeout, and a few of them all its time.
+"""
+
+import time
+from collections.abc import Sequence
+from contextlib import suppress
+from queue import Empty, SimpleQueue
+from threading import Thread
+
+from pykvd.client.core.retry import blames_member
+from pykvd.client.core.steps import Plan, Send
+from pykvd.client.sync.runner import Runner
+from pykvd.client.transport import CallError
+from pykvd.common.methods import HEALTH_CHECK
+
+#: Seconds that an endpoint has before the next one is asked too.
+HEAD_START_S = 0.25
+
+
+def first_to_answer(runner: Runner, endpoints: Sequence[str], timeout_s: float) -> int:
+    """The position of that endpoint; 0 if none answers in time. Its connection stays open."""
+    deadline = time.monotonic() + timeout_s
+    outcomes: SimpleQueue[int | None] = SimpleQueue()
+
+    def ask(position: int) -> None:
+        answers = False
+        with suppress(Exception):  # the command's own call reports wrong flags and addresses
+            answers = runner.run(_answers(endpoints[position], deadline))
+        outcomes.put(position if answers else None)
+
+    failed, head_start_s = 0, min(HEAD_START_S, timeout_s / len(endpoints))
+    for position in range(len(endpoints)):
+        Thread(target=ask, args=(position,), daemon=True).start()
+        with suppress(Empty):
+            if (found := outcomes.get(timeout=head_start_s)) is not None:
+                return found
+            failed += 1
+    # Each call ends at the deadline.
+    return next((found for _ in endpoints[failed:] if (found := outcomes.get()) is not None), 0)
+
+
+def _answers(endpoint: str, deadline: float) -> Plan[bool]:
+    try:
+        yield Send(endpoint, HEALTH_CHECK, b"", deadline, ())
+    except CallError as failure:
+        return failure.sent and not blames_member(failure)
+    return True
