@@ -153,7 +153,7 @@ def restore(
             f"The new cluster begins at revision {done.bumped_to}{beyond}; older revisions count "
             "as compacted"
         )
-    hint_at_start(session, member["name"], directory, wal_dir)
+    hint_at_start(session, member, directory, wal_dir)
 
 
 def moment(at: str, revision: int, *, latest: bool) -> int | None:

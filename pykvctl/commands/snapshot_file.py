@@ -11,7 +11,7 @@ from pykvctl.commands.needed_quota import tell_quota_of_member
 from pykvctl.commands.snapshot_input import snapshot_input, unpack_limit
 from pykvctl.errors import BadArgumentsError
 from pykvctl.options.command import command, flag, lock_timeout
-from pykvctl.options.new_member import new_member
+from pykvctl.options.new_member import ALONE, new_member
 from pykvctl.session import Session
 from pykvctl.terminal.fancy import progress_of_bytes
 from pykvctl.terminal.hints import hint
@@ -127,17 +127,34 @@ def restore(
             report("a snapshot of etcd has no v2 keys: if it had --enable-v2, use --from-data-dir")
         is_converted = file.is_dir() or is_etcd(file)
     tell_quota_of_member(session, directory, is_converted=is_converted)
-    hint_at_start(session, member["name"], directory, wal_dir)
+    hint_at_start(session, member, directory, wal_dir)
 
 
-def hint_at_start(session: Session, name: str, directory: Path, wal_dir: str) -> None:
+def hint_at_start(session: Session, member: dict[str, str], directory: Path, wal_dir: str) -> None:
     """On a terminal, say what a restore has written and how to start it."""
     from pykvd.offline.application import is_applications  # noqa: PLC0415 - as above
 
-    words = ["pykvd", "--name", name, "--data-dir", str(directory)]
+    words = ["pykvd", "--name", member["name"], "--data-dir", str(directory)]
     words += ["--wal-dir", wal_dir] if wal_dir else []
     how = f"`{shlex.join(words)}` and the member's usual flags"
     if is_applications(directory):
         how = f"pykvd.open({str(directory)!r})"
+    elif tell_of_lone_member(session, member):
+        how = f"`{shlex.join(words)}`"
     text = f"wrote {directory}, and changed no running server; start it with {how}"
     hint(session.streams, visible(text))
+
+
+def tell_of_lone_member(session: Session, member: dict[str, str]) -> bool:
+    """Say what a restore without --initial-cluster has made; returns whether it was one."""
+    if member["initial_cluster"] != ALONE:
+        return False
+    text = (
+        f"without --initial-cluster this is a cluster of one member, {ALONE}, whatever flags it is "
+        "started with. For several members, restore each with its own --name and "
+        "--initial-advertise-peer-urls, and all with the same --initial-cluster NAME=URL,NAME=URL,"
+        "...; with --join, restore only one, and start the others without data"
+    )
+    session.log("info", text, caller=_CALLER)
+    session.tell_people(text)
+    return True

@@ -6,6 +6,7 @@ from typing import Any
 from pykvctl.options.command import flag
 from pykvd.common.flags.values import STRING
 
+ALONE = "default=http://localhost:2380"
 _FLAGS = (
     flag("--name", type=STRING, default="default", help="Name of this member"),
     flag(
@@ -17,7 +18,7 @@ _FLAGS = (
     flag(
         "--initial-cluster",
         type=STRING,
-        default="default=http://localhost:2380",
+        default=ALONE,
         help="Members of the new cluster as name=peer-url,name=peer-url",
     ),
     flag(
