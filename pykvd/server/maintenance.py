@@ -114,6 +114,7 @@ class MaintenanceTasks:
         if not 0 < threshold <= free:
             return
         before = backend.size
+        _log.info("defragmenting before the start", bytes_to_copy=backend.size_in_use)
         await backend.defragment()
         _log.info("defragmented before the start", before=before, after=backend.size)
 

@@ -22,6 +22,7 @@ from pykvd.common.clocks import perf_counter
 from pykvd.common.errors import Code, RpcError
 from pykvd.common.histogram import DISK_BOUNDS, Histogram, exponential, timing
 from pykvd.common.logs import get_logger
+from pykvd.common.logs.progress import Progress
 from pykvd.common.logs.repeats import Repeats
 from pykvd.common.shield import shield
 from pykvd.common.system import start_writeback, sync_data, sync_file
@@ -157,6 +158,7 @@ class SnapshotReceiver:
         told, since, busy = partial.size, perf_counter(), 0.0
         arrival.grown(partial.size)
         chunks: list[wire.Chunk] = []
+        progress = Progress("receiving a snapshot", "bytes")
         async for message in stream:
             try:
                 part = wire.decode_transfer(message)
@@ -171,6 +173,7 @@ class SnapshotReceiver:
             begin = perf_counter()
             await off_loop(partial.add, chunks, size, self._limits.max_message_bytes)
             chunks = []
+            progress(partial.size, size)
             arrival.grown(partial.size)
             if isinstance(part, wire.Digest):
                 partial.verify(part.value, size)

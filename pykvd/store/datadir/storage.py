@@ -14,6 +14,7 @@ from google.protobuf.message import DecodeError
 
 from pykvd.common import durable, memory
 from pykvd.common.corruption import DamagedError
+from pykvd.common.logs.progress import Progress
 from pykvd.common.system import check_machine
 from pykvd.raft import ConfState, HardState
 from pykvd.store.datadir.agreement import MismatchError, StoreFacts, check_together
@@ -159,7 +160,7 @@ def open_storage(
         file, loaded = _store_file(directory), Loaded()
         with reading(file):
             # This checks all of it, before LMDB reads it and before the log may be cut.
-            loaded.read(file)
+            loaded.read(file, progress=Progress("reading the store", "records"))
             environment = Environment.open_latest(directory.db, sync=sync)
             backend = make_backend(environment, post=post, on_failure=on_failure)
             undo.callback(backend.close)

@@ -28,9 +28,12 @@ class Loaded:
         *,
         size: int | None = None,
         wait: Callable[[int], int] | None = None,
+        progress: Callable[[int, int], None] | None = None,
     ) -> None:
         """Check and read a file, on any thread; see `Store.load` and `read_records`."""
-        slices = self._slices(read_records(file, CHECKED_TOGETHER, size, wait=wait))
+        slices = self._slices(
+            read_records(file, CHECKED_TOGETHER, size, wait=wait, progress=progress)
+        )
         self.index.load(_chosen(slices, wanted) if wanted else map(self._note_ids, slices))
         # A key has the lease of its last leased record only if that is its newest record.
         for key in list(self.lease_of):

@@ -69,12 +69,13 @@ def read_records(
     free_list: bool = True,
     wait: Callable[[int], int] | None = None,
     opened: bool = True,
+    progress: Callable[[int, int], None] | None = None,
 ) -> Iterator[Records]:
     """As `check_file`, and yield the ids and bytes of all records, about `together` at a time.
 
     Records of formats 1 and 2 have one checksum for all: they count only if the end is reached.
     With `wait` (see `Pages`) the file may still be growing to its `size`; for `opened` see
-    `checked`.
+    `checked`. `progress` gets the number of records read, and of all.
     """
     if wait and size:
         wait(min(size, 2 * PAGE_BYTES_MAX))
@@ -87,8 +88,12 @@ def read_records(
         meta = check_tables(file, pages, trees)
         tree = trees[RECORD_TABLE]
         try:
-            batches = pages.records(tree, together)
-            yield from checked(file, batches, meta, tree.entries, opened=opened)
+            batches, done = pages.records(tree, together), 0
+            for batch in checked(file, batches, meta, tree.entries, opened=opened):
+                yield batch
+                if progress:
+                    done += len(batch[0])
+                    progress(done, tree.entries)
         except _RecordDiffersError as error:
             # The search needs the whole file.
             offset = -1 if wait else offset_of(file, error.stored)
