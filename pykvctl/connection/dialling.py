@@ -25,6 +25,7 @@ _TEXTS = (
         "asks for a client cert",
         "error reading server preface: remote error: tls: certificate required",
     ),
+    ("right after the TLS handshake.*", HUNG_UP + " {found}"),
     ("no TLS handshake", _HANDSHAKE + "EOF"),
     ("the connection was lost|Socket closed", HUNG_UP),
     ("SSL|[Hh]andshake|our certificate", _HANDSHAKE + "{reason}"),

@@ -28,6 +28,10 @@ _V2_FLAGS = {
     "-r|--recursive": "--prefix",
     "--quorum": "nothing: reads always use a quorum, unless --consistency=s",
 }
+#: Names and revocations are checked after the handshake, when Python can send no TLS alert.
+AFTER_HANDSHAKE = (
+    "right after the TLS handshake: the other end refuses our certificate, or is stopping"
+)
 _ADDRESS = r"([\w.:\[\]-]*:\d+)"
 _SCHEME = r"a URL begins with http:// or https://, as in http://\1"
 
@@ -58,8 +62,18 @@ HINTS = {
     r"unknown service etcdserverpb\.(KV|Watch|Lease|Cluster|Maintenance|Auth)\b": (
         "this looks like a peer port (usually 2380): use the client port (usually 2379)"
     ),
-    "server preface: EOF": "if this is a TLS port, use https:// and --cacert",
-    "authentication handshake failed: EOF": "the server does not speak TLS here; use http://",
+    "remote error: tls: (bad|unknown|expired|revoked|unsupported) cert|refuses our certificate": (
+        'if the other end refuses our certificate, its log says why: see "rejected connection"'
+    ),
+    "server preface: EOF": (
+        "if this is a TLS port, use https:// and --cacert; if not, the server may be at its limit "
+        "of connections, or down behind a proxy"
+    ),
+    "authentication handshake failed: EOF": "if this is a plain-text port, use http://",
+    "client certificate authentication failed": (
+        "--peer-cert-allowed-cn or --peer-cert-allowed-hostname of this member does not allow the "
+        "other's certificate"
+    ),
     "authentication handshake failed: .*unknown authority": (
         "name the CA of the server's certificate with --cacert"
     ),
@@ -96,13 +110,23 @@ HINTS = {
     "^out of memory": "raise its limit (LimitDATA, LimitAS, ulimit -d, ulimit -v), or add memory",
     # Adding a member
     "error validating peerURLs": (
-        "first run `pykvctl member add NAME --peer-urls URL` on the cluster, then start this "
-        "member with the settings that it prints"
+        "`pykvctl member add` was left out or got another URL, or has printed other settings"
+    ),
+    "no peer has answered with the members": (
+        "start those members, or correct their URLs in --initial-cluster; only if there is no "
+        "cluster yet, start with --initial-cluster-state=new"
+    ),
+    "cannot reach the new member": (
+        "its --initial-advertise-peer-urls must lead to its --listen-peer-urls, past any firewall"
     ),
     "cluster ID mismatch": (
-        "if one of the two members is new, it has founded a cluster of its own: stop it, move its "
-        "data directory away, and start it with --initial-cluster-state=existing and the other "
-        "settings that `pykvctl member add` has printed"
+        "one of the two was first started without --initial-cluster-state=existing, or with "
+        "another --initial-cluster or token, or from a backup. If it is new, stop it, move its "
+        "data directory away, and start it with the settings that `pykvctl member add` prints"
+    ),
+    "the data-dir used by this member must be removed": (
+        "to let it return, move its data directory away and start it; without --join, with the "
+        "settings that `pykvctl member add` prints"
     ),
     r"failed to publish|not serving after .*no leader: (\d+) of \1 ": (
         "a majority of the members must run, and reach this one: check that its "
@@ -113,7 +137,8 @@ HINTS = {
         "name a new directory with --data-dir, or stop the server and move this directory away"
     ),
     'couldn\'t find local name "([^"]*)"': (
-        r"list the member with its peer URL, as in --initial-cluster \1=http://localhost:2380"
+        r"correct --name, or list all members with their peer URLs, as a lone one is by "
+        r"--initial-cluster \1=http://localhost:2380"
     ),
     # In a program
     "embedded server is not running$": "call its start(), or use it in a `with` block",

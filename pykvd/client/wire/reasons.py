@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final
 from pykvd.client.transport import CallError
 from pykvd.client.wire.limits import GONE
 from pykvd.common import clocks
-from pykvd.common.hints import USE_OPEN, with_hint
+from pykvd.common.hints import AFTER_HANDSHAKE, USE_OPEN, with_hint
 from pykvd.common.racing import PartlyRefusedError
 from pykvd.common.status import Code
 
@@ -50,8 +50,13 @@ def dial_reason(error: BaseException, *, secure: bool) -> str:
         isinstance(error, ConnectionResetError) or getattr(error, "reason", "") in _NOT_TLS
     ):
         return "no TLS handshake; if this is a plain-text port, use http:// or leave out tls"
+    if secure and str(error) == GONE:
+        return f"{GONE} {AFTER_HANDSHAKE}"
     if not secure and str(error).startswith(GONE):
-        return f"{GONE} at once; if this is a TLS port, use https:// or tls=TLS(...)"
+        return (
+            f"{GONE} at once; if this is a TLS port, use https:// or tls=TLS(...); if not, the "
+            "server may be at its limit of connections, or down behind a proxy"
+        )
     return reason(error)
 
 

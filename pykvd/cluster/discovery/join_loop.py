@@ -22,6 +22,7 @@ from pykvd.cluster.autopilot.bootstrap import (
 )
 from pykvd.cluster.discovery.survey import NotServedError, Survey
 from pykvd.cluster.peer import wire
+from pykvd.common.hints import hint_field
 from pykvd.common.logs import get_logger
 
 if TYPE_CHECKING:
@@ -41,6 +42,7 @@ TURN = 5
 QUIET = 600.0
 #: Seconds that a bootstrap may take once all members answer, before the log mentions it.
 USUAL = startup_policy.LISTEN + 5.0
+NOBODY_FOUNDS = "no member behind --join has data; a new cluster needs --bootstrap-expect"
 
 T = TypeVar("T")
 
@@ -188,6 +190,8 @@ class JoinLoop:
         }
         here = sorted(each.member.name for each in newcomers)
         reason = decision.reason if isinstance(decision, startup_policy.Wait) else ""
+        if not expected and len(here) == len(heard.answers) > 1:
+            reason = NOBODY_FOUNDS
         wanted = f"{expected} members, of which {len(here)} are here" if expected else ""
         details = (reason, *(f"{url}: {text}" for url, text in silent.items()))
         self._on_wait(
@@ -202,6 +206,7 @@ class JoinLoop:
         if expected:
             text += f" or to bootstrap: {len(here)} of {expected} members are here"
         why = {"reason": reason} if reason else {}
+        why |= hint_field("\n".join(silent.values()))
         _log.info(text, **why, here=here, no_answer=dict(silent), waited=f"{waited:.0f}s")
 
 

@@ -81,6 +81,8 @@ class EventLog:
         #: The addresses at which another cluster answers, and the flag that lists them.
         self.other_clusters: list[str] = []
         self.listing_flag = "--join"
+        #: Why addresses did not answer the last question, which precedes all connections.
+        self.unanswered: Mapping[str, str] = {}
         self._split = _Lasting()
 
     def _kept(self, text: str) -> str:
@@ -130,7 +132,7 @@ class EventLog:
         for member in missing:
             assert network
             where = self.name_of(member.id) or f"{member.id:x}"
-            reason = _failure(member, network)
+            reason = self._failure(member, network)
             texts.append(f"no answer from {where} ({', '.join(member.peer_urls)}): {reason}")
         if network and self._is_majority_lost(network):
             texts.append(MAJORITY_LOST)
@@ -187,8 +189,16 @@ class EventLog:
     def _missed(self, member: Member, now: float, network: Network) -> str:
         since = time.gmtime(self._time_ns() / 1e9 - (now - self._missing[member.id]))
         when = time.strftime("%H:%M:%S", since)
-        where, reason = ", ".join(member.peer_urls), _failure(member, network)
+        where, reason = ", ".join(member.peer_urls), self._failure(member, network)
         return f"{self.name(member.id)} at {where} since {when} UTC ({reason})"
+
+    def _failure(self, member: Member, network: Network) -> str:
+        """Why a member cannot be reached, without its URL."""
+        asked = next(filter(None, map(self.unanswered.get, member.peer_urls)), "not reached yet")
+        reason = network.failure(member.id) or asked
+        for url in member.peer_urls:
+            reason = reason.removeprefix(f"{url}: ")
+        return reason
 
     def _look_behind(self, now: float, applied: int, newest: int) -> None:
         if newest - applied >= BEHIND:
@@ -197,14 +207,6 @@ class EventLog:
         elif self._catching_up.told:
             _log.info(self._kept(f"caught up: {applied} entries applied"))
             self._catching_up = _Lasting()
-
-
-def _failure(member: Member, network: Network) -> str:
-    """Why a member cannot be reached, without its URL."""
-    reason = network.failure(member.id) or "not reached yet"
-    for url in member.peer_urls:
-        reason = reason.removeprefix(f"{url}: ")
-    return reason
 
 
 class _Lasting:

@@ -8,10 +8,11 @@ from typing import TYPE_CHECKING, Self
 from pykvd.common import memory
 from pykvd.common.dialling import dial
 from pykvd.common.errors import Code, RpcError
+from pykvd.common.hints import AFTER_HANDSHAKE
 from pykvd.common.logs import get_logger
 from pykvd.common.resolving import LOOKUP_S
 from pykvd.config.urls import URL
-from pykvd.net.tls import Dialler
+from pykvd.net.tls import Dialler, TlsError
 from pykvd.net.transport.client_call import timeout_text
 from pykvd.net.transport.client_connection import ClientConnection
 from pykvd.net.transport.client_driver import ClientDriver
@@ -42,8 +43,9 @@ class Channel(ClientDriver):
             pause=min(limits.keepalive_interval, limits.keepalive_timeout) / 4,
             clock=asyncio.get_running_loop().time,
             silent="peer does not answer",
-            explain_loss=_explain_loss,
+            explain_loss=self._why_lost,
         )
+        self._is_secure = address.is_secure
         self._close_timeout = limits.close_timeout
         self._cut: asyncio.TimerHandle | None = None
 
@@ -144,6 +146,11 @@ class Channel(ClientDriver):
             # The peer is closing the connection: end our streams now rather than wait for the cut.
             self._connection.close(self._connection.lost)
 
+    def _why_lost(self, error: Exception | None) -> str:
+        if self._is_secure and not (self._connection.greeted or isinstance(error, TlsError)):
+            return f"{LOST} {AFTER_HANDSHAKE}"
+        return f"{LOST}: {error}" if error else LOST
+
     def _may_ping(self) -> bool:
         """Also without calls: the peer listener allows that."""
         return True
@@ -164,7 +171,3 @@ class Channel(ClientDriver):
         if self._cut is not None:
             self._cut.cancel()
         super().connection_lost(exc)
-
-
-def _explain_loss(error: Exception | None) -> str:
-    return f"{LOST}: {error}" if error else LOST

@@ -3,6 +3,7 @@
 import json
 import re
 
+from tests.harness import PYKVD, running
 from tests.harness.certificates import CertificateAuthority
 from tests.harness.ports import free_port
 from tests.integration.cluster.cluster import clustered
@@ -66,6 +67,25 @@ def test_plain_text_at_a_tls_port(tmp_path, monkeypatch):
     with secured(tmp_path) as server:
         words = [f"--endpoints={server.endpoint}", "--command-timeout=1s", "get", "k"]
         assert b"if this is a TLS port, use https://" in on_pty(words, {}, 1)
+
+
+def test_a_certificate_that_is_refused_after_the_handshake(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    authority = CertificateAuthority(tmp_path)
+    own, revoked = authority.issue("server"), authority.issue("me")
+    with running(PYKVD) as server:
+        server.kill()
+        server.flags = (
+            f"--listen-client-urls=https://{server.endpoint}",
+            *(f"--cert-file={own.cert}", f"--key-file={own.key}"),
+            f"--trusted-ca-file={authority.file}",
+            f"--client-crl-file={authority.revoke(revoked.serial)}",
+        )
+        server.start()
+        files = [f"--cacert={authority.file}", f"--cert={revoked.cert}", f"--key={revoked.key}"]
+        shown = on_pty([f"--endpoints={server.endpoint}", *files, "get", "k"], {}, 1)
+    assert b"the other end refuses our certificate" in shown
+    assert b"TLS port" not in shown
 
 
 def test_a_table_fits_the_terminal(server):
