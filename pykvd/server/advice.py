@@ -1,4 +1,4 @@
-"""Recovery advice for a corrupt data directory, as commands to paste.
+"""Advice for a member that is corrupt or does not fit its cluster, as commands to paste.
 
 A member of a cluster is replaced: with an incomplete log it must not vote. A lone member is
 restored, from its own store if that is intact, else from a backup.
@@ -34,12 +34,14 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
     from pathlib import Path
 
+    from pykvd.cluster.autopilot.startup_policy import MemberState
     from pykvd.common.corruption import DamagedError
     from pykvd.config import Config
     from pykvd.store.datadir.directory import Directory
 
 #: Seconds to wait for the list of backups.
 LISTING_S = 10.0
+_BUMP = (f"--bump-revision={BUMP_REVISION}", "--mark-compacted")
 SALVAGE = "to save what is intact in its store as a snapshot, with a list of what is not"
 
 
@@ -51,19 +53,7 @@ def advise(config: Config, error: DamagedError, members: Sequence[Member] = ()) 
     directory = directory_of(config)
     store = _store_file(directory)
     if isinstance(error, ForgottenError):
-        # A member with data has just answered, so a restore here would make a second cluster.
-        otherwise = (
-            "if the majority is lost for good, first choose one of the running members, "
-            f"{FORCE_ADVICE}"
-        )
-        if error.cause is Cause.RESTORED:
-            memory = OldCopy if OldCopy(directory.member).path.exists() else KnownCluster
-            forget = _typed("rm", str(memory(directory.member).path))
-            otherwise = (
-                "only to take all members back to the backup, and lose all later writes: stop the "
-                f"others, `{forget}`, start this member, and add them to it without data"
-            )
-        error.way_out = f"{_replacing(config, error.members, f'{error.member.id:x}')}; {otherwise}"
+        error.way_out = _after_stop(config, error)
         return
     is_sound = bool(store and not isinstance(error, StoreDamagedError))
     if not members and store:
@@ -76,7 +66,7 @@ def advise(config: Config, error: DamagedError, members: Sequence[Member] = ()) 
     else:
         what, source = _newest_backup(config)
     if source[0] == "snapshot":  # clients may have seen later revisions
-        source += [f"--bump-revision={BUMP_REVISION}", "--mark-compacted"]
+        source += _BUMP
     error.is_alone = len(members) == 1
     if len(members or config.initial_members or ()) <= 1 and (members or not config.join):
         restore = _restoring(config, source, {config.name: _own_urls(config)})
@@ -105,24 +95,121 @@ def advise(config: Config, error: DamagedError, members: Sequence[Member] = ()) 
     error.way_out = f"{_replacing(config, members, own)}; if the majority is lost for good, {steps}"
 
 
+def _after_stop(config: Config, error: ForgottenError) -> str:
+    """A member with data has just answered, so a restore here would make a second cluster."""
+    members, other, directory = error.witness.members, error.member, directory_of(config)
+    if error.cause is Cause.REMOVED:
+        own = _listed(config, members)
+        purpose = f"it has been added again as {own.id:x}" if own else "to add it again"
+        return f"{purpose}: {_entering(config, members, own)}"
+    if error.cause is Cause.DUPLICATE:
+        # A restore without a cluster's flags records localhost, where no newcomer would find it.
+        urls = dict(error.witness.addresses).get(other.id, other.peer_urls)
+        update = _update(other, ",".join(urls)) if urls and urls != other.peer_urls else ""
+        own = _listed(config, [each for each in members if each != other])
+        steps = _entering(config, members, own, update)
+        return f"leave {other.name} as it is, and add this member to it: {steps}"
+    otherwise = (
+        f"if the majority is lost for good, first choose one of the running members, {FORCE_ADVICE}"
+    )
+    if error.cause is Cause.RESTORED:
+        memory = OldCopy if OldCopy(directory.member).path.exists() else KnownCluster
+        forget = _typed("rm", str(memory(directory.member).path))
+        otherwise = (
+            "only to take all members back to the backup, and lose all later writes: stop the "
+            f"others, `{forget}`, start this member, and add them to it without data"
+        )
+    return f"{_replacing(config, members, f'{other.id:x}')}; {otherwise}"
+
+
+def after_mismatch(config: Config, members: Sequence[Member]) -> str:
+    """What the cluster with these members knows of one that it did not let join, and the cure."""
+    own = _listed(config, members)
+    steps = _entering(config, members, own)
+    if own:
+        return f"the cluster lists this member as {own.id:x}; way out: {steps}"
+    text = f"the cluster has no member at {_own_urls(config)}; way out: "
+    for each in members:
+        which = f"if {each.id:x} at {','.join(each.peer_urls)}"
+        if not each.started:
+            moved = each._replace(peer_urls=tuple(_own_urls(config).split(",")))
+            after = [moved if other is each else other for other in members]
+            moving = _entering(config, after, moved, _update(each, *moved.peer_urls))
+            text += f"{which}, which has never run, is meant to be this one: {moving}; otherwise "
+        elif each.name == config.name:
+            replacing = _entering(config, members, each)
+            text += f"{which}, of this name, is gone: {replacing}; otherwise "
+    return text + steps
+
+
+def beside_cluster(config: Config, other: MemberState, *, has_keys: bool) -> dict[str, str]:
+    """Fields of the log line of a member that finds the cluster of `other` in place of its own."""
+    own = _listed(config, other.members)
+    state = "is not in it" if not own else "has run in it" if own.started else "has yet to join it"
+    causes = "was first started without --initial-cluster-state=existing, or with another"
+    steps = f"stop this member, {_entering(config, other.members, own)}"
+    if own and own.started:
+        causes = f"has a wrong or emptied --data-dir, and {causes}"
+    if has_keys:
+        causes = "was restored without the others, or from another file, or began with another"
+        source = ["snapshot", "restore", "BACKUP", "--replace", *_BUMP]
+        restore = _restoring(config, source, _initial(config))
+        steps = (
+            f"to keep that cluster's keys and give up this member's: {steps}; only to keep those "
+            "of a backup instead: stop all members, and restore one file on each, with its own "
+            f"name, URL and directory: `{restore}`"
+        )
+    return {
+        "found": f"this member {state}",
+        "likely": f"this member {causes} --initial-cluster or --initial-cluster-token",
+        "way_out": steps,
+    }
+
+
+def _listed(config: Config, members: Sequence[Member]) -> Member | None:
+    """The member at this one's URLs."""
+    own = set(map(str, config.initial_advertise_peer_urls))
+    return next((each for each in members if own.intersection(each.peer_urls)), None)
+
+
+def _update(member: Member, *urls: str) -> str:
+    return _typed("pykvctl", "member", "update", f"{member.id:x}", f"--peer-urls={','.join(urls)}")
+
+
 def _replacing(config: Config, members: Sequence[Member], own: str) -> str:
     """How to replace the member with the id `own` in a cluster that works."""
-    aside, _ = _aside(directory_of(config))
     if config.join:
+        aside, _ = _aside(directory_of(config))
         steps = f"{_quoted(*aside)}, and start it again: --join replaces the old member"
     else:
-        urls = (url for each in members if f"{each.id:x}" != own for url in each.client_urls)
-        commands = _quoted(
-            f"export ETCDCTL_ENDPOINTS={shlex.quote(','.join(urls) or 'HOST:2379')}",
-            f"pykvctl member remove {own}",
-            _typed("pykvctl", "member", "add", config.name, f"--peer-urls={_own_urls(config)}"),
-            *aside,
-        )
-        steps = (
-            f"{commands}, and start this member with `--initial-cluster-state=existing` "
-            "and the `--initial-cluster` that the addition printed"
-        )
+        others = [each for each in members if f"{each.id:x}" != own]
+        steps = _entering(config, others, None, f"pykvctl member remove {own}")
     return f"while the other members work: {steps}"
+
+
+def _entering(config: Config, members: Sequence[Member], own: Member | None, *first: str) -> str:
+    """How to join `members` without data, after the commands `first`; `own` is its entry there."""
+    aside, _ = _aside(directory_of(config))
+    if config.join:
+        return f"{_quoted(*aside)}, and start it again"
+    calls, others = [*filter(None, first)], [each for each in members if each != own]
+    if own and not own.started:
+        names = {each: each.name or f"{each.id:x}" for each in others} | {own: config.name}
+        listed = ",".join(f"{name}={url}" for each, name in names.items() for url in each.peer_urls)
+        then = f"`{_typed(f'--initial-cluster={listed}')}`"
+    else:
+        calls += [f"pykvctl member remove {own.id:x}"] if own else []
+        add = ["pykvctl", "member", "add", config.name, f"--peer-urls={_own_urls(config)}"]
+        then = "the `--initial-cluster` that the addition printed"
+        if sum(not each.is_learner for each in others) == 1:
+            add.append("--learner")  # a second voter would stop all writes until it runs
+            then += "; when it runs, `pykvctl member promote ID` with the ID that it printed"
+        calls.append(_typed(*add))
+    if calls:
+        urls = ",".join(url for each in others for url in each.client_urls)
+        calls.insert(0, f"export ETCDCTL_ENDPOINTS={shlex.quote(urls or 'HOST:2379')}")
+    start = f"start this member with `--initial-cluster-state=existing` and {then}"
+    return f"{_quoted(*calls, *aside)}, and {start}" if calls or aside else start
 
 
 def _initial(config: Config) -> dict[str, str]:

@@ -68,8 +68,15 @@ class ForgottenError(BootstrapError, DamagedError):
         super().__init__(f"member {stop.member.id:x} {stop.cause.value}")
         self.cause = stop.cause
         self.member = stop.member
-        #: All members of the cluster.
-        self.members = list(stop.witness.members)
+        self.witness = stop.witness
+
+
+class MismatchError(BootstrapError):
+    """--initial-cluster differs from the `members` of the cluster to join."""
+
+    def __init__(self, text: str, members: Sequence[Member]) -> None:
+        super().__init__(text)
+        self.members = members
 
 
 def refusal_of(stop: startup_policy.Stop, memory: KnownCluster) -> BootstrapError:
@@ -79,12 +86,7 @@ def refusal_of(stop: startup_policy.Stop, memory: KnownCluster) -> BootstrapErro
     names = ", ".join(each.name for each in stop.witness.members if each.started)
     with suppress(OSError):
         memory.note(f"the cluster has gone on with {names or 'other members'}")
-    if stop.cause is not startup_policy.Cause.REMOVED:
-        return ForgottenError(stop)
-    return BootstrapError(
-        f"member {stop.member.id:x} was removed from its cluster, which runs: `pykvctl member add` "
-        "it, and start it with --initial-cluster-state=existing"
-    )
+    return ForgottenError(stop)
 
 
 def directory_of(config: Config) -> Directory:
@@ -342,9 +344,10 @@ def match_members(
     Raises BootstrapError with etcd's text if they are not the same members.
     """
     if len(named) != len(existing):
-        raise BootstrapError(
+        raise MismatchError(
             "error validating peerURLs: member count is unequal "
-            f"({len(named)} named in --initial-cluster, {len(existing)} in the cluster)"
+            f"({len(named)} named in --initial-cluster, {len(existing)} in the cluster)",
+            existing,
         )
     left = {member: [URL.parse(url) for url in member.peer_urls] for member in existing}
     matched = {}
@@ -353,9 +356,10 @@ def match_members(
             (each for each, at in left.items() if same_listeners(at, urls, addresses)), None
         )
         if member is None:
-            raise BootstrapError(
+            raise MismatchError(
                 "error validating peerURLs: PeerURLs: no match found for existing member "
-                f"({name}={','.join(_texts(urls))})"
+                f"({name}={','.join(_texts(urls))})",
+                existing,
             )
         del left[member]
         matched[name] = member._replace(peer_urls=_texts(urls))

@@ -18,7 +18,7 @@ from pykvd.common.oserrors import opening
 from pykvd.common.shield import shield
 from pykvd.config.paths import check_data_dir
 from pykvd.raft import InvariantError
-from pykvd.server.bootstrap import directory_of
+from pykvd.server.bootstrap import MismatchError, directory_of
 from pykvd.server.rejoining import may_rejoin, set_aside, stay_out
 from pykvd.server.running import (
     FORCE_ONCE,
@@ -133,6 +133,10 @@ class Lifecycle:
 
             node = self.member.node if self._failed.done() else None
             advise(self._config, error, node.local.membership.in_order() if node else ())
+        if isinstance(error, MismatchError):
+            from pykvd.server.advice import after_mismatch  # noqa: PLC0415
+
+            error.args = (f"{error}; {after_mismatch(self._config, error.members)}",)
         if isinstance(error, RemovedError) and self.damage and self._rejoins(self.damage):
             return self.damage
         assert error

@@ -120,7 +120,7 @@ async def _serve(server: Server, beside: Beside | None, on_failure: Callable[[st
     except Exception as error:
         on_failure(_describe(error))
         if isinstance(error, RemovedError):
-            _log.warn(GONE, error=str(error))
+            _log.warn(GONE, error=str(error), **hint_field(str(error)))
             return 0
         if not (server.failure or isinstance(error, _EXPECTED) or memory.is_shortage(error)):
             raise

@@ -14,7 +14,9 @@ from typing import TYPE_CHECKING, NamedTuple
 from pykvd.cluster.autopilot import startup_policy
 from pykvd.common import durable
 from pykvd.common.errors import Code, Failure, RpcError
+from pykvd.common.hints import hint_field
 from pykvd.common.logs import get_logger
+from pykvd.common.logs.repeats import Repeats
 from pykvd.common.timer_coalescing import on_beat
 from pykvd.server.addresses import advertised
 from pykvd.server.bootstrap import ASKING_TIMEOUT, refusal_of
@@ -44,6 +46,7 @@ ABSTAINING_INTERVAL = 0.05
 #: Longest time, in seconds, between two log lines about members that do not answer.
 SILENCE_MAX = 600.0
 
+ANOTHER_CLUSTER = "the other members belong to another cluster"
 _ASKING = "asking the other members"
 
 _log = get_logger("bootstrap")
@@ -74,6 +77,7 @@ class SplitBrainGuard:
         event_log: EventLog,
         controls: Controls,
         is_fresh: bool,
+        has_keys: Callable[[], bool],
     ) -> None:
         self._local = local
         self._peers = peers
@@ -85,6 +89,8 @@ class SplitBrainGuard:
         self._config = config
         self._tls = tls
         self._is_fresh = is_fresh
+        self._has_keys = has_keys
+        self._repeats = Repeats()
         self._now = asyncio.get_running_loop().time
         self._begun = self._now()
         self._survey: Survey | None = None
@@ -137,14 +143,17 @@ class SplitBrainGuard:
             waited = self._now() - self._begun
             if decision != startup_policy.LISTENING and waited >= silence and self._survey:
                 silent = [f"{url}: {text}" for url, text in self._survey.reasons.items()]
-                _log.warn(decision.reason, no_answer=silent)
+                _log.warn(decision.reason, no_answer=silent, **hint_field("\n".join(silent)))
                 silence = waited + min(waited, SILENCE_MAX)
             await asyncio.sleep(min(max(BLANK_INTERVAL, waited / 10), INTERVAL))
 
+    def _is_lone_restore(self) -> bool:
+        is_restored = self._is_blank and not (self._is_fresh or self._config.force_new_cluster)
+        return is_restored and self._local.alone and bool(self._config.join or self._initial_urls())
+
     def _note_lone_restore(self) -> None:
         """Its old cluster may only be down, and its first entry ends all signs of the restore."""
-        is_restored = not (self._is_fresh or self._config.force_new_cluster)
-        if is_restored and self._local.alone and (self._config.join or self._initial_urls()):
+        if self._is_lone_restore():
             durable.write_file(self._local.directory / RESTORED_ALONE, b"")
             self._was_restored_alone = True
 
@@ -238,6 +247,17 @@ class SplitBrainGuard:
             if url in (*self._survey.listed, *unmet)
             and startup_policy.is_another_cluster(own, other)
         ]
+        self._event_log.unanswered = dict(self._survey.reasons)
+        if not self._config.join and (unmet or not own.has_data):
+            self._advise(startup_policy.cluster_in_place(own, heard))
+
+    def _advise(self, other: startup_policy.MemberState | None) -> None:
+        """Say how to join the cluster that was found in place of this member's own."""
+        if other and self._repeats.wants(cluster := f"{other.cluster_id:x}"):
+            from pykvd.server.advice import beside_cluster  # noqa: PLC0415
+
+            fields = beside_cluster(self._config, other, has_keys=self._has_keys())
+            _log.warn(ANOTHER_CLUSTER, remote_cluster_id=cluster, **fields)
 
     def _note(self, own: startup_policy.MemberState, other: startup_policy.MemberState) -> None:
         if other.cluster_id != own.cluster_id:
@@ -310,7 +330,7 @@ class SplitBrainGuard:
             is_fresh=self._is_fresh,
             remembered=self._remembered,
             name=self._config.name,
-            was_restored_alone=self._was_restored_alone,
+            was_restored_alone=self._was_restored_alone or self._is_lone_restore(),
         )
         known = {f"{each:x}": other for each, other in self._known.items()}
         answers = self._heard.answers if self._heard else {}

@@ -103,6 +103,7 @@ def make_split_brain_guard(
         event_log=node.event_log,
         controls=Controls(node.ticker.campaign, node.driver.process, node.leave, node.failed),
         is_fresh=is_fresh,
+        has_keys=lambda: node.store.revision > 1,
     )
 
 

@@ -19,11 +19,7 @@ if TYPE_CHECKING:
 LISTEN = 3.0
 
 HAS_SEEN = "it has seen a cluster with data, and bootstraps no other"
-BESIDE_MAJORITY = (
-    "this member was restored, but its old cluster still has a majority. To keep that cluster's "
-    "data, replace this member: `pykvctl member remove`, `pykvctl member add`, and start it "
-    "without data. Restore the others only to give up all writes since the backup"
-)
+BESIDE_MAJORITY = "another cluster lists this member, and has a majority"
 
 
 class Newcomer(NamedTuple):
@@ -144,7 +140,10 @@ class Cause(Enum):
     """Why a member must not run on its disk."""
 
     REMOVED = "was removed from its cluster"
-    FORGOTTEN = "has already been bootstrapped, and its data are gone"
+    FORGOTTEN = (
+        "has already been bootstrapped, but its data are gone, or --data-dir is wrong or not "
+        "mounted"
+    )
     DUPLICATE = "already runs at another address: both were restored as the same member"
     RESTORED = "was restored alone, but its cluster still has a majority"
     OLD_COPY = "has an old copy of its data, from when it was the only voter"
@@ -178,7 +177,9 @@ def decide(disk: Empty | Data, heard: PeerReports) -> Decision:
             return Stop(Cause.RESTORED, *predecessor)
     if disk.remembered and not isinstance(decision, Stop):
         return Stop(Cause.REMEMBERED, _itself(own), own)
-    must_listen = disk.joins and not disk.is_fresh and heard.seconds < LISTEN
+    # Its twins from the same restore may be starting too.
+    has_others = disk.joins or (disk.is_blank and disk.was_restored_alone)
+    must_listen = has_others and not disk.is_fresh and heard.seconds < LISTEN
     return LISTENING if must_listen and isinstance(decision, Serve) else decision
 
 
@@ -252,7 +253,7 @@ def _itself(own: MemberState) -> Member:
 def _blank(disk: Data, heard: PeerReports, same_id: list[MemberState]) -> Decision:
     """A member that lost its disk must not vote again, and only the others can tell that it did."""
     own = _itself(disk.standing)
-    if disk.joins and (decision := _among_duplicates(disk.standing, same_id)):
+    if decision := _among_duplicates(disk, same_id):
         return decision
     predecessor = None if disk.is_fresh else _in_working_cluster(disk, heard)
     if predecessor and len(disk.standing.members) == 1:
@@ -293,19 +294,22 @@ def _in_working_cluster(disk: Data, heard: PeerReports) -> tuple[Member, MemberS
     return None
 
 
-def _among_duplicates(own: MemberState, same_id: list[MemberState]) -> Decision | None:
+def _among_duplicates(disk: Data, same_id: list[MemberState]) -> Decision | None:
     """Of directories restored as the same lone member, one runs: the first, or the lowest URL."""
+    own = disk.standing
     if len(own.members) > 1:
         return None
     here = dict(own.addresses).get(own.member_id, ())
     decision = None
     for other in same_id:
         there = dict(other.addresses).get(own.member_id, here)
-        if other.member_id == own.member_id and there != here:
-            if _itself(other).started:
-                return Stop(Cause.DUPLICATE, _itself(own), other)
-            if there < here:
-                decision = Wait(f"{', '.join(there)} was restored as the same member")
+        is_twin = other.member_id == own.member_id and there != here
+        known = _itself(other._replace(member_id=own.member_id))
+        # The others know the twin by its name, also while it is down.
+        if known.started and (is_twin or disk.name not in ("", known.name)):
+            return Stop(Cause.DUPLICATE, known, other)
+        if is_twin and there < here:
+            decision = Wait(f"{', '.join(there)} was restored as the same member")
     return decision
 
 
@@ -351,6 +355,16 @@ def _knows_more(one: MemberState, other: MemberState) -> bool:
     """Whether `one` has applied a change of the membership that `other` has not."""
     stages = _stages(other)
     return any(stage > stages.get(each, 0) for each, stage in _stages(one).items())
+
+
+def cluster_in_place(own: MemberState, heard: PeerReports) -> MemberState | None:
+    """A member of another cluster with data, if that answers where this one's majority would."""
+    others = [each for _, each in heard.standings if each.has_data]
+    for other in others:
+        ids = {each.member_id for each in others if each.cluster_id == other.cluster_id}
+        if other.cluster_id != own.cluster_id and 2 * len(ids) >= len(own.members):
+            return other
+    return None
 
 
 def would_expel(own: MemberState, other: MemberState) -> bool:

@@ -202,6 +202,21 @@ def test_a_restored_member_yields_only_to_a_majority_that_lists_it():
     assert decide(no_entry(name="a"), heard(b=b, c=c)) == Wait(BESIDE_MAJORITY)
 
 
+@pytest.mark.parametrize("joins", [False, True])
+def test_of_twins_from_one_restore_one_runs(joins):
+    def at(url, standing):
+        return standing._replace(addresses=((ID["a"], (url,)),))
+
+    own = at("m", no_entry("a").standing)
+    disk = Data(own, is_blank=True, joins=joins, name="m", was_restored_alone=True)
+    assert decide(disk, heard(2.99)) == LISTENING
+    assert decide(disk, heard(z=at("z", own))) == Serve()
+    assert decide(disk, heard(a=at("a", own))) == Wait("a was restored as the same member")
+    assert decide(disk, heard(z=at("z", running("a", "a")))).cause is Cause.DUPLICATE
+    assert decide(disk, heard(b=running("b", "ab"))).cause is Cause.DUPLICATE
+    assert decide(disk._replace(name="a"), heard(b=running("b", "ab"))).cause is Cause.FORGOTTEN
+
+
 def test_one_that_has_served_since_its_restore_yields_only_to_its_old_cluster():
     old = running("b", cluster_id=1, leader=ID["b"])
     alone = running("a", "a", addresses=((ID["a"], ("a",)),))
