@@ -110,7 +110,7 @@ HINTS = {
     "^out of memory": "raise its limit (LimitDATA, LimitAS, ulimit -d, ulimit -v), or add memory",
     # Adding a member
     "error validating peerURLs": (
-        "`pykvctl member add` was left out or got another URL, or has printed other settings"
+        "pykvctl member add was left out or got another URL, or has printed other settings"
     ),
     "no peer has answered with the members": (
         "start those members, or correct their URLs in --initial-cluster; only if there is no "
