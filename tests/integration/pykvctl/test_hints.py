@@ -11,6 +11,7 @@ import pykvd
 from pykvctl.commands import ROOT
 from pykvctl.dispatch import run
 from pykvctl.terminal.streams import Streams
+from tests.harness import wait_until
 from tests.harness.ports import free_port
 from tests.integration.pykvctl.runner import run_cli
 
@@ -133,6 +134,24 @@ def test_a_full_store(tmp_path):
         lines = run_cli(words, {"ETCDCTL_ENDPOINTS": full.endpoint})[1].decode().splitlines()
     assert lines[-2] == "Error: etcdserver: mvcc: database space exceeded"
     assert "`pykvctl doctor`" in the_hint(lines)
+
+
+@pytest.mark.parametrize("line", ["snapshot restore s.db", "backup restore archive --latest"])
+def test_a_restore_without_a_cluster_says_what_it_has_made(ctl, tmp_path, line):
+    config = pykvd.Config(backup_to=str(tmp_path / "archive"))
+    with pykvd.serve(config, data_dir=tmp_path / "source", port=0) as source:
+        source.client().put("k", "v")
+        assert ctl("snapshot save s.db", endpoint=source.endpoint)[0] == 0
+        wait_until(lambda: ctl("backup restore archive --latest --data-dir t")[0] == 0, "a backup")
+    said = "\n".join(ctl(f"{line} --data-dir alone", Terminal)[1])
+    assert "a cluster of one member, default=http://localhost:2380" in said
+    assert all(each in said for each in ("--name", "--initial-advertise-peer-urls", "--join"))
+    assert "usual flags" not in said
+
+    two = "--initial-cluster default=http://localhost:2380,n2=http://n2:2380"
+    said = "\n".join(ctl(f"{line} --data-dir first {two}", Terminal)[1])
+    assert "one member" not in said
+    assert "usual flags" in said
 
 
 def test_restores(ctl):

@@ -385,9 +385,7 @@ def the_old_member_still_runs(site, hear):
 def each_without_the_flags_of_a_cluster(site, hear):
     site.lose_all()
     for host in site:
-        assert "a cluster of one member, default=http://localhost:2380" in site.restore(
-            host, alone=True
-        )
+        site.restore(host, alone=True)
     first, *others = site
     first.start()
     site.write(first)
