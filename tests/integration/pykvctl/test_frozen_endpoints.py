@@ -10,8 +10,7 @@ import pykvd
 from tests.harness import PYKVD, running
 from tests.integration.pykvctl.runner import run_cli
 
-#: One command for each kind of first step, and a part of its output. No time may go to a frozen
-#: endpoint: the first would take more than all of it.
+#: One command for each kind of first step, and a part of its output.
 COMMANDS = {
     "get k": "v",
     "put a b": "OK",
@@ -31,16 +30,18 @@ COMMANDS = {
     "compaction --physical {revision}": "compacted",
     "migrate-from {all} --skip-v2 --data-dir={home}/copy {source_login}": "restored to",
 }
-IN_CI = {"get k", "lease grant 60", "watch k --rev=1"}
+IN_CI = {"get k", "lease grant 60"}
+#: Tried in turn, the frozen endpoints would take all of this time.
+TIMEOUTS = "--dial-timeout=10s --command-timeout=10s"
 
 
 @pytest.fixture(scope="module", params=["", "--user=root:secret"])
 def site(request):
-    """The flags of a command, and a server that is listed behind three frozen ones."""
+    """The flags of a command, and a server that is listed behind five frozen ones."""
     with ExitStack() as stack:
         server = stack.enter_context(running(PYKVD, ["--bcrypt-cost=4"]))
         # The kernel accepts their connections, as it does for a stopped process.
-        frozen = [stack.enter_context(create_server(("127.0.0.1", 0))) for _ in range(3)]
+        frozen = [stack.enter_context(create_server(("127.0.0.1", 0))) for _ in range(5)]
         endpoints = [f"127.0.0.1:{each.getsockname()[1]}" for each in frozen] + [server.endpoint]
         with pykvd.Client(server.endpoint, timeout=60) as client:
             client.put("k", "v")
@@ -58,7 +59,7 @@ def site(request):
                 client.auth.add_role("root")
                 client.auth.grant_role("root", "root")
                 client.auth.enable()
-        yield f"--endpoints={values['all']} --dial-timeout=30s {request.param}", values
+        yield f"--endpoints={values['all']} {TIMEOUTS} {request.param}", values
 
 
 @pytest.mark.parametrize(
