@@ -26,3 +26,6 @@ unshare --net sh -ec 'ip link set lo up; exec "$@"' - \
     pykvctl get greeting | grep -x hello
     kill $! && wait $!' "$command"
 echo "The image works."
+# For test_kubernetes.py.
+rm -f "$1/image.tar"
+buildah push --quiet pykvd "docker-archive:$1/image.tar:docker.io/library/pykvd:latest"

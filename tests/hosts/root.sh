@@ -17,9 +17,11 @@ printf '#!/bin/sh\nexit 101\n' | install /dev/stdin "$root/usr/sbin/policy-rc.d"
 env -i PATH=/usr/sbin:/usr/bin DEBIAN_FRONTEND=noninteractive chroot "$root" sh -ec '
   apt-get update
   apt-get install --yes --no-install-recommends systemd systemd-sysv dbus openssh-server sudo curl \
-    python3-venv python3-pip python-is-python3 python3-dev gcc libc6-dev
+    python3-venv python3-pip python-is-python3 python3-dev gcc libc6-dev \
+    containerd containernetworking-plugins iptables
   apt-get clean
   systemctl enable systemd-networkd
+  systemctl disable containerd
   systemctl mask apt-daily.timer apt-daily-upgrade.timer e2scrub_all.timer fstrim.timer
   : >/etc/machine-id
   printf "[global]\nno-index = true\nfind-links = /wheels\n" >/etc/pip.conf
