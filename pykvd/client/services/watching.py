@@ -59,7 +59,9 @@ class Progress:
         """The request that starts or resumes it on another stream."""
         create = rpc.WatchCreateRequest()
         create.CopyFrom(self._request)
-        create.start_revision = max(self.next_revision, self._after_progress)
+        create.start_revision = self.next_revision  # if negative, for the server to refuse
+        if self._after_progress:
+            create.start_revision = max(self.next_revision, self._after_progress)
         create.progress_notify = True
         create.fragment = self._fragments
         return create
