@@ -14,6 +14,7 @@ OWNERS = {"os", "shutil", "pathlib", "Path"}
 ALLOWED = {
     "durable.rename",
     "self.pool.replace",
+    "self.engine.pool.replace",
     "self._pool.replace",
     "self._forwarder.replace",
     "upstream.replace",
