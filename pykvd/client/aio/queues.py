@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from pykvd.client.aio.turn import Turn
+from pykvd.client.aio.turn import Turn, by_caller
 from pykvd.client.inputs import arguments
 from pykvd.client.recipes import claim, queue
 from pykvd.client.recipes.blocks import Block
@@ -48,7 +48,8 @@ class Claim:
         on_lost: OnLost = "warn",
     ) -> None:
         self._turns = Turns(
-            lambda: Turn(runner, claim.Claim(items, session.another(), attempts, retry_delay))
+            lambda: Turn(runner, claim.Claim(items, session.another(), attempts, retry_delay)),
+            advice="call `claim` anew for each job",
         )
         self._timeout = timeout
         self._blocking = arguments.flag("blocking", blocking)
@@ -72,6 +73,7 @@ class Claim:
         """A condition for transactions that holds while the caller has the item."""
         return self._turns.current().recipe.held()
 
+    @by_caller
     async def give_back(self) -> None:
         """Free the item at once, without using an attempt; the end of the block then does nothing.
 

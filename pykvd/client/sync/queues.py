@@ -50,7 +50,8 @@ class Claim:
         on_lost: OnLost = "warn",
     ) -> None:
         self._turns = Turns(
-            lambda: Turn(runner, claim.Claim(items, session.another(), attempts, retry_delay))
+            lambda: Turn(runner, claim.Claim(items, session.another(), attempts, retry_delay)),
+            advice="call `claim` anew for each job",
         )
         self._timeout = timeout
         self._blocking = arguments.flag("blocking", blocking)
