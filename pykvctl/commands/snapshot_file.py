@@ -146,13 +146,15 @@ def hint_at_start(session: Session, member: dict[str, str], directory: Path, wal
 
 
 def tell_of_lone_member(session: Session, member: dict[str, str]) -> bool:
-    """On a terminal, say what a restore without --initial-cluster has made; False for others."""
+    """Say what a restore without --initial-cluster has made; False for others."""
     if member["initial_cluster"] != ALONE:
         return False
-    session.tell_people(
+    text = (
         f"without --initial-cluster this is a cluster of one member, {ALONE}, whatever flags it is "
         "started with. For several members, restore each with its own --name and "
         "--initial-advertise-peer-urls, and all with the same --initial-cluster NAME=URL,NAME=URL,"
         "...; with --join, restore only one, and start the others without data"
     )
+    session.tell_people(text)
+    session.log("info", text, caller=_CALLER)  # as when ssh or a playbook runs it
     return True

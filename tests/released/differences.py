@@ -22,4 +22,10 @@ ACCEPTED[
 
 #: For a difference in one step of a test whose other steps should run: a file, a text in it, and
 #: what to put behind that text.
-INSERTED: list[tuple[str, str, str]] = []
+INSERTED: list[tuple[str, str, str]] = [
+    (  # a restore logs one more line
+        "tests/integration/pykvctl/test_offline.py",
+        'line.replace("etcdutl", "pykvctl") for line in stderr',
+        ' if not line.startswith("without --initial-cluster")',
+    ),
+]

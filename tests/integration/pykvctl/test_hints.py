@@ -147,6 +147,7 @@ def test_a_restore_without_a_cluster_says_what_it_has_made(ctl, tmp_path, line):
     assert "a cluster of one member, default=http://localhost:2380" in said
     assert all(each in said for each in ("--name", "--initial-advertise-peer-urls", "--join"))
     assert "usual flags" not in said
+    assert "a cluster of one member" in "\n".join(ctl(f"{line} --data-dir piped")[1])
 
     two = "--initial-cluster default=http://localhost:2380,n2=http://n2:2380"
     said = "\n".join(ctl(f"{line} --data-dir first {two}", Terminal)[1])

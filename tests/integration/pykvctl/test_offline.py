@@ -101,6 +101,7 @@ def as_36(outcome: Outcome) -> Outcome:
     if stderr and stderr[0].startswith("Error: Failed to defragment"):
         return Outcome([], ["Failed to defragment"], outcome.status)
     names = [line.replace("etcdutl", "pykvctl") for line in stderr]
+    names = [line for line in names if not line.startswith("without --initial-cluster")]  # ours
     if names and names[0].startswith("Error: unknown command"):
         return Outcome([], names[:2], outcome.status)
     return Outcome(outcome.stdout, names, outcome.status)
