@@ -9,7 +9,6 @@ import errno
 import os
 import re
 import shutil
-import socket
 import time
 from binascii import crc32
 from collections.abc import Iterator
@@ -92,7 +91,7 @@ def sweep(directory: Path) -> None:
 
 def _machine() -> str:
     """Equal for processes that see the same process IDs, unlike two hosts or containers."""
-    name = socket.gethostname()
+    name = os.environ.get("COMPUTERNAME", "") if WINDOWS else os.uname().nodename
     with suppress(OSError), open("/proc/sys/kernel/random/boot_id") as boot:
         name += boot.read() + os.readlink("/proc/self/ns/pid")
     return f"{crc32(os.fsencode(name)):08x}"

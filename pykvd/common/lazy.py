@@ -1,4 +1,4 @@
-"""Imports for a package's `__getattr__`."""
+"""Imports for a package that loads its names when they are first used."""
 
 from importlib import import_module
 
