@@ -23,6 +23,9 @@ class Claiming(Queueing):
         super().__init__(run)
         self._attempts = self.rng.choice([None, 2, 3])
         self._delay = self.rng.choice([0, 0, 2])
+        if any("quota" in each for each in self.plan.faults):
+            self.ttl = min(self.ttl, 6)  # it delays an item that cannot be set aside
+        self._has_room = False
         self._told = []
         """The claims that workers were told of."""
         self._given_up = []
@@ -108,6 +111,19 @@ class Claiming(Queueing):
             self.has_copies = True
             await operator.txn().when(*is_free).then(put(self.hidden_by + item, "")).commit()
 
+    def waiting(self):
+        """Without room, an item that has used its attempts stays instead of being set aside."""
+        may_stay = self.run.storm.was_full and not self._has_room
+        return [kv for kv in super().waiting() if not (may_stay and self._has_used_all(kv))]
+
+    def _has_used_all(self, kv):
+        return self._attempts and len(self.claims_of(kv)) >= self._attempts
+
+    async def conclude(self):
+        self._has_room, actor = True, self.run.programs[0].actor()
+        await actor.start(self.finish(actor, self.round))
+        await super().conclude()
+
     def _aside(self):
         return self.history.now(self.base + b"__failed/q/")
 
@@ -116,8 +132,7 @@ class Claiming(Queueing):
         aside = [kv for kv in self._aside() if kv.value == value]
         require(item.is_done or aside, f"{value} is gone, but neither finished nor set aside")
         require(len(aside) <= 1, f"{value} is set aside {len(aside)} times")
-        has_used_all = self._attempts and len(self.claims_of(keys[0])) >= self._attempts
-        require(has_used_all or not aside, f"{value} is set aside too early")
+        require(self._has_used_all(keys[0]) or not aside, f"{value} is set aside too early")
 
     def keeps(self, kv):
         return super().keeps(kv) or kv in self._aside()
