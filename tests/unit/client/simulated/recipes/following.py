@@ -76,6 +76,8 @@ class Watching(Following):
 
     def __init__(self, run):
         super().__init__(run)
+        self._asked = {}
+        """When each actor's last wait for its watch ended."""
         self._began, self._next = {}, {}
         """By actor: when its watch began, and from which change of the history events are due."""
 
@@ -88,7 +90,7 @@ class Watching(Following):
             start, self._next[actor] = self.history.revision + 1, len(self.history.changes)
             watch = partial(self.make, actor, "f/", prefix=True, start_revision=start)
             self.open[actor] = await actor.call(partial(watch, timeout=self.timeout()))
-            self._began[actor] = self.run.now
+            self._began[actor] = self._asked[actor] = self.run.now
         return self.open[actor]
 
     def _due(self, actor):
@@ -104,6 +106,8 @@ class Watching(Following):
                 watch.close()
                 self._check_compacted(actor)
             return
+        finally:
+            self._asked[actor] = self.run.now
         due = self._due(actor)
         require(due, f"{actor.name} gets {event}, which has not happened or comes twice")
         self._next[actor], (_, kv, deleted) = due[0] + 1, due[1]
@@ -122,13 +126,15 @@ class Watching(Following):
     def _last_progress(self, actor):
         """A time up to which the server has certainly reported its progress to the watch."""
         began, number, slack = self._began[actor], actor.program.number, 1 + 4 * self.plan.latency
-        outages = self.run.storm.outages
+        # It may have ended long before its actor asks again.
+        until, outages = min(self.run.now, self._asked[actor] + RECONNECT), self.run.storm.outages
         troubles = [time for time, whose in self.run.world.network.troubles if whose == number]
-        troubles += [min(time, self.run.now) for outage in outages for time in outage[:2]]
+        stops = {went for went, _, in_order in outages if in_order} - set(troubles)
+        troubles += [time for outage in outages for time in outage[:2]]
         told, quiet_since = 0.0, began + slack
-        for time in sorted(time for time in (*troubles, self.run.now) if time >= began):
+        for time in sorted(time for time in (*troubles, until) if began <= time <= until):
             quiet = time - quiet_since
-            if quiet > 0 and any(in_order and went == time for went, _, in_order in outages):
+            if quiet > 0 and time in stops:
                 told = time - 1e-3
             elif quiet > 2.2 * PROGRESS + slack:
                 told = time - 2.2 * PROGRESS - slack

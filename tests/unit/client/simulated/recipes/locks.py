@@ -76,8 +76,6 @@ class Contest(Line):
             self.plan = self.plan._replace(shared=False)
         self._gives_lease = self.rng.random() < 0.25
         self.works_when_full &= not self._gives_lease
-        self._inside = {}
-        """For each object, the actors that hold it and have not yet released it."""
 
     async def prepare(self, actor):
         if self._gives_lease:
@@ -133,8 +131,10 @@ class Contest(Line):
             raise
         if not has_won:
             await self._check_outsider(actor, contender)
-        elif way == "pool" and self.plan.shared:
-            await self._hold_as_any(actor, contender, since)
+        elif way == "pool" and self.plan.shared and self.plan.has_losses:
+            # The object means the earliest turn that was not released, which may be another's.
+            await actor.sleep(self.rng.uniform(0, 1))
+            await actor.call(partial(self.release, contender), elsewhere=True)
         else:
             key = self.won(actor, contender.revision, since)
             await self._hold(actor, contender, key)
@@ -146,20 +146,6 @@ class Contest(Line):
             self.check_belief(actor, key, holds=self.holds(contender))
             await self.check_condition(actor, key, contender.held())
         self.is_lost(actor, key)
-
-    async def _hold_as_any(self, actor, contender, since):
-        """The object means the earliest turn that was not released, which may be another's."""
-        turns = self._inside.setdefault(contender, [])
-        turns.append(actor)
-        try:
-            if len(turns) == 1 and not (self.plan.has_outages or self._taken_away):
-                await self._hold(actor, contender, self.won(actor, contender.revision, since))
-            else:
-                require(self.plan.has_outages or self._taken_away, f"{actor.name} holds too")
-                await actor.sleep(self.rng.uniform(0, 1))
-        finally:
-            turns.remove(actor)
-        await actor.call(partial(self.release, contender), elsewhere=True)
 
     async def _release(self, actor, contender, key):
         release = partial(self.release, contender)
