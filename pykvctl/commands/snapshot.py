@@ -67,7 +67,7 @@ def save(session: Session, /, args: list[str], format: str) -> None:  # noqa: A0
         raise BadArgumentsError(f"unknown snapshot format {quote(format)}: pykvd or etcd")
     client = session.client
     if len(client.endpoints) != 1:
-        session.hint_at_endpoints("one member", shlex.quote(client.endpoints[0].text))
+        session.hint_at_endpoints("one member", shlex.quote(session.endpoints[0].text))
         texts = " ".join(endpoint.text for endpoint in session.endpoints)
         raise CommandError(
             f"snapshot must be requested to one selected node, not multiple [{texts}]",
