@@ -44,7 +44,7 @@ help:
 	@echo "make interop      of those, the ones with etcd, its clients, a browser or an object store"
 	@echo "make long         the long tests, with new random runs of the models and simulations;"
 	@echo "                  PART=3/12 runs a part, and a stopped run goes on where it was"
-	@echo "make hosts        the manual on containers with systemd, sshd and sudo, and the image (needs root)"
+	@echo "make hosts        the image, and the manual on containers with systemd or a kubelet (needs root)"
 	@echo "make full-size    fill the default quota beside a slow bucket, follow the advice, restore (20 GB of disk)"
 	@echo "make released     the last release's own client, embedding and command tests, on this code"
 	@echo "make lint         ruff, shellcheck and mypy"
@@ -105,8 +105,8 @@ long: $(VENV)/.dev $(if $(COMPILED_LONG),build/compiled)
 	  $(LONG_SEED:%=--hypothesis-seed=%) $(TESTS) $(FLAGS)
 
 hosts: $(VENV)/.dev
-	PATH="$(abspath $(BIN)):$$PATH" bash tests/hosts/run.sh manual $(FLAGS)
 	PATH="$(abspath $(BIN)):$$PATH" bash tests/hosts/run.sh image
+	PATH="$(abspath $(BIN)):$$PATH" bash tests/hosts/run.sh manual $(FLAGS)
 
 full-size: $(VENV)/.dev
 	$(BIN)/python -m pytest -s -x --timeout 3600 tests/integration/full_size/trial.py $(FLAGS)

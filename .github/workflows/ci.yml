@@ -87,11 +87,12 @@ jobs:
   hosts:
     if: *nightly
     runs-on: ubuntu-24.04
-    timeout-minutes: 90
+    timeout-minutes: 120
     container: *debian
     steps:
       - *checkout
       - *trust
+      - *micromamba
       - run: apt-get update && apt-get install --yes debootstrap systemd-container buildah iproute2
       - run: make hosts
 

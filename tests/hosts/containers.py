@@ -8,7 +8,7 @@ import signal
 import subprocess
 import tempfile
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
@@ -16,6 +16,7 @@ from tests.harness.wait import wait_until
 
 NAMES = N1, N2, N3, N4 = tuple(f"n{number}.example.com" for number in (1, 2, 3, 4))
 ADDRESSES = {name: f"192.0.2.{number}" for number, name in enumerate((*NAMES, "laptop"), 1)}
+BRIDGE = "192.0.2.254"
 PATIENCE = 180
 FSTAB = "/srv/share /mnt/backups none bind,nofail 0 0\n"
 
@@ -27,10 +28,11 @@ def call(*words: object) -> None:
 class Site:
     """The machines of one test."""
 
-    def __init__(self, home: Path) -> None:
+    def __init__(self, home: Path, nspawn_flags: Sequence[str]) -> None:
         self.share = home / "share"
         self.share.mkdir()
         self._home = home
+        self._nspawn_flags = nspawn_flags
         self._running: dict[str, subprocess.Popen[bytes]] = {}
         self._roots: dict[str, Path] = {}
 
@@ -75,6 +77,7 @@ class Site:
                         "--console=read-only",
                         f"--bind={self.share}:/srv/share",
                     ),
+                    *self._nspawn_flags,
                 ],
                 env=os.environ | {"SYSTEMD_NSPAWN_UNIFIED_HIERARCHY": "1"},
                 stdin=subprocess.DEVNULL,
@@ -141,7 +144,7 @@ class Site:
 
 
 @contextmanager
-def new_site() -> Iterator[Site]:
+def new_site(*nspawn_flags: str) -> Iterator[Site]:
     with ExitStack() as stack:
         home = stack.enter_context(tempfile.TemporaryDirectory(dir=os.environ["PYKVD_TEST_HOSTS"]))
         # In memory, so that nothing stays after a kill.
@@ -149,8 +152,8 @@ def new_site() -> Iterator[Site]:
         stack.callback(call, "umount", "--lazy", home)
         call("ip", "link", "add", "br0", "address", "02:00:00:00:00:fe", "up", "type", "bridge")
         stack.callback(call, "ip", "link", "delete", "br0")
-        call("ip", "address", "add", "192.0.2.254/24", "dev", "br0")
-        site = Site(Path(home))
+        call("ip", "address", "add", f"{BRIDGE}/24", "dev", "br0")
+        site = Site(Path(home), nspawn_flags)
         for name in ADDRESSES:
             stack.callback(site.destroy, name)
         yield site

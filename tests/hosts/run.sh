@@ -1,5 +1,6 @@
 #!/bin/bash
-# `make hosts`: run.sh manual|image [pytest's arguments]. It keeps a Debian root in .hosts.
+# `make hosts`: run.sh image|manual [pytest's arguments]. It keeps a Debian root, the image
+# and the programs of Kubernetes in .hosts.
 set -euo pipefail
 skip() {
   echo "Skipped: $*"
@@ -23,6 +24,13 @@ if [ "$1" = image ]; then
   isolated bash tests/hosts/image.sh "$PYKVD_TEST_HOSTS"
   exit
 fi
+
+kubernetes=$PYKVD_TEST_HOSTS/kubernetes
+if [ ! -x "$kubernetes/bin/kubelet" ] && command -v micromamba >/dev/null; then
+  micromamba create --quiet --yes --prefix "$kubernetes" --channel conda-forge \
+    kubernetes-{server,node,client}=1.34.3 coredns=1.8.4
+fi
+PATH=$kubernetes/bin:$PATH
 
 # systemd tracks processes in control groups: new ones below our own, without controllers.
 groups=()

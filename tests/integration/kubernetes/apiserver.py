@@ -6,6 +6,7 @@ import secrets
 import shutil
 import ssl
 import subprocess
+from base64 import b64encode
 from collections.abc import Iterator
 from contextlib import ExitStack, closing, contextmanager
 from http.client import HTTPException, HTTPResponse, HTTPSConnection
@@ -28,9 +29,10 @@ needs_apiserver = pytest.mark.skipif(
 class ApiServer:
     """The process, and requests to it as an administrator."""
 
-    def __init__(self, home: Path, store_flags: list[str], stack: ExitStack) -> None:
+    def __init__(self, home: Path, host: str, store_flags: list[str], stack: ExitStack) -> None:
         ca = CertificateAuthority(home, "kube-ca")
-        pair = ca.issue("apiserver")
+        pair = ca.issue("apiserver", hosts=[host])
+        self._host = host
         self._stack = stack
         self._context = ssl.create_default_context(cafile=ca.file)
         self._context.verify_flags &= ~ssl.VERIFY_X509_STRICT
@@ -39,8 +41,8 @@ class ApiServer:
         self.headers = {"Authorization": f"Bearer {token}", "Content-Type": "application/json"}
         self.kubeconfig = home / "kubeconfig"
         server = {
-            "server": f"https://127.0.0.1:{self._port}",
-            "certificate-authority": str(ca.file),
+            "server": f"https://{host}:{self._port}",
+            "certificate-authority-data": b64encode(ca.file.read_bytes()).decode(),
         }
         config = {
             "clusters": [{"name": "only", "cluster": server}],
@@ -50,11 +52,12 @@ class ApiServer:
         }
         self.kubeconfig.write_text(json.dumps(config))
         flags = {
-            "bind-address": "127.0.0.1",
-            "advertise-address": "127.0.0.1",
+            "bind-address": host,
+            "advertise-address": host,
             "secure-port": self._port,
             "endpoint-reconciler-type": "none",
             "service-cluster-ip-range": "10.96.0.0/24",
+            "kubelet-preferred-address-types": "InternalIP",
             "tls-cert-file": pair.cert,
             "tls-private-key-file": pair.key,
             "cert-dir": home,
@@ -73,7 +76,7 @@ class ApiServer:
         stack.callback(self.process.kill)
 
     def connect(self) -> HTTPSConnection:
-        link = HTTPSConnection("127.0.0.1", self._port, context=self._context, timeout=120)
+        link = HTTPSConnection(self._host, self._port, context=self._context, timeout=120)
         return self._stack.enter_context(closing(link))
 
     def open(self, method: str, path: str, body: object = None) -> HTTPResponse:
@@ -103,8 +106,8 @@ class ApiServer:
 
 
 @contextmanager
-def apiserver(home: Path, *store_flags: str) -> Iterator[ApiServer]:
+def apiserver(home: Path, *store_flags: str, host: str = "127.0.0.1") -> Iterator[ApiServer]:
     with ExitStack() as stack:
-        server = ApiServer(home, list(store_flags), stack)
+        server = ApiServer(home, host, list(store_flags), stack)
         server.wait_ready()
         yield server
