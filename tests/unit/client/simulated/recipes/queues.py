@@ -10,6 +10,7 @@ from tests.unit.client.simulated.actors import GaveUp
 from tests.unit.client.simulated.member import ETCD
 from tests.unit.client.simulated.plan import BARE
 from tests.unit.client.simulated.recipes.scenario import Scenario, require
+from tests.unit.client.simulated.storm import LATEST
 
 NEAR = 10.0
 """Seconds around a take in which a fault of the connection may lose the item of a `get`."""
@@ -162,7 +163,8 @@ class Getting(Queueing):
         if not item.workers:
             time = self.history.time_of(self.history.end_of(keys[-1]))
             is_named = any(
-                began <= time <= ended + NEAR and self.run.troubled(actor, began, time + NEAR)
+                began <= time <= ended + NEAR + LATEST  # its last attempt may arrive late
+                and self.run.troubled(actor, began, time + NEAR)
                 for actor, began, ended in self._calls
             )
             is_named |= self.run.storm.was_full and not self.works_when_full
