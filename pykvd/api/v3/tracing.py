@@ -56,7 +56,7 @@ def make_provider(config: Config) -> TracerProvider:
         from opentelemetry.sdk.trace.export import BatchSpanProcessor  # noqa: PLC0415
     except ImportError as error:
         raise ConfigError(
-            "--enable-distributed-tracing needs packages that are not installed: "
+            f"--enable-distributed-tracing needs more packages ({error}): "
             "pip install opentelemetry-sdk opentelemetry-exporter-otlp-proto-grpc"
         ) from error
     attributes = {

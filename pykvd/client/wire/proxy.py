@@ -88,8 +88,8 @@ def _open_grpcio(endpoint: Endpoint, tls: TLS | None, times: Times | None, url: 
         os.environ.setdefault("GRPC_VERBOSITY", "NONE")
     try:
         from pykvd.client.wire.grpcio import GrpcioTransport  # noqa: PLC0415 - slow to import
-    except ImportError:  # pykvd-client does not require it
-        raise ValueError("the proxy needs grpcio, which is not installed") from None
+    except ImportError as error:  # pykvd-client does not require it
+        raise ValueError(f"the proxy needs grpcio ({error})") from error
     return GrpcioTransport(endpoint, tls, times, url)
 
 

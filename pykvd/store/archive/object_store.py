@@ -63,8 +63,9 @@ class ObjectStore:
         try:
             import obstore.exceptions  # noqa: PLC0415 - an extra
             import obstore.store  # noqa: PLC0415
-        except ImportError:
-            raise ArchiveError(f"{url} needs the package obstore: pip install obstore") from None
+        except ImportError as error:
+            text = f"{url} needs the package obstore ({error}): pip install obstore"
+            raise ArchiveError(text) from error
         self._library: Any = obstore
         self._errors = (obstore.exceptions.BaseError, OSError)
         self._url = url

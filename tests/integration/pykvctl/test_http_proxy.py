@@ -162,7 +162,7 @@ def test_a_working_proxy_is_preferred(proxy, near, connect, caplog):
 def test_without_grpcio_the_client_stays_direct(near, connect, monkeypatch, caplog):
     monkeypatch.setitem(sys.modules, "pykvd.client.wire.grpcio", None)
     assert connect(near)() == 1
-    assert "needs grpcio" in fallbacks(caplog)[0]
+    assert "needs grpcio (import of pykvd.client.wire.grpcio halted" in fallbacks(caplog)[0]
 
 
 @ours
