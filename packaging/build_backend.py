@@ -16,6 +16,9 @@ from setuptools.build_meta import *  # noqa: F403 - the other hooks of PEP 517 a
 @contextmanager
 def _outside_the_checkout() -> Iterator[None]:
     """Work among links to the sources: what `sudo pip install .` left here would stop `make`."""
+    if os.name == "nt":  # only administrators may make links
+        yield
+        return
     with TemporaryDirectory() as scratch:
         for each in Path.cwd().iterdir():
             if each.name not in {"build", "pykvd.egg-info", ".mypy_cache"}:

@@ -4,6 +4,7 @@ An sdist can only hold what lies below its project, and a build must leave nothi
 """
 
 import os
+import shutil
 from collections.abc import Callable
 from contextlib import chdir
 from pathlib import Path
@@ -25,7 +26,11 @@ def _among_links(hook: Callable[..., str]) -> Callable[..., str]:
             for name in _FILES:
                 Path(name).write_bytes((_HERE / name).read_bytes())
             for name in ("pykvd", "pykvctl"):
-                Path(name).symlink_to(_SOURCES / name)
+                # On Windows only administrators may make links; a copy would not be editable.
+                if os.name == "nt" and hook is not build_meta.build_editable:
+                    shutil.copytree(_SOURCES / name, name)
+                else:
+                    Path(name).symlink_to(_SOURCES / name)
             return hook(target, config_settings)
 
     return run
