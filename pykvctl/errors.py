@@ -8,6 +8,7 @@ import re
 from enum import IntEnum
 
 from pykvd.common.gotext.quoting import visible
+from pykvd.common.platforms import NEEDS_UNIX, WINDOWS
 
 
 class ExitCode(IntEnum):
@@ -97,6 +98,8 @@ def needs_package(error: ImportError) -> str:
         return remedy(error) or str(error)
     if not (error.name or "").startswith("pykvd"):
         return f"{error}: install pykvd-client with its extra `pykvctl`"
+    if WINDOWS and error.name != "pykvd.cluster":  # installing pykvd helps only --discovery-srv
+        return f"this command {NEEDS_UNIX}"
     return f"this needs {error.name}, which pykvd-client lacks: install pykvd in its place"
 
 

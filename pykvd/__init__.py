@@ -89,6 +89,7 @@ def _load(name: str) -> object:
     elif name in _HOMES:
         _refuse_both_distributions()
         if not _is_installed(name):
+            import_module("pykvd.common.platforms").require_unix(f"pykvd.{name}")
             raise ModuleNotFoundError(
                 f"pykvd.{name} is not part of pykvd-client: install pykvd in its place",
                 name=_HOMES[name],

@@ -20,6 +20,7 @@ from pykvctl.terminal.prompt import read_line, read_password
 from pykvd.common import durable
 from pykvd.common.flags.values import BOOL, DURATION, STRING, UINT
 from pykvd.common.gotext.durations import SECOND
+from pykvd.common.platforms import require_unix
 
 if TYPE_CHECKING:
     from pykvctl.provisioning.remote import Remote
@@ -132,6 +133,7 @@ def restore(
     **common: Any,
 ) -> None:
     """Restore the whole cluster."""
+    require_unix("pykvctl hosts")
     from pykvctl.provisioning import restoring  # noqa: PLC0415  # slow to import
 
     if abort and any((args, latest, at, revision, history, later_auth, snapshot)):
@@ -197,6 +199,7 @@ def remove(session: Session, args: list[str], **common: Any) -> None:
 @_DIR
 def recover(session: Session, args: list[str], directory: str) -> None:
     """Make the folder equal to the hosts."""
+    require_unix("pykvctl hosts")
     from pykvctl.provisioning import recovering  # noqa: PLC0415  # slow to import
 
     with cluster_folder(session, Path(directory)) as folder:
@@ -224,6 +227,7 @@ def _rollout(
     session: Session, directory: str, wait: int, overwrite: bool = False, restores: bool = False
 ) -> Iterator["Rollout"]:
     """Lock and refresh the folder; fails after the block if a host was left out."""
+    require_unix("pykvctl hosts")
     from pykvctl.provisioning.health import Members  # noqa: PLC0415  # slow to import
     from pykvctl.provisioning.restoring import ABORT  # noqa: PLC0415
     from pykvctl.provisioning.rollout import Rollout  # noqa: PLC0415

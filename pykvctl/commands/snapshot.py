@@ -24,6 +24,7 @@ from pykvd.common.gotext.durations import format_duration
 from pykvd.common.gotext.numbers import human_bytes
 from pykvd.common.gotext.quoting import quote
 from pykvd.common.methods import SNAPSHOT
+from pykvd.common.platforms import require_unix
 from pykvd.pb import rpc_pb2 as rpc
 
 if TYPE_CHECKING:
@@ -65,6 +66,8 @@ def save(session: Session, /, args: list[str], format: str) -> None:  # noqa: A0
         raise BadArgumentsError("snapshot save expects one argument <filename>")
     if format not in {"", "pykvd", "etcd"}:
         raise BadArgumentsError(f"unknown snapshot format {quote(format)}: pykvd or etcd")
+    if format:
+        require_unix("--format")
     client = session.client
     if len(client.endpoints) != 1:
         session.hint_at_endpoints("one member", shlex.quote(session.endpoints[0].text))

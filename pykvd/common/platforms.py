@@ -17,6 +17,9 @@ if TYPE_CHECKING:
 WINDOWS: Final = sys.platform == "win32"
 POLLIN: Final = 1
 POLLOUT: Final = 4
+#: On Windows Ctrl-C does not wake a thread that waits for a lock, so it must wake by itself.
+LONGEST_WAIT_S: Final = 0.5 if WINDOWS else 86400.0
+NEEDS_UNIX: Final = "needs Linux or macOS: on Windows, run it in WSL or in pykvd's container image"
 
 #: The words of Linux, which hints and scripts know; `strerror` has none for Windows' sockets.
 _SOCKET_ERRORS: Final = {
@@ -30,9 +33,7 @@ _SOCKET_ERRORS: Final = {
 def require_unix(what: str) -> None:
     """Raise ImportError on Windows."""
     if WINDOWS:
-        raise ImportError(
-            f"{what} needs Linux or macOS: on Windows, run it in WSL or in pykvd's container image"
-        )
+        raise ImportError(f"{what} {NEEDS_UNIX}")
 
 
 def after_fork(in_child: Callable[[], object]) -> None:

@@ -100,7 +100,8 @@ class Renewer(PerProcess):
     def _renew(self) -> None:
         while not self._closed:
             seconds = self._keeper.wait_seconds()
-            if seconds != 0 and self._changed.acquire(timeout=seconds or LINGER):
+            pause = min(seconds or LINGER, threading.TIMEOUT_MAX)  # 49 days on Windows
+            if seconds != 0 and self._changed.acquire(timeout=pause):
                 # Rest, so that a loop of locks does not wake it twice for each.
                 self._closing.acquire(timeout=LINGER)
             elif seconds is None:

@@ -6,6 +6,7 @@ import contextlib
 import threading
 from collections import deque
 from functools import partial
+from math import inf
 from typing import TYPE_CHECKING, Final, TypeVar, cast
 
 from pykvd.client.core.steps import (
@@ -25,6 +26,7 @@ from pykvd.client.runtime.threads import Job, in_greenlet
 from pykvd.client.services.cancellation import CLOSE_TIMEOUT
 from pykvd.client.transport import CallError, Stream
 from pykvd.common import clocks
+from pykvd.common.platforms import LONGEST_WAIT_S
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -149,9 +151,11 @@ class Runner(PerProcess):
             transport = self._transport(step.endpoint)
             return transport.stream(step.path, step.deadline, step.metadata)
         if isinstance(step, Await):
-            left = None if step.deadline is None else max(0.0, step.deadline - clocks.monotonic())
-            if not cast(threading.Event, step.signal).wait(left):
-                raise TimeoutError
+            signal = cast(threading.Event, step.signal)
+            end = inf if step.deadline is None else step.deadline
+            while not signal.wait(min(left := max(0.0, end - clocks.monotonic()), LONGEST_WAIT_S)):
+                if left <= LONGEST_WAIT_S:
+                    raise TimeoutError
             return None
         if isinstance(step, Finish):
             if step.deadline is None:

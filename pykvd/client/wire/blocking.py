@@ -92,7 +92,8 @@ class BlockingTransport:
         connection = self._connection
         if connection is not None and connection.usable:
             return connection
-        if not self._dialling.acquire(timeout=max(0.0, deadline - clocks.monotonic())):
+        left = min(max(0.0, deadline - clocks.monotonic()), threading.TIMEOUT_MAX)
+        if not self._dialling.acquire(timeout=left):
             raise CallError(Code.DEADLINE_EXCEEDED, DEADLINE, sent=False)
         try:
             if self._closed:

@@ -68,7 +68,8 @@ class FallbackTransport:
             proxied.close()
 
     def _choose(self, deadline: float) -> Transport:
-        if not self._choosing.acquire(timeout=max(0.0, deadline - clocks.monotonic())):
+        left = min(max(0.0, deadline - clocks.monotonic()), threading.TIMEOUT_MAX)
+        if not self._choosing.acquire(timeout=left):
             raise CallError(Code.DEADLINE_EXCEEDED, DEADLINE, sent=False)
         try:
             route = self._chosen = self._find(deadline)

@@ -24,7 +24,7 @@ from pykvd.client.wire.limits import (
     SILENT,
 )
 from pykvd.common import clocks
-from pykvd.common.platforms import POLLIN, POLLOUT, new_poll
+from pykvd.common.platforms import LONGEST_WAIT_S, POLLIN, POLLOUT, new_poll
 from pykvd.common.status import Code
 from pykvd.net.transport.client_call import Call, no_listener, timeout_text
 from pykvd.net.transport.client_connection import ClientConnection
@@ -263,7 +263,8 @@ class Connection:
 
     def _follow(self, call: Call, waiter: _Waiter, deadline: float | None) -> None:
         """Sleep; a thread that is woken to lead returns to `wait`, which makes it the leader."""
-        waiter.wait(-1 if deadline is None else max(0.0, deadline - clocks.monotonic()))
+        left = LONGEST_WAIT_S if deadline is None else max(0.0, deadline - clocks.monotonic())
+        waiter.wait(min(left, LONGEST_WAIT_S))
         with self._lock:
             del self._waiters[call]
             call.changed = no_listener

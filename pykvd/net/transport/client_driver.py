@@ -149,7 +149,7 @@ class ClientDriver(asyncio.Protocol):
     def data_received(self, data: bytes) -> None:
         """Pass received bytes to the HTTP/2 connection."""
         self._last_received = self._clock()
-        self._receive(data)
+        self._receive(bytes(data))  # Windows' loop passes a bytearray before Python 3.12
         self.flush()
 
     def connection_lost(self, exc: Exception | None) -> None:
