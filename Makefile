@@ -35,6 +35,7 @@ LONG := -p tests.harness.long -n 3 --dist worksteal --hypothesis-profile=long --
 
 .PHONY: help run cluster test integration interop long lint format check protos twins conformance bench crash sim sim-many fuzz soak audit \
 	recipes recipes-many hosts full-size released lowest dist compiled docs clean
+.PHONY: windows arm64
 
 help:
 	@echo "make run          one node on $(CLIENT_URL), data in ./$(DATA_DIR)"
@@ -46,6 +47,8 @@ help:
 	@echo "                  PART=3/12 runs a part, and a stopped run goes on where it was"
 	@echo "make hosts        the image, and the manual on containers with systemd or a kubelet (needs root)"
 	@echo "make full-size    fill the default quota beside a slow bucket, follow the advice, restore (20 GB of disk)"
+	@echo "make windows      the client and the commands in a Python for Windows, under Wine (needs root)"
+	@echo "make arm64        the store, the log and conformance under qemu; move data there and back"
 	@echo "make released     the last release's own client, embedding and command tests, on this code"
 	@echo "make lint         ruff, shellcheck and mypy"
 	@echo "make check        lint, test and integration: what a change must pass"
@@ -89,7 +92,7 @@ cluster: $(VENV)/.run
 	@exec $(BIN)/python -m pykvd.embedded $(FLAGS)
 
 # Without compiled modules every process that a test starts would compile pykvd anew.
-test integration interop long full-size released dist compiled bench: export PYTHONDONTWRITEBYTECODE =
+test integration interop long full-size released dist compiled bench windows arm64: export PYTHONDONTWRITEBYTECODE =
 
 test: $(VENV)/.test
 	$(BIN)/python -m pytest -n 3 $(BY_FILE) -m "not long and quick" $(QUICK)
@@ -110,6 +113,17 @@ hosts: $(VENV)/.dev
 
 full-size: $(VENV)/.dev
 	$(BIN)/python -m pytest -s -x --timeout 3600 tests/integration/full_size/trial.py $(FLAGS)
+
+windows: .platforms/windows/ready
+	PATH="$(abspath $(BIN)):$$PATH" unshare --net bash tests/platforms/wine.sh $(FLAGS)
+
+arm64: .platforms/arm64/ready
+	$(BIN)/python -m pytest tests/platforms/test_moving.py
+	timeout 2h .platforms/arm64/python/bin/emulated -m pytest -n auto $(BY_FILE) --timeout 1200 \
+	  -m "not long" $(or $(filter-out tests,$(TESTS)),tests/unit/store tests/conformance) $(FLAGS)
+
+.platforms/%/ready: tests/platforms/setup.sh pyproject.toml constraints.txt | $(VENV)/.dev
+	PATH="$(abspath $(BIN)):$$PATH" bash $< $*
 
 released: $(VENV)/.dev
 	$(BIN)/python -m tests.released $(WORKERS) $(FLAGS)
@@ -192,7 +206,7 @@ docs: $(VENV)/.docs
 	NO_MKDOCS_2_WARNING=1 $(BIN)/mkdocs build --strict
 
 clean:
-	rm -rf $(VENV) build dist site *.egg-info .mypy_cache .ruff_cache .pytest_cache .hypothesis .fuzz .hosts .coverage
+	rm -rf $(VENV) build dist site *.egg-info .mypy_cache .ruff_cache .pytest_cache .hypothesis .fuzz .hosts .platforms .coverage
 	find . -name __pycache__ -type d -prune -exec rm -rf {} +
 
 # The stamps say which packages an environment holds; they are newer than what asked for them.

@@ -22,6 +22,8 @@ pytest_plugins = [
 
 # `make hosts` names this folder, after it has made the namespaces that its tests need.
 collect_ignore = ["hosts"]
+# `make windows` and `make arm64` name the files of this one.
+collect_ignore += ["platforms"]
 
 _UNIT = Path(__file__).parent / "unit"
 

@@ -96,6 +96,68 @@ jobs:
       - run: apt-get update && apt-get install --yes debootstrap systemd-container buildah iproute2
       - run: make hosts
 
+  emulated:
+    if: *nightly
+    runs-on: ubuntu-24.04
+    timeout-minutes: 150
+    container: *debian
+    strategy:
+      fail-fast: false
+      matrix:
+        include:
+          - target: windows
+            packages: wine wine64
+          - target: arm64
+            packages: qemu-user-static libc6-arm64-cross libstdc++6-arm64-cross
+    steps:
+      - *checkout
+      - *trust
+      - *micromamba
+      - run: .ci/programs
+      - run: apt-get update && apt-get install --yes --no-install-recommends ${{ matrix.packages }}
+      - run: make ${{ matrix.target }}
+
+  # The tests of `make windows` on Windows itself, with the servers in WSL.
+  windows:
+    if: *nightly
+    runs-on: windows-2025
+    timeout-minutes: 60
+    steps:
+      - *checkout
+      - &python
+        uses: actions/setup-python@v5
+        with:
+          python-version: "3.12"
+      - uses: Vampire/setup-wsl@v6
+        with:
+          distribution: Ubuntu-24.04
+          additional-packages: python3-venv
+      - name: Install the server in WSL
+        shell: wsl-bash {0}
+        run: python3 -m venv /opt/pykvd && /opt/pykvd/bin/pip install --constraint constraints.txt .
+      - name: Install both distributions
+        shell: bash
+        run: |
+          export PIP_CONSTRAINT=constraints.txt
+          for each in whole client; do python -m venv ".platforms/windows/$each"; done
+          .platforms/windows/whole/Scripts/pip install . psutil pytest pytest-asyncio pytest-timeout pytest-xdist
+          .platforms/windows/client/Scripts/pip install './packaging/client[pykvctl]'
+      - name: Test
+        run: |
+          Start-Process wsl '--exec /opt/pykvd/bin/python -m tests.platforms.launcher'
+          .platforms/windows/whole/Scripts/python -m pytest '@tests/platforms/windows/arguments'
+
+  # The harness of the other tests needs Linux.
+  macos:
+    if: *nightly
+    runs-on: macos-15
+    timeout-minutes: 60
+    steps:
+      - *checkout
+      - *python
+      - run: pip install --constraint constraints.txt '.[test]'
+      - run: python -m pytest --confcutdir tests/platforms tests/platforms/test_macos.py
+
   wheels:
     if: github.ref_type == 'tag'
     needs: check

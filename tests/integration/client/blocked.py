@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import inspect
+import sys
 import threading
 from typing import TYPE_CHECKING, Any
 
@@ -22,7 +23,7 @@ class Loop:
 
     def __init__(self) -> None:
         self._loop = asyncio.new_event_loop()
-        self._loop.set_debug(True)
+        self._loop.set_debug(sys.platform != "win32")  # too slow under Wine
         self._thread = threading.Thread(target=self._loop.run_forever, name="loop")
         self._thread.start()
 

@@ -131,5 +131,5 @@ def test_files_that_are_not_there(tmp_path: Path, make: Making) -> None:
     with pytest.raises(ValueError, match="cert and key"):
         TLS(cert="cert.pem")
     for tls in (TLS(ca=tmp_path / "none.pem"), TLS(cert=tmp_path / "none.pem", key="none.pem")):
-        with pytest.raises(ValueError, match=r"^tls: .*none.pem: .*No such file"):
+        with pytest.raises(ValueError, match=r"^tls: .*none.pem: .*(No such file|not found)"):
             make("https://127.0.0.1:1", tls=tls)

@@ -2,7 +2,6 @@
 
 import contextlib
 import os
-import pty
 import shlex
 import shutil
 import subprocess
@@ -229,7 +228,7 @@ def test_commands_work(process, tmp_path):
 
 @pytest.mark.parametrize(("line", "expected"), ON_A_TERMINAL.items())
 def test_commands_work_on_a_terminal(process, line, expected):
-    ours, theirs = pty.openpty()
+    ours, theirs = os.openpty()
     shown = b""
     with subprocess.Popen(**process(line), stdin=theirs, stdout=theirs, stderr=theirs) as started:
         os.close(theirs)

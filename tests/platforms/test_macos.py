@@ -1,0 +1,51 @@
+"""The usual ways to run pykvd, without the harness, which needs Linux. They pass on Linux too."""
+
+import subprocess
+import sys
+
+import pykvd
+from pykvd.client import AsyncClient, Client
+
+
+def pykvctl(*words, cwd=None):
+    return subprocess.check_output([sys.executable, "-m", "pykvctl", *words], cwd=cwd)
+
+
+def test_the_command_keeps_its_data_through_a_kill(tmp_path):
+    def start():
+        return subprocess.Popen([sys.executable, "-m", "pykvd"], cwd=tmp_path)
+
+    for words, expected in ((("put", "k", "v"), b"OK\n"), (("get", "k"), b"k\nv\n")):
+        with start() as server:
+            try:
+                assert pykvctl(*words, "--dial-timeout=60s", "--command-timeout=60s") == expected
+            finally:
+                server.kill()
+
+
+async def test_both_clients(pykvd_server):
+    with Client(pykvd_server.endpoint) as client, client.watch("k") as watch:
+        async with AsyncClient(pykvd_server.endpoint) as other, other.lock("lock"):
+            await other.put("k", "v")
+        assert watch.get(timeout=60).value == b"v"
+
+
+def test_a_cluster_outlives_its_leader(pykvd_cluster):
+    with pykvd_cluster.client() as client:
+        client.put("k", "v")
+        pykvd_cluster.leader().kill()
+        assert client.get_text("k", timeout=60) == "v"
+
+
+def test_a_snapshot_is_restored(pykvd_server, etcd_client, tmp_path):
+    etcd_client.put("k", "v")
+    pykvctl("snapshot", "save", "s.db", "--endpoints", pykvd_server.endpoint, cwd=tmp_path)
+    pykvctl("snapshot", "restore", "s.db", "--data-dir", "new", cwd=tmp_path)
+    with pykvd.serve(data_dir=tmp_path / "new") as server, server.client() as client:
+        assert client.get_text("k") == "v"
+
+
+def test_a_directory_is_shared(tmp_path):
+    with pykvd.open(tmp_path / "db") as one, pykvd.open(tmp_path / "db") as other:
+        one.put("k", "v")
+        assert other.get_text("k") == "v"
