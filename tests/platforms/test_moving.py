@@ -18,6 +18,11 @@ BOTH_WAYS = pytest.mark.parametrize(
 )
 
 
+@pytest.fixture(autouse=True)
+def patience(monkeypatch):
+    monkeypatch.setattr("tests.harness.server.START_TIMEOUT", 180.0)  # qemu on a busy machine
+
+
 @contextmanager
 def serving(python, home):
     home.mkdir(exist_ok=True)

@@ -141,4 +141,5 @@ def test_ctrl_c_completes_a_migration(server, client):
     with running(PYKVD) as new, console(new, f"migrate-from {server.url}") as user:
         user.expect("level")
         user.type(CTRL_C)
-        assert user.status() == 0
+        assert user.status() == 130
+    assert b"are identical" in user.shown
