@@ -21,8 +21,8 @@ if TYPE_CHECKING:
 class Loop:
     """An event loop in a thread."""
 
-    def __init__(self) -> None:
-        self._loop = asyncio.new_event_loop()
+    def __init__(self, new_loop=asyncio.new_event_loop) -> None:
+        self._loop = new_loop()
         self._loop.set_debug(sys.platform != "win32")  # too slow under Wine
         self._thread = threading.Thread(target=self._loop.run_forever, name="loop")
         self._thread.start()

@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 
 @pytest.fixture
 def loop() -> Iterator[Loop]:
-    loop = Loop()
+    loop = Loop(asyncio.SelectorEventLoop)
     yield loop
     loop.close()
 
