@@ -12,6 +12,11 @@ from typing import TYPE_CHECKING, Any, NoReturn
 
 import click
 
+from pykvd.common.platforms import NEEDS_UNIX, WINDOWS
+
+if WINDOWS:  # before the imports that fail there
+    sys.exit(f"pykvd's server {NEEDS_UNIX}")
+
 from pykvd.common.flags.commands import HELP, Group, Line
 from pykvd.common.held import Holder
 from pykvd.common.hints import hint_field, hint_for
@@ -19,7 +24,6 @@ from pykvd.common.interpreter import GC_THRESHOLDS
 from pykvd.common.logs import STREAMS, get_logger, open_log
 from pykvd.common.optional import remedy
 from pykvd.common.oserrors import opening, reason
-from pykvd.common.platforms import require_unix
 from pykvd.common.version import API_VERSION, VERSION, build
 from pykvd.config import (
     Config,
@@ -107,7 +111,6 @@ def run(arguments: Sequence[str]) -> int:
 def _start(given: dict[str, object], **fixed: Any) -> int:
     if given.get("version"):
         return _print(version_text())
-    require_unix("pykvd's server")
     with open_log(background=True):
         source = click.get_current_context().get_parameter_source("config")
         if source is click.ParameterSource.COMMANDLINE:

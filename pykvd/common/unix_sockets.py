@@ -4,6 +4,7 @@ import os
 import socket
 from collections.abc import Iterator
 from contextlib import contextmanager
+from errno import ENOENT
 
 from pykvd.common.platforms import WINDOWS
 
@@ -15,7 +16,7 @@ MAX_ADDRESS_BYTES = 103
 def short_path(path: str) -> Iterator[str]:
     """Another name of `path` to bind or connect to within the block. Raises OSError."""
     if WINDOWS:
-        raise OSError("Python has no unix sockets on Windows: give a host and a port")
+        raise OSError(ENOENT, "Python has no unix sockets on Windows: give a host and a port")
     directory, name = os.path.split(path)
     if len(os.fsencode(path)) <= MAX_ADDRESS_BYTES or not os.path.isdir(directory):
         yield path

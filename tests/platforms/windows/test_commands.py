@@ -214,7 +214,8 @@ def test_modules_say_what_they_need(module):
 @pytest.mark.parametrize("fixture", ["tmp_path", "pykvd_server", "pykvd_cluster", "etcd_client"])
 def test_the_plugin_refuses_only_its_fixtures(fixture, tmp_path):
     (tmp_path / "test_it.py").write_text(f"def test_a(): pass\ndef test_b({fixture}): pass\n")
-    shown = run({"args": [WHOLE / "pytest.exe", "-Werror"], "cwd": tmp_path}).stdout.decode()
+    done = run({"args": [sys.executable, "-m", "pytest"], "cwd": tmp_path})
+    shown = (done.stdout + done.stderr).decode()
     assert "pykvd-" in shown  # among the plugins
     if fixture == "tmp_path":
         assert "2 passed" in shown
