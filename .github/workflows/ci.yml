@@ -145,7 +145,7 @@ jobs:
       - name: Test
         run: |
           Start-Process wsl '--exec /opt/pykvd/bin/python -m tests.platforms.launcher'
-          .platforms/windows/whole/Scripts/python -m pytest '@tests/platforms/windows/arguments'
+          .platforms/windows/whole/Scripts/python -m pytest -p tests.platforms.windows.plugin '@tests/platforms/windows/arguments'
 
   # The harness of the other tests needs Linux.
   macos:

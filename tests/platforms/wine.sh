@@ -32,8 +32,8 @@ git ls-files -z --cached --others --exclude-standard -- . ':!tests' ':!docs' |
 ) </dev/null 2>&1 | cat
 
 status=0
-wine "$home/whole/Scripts/python.exe" -m pytest @tests/platforms/windows/arguments \
-  -n auto --dist loadfile "$@" </dev/null 2>&1 | cat || status=1
+wine "$home/whole/Scripts/python.exe" -m pytest -p tests.platforms.windows.plugin \
+  @tests/platforms/windows/arguments -n auto --dist loadfile "$@" </dev/null 2>&1 | cat || status=1
 PYKVD_WINEPREFIX=$WINEPREFIX PYKVD_WINEPATH=$WINEPATH PYKVD_WINEDEBUG=$WINEDEBUG \
   python -m pytest tests/platforms/test_wine_console.py "$@" || status=1
 exit $status
