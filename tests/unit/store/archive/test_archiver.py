@@ -293,6 +293,8 @@ async def test_an_outage_does_not_fill_the_quota(tmp_path, monkeypatch):
         await eventually(lambda: not member.node.sweeper.sweeping)
         await member.node.committer.flush()
         assert member.node.store.backend.size_in_use < quota / 2
+        # An older state whose upload outlasts the outage would split the gap in two.
+        await eventually(lambda: archiver.Job.SNAPSHOT not in member.archiver._tasks)
         store.failure = None
         await member.archived()
     assert [each.gap for each in member.archive.catalog().stretches()] == [False, True, False]
