@@ -34,13 +34,13 @@ class Claiming(Queueing):
     def _make(self, actor, timeout):
         options = {"ttl": self.ttl, "attempts": self._attempts, "retry_delay": self._delay}
         blocking = self.waits() or self.plan.shared
-        return self.queue(actor).claim(
-            timeout=timeout, blocking=blocking, on_lost="raise", **options
-        )
+        queue = self.queue(actor)
+        return queue.claim(timeout=timeout, blocking=blocking, on_lost="raise", **options), timeout
 
     async def take(self, actor, timeout):  # noqa: ASYNC109
         make = partial(self._make, actor, timeout)
-        claim = self.kept(actor, make, self.run.is_stormy) if self.plan.shared else make()
+        # A shared claim has the timeout of the call that made it.
+        claim, timeout = self.kept(actor, make, self.run.is_stormy) if self.plan.shared else make()
         job = _Job(self, actor, claim)
         try:
             await actor.within(claim, job.work, limit=10 if self.run.is_stormy else None)
