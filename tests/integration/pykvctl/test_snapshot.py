@@ -113,7 +113,10 @@ def test_transcript(
     for step in replayed:
         words = step.command.rpartition("etcdctl ")[2].split()
         with subtests.test(msg=step.command, number=step.number):
-            assert comparable(outcome_of(*run_cli(words, {}))) == comparable(step.outcome)
+            ours = comparable(outcome_of(*run_cli(words, {})))
+            if "restore" in words and "--initial-cluster" not in words and not ours.status:
+                assert ours.stderr.pop().startswith("without --initial-cluster this is a cluster")
+            assert ours == comparable(step.outcome)
     made = sorted(path.name for path in folder.iterdir() if ".etcd" in path.name)
     assert made == ["default.etcd", "r10.etcd", "r7.etcd", "r9.etcd", "restored.etcd"]
 
