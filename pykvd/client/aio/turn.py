@@ -4,18 +4,20 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import inspect
+import sys
 import threading
 from functools import update_wrapper
 from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 from pykvd.client.errors import EtcdError
 from pykvd.client.recipes.turns import BaseTurn, R
-from pykvd.client.runtime.statements import F, Method
 
 if TYPE_CHECKING:
     from pykvd.client.aio.runner import Runner
     from pykvd.client.core.steps import Plan
     from pykvd.client.recipes.holding import Hold
+    from pykvd.client.runtime.statements import F
 
 T = TypeVar("T")
 
@@ -31,26 +33,30 @@ def _running() -> object:
     return threading.current_thread()
 
 
-class _ByCaller(Method):
-    def __call__(self, /, *args: Any, **kwargs: Any) -> Any:
-        call: Any = self._run(Turn.caller(), args, kwargs)
-        call.__qualname__ = self.func.__qualname__  # for "was never awaited"
-        return call
+def by_caller(method: F) -> F:
+    """Notes who makes the call, since `wait_for` and `gather` may run it in another task."""
 
-    async def _run(self, caller: object, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
+    async def run(caller: object, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
         task = _running()
         if Turn.caller() is caller:
-            return await self.func(*args, **kwargs)
+            return await method(*args, **kwargs)
         _callers[task] = caller
         try:
-            return await self.func(*args, **kwargs)
+            return await method(*args, **kwargs)
         finally:
             _callers.pop(task, None)
 
+    def call(*args: Any, **kwargs: Any) -> Any:
+        return run(Turn.caller(), args, kwargs)
 
-def by_caller(method: F) -> F:
-    """Notes who makes the call, since `wait_for` and `gather` may run it in another task."""
-    return cast(F, update_wrapper(_ByCaller(method), method))
+    run.__qualname__ = method.__qualname__  # for "was never awaited"
+    # An `async def` would not run at the call, but mocks and decorators must take this for one.
+    if sys.version_info >= (3, 12):
+        inspect.markcoroutinefunction(call)
+    else:
+        flags = call.__code__.co_flags | inspect.CO_COROUTINE
+        call.__code__ = call.__code__.replace(co_flags=flags)
+    return cast("F", update_wrapper(call, method))
 
 
 class Turn(BaseTurn[R]):

@@ -10,7 +10,7 @@ from __future__ import annotations
 import threading
 import weakref
 from functools import partial, update_wrapper
-from types import MethodType
+from types import FunctionType
 from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 if TYPE_CHECKING:
@@ -34,11 +34,14 @@ class Statement:
         """The statement that is calling `__enter__`; for a call by hand, one that no exit gets."""
         reference = vars(_looked_up).pop("exit", None)
         found = reference and reference()
-        if not found or (found.args and found.args[0] is not manager):
-            return cls()
-        statement: Statement = found.keywords["_statement"]
-        if found.args:  # the class's attribute may be dropped at any time
+        statement: Statement
+        if isinstance(found, FunctionType):  # the class's attribute may be dropped at any time
+            statement = (found.__kwdefaults__ or {})["_statement"]
+        elif found and found.args[0] is manager:
+            statement = found.keywords["_statement"]
             statement._exit = reference
+        else:
+            statement = cls()
         return statement
 
     def at_end(self, then: Callable[[], None]) -> object:
@@ -47,21 +50,18 @@ class Statement:
         return found and weakref.ref(found, lambda _: then())
 
 
-class Method(partial[Any]):
-    """A `partial` that binds as a function does; `inspect` sees a coroutine function through it."""
+class _Exit(partial[Any]):
+    """A `partial`, so that `inspect` sees a coroutine function through it."""
 
-    def __get__(self, instance: object, _: object = None) -> Callable[..., Any]:
-        return self if instance is None else MethodType(self, instance)
-
-
-class _Exit(Method):
     def __get__(self, manager: object, _: object = None) -> Callable[..., Any]:
-        # No frame, and so no traceback, refers to a `partial`.
+        statement, method = Statement(), self.func
         found: Callable[..., Any]
-        if manager is None:
-            found = update_wrapper(Method(self.func, _statement=Statement()), self.func)
-        else:
-            found = partial(self.func, manager, _statement=Statement())
+        if manager is None:  # a copy of the function, as ExitStack and mocks expect one
+            found = FunctionType(method.__code__, method.__globals__, closure=method.__closure__)
+            found.__kwdefaults__ = {"_statement": statement}
+            update_wrapper(found, method)
+        else:  # no frame, and so no traceback, refers to a `partial`
+            found = partial(method, manager, _statement=statement)
         _looked_up.exit = weakref.ref(found)
         return found
 

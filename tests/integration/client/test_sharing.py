@@ -5,6 +5,7 @@ import inspect
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, suppress
 from contextvars import ContextVar
+from unittest import mock
 
 import pytest
 
@@ -321,6 +322,19 @@ def test_a_block_calls_an_overridden_method(client, name, method, fails):
         assert client.count(name, prefix=True)
     assert len(seen) == 1
     wait_until(lambda: not client.count(name, prefix=True), "the release")
+
+
+@pytest.mark.parametrize("method", BLOCKS)
+async def test_an_async_method_can_be_mocked_with_its_signature(server, name, method):
+    async with AsyncClient(server.endpoint) as client:
+        manager = BLOCKS[method](client, name)
+        kind = type(manager)
+        for each in (getattr(kind, method), getattr(manager, method), kind.__aexit__):
+            assert inspect.iscoroutinefunction(each)
+        assert await getattr(mock.create_autospec(kind, instance=True), method)(timeout=1)
+        with mock.patch.object(kind, method, autospec=True) as double:
+            await getattr(manager, method)(timeout=1)
+        double.assert_awaited_once_with(manager, timeout=1)
 
 
 def test_a_transport_sees_the_context_of_the_caller(server, name):
