@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import contextlib
 import warnings
+from abc import abstractmethod
 from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar
 
 from pykvd.client import errors
@@ -63,14 +64,14 @@ class _Contest(Generic[C]):
     _turns: Turns[Turn[C]]
     _block: Block
 
-    async def _win_for_block(self) -> bool:
-        raise NotImplementedError
+    @abstractmethod
+    async def _win_for_block(self) -> bool: ...
 
-    def _is_kept(self, recipe: C) -> bool:
-        raise NotImplementedError
+    @abstractmethod
+    def _is_kept(self, recipe: C) -> bool: ...
 
-    async def _end(self, turn: Turn[C], *, check: bool = False) -> bool:
-        raise NotImplementedError
+    @abstractmethod
+    async def _end(self, turn: Turn[C], *, check: bool = False) -> bool: ...
 
     def _winning(self, turn: Turn[C], plan: Plan[bool]) -> Plan[bool]:
         """Once the plan has won, watch the contender's key."""

@@ -13,6 +13,7 @@ from __future__ import annotations
 import contextlib
 import itertools
 import weakref
+from abc import abstractmethod
 from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any, Final, Generic, Protocol, TypeVar
 
@@ -58,9 +59,9 @@ class BaseTurn(Owner, Generic[R]):
         """Counts the calls that wanted to end it; `next` is atomic."""
 
     @staticmethod
+    @abstractmethod
     def caller() -> object:
         """The thread or task that made the present call."""
-        raise NotImplementedError
 
     @staticmethod
     def is_delegated() -> bool:
@@ -68,9 +69,9 @@ class BaseTurn(Owner, Generic[R]):
         return False
 
     @property
+    @abstractmethod
     def orphaned(self) -> bool:
         """Whether its owner has ended."""
-        raise NotImplementedError
 
     @property
     def active(self) -> bool:

@@ -84,17 +84,17 @@ def finished(
     and the write may continue until its own timeout, so that its outcome becomes known and can be
     undone even if servers are slow. Without one the caller waits for the write.
     """
-    job = _Job(engine, write, attempt)
+    pending = _PendingWrite(engine, write, attempt)
     try:
         until = None if deadline is None else deadline + GRACE
-        result: T = yield Finish(job.run(), until)  # None only if the job was abandoned
+        result: T = yield Finish(pending.run(), until)  # None only if it was abandoned
     except GeneratorExit:
         raise
     except BaseException as failure:
-        if job.abandon():
+        if pending.abandon():
             if type(failure) is not TimeoutError:
                 with contextlib.suppress(TimeoutError):
-                    yield Await(job.over, engine.clock() + GRACE)
+                    yield Await(pending.over, engine.clock() + GRACE)
         elif not _refused(failure):
             yield from undo(engine, attempt, failure, deadline)
         raise
@@ -106,7 +106,7 @@ def _refused(failure: BaseException) -> bool:
     return isinstance(failure, errors.EtcdError) and not (failure.maybe_applied or failure.repeated)
 
 
-class _Job(Generic[T]):
+class _PendingWrite(Generic[T]):
     """A write that outlives its caller."""
 
     def __init__(

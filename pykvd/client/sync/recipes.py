@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import contextlib
 import warnings
+from abc import abstractmethod
 from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar
 
 from pykvd.client import errors
@@ -65,14 +66,14 @@ class _Contest(Generic[C]):
     _turns: Turns[Turn[C]]
     _block: Block
 
-    def _win_for_block(self) -> bool:
-        raise NotImplementedError
+    @abstractmethod
+    def _win_for_block(self) -> bool: ...
 
-    def _is_kept(self, recipe: C) -> bool:
-        raise NotImplementedError
+    @abstractmethod
+    def _is_kept(self, recipe: C) -> bool: ...
 
-    def _end(self, turn: Turn[C], *, check: bool = False) -> bool:
-        raise NotImplementedError
+    @abstractmethod
+    def _end(self, turn: Turn[C], *, check: bool = False) -> bool: ...
 
     def _winning(self, turn: Turn[C], plan: Plan[bool]) -> Plan[bool]:
         """Once the plan has won, watch the contender's key."""
