@@ -109,12 +109,9 @@ class QuotaCheck:
         else:
             spare_bytes = quota.headroom if keys <= 0 and self._quotas.has_headroom else 0
             spare_keys = 0
-        if quota.max_keys and min(keys, quota.used_keys + keys - quota.max_keys) > max(
-            0, spare_keys
-        ):
-            return True
-        excess = min(size, quota.used_bytes + size - quota.max_bytes) if quota.max_bytes else 0
-        return excess > max(0, spare_bytes)
+        more_keys = min(keys, quota.used_keys + keys - quota.max_keys) if quota.max_keys else 0
+        more_bytes = min(size, quota.used_bytes + size - quota.max_bytes) if quota.max_bytes else 0
+        return more_keys > max(0, spare_keys) or more_bytes > max(0, spare_bytes)
 
     def _keys_in(self, ranges: list[_Range], prefix: bytes) -> Iterator[bytes]:
         """The live keys with a prefix in sorted ranges, which may overlap; each key once."""

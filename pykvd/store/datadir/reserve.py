@@ -51,9 +51,8 @@ class Reserve:
             if size and not spare and free_bytes(store) < 2 * SPARE_BYTES:
                 return False
             kept = SPARE_BYTES // 2 if spare else SPARE_BYTES
-            return _allocate(self._wal.last_segment, coming + kept) and _allocate(
-                store, pages + kept
-            )
+            log = self._wal.last_segment
+            return _allocate(log, coming + kept) and _allocate(store, pages + kept)
 
         if not await asyncio.wrap_future(self._thread.submit(allocate)):
             return False
