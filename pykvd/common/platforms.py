@@ -19,6 +19,8 @@ POLLIN: Final = 1
 POLLOUT: Final = 4
 #: On Windows Ctrl-C does not wake a thread that waits for a lock, so it must wake by itself.
 LONGEST_WAIT_S: Final = 0.5 if WINDOWS else 86400.0
+#: How early a timer may ring: by two ticks of Windows' clock, or of uvloop's.
+TIMER_SLACK_S: Final = 0.032 if WINDOWS else 0.002
 NEEDS_UNIX: Final = "needs Linux or macOS: on Windows, run it in WSL or in pykvd's container image"
 
 #: The words of Linux, which hints and scripts know; `strerror` has none for Windows' sockets.

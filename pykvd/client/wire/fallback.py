@@ -10,6 +10,7 @@ from pykvd.client.transport import CallError, Metadata, Stream, Transport
 from pykvd.client.wire.limits import CLOSED, DEADLINE
 from pykvd.common import clocks
 from pykvd.common.methods import HEALTH_CHECK
+from pykvd.common.platforms import TIMER_SLACK_S
 from pykvd.common.status import Code
 
 _NO_ANSWER = (Code.UNAVAILABLE, Code.DEADLINE_EXCEEDED, Code.CANCELLED)
@@ -105,7 +106,8 @@ class FallbackTransport:
                     self._objection = failures["proxy"].message
                 return route
         direct, proxy = failures["direct"], failures["proxy"]
-        code = Code.UNAVAILABLE if clocks.monotonic() < deadline else Code.DEADLINE_EXCEEDED
+        late = clocks.monotonic() >= deadline - TIMER_SLACK_S
+        code = Code.DEADLINE_EXCEEDED if late else Code.UNAVAILABLE
         text = f"{direct.message}; through HTTPS_PROXY: {proxy.message}"
         raise CallError(code, text, sent=False, absent=direct.absent and proxy.absent)
 

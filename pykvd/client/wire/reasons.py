@@ -9,6 +9,7 @@ from pykvd.client.transport import CallError
 from pykvd.client.wire.limits import GONE
 from pykvd.common import clocks
 from pykvd.common.hints import AFTER_HANDSHAKE, USE_OPEN, with_hint
+from pykvd.common.platforms import TIMER_SLACK_S
 from pykvd.common.racing import PartlyRefusedError
 from pykvd.common.status import Code
 
@@ -66,7 +67,7 @@ def dial_failure(error: OSError, endpoint: Endpoint, deadline: float, *, secure:
     if endpoint.text.endswith(".pykvd") or os.path.isdir(endpoint.text):
         text = with_hint(text, USE_OPEN)
     # A timeout at the caller's deadline is less informative than an earlier failure.
-    late = isinstance(error, TimeoutError) and clocks.monotonic() >= deadline
+    late = isinstance(error, TimeoutError) and clocks.monotonic() >= deadline - TIMER_SLACK_S
     code = Code.DEADLINE_EXCEEDED if late else Code.UNAVAILABLE
     return CallError(code, text, sent=False, absent=_nothing_listens(error))
 

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import gc
+import importlib
 import socket
+import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
 from typing import TYPE_CHECKING, Any
@@ -219,6 +221,20 @@ def test_a_connection_that_fails_says_why(make: Making) -> None:
         client = make(f"127.0.0.1:{silent.getsockname()[1]}", times=Times(dial=0.1))
         with pytest.raises(Unavailable, match=r"^cannot connect to .*: .+"):
             client.get("k", timeout=0.5)
+
+
+def test_a_timer_that_rings_early_is_still_the_deadline() -> None:
+    """The timers of uvloop do, and those of Windows' loop."""
+    library = importlib.import_module("asyncio" if sys.platform == "win32" else "uvloop")
+
+    async def call(port: int) -> None:
+        for step in range(20):
+            async with AsyncClient(f"127.0.0.1:{port}") as client:
+                with pytest.raises(DeadlineExceeded):
+                    await client.get("k", timeout=0.0104 + step * 0.0007)
+
+    with socket.create_server(("127.0.0.1", 0)) as silent:
+        library.run(call(silent.getsockname()[1]))
 
 
 def test_names_that_do_not_exist(make: Making) -> None:
