@@ -7,6 +7,7 @@ import asyncio
 import socket
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import asynccontextmanager, contextmanager, suppress
+from selectors import EVENT_READ, DefaultSelector
 from threading import Thread
 
 #: Gets the bytes of one read and returns those to pass on. It may block, or cut with an OSError.
@@ -23,18 +24,23 @@ def listening(handle: Callable[[socket.socket], object]) -> Iterator[int]:
             handle(connection)
 
     def accept() -> None:
-        with suppress(OSError):
-            while True:
+        with suppress(OSError), DefaultSelector() as selector:
+            selector.register(listener, EVENT_READ)
+            selector.register(ended, EVENT_READ)
+            while all(key.fileobj is listener for key, _ in selector.select()):
                 connection, _ = listener.accept()
                 accepted[connection] = _start(serve, connection)
 
-    with socket.create_server(("127.0.0.1", 0)) as listener:
+    # Only on Linux would a shutdown of the listener wake a thread in `accept`.
+    end, ended = socket.socketpair()
+    with end, ended, socket.create_server(("127.0.0.1", 0)) as listener:
         acceptor = _start(accept)
         try:
             yield listener.getsockname()[1]
         finally:
-            shut_down(listener)
+            end.close()
             acceptor.join()
+            listener.close()
             shut_down(*accepted)
             for thread in accepted.values():
                 thread.join()
