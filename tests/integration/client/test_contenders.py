@@ -95,6 +95,5 @@ def test_the_command_passes_data():
     with running(PYKVD) as server, Client(server.endpoint) as client:
         store_data(client, "x")
         command = [sys.executable, "-m", "pykvctl", "--endpoints", server.endpoint]
-        assert (
-            subprocess.check_output([*command, "lock", "x", "echo", "ran"], timeout=30) == b"ran\n"
-        )
+        command += ["lock", "x", "--", sys.executable, "-c", "print('ran')"]
+        assert subprocess.check_output(command, text=True, timeout=30) == "ran\n"

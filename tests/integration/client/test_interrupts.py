@@ -1,8 +1,10 @@
 """A signal's handler raises at every line of the caller's thread: nothing stays held or stuck."""
 
 import asyncio
+import gc
 import itertools
 import linecache
+import os
 import signal
 import sys
 import threading
@@ -34,7 +36,7 @@ def interrupted(work, nth, kind):
     lines, error = itertools.count(), kind()
 
     def trace(frame, event, _):
-        if "/pykvd/" not in frame.f_code.co_filename:
+        if f"{os.sep}pykvd{os.sep}" not in frame.f_code.co_filename:
             return None
         # Tracing can raise between such a block and the release of its lock; a signal cannot.
         is_atomic = "with self._lock:" in linecache.getline(
@@ -46,6 +48,7 @@ def interrupted(work, nth, kind):
         return trace
 
     before = sys.gettrace()
+    gc.disable()  # Python ignores an exception in the finalizer of an earlier test's garbage
     sys.settrace(trace)
     try:
         work()
@@ -53,6 +56,7 @@ def interrupted(work, nth, kind):
         return error
     finally:
         sys.settrace(before)
+        gc.enable()
     assert not error.args, "the interrupt was swallowed"
     return None
 
