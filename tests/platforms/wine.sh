@@ -11,7 +11,8 @@ ip link set lo up
 
 scratch=$(mktemp -d)
 python -m tests.platforms.launcher &
-trap 'kill $!; wineserver --kill; wait; rm -rf "$scratch"' EXIT
+launcher=$!
+trap 'kill $launcher; wineserver --kill; wait; rm -rf "$scratch"' EXIT
 mkdir -p "$WINEPREFIX"
 wineserver --persistent
 wine winecfg -v win10 &>/dev/null
@@ -32,8 +33,11 @@ git ls-files -z --cached --others --exclude-standard -- . ':!tests' ':!docs' |
 ) </dev/null 2>&1 | cat
 
 status=0
-wine "$home/whole/Scripts/python.exe" -m pytest -p tests.platforms.windows.plugin \
-  @tests/platforms/windows/arguments -n auto --dist loadfile "$@" </dev/null 2>&1 | cat || status=1
+# A test's timeout ends its worker here. A new worker would begin with the same test, and a pipeline
+# would wait for the processes that the test has left.
+timeout --foreground 1h wine "$home/whole/Scripts/python.exe" -m pytest \
+  -p tests.platforms.windows.plugin @tests/platforms/windows/arguments \
+  -n auto --dist loadfile --max-worker-restart 0 "$@" </dev/null &> >(cat) || status=1
 PYKVD_WINEPREFIX=$WINEPREFIX PYKVD_WINEPATH=$WINEPATH PYKVD_WINEDEBUG=$WINEDEBUG \
   python -m pytest tests/platforms/test_wine_console.py "$@" || status=1
 exit $status
