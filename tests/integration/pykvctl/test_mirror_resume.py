@@ -151,6 +151,7 @@ def test_nothing_is_copied_again(servers: tuple[Server, Server]) -> None:
         with Mirror(source, words) as mirror:
             write(source, ("k/b", value))
             wait_for_pair(destination, "k/b", value)
+            wait_until(lambda: BOOKMARK in pairs(destination), "the end of the copy", WAIT_S)
             assert mirror.interrupt().stderr == []
         assert ("k/a" in pairs(destination)) == (value == "1")
         with Client(destination.endpoint) as client:
