@@ -28,4 +28,14 @@ INSERTED: list[tuple[str, str, str]] = [
         'line.replace("etcdutl", "pykvctl") for line in stderr',
         ' if not line.startswith("without --initial-cluster")',
     ),
+    (
+        "tests/integration/pykvctl/test_snapshot.py",
+        'if line and "Deprecated: " not in line',
+        ' and "without --initial-cluster" not in line',
+    ),
+    (  # a failed block is counted in a private key also without `attempts`, for `claim.attempt`
+        "tests/integration/client/test_queues.py",
+        'view.count("q/", prefix=True) == view.count("__claims/", prefix=True)',
+        " - 1",
+    ),
 ]
