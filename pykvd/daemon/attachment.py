@@ -26,6 +26,7 @@ from pykvd.daemon.changes import in_cluster
 from pykvd.daemon.holdings import Holdings
 from pykvd.daemon.location import check_owner, directory_named, make_home
 from pykvd.daemon.protocol import (
+    LEGACY_RELEASE,
     LINGER_S,
     Answer,
     Failed,
@@ -217,7 +218,7 @@ class Attachment:
             outcome = self._attempt(hello, deadline)
             if isinstance(outcome, Refused) and clocks.monotonic() < refused_from:
                 outcome = Retry()
-            elif isinstance(outcome, Refused) and not outcome.release:
+            elif isinstance(outcome, Refused) and outcome.release == LEGACY_RELEASE:
                 outcome = self._use_legacy(hello, deadline)
             match outcome:
                 case Ready(has_port):

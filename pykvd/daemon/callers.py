@@ -1,12 +1,27 @@
 """Decides whom a daemon admits, and when it ends or hands over. Pure; times are in seconds."""
 
 from collections.abc import Hashable, Iterable
+from enum import Enum, auto
 from typing import Generic, TypeVar
 
 from pykvd.daemon.changes import differences, is_older, loss, numbers
-from pykvd.daemon.protocol import LINGER_S, Hello, Settings, compatible
+from pykvd.daemon.protocol import LINGER_S, Hello, Refused, Settings, compatible
 
 T = TypeVar("T", bound=Hashable)
+
+
+class Arrival(Enum):
+    """What becomes of a caller that is not refused."""
+
+    ADMITTED = auto()
+    #: It learns of the daemon's end when its connection closes.
+    AWAITS_END = auto()
+    #: It is to launch a successor.
+    RESTARTER = auto()
+    #: It is that successor, and gets the callers.
+    SUCCESSOR = auto()
+    #: It needs a restart, but another restart comes first.
+    ASKS_AGAIN = auto()
 
 
 class Callers(Generic[T]):
@@ -40,41 +55,45 @@ class Callers(Generic[T]):
             for each in admitted
         )
 
-    def adopt(self, caller: T, hello: Hello) -> None:
+    def adopt(self, caller: T, hello: Hello) -> Arrival:
         """Keep a caller, whatever it has asked for."""
         self.hellos[caller] = hello
-        if not (self.ending or hello.role == "observer"):
-            self.admitted.add(caller)
+        if self.ending or hello.role == "observer":
+            return Arrival.AWAITS_END
+        self.admitted.add(caller)
+        return Arrival.ADMITTED
 
-    def arrive(self, caller: T, hello: Hello) -> str:
-        """Keep a caller, make it the restarter or successor, or return why it is refused.
-
-        One that gets none of these has to ask again, because another restart comes first.
-        """
+    def arrive(self, caller: T, hello: Hello) -> Arrival | Refused:
+        """Decide about a new caller."""
         takes_any = hello.step == "return" or (
             hello.role == "tool" and not self._differences(hello)
         )
         if self.ending or hello.role == "observer" or takes_any:
-            self.adopt(caller, hello)
-        elif not self.admitted:
+            return self.adopt(caller, hello)
+        if not self.admitted:
             is_other_code = self.has_lost_code or hello.release != self._release
             self.ending = is_other_code or bool(self._differences(hello))
-            self._admit(caller, hello)
-        elif refusal := self._refusal(hello):
-            return refusal
-        elif hello.step == "take over":
-            self.successor, self.ending = caller, True
-        elif not self._needs_restart(hello):
-            self._admit(caller, hello)
-        elif self.restarter is None and self.proposers is None:
-            self.restarter = caller
-        return ""
+            return self._admit(caller, hello)
+        if reason := self._refusal(hello):
+            return Refused(reason, self._release)
+        return self._arrive_beside_others(caller, hello)
 
-    def _admit(self, caller: T, hello: Hello) -> None:
-        self.adopt(caller, hello)
+    def _arrive_beside_others(self, caller: T, hello: Hello) -> Arrival:
+        if hello.step == "take over":
+            self.successor, self.ending = caller, True
+            return Arrival.SUCCESSOR
+        if not self._needs_restart(hello):
+            return self._admit(caller, hello)
+        if self.restarter is None and self.proposers is None:
+            self.restarter = caller
+            return Arrival.RESTARTER
+        return Arrival.ASKS_AGAIN
+
+    def _admit(self, caller: T, hello: Hello) -> Arrival:
         asks_for_it = (hello.release, hello.settings) == (self._release, self._settings)
         if self.proposers is not None and asks_for_it:
             self.proposers.add(caller)
+        return self.adopt(caller, hello)
 
     def _differences(self, hello: Hello) -> list[str]:
         return [] if hello.settings is None else differences(self._settings, hello.settings)
@@ -85,7 +104,7 @@ class Callers(Generic[T]):
 
     def _needs_restart(self, hello: Hello) -> bool:
         theirs, ours = numbers(hello.release), numbers(self._release)
-        if not hello.step or theirs < ours or self._settings.get("leave_on_stop"):
+        if hello.step == "legacy" or theirs < ours or self._settings.get("leave_on_stop"):
             return False
         return theirs > ours or self.has_lost_code or bool(self._differences(hello))
 
@@ -99,7 +118,7 @@ class Callers(Generic[T]):
             conflict = f"pykvd {self._release}, and this is {hello.release}"
         else:
             return ""
-        if not hello.step:
+        if hello.step == "legacy":
             reason = "this release cannot follow that"
         elif is_behind:
             reason = (lost := loss(wanted, self._settings)) and f"to use it would {lost}"
@@ -108,9 +127,8 @@ class Callers(Generic[T]):
         elif self._settings.get("leave_on_stop"):
             reason = "a restart would leave the cluster (leave_on_stop)"
         else:
-            admitted = [
-                each for each in admitted if not each.step and each.settings not in (None, wanted)
-            ]
+            legacy = (each for each in admitted if each.step == "legacy")
+            admitted = [each for each in legacy if each.settings not in (None, wanted)]
             reason = "pykvd 0.5 would bring its own back" if admitted else ""
         processes = listed(each.process for each in admitted)
         return reason and f"it is in use with {conflict}; {reason}: first close it in {processes}"

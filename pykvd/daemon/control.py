@@ -15,7 +15,7 @@ from pykvd.common import clocks, held
 from pykvd.common.logs import get_logger
 from pykvd.common.version import VERSION
 from pykvd.daemon import handover, legacy
-from pykvd.daemon.callers import Callers
+from pykvd.daemon.callers import Arrival, Callers
 from pykvd.daemon.protocol import (
     Failed,
     Files,
@@ -161,15 +161,19 @@ class Control:
             return  # the cause may be gone: the caller sees this daemon end, and starts another
         callers, hello = self._callers, self._completed(caller, hello)
         callers.has_lost_code = bool(self._code.loss())
-        if reason := callers.arrive(caller, hello):
-            send(caller, Refused(reason, VERSION))
-        elif caller in callers.admitted:
-            send(caller, self._state)
-        elif caller is callers.restarter:
-            _log.info("a caller needs a new server", process=hello.process, release=hello.release)
-            send(caller, Restart(optional=callers.suits(hello)))
-        elif not (caller in callers.hellos or caller is callers.successor):
-            caller.shutdown(socket.SHUT_RDWR)  # it asks again
+        match callers.arrive(caller, hello):
+            case Refused() as refusal:
+                send(caller, refusal)
+            case Arrival.ADMITTED:
+                send(caller, self._state)
+            case Arrival.RESTARTER:
+                who = {"process": hello.process, "release": hello.release}
+                _log.info("a caller needs a new server", **who)
+                send(caller, Restart(optional=callers.suits(hello)))
+            case Arrival.ASKS_AGAIN:
+                caller.shutdown(socket.SHUT_RDWR)
+            case Arrival.SUCCESSOR | Arrival.AWAITS_END:
+                pass  # `_end` hands over, and the exit closes the connections
 
     def _completed(self, caller: socket.socket, hello: Hello) -> Hello:
         origin = hello.directory or self._directory

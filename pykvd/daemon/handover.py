@@ -6,13 +6,12 @@ descriptor comes with one line: an empty object for the first two, then each cal
 
 from __future__ import annotations
 
-import json
 import os
 import socket
 from contextlib import suppress
 from typing import TYPE_CHECKING, NamedTuple
 
-from pykvd.daemon.protocol import Hello, OpenError, Refused, parse_answer, send
+from pykvd.daemon.protocol import Hello, OpenError, Refused, encode, parse_answer, send
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -37,11 +36,11 @@ class Seat(NamedTuple):
 
 def give(successor: socket.socket, seat: Seat) -> None:
     """Send the seat. If the successor has died, the callers start a daemon after this one."""
-    callers = {each.fileno(): hello._asdict() for each, hello in seat.callers.items()}
+    lines = dict.fromkeys((seat.lock, seat.listener.fileno()), b"{}\n")
+    lines |= {each.fileno(): encode(hello) for each, hello in seat.callers.items()}
     with suppress(OSError):
         successor.settimeout(SEND_TIMEOUT_S)
-        for descriptor, message in {seat.lock: {}, seat.listener.fileno(): {}, **callers}.items():
-            line = json.dumps(message).encode() + b"\n"
+        for descriptor, line in lines.items():
             successor.sendall(line[socket.send_fds(successor, [line], [descriptor]) :])
 
 

@@ -1,7 +1,8 @@
 """The daemon's files, and the messages on its control socket: one JSON object a line.
 
 A caller sends one `Hello`, gets `Answer`s, and keeps the connection open while it uses the server.
-All releases must understand each other's messages; unknown keys are ignored.
+All releases must understand each other's messages; unknown keys are ignored. Those of 0.5 lack
+some keys, which only this module knows.
 """
 
 from __future__ import annotations
@@ -19,6 +20,8 @@ Settings: TypeAlias = dict[str, Any]
 
 #: Seconds that a daemon stays after its last caller, so that a reload finds it running.
 LINGER_S = 3.0
+#: The release in a refusal that names none. Its daemon cannot hand over to a successor.
+LEGACY_RELEASE = "0.5"
 
 
 class OpenError(OSError):
@@ -51,8 +54,9 @@ class Hello(NamedTuple):
     role: Literal["application", "tool", "observer"]
     release: str
     settings: Settings | None = None
-    step: Literal["", "open", "return", "take over"] = ""
-    """Only `open` may restart the server, whose successor says `take over`. Empty from 0.5."""
+    step: Literal["open", "return", "take over", "legacy"] = "open"
+    """Only `open` may restart the server, whose successor says `take over`. A caller says `return`
+    after a lost connection. `legacy` is a caller of 0.5, which cannot follow a restart."""
     process: str = ""
     """The caller, for people."""
     directory: str = ""
@@ -64,7 +68,8 @@ class Hello(NamedTuple):
         match message := json.loads(line):
             case {"role": role, "release": str(release), "settings": dict() | None as settings}:
                 process, directory = (str(message.get(key, "")) for key in ("process", "directory"))
-                return cls(role, release, settings, message.get("step", ""), process, directory)
+                step = message.get("step") or "legacy"
+                return cls(role, release, settings, step, process, directory)
         raise ValueError("malformed hello")
 
 
@@ -94,7 +99,7 @@ class Restart(NamedTuple):
 
 
 class Refused(NamedTuple):
-    """Other callers prevent a restart. `release` is the daemon's; empty from 0.5."""
+    """Other callers prevent a restart. `release` is the daemon's."""
 
     reason: str
     release: str
@@ -114,7 +119,7 @@ def encode(message: Hello | Answer) -> bytes:
     fields: dict[str, object]
     match message:
         case Hello():
-            fields = message._asdict()
+            fields = message._asdict() | ({"step": ""} if message.step == "legacy" else {})
         case Launched(pid):
             fields = {"launched": pid}
         case Waiting(reason):
@@ -141,7 +146,7 @@ def parse_answer(line: bytes) -> Answer | None:
         case {"failed": reason}:
             answer = Failed(reason)
         case {"refused": reason}:
-            answer = Refused(reason, fields.get("release", ""))
+            answer = Refused(reason, fields.get("release", LEGACY_RELEASE))
         case {"launched": pid}:
             answer = Launched(pid)
         case {"waiting": reason}:

@@ -1,13 +1,15 @@
 """Whom a daemon admits, and when it ends."""
 
+import json
+
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
 from pykvd import Config
-from pykvd.daemon.callers import Callers
+from pykvd.daemon.callers import Arrival, Callers
 from pykvd.daemon.changes import CLUSTER, PROTECTIONS
-from pykvd.daemon.protocol import LINGER_S, Hello
+from pykvd.daemon.protocol import LEGACY_RELEASE, LINGER_S, Hello, Refused, encode, parse_answer
 from tests.harness.models import model_settings
 
 SETTINGS = {"discovery_password": "secret"}
@@ -16,7 +18,7 @@ HELLOS = st.builds(
     st.sampled_from(["application", "tool", "observer"]),
     st.sampled_from(["1.2.0", "1.2.1", "1.3.0"]),
     st.sampled_from([None, SETTINGS, {}, {"discovery_password": "other secret"}]),
-    step=st.just(""),  # callers that cannot restart it
+    step=st.just("legacy"),  # callers that cannot restart it
     process=st.just(""),
 )
 
@@ -33,7 +35,8 @@ def test_it_serves_all_that_fit_and_ends_only_without_callers(steps):
         elif isinstance(step, int):
             callers.leave(present.pop(step % len(present)) if present else -1, now)
         else:
-            refusal = callers.arrive(caller, step)
+            outcome = callers.arrive(caller, step)
+            refusal = outcome.reason if isinstance(outcome, Refused) else ""
             release = step.release if step.role == "application" else "1.2.0"
             fits = step.settings in (None, SETTINGS) and release != "1.3.0"
             assert bool(refusal) == (bool(present) and not fits and step.role != "observer")
@@ -44,6 +47,8 @@ def test_it_serves_all_that_fit_and_ends_only_without_callers(steps):
                 present.append(caller)
             elif not present:
                 ending = True
+            if not refusal:
+                assert outcome is (Arrival.ADMITTED if caller in present else Arrival.AWAITS_END)
         callers.tick(now)
         used = now if present else used
         ending |= not present and (awaited or now - used >= LINGER_S)
@@ -63,8 +68,8 @@ TLS = {"listen_client_urls": ["https://a:1"]}
         ({"join": ["a"]}, "1.2.0", {"join": ["a", "b"]}, "open", "restarts"),
         ({}, "1.3.0", {"a": 1}, "return", "uses"),
         ({}, "1.1.0", {"a": 1}, "open", "uses"),
-        ({}, "0.5.0", {}, "", "uses"),
-        ({}, "0.5.0", {"a": 1}, "", "cannot follow that: first close it in process 1"),
+        ({}, "0.5.0", {}, "legacy", "uses"),
+        ({}, "0.5.0", {"a": 1}, "legacy", "cannot follow that: first close it in process 1"),
         ({}, "1.1.0", {"join": ["a"]}, "open", "to use it would leave the cluster"),
         ({"join": ["a"]}, "1.2.0", {}, "open", "would leave the cluster"),
         ({"leave_on_stop": 1}, "1.3.0", None, "open", "would leave the cluster"),
@@ -77,12 +82,13 @@ TLS = {"listen_client_urls": ["https://a:1"]}
 def test_a_caller_beside_a_user(runs, release, wants, step, outcome):
     callers = Callers("1.2.0", runs, 0)
     callers.adopt(1, Hello("application", "1.2.0", runs, "open", "process 1"))
-    refusal = callers.arrive(2, Hello("application", release, wants, step))
+    found = callers.arrive(2, Hello("application", release, wants, step))
     assert (callers.restarter == 2, 2 in callers.admitted) == (
         outcome == "restarts",
         outcome == "uses",
     )
-    assert not refusal if outcome in {"restarts", "uses"} else outcome in refusal
+    named = {"restarts": Arrival.RESTARTER, "uses": Arrival.ADMITTED}
+    assert found is named[outcome] if outcome in named else outcome in found.reason
 
 
 #: Written out, so that a name that leaves the daemon's tables is missed.
@@ -110,7 +116,7 @@ LOSSES = [
 def assert_refused(runs, user, caller, reason):
     callers = Callers("1.2.0", runs, 0)
     callers.adopt(1, user)
-    assert reason in callers.arrive(2, caller)
+    assert reason in callers.arrive(2, caller).reason
     assert (callers.admitted, callers.restarter, callers.ending) == ({1}, None, False)
 
 
@@ -126,7 +132,7 @@ def test_no_caller_loses_a_protection_to_another(safer, other, loss):
 
 def test_no_settings_are_taken_from_a_user_of_0_5():
     user, caller = (
-        Hello("application", "0.5.0", {}),
+        Hello("application", "0.5.0", {}, "legacy"),
         Hello("application", "1.2.0", {"a": 1}, "open"),
     )
     assert_refused({}, user, caller, "pykvd 0.5 would bring its own back")
@@ -147,9 +153,17 @@ def test_new_settings_do_not_start_without_the_caller_that_asked_for_them():
 def test_one_caller_at_a_time_restarts_it():
     callers, new = Callers("1.2.0", {}, 0), Hello("application", "1.3.0", None, "open")
     callers.adopt(1, Hello("tool", "1.2.0"))
-    assert (callers.arrive(2, new), callers.arrive(3, new), callers.restarter) == ("", "", 2)
+    assert [callers.arrive(each, new) for each in (2, 3)] == [Arrival.RESTARTER, Arrival.ASKS_AGAIN]
     callers.leave(2, 0)
-    assert (callers.arrive(3, new), callers.restarter, callers.admitted) == ("", 3, {1})
+    assert (callers.arrive(3, new), callers.admitted) == (Arrival.RESTARTER, {1})
+    assert callers.arrive(4, new._replace(step="take over")) is Arrival.SUCCESSOR
+
+
+def test_a_caller_of_0_5_is_handed_to_a_daemon_of_0_6_without_a_step():
+    hello = Hello.parse(b'{"role": "application", "release": "0.5.0", "settings": null}')
+    assert (hello.step, json.loads(encode(hello))["step"]) == ("legacy", "")
+    assert Hello.parse(encode(hello)) == hello
+    assert parse_answer(b'{"refused": "no"}') == Refused("no", LEGACY_RELEASE)
 
 
 def test_the_named_options_exist():
