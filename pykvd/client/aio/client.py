@@ -483,8 +483,9 @@ class AsyncClient:
         is lost before the block ends, `on_lost` says what its end does: `"warn"` with
         LeaseLostWarning, `"raise"` LeaseLost, or `"ignore"` it.
 
-        `release`, `held()` and the like mean the turn of the task that calls them. With
-        `thread_local=False` they mean the holder, whoever calls: use that for calls from a pool.
+        `release`, `held()` and the like apply to the acquisition of the task that calls them.
+        With `thread_local=False` they apply to whoever holds the lock through this object: use
+        that for calls from a pool.
         """
         session = self._session(ttl, lease)
         return recipes.Lock(self._runner, name, session, timeout, on_lost, thread_local)

@@ -113,7 +113,7 @@ class Lease:
 
 
 class _Block:
-    """A lease's `with` block, as the recipe of a turn."""
+    """Lets a `Turn` revoke the lease when its `with` block ends or is interrupted."""
 
     def __init__(self, lease: Lease, engine: Engine) -> None:
         self._lease = lease

@@ -117,7 +117,8 @@ class _Taking:
         """Remove the first item and return it, waiting for one if there is none.
 
         It is delivered at most once: an item is lost if the process, or the connection, dies at
-        that moment. Raises TimeoutError; unless it is `blocking`, at once if no item is free.
+        that moment. Raises TimeoutError after `timeout`; with `blocking=False`, at once if no item
+        is free.
         """
         deadline, blocking = arguments.deadline(timeout), arguments.flag("blocking", blocking)
         return await self._runner.settle(self._queue.take(deadline, blocking=blocking))
@@ -141,8 +142,8 @@ class _Taking:
             timeout: seconds that entering waits for an item, before it raises TimeoutError.
             ttl: seconds after a worker's death until its item is free.
             attempts: how often an item is delivered before it is set aside; see `failed`.
-            retry_delay: the least seconds after an exception until the item is free. Those
-                behind it go first meanwhile.
+            retry_delay: after the block has raised, the item stays hidden for at least this many
+                seconds. Later items are delivered meanwhile.
             blocking: if False, entering raises TimeoutError at once if no item is free.
             on_lost: what the end of the block does if the claim was lost meanwhile, as for a lock:
                 `"warn"`, `"raise"` LeaseLost, or `"ignore"`.
@@ -156,7 +157,7 @@ class _Taking:
         return await self._runner.run(self._queue.failed(limit))
 
     async def put_back(self, item: KeyValue) -> bool:
-        """Add an item of `failed` as `put` would, with new attempts; False if it is gone."""
+        """Move an item of `failed` back into the queue, with new attempts; False if it is gone."""
         return await self._runner.run(self._queue.put_back(item))
 
 

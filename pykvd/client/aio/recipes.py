@@ -38,7 +38,7 @@ C = TypeVar("C", bound="mutex.Mutex[Lease] | election.Candidacy[Lease]")
 
 
 async def _abandon(turns: Turns[Turn[Any]]) -> None:
-    """Give up what the caller still holds, as its release was interrupted before it began."""
+    """Give up what the caller still holds, after an interrupt has kept its release from running."""
     if turn := turns.own():
         await turn.abandon()
 
@@ -46,7 +46,10 @@ async def _abandon(turns: Turns[Turn[Any]]) -> None:
 async def _begin_block(
     manager: object, turns: Turns[Turn[Any]], begin: Callable[[], Awaitable[T]]
 ) -> tuple[T, Statement]:
-    """Call a method that a subclass may override; the turn that it begins is the block's."""
+    """Run `begin`, and give the turn that it starts to the `with` statement being entered.
+
+    `begin` calls `acquire` or `campaign`, which a subclass may override.
+    """
     statement = Statement.entering(manager)
     try:
         with turns.within(statement):
@@ -168,7 +171,7 @@ class Lock(_Contest["mutex.Mutex[Lease]"]):
 
         """
         deadline = arguments.deadline(timeout)
-        # A delegated call's caller goes on, and so may yet release what it holds.
+        # No deadlock if this call runs apart from its caller, who can still release the lock.
         if self._turns.own() and not Turn.is_delegated():
             raise RuntimeError("the lock is held already")
         orphan = self._turns.orphan() if blocking and deadline is None else None
@@ -262,7 +265,7 @@ class Election(_Contest["election.Candidacy[Lease]"]):
         return await turn.run(self._turns.entering(turn, self._campaign(turn, data, deadline)))
 
     def _inherit_lead(self) -> Turn[election.Candidacy[Lease]] | None:
-        """A leader whose owner has ended: the next campaign counts as its second one."""
+        """The leading turn of a thread or task that has ended, for this campaign to continue."""
         orphan = self._turns.orphan()
         if orphan and orphan.recipe.hold and orphan.recipe.hold.lasts:
             text = f"the thread or task that won {self._name!r} has ended"
@@ -270,7 +273,7 @@ class Election(_Contest["election.Candidacy[Lease]"]):
                 raise RuntimeError(f"{text}, and several compete; {ADVICE}")
             try:
                 warnings.warn(f"{text}, so this one leads; {ADVICE}", RuntimeWarning, stacklevel=3)
-            except RuntimeWarning as warning:  # a program with `-W error` may rely on this use
+            except RuntimeWarning as warning:  # under `-W error` the campaign must still work
                 logger().warning("%s", warning)
         return orphan
 
@@ -285,7 +288,8 @@ class Election(_Contest["election.Candidacy[Lease]"]):
         return await self.campaign(self._value, timeout=self._block.timeout)
 
     def _is_kept(self, recipe: election.Candidacy[Lease]) -> bool:
-        return recipe.hold.lasts if recipe.hold else not recipe.deposed  # or it has resigned
+        # Resigning inside the block is no loss.
+        return recipe.hold.lasts if recipe.hold else not recipe.deposed
 
     async def _end(self, turn: Turn[election.Candidacy[Lease]], *, check: bool = False) -> bool:
         return await turn.run(turn.recipe.resign(check=check))

@@ -86,7 +86,7 @@ class Runner(PerProcess):
         except StopIteration as done:
             return cast(T, done.value)
         except BaseException:
-            plan.close()  # interrupted between two steps: a kept traceback would keep it waiting
+            plan.close()  # end it now: a stored traceback would delay its clean-up
             raise
 
     def check(self) -> None:

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 _callers: dict[object, object] = {}
-"""For each task that runs a call of another: that caller."""
+"""Maps a task that `wait_for` or `gather` made for a call to the task that made the call."""
 
 
 def _running() -> object:
@@ -49,7 +49,7 @@ def by_caller(method: F) -> F:
     def call(*args: Any, **kwargs: Any) -> Any:
         return run(Turn.caller(), args, kwargs)
 
-    run.__qualname__ = method.__qualname__  # for "was never awaited"
+    run.__qualname__ = method.__qualname__  # so that "was never awaited" names the method
     # An `async def` would not run at the call, but mocks and decorators must take this for one.
     if sys.version_info >= (3, 12):
         inspect.markcoroutinefunction(call)
@@ -96,7 +96,7 @@ class Turn(BaseTurn[R]):
             raise
 
     def watch(self, hold: Hold[Any]) -> None:
-        """For a plan: watch a key in the background. Raises ClientClosed."""
+        """Watch the holder's key in the background; called by a plan. Raises ClientClosed."""
         self._runner.spawn(hold.watch(), hold.stop)
 
     async def abandon(self) -> None:

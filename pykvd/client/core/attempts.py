@@ -101,12 +101,12 @@ class Attempts:
             reply = yield Send(endpoint, path, envelope or self.data, self.until, metadata)
             return decode(self._method.response, reply)
         except BaseException as failure:
-            if not isinstance(failure, CallError):  # the caller leaves, and the request may arrive
+            if not isinstance(failure, CallError):  # cancelled or interrupted: it may still arrive
                 self._doubt()
             raise
 
     def drop_identity(self) -> None:
-        """Go on as a plain write, from the present attempt on: its endpoint knows no identities."""
+        """Go on as a plain write, because the endpoint does not support identities."""
         self.identified = False
         if not self._method.repeatable:
             self.until = self.deadline
@@ -118,7 +118,7 @@ class Attempts:
             self.data = self._request.SerializeToString()
 
     def _give_up(self, error: BaseException) -> None:
-        """Report the doubt about an identified write, unless its answer has settled that."""
+        """Report that an identified write may have been applied, unless `error` rules that out."""
         in_doubt = self.in_doubt
         if isinstance(error, errors.EtcdError):
             in_doubt &= error.message not in FINAL_REFUSALS
@@ -155,7 +155,7 @@ class Attempts:
         return endpoint, REQUIRE_LEADER if self._demands_leader else ()
 
     def _failed(self, endpoint: str, failure: CallError, token: Metadata | None) -> Plan[None]:
-        """Return when to make the next attempt; raises EtcdError if there is none.
+        """Wait until the next attempt is due; raises EtcdError if there is none.
 
         `token` is what the failed attempt carried; None if no login can help.
         """
@@ -176,7 +176,8 @@ class Attempts:
         error.repeated = self.in_doubt
         if retry.may_be_applied(failure):
             self._doubt()
-        if failure.sent and failure.message in (FORGOTTEN, ANSWER_DROPPED):  # no repeat mends these
+        if failure.sent and failure.message in (FORGOTTEN, ANSWER_DROPPED):
+            # A repeat would fail in the same way.
             raise errors.Unavailable(failure.message) from None
         if verdict is Verdict.AGAIN or (failure.sent and retry.blames_member(failure)):
             engine.pool.failed(endpoint, now, absent=failure.absent, reason=failure.message)

@@ -50,8 +50,9 @@ class Engine(PerProcess):
 
     #: Set in the engines of `pykvd.client.core.view`.
     namespace: Namespace | None = None
-    #: Is told what should end with this process: a lease, the revision that created one of its keys
-    #: or 0 for all of it, and a function that says whether that has ended. Set by `pykvd.open`.
+    #: Set by `pykvd.open`, and called for each lease or key that must end when this process does.
+    #: Its arguments: the lease's id; the key's create revision, or 0 for the whole lease; and a
+    #: function that says whether the key or lease has ended already.
     on_hold: Callable[[int, int, Callable[[], bool]], None] | None = None
 
     def __init__(
@@ -66,7 +67,7 @@ class Engine(PerProcess):
         signal: Callable[[], Signal] = threading.Event,
         identifies: bool | Callable[[], bool] = False,
     ) -> None:
-        """`identifies`: give writes an identity where the endpoints allow it, or ask for each."""
+        """`identifies`: whether writes get an identity; a function is asked before each write."""
         self._identifies = identifies if callable(identifies) else lambda: identifies
         self.pool = pool
         self._signal = signal
@@ -137,7 +138,8 @@ class Engine(PerProcess):
         data = arguments.message(request, self._max_request_bytes)
         deadline = self.deadline(timeout)
         writes = (method.changes or not method.repeatable) and method.path in IDENTIFIED
-        # The first answer to a grant may name a lease that has run out since.
+        # A grant gets no identity: a repeat would get the first answer, whose lease may have
+        # expired since.
         identified = writes and self._identifies() and method is not methods.GRANT
         attempts = Attempts(self, deadline, method, request, data, only=endpoint, on_doubt=in_doubt)
         attempts.identified = identified

@@ -31,7 +31,10 @@ _LED: Final = (
     methods.MEMBER_REMOVE.path,
     methods.MEMBER_UPDATE.path,
 )
-"""Paths that need a leader, and have no effect if they fail with "no leader"; a promotion may."""
+"""Paths that need a leader, and have had no effect if they fail with "no leader".
+
+MemberPromote is left out, because it may have had one.
+"""
 
 
 def needs_leader(path: str, request: Message) -> bool:

@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 TICKET_S: Final = 10.0
 """Seconds that an endpoint's ticket, or its lack of the service, is relied on."""
 RISING_S: Final = 0.5
-"""The same for a cluster below level 4, which may be about to rise."""
+"""Seconds that a cluster below level 4 is not asked again; short, as its level may soon rise."""
 IDLE_WRITERS: Final = 1024
 ONLY_ETCD: Final = "this endpoint has only etcd's writes"
 
@@ -59,7 +59,7 @@ class Writers:
         self.idle: deque[Writer] = deque(maxlen=IDLE_WRITERS)
 
     def take(self) -> Writer:
-        """The writer that was used last, whose receipt the members are the likeliest to have."""
+        """The idle writer that was used last, which members most likely remember; or a new one."""
         try:
             return self.idle.pop()
         except IndexError:
@@ -79,7 +79,8 @@ def write(engine: Engine, attempts: Attempts, extension: Extension | None) -> Pl
     """Repeat a write until it is answered; without an identity if its endpoint knows none."""
     writers, given = engine.writers, extension and extension.writer
     writer = given or writers.take()
-    # From the clock, so that copies of a process, as from a machine's snapshot, differ too.
+    # Taken from the clock, so that two copies of a process, as after a VM snapshot, do not use the
+    # same numbers.
     writer.sequence = max(writer.sequence + 1, int(engine.clock() * 1e9))
     ticket = _NO_TICKET
 
@@ -113,7 +114,7 @@ def write(engine: Engine, attempts: Attempts, extension: Extension | None) -> Pl
 
 
 def _envelope(ticket: Ticket, writer: Writer, data: bytes, extension: Extension | None) -> bytes:
-    # Joined messages are merged, so the fields that seldom change are serialized once.
+    # Protobuf merges concatenated messages, so the fields that seldom change can be cached.
     parts = _steady_fields(ticket, writer.id, writer.doubted)
     parts += pb.WriteRequest(sequence=writer.sequence, request=data).SerializeToString()
     return parts + extension.fields.SerializeToString() if extension else parts
@@ -144,7 +145,7 @@ def _fetch_ticket(engine: Engine, endpoint: str, deadline: float) -> Plan[Ticket
 def _for_repeat(
     failure: CallError, writers: Writers, writer: Writer, attempts: Attempts
 ) -> CallError:
-    """The failure of an envelope as `Attempts` has to judge it."""
+    """Mark a failed identified write as not sent if it is safe to repeat from the start."""
     if failure.message == FORGOTTEN and not attempts.in_doubt:
         # It certainly was not applied, so it starts over with a new ticket.
         writer.id, writer.doubted = os.urandom(16), False

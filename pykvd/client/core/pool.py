@@ -32,7 +32,7 @@ class _State:
         self.failing_since = math.inf
         self.rests_until = 0.0
         self.probed_until = 0.0
-        """A time instead of a flag, since a probe does not survive a fork."""
+        """When its running probe ends at the latest; a flag would stay set in a forked child."""
         self.overdue_at = math.inf
         self.absent = False
         """Whether nothing listened there at the last attempt."""
@@ -84,7 +84,8 @@ class Pool:
     def pick(self, now: float, tried: Collection[str] | None = None) -> str:
         """The next endpoint that is not skipped; if all are, the one whose backoff ends first.
 
-        A caller that keeps track of what it has `tried` gets the others, the quick ones first.
+        Endpoints in `tried` come last. Of the other skipped ones, those that refuse at once come
+        before those that may hang.
         """
         order, first = self._order, self._next
         count = len(order)
@@ -152,7 +153,7 @@ class Pool:
             state.failures = min(state.failures + 1, 16)
 
     def asked(self, endpoint: str, now: float) -> None:
-        """Record that an endpoint owes an answer; its caller may wait long, or be cancelled."""
+        """Record that a call has begun, so that the endpoint is probed if no answer comes."""
         state = self._states.get(endpoint)
         if state is not None and state.overdue_at == math.inf:
             state.overdue_at = now + OVERDUE
@@ -162,7 +163,7 @@ class Pool:
         self._waits = True
 
     def answered(self, endpoint: str, *, recovered: bool = True) -> None:
-        """Record an answer; one that a cut-off member gives too does not show that it recovered."""
+        """Record an answer. `recovered` is false if a cut-off member could have given it too."""
         self._waits = True
         state = self._states.get(endpoint)
         if state is None:

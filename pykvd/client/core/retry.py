@@ -42,7 +42,7 @@ _UNCERTAIN: Final = frozenset(
 _GAVE_UP: Final = frozenset({Code.UNAVAILABLE, Code.DEADLINE_EXCEEDED, Code.CANCELLED})
 """Codes of a server that did not finish the call; another one may."""
 _ABOUT_MEMBER: Final = _REFUSED | {"context deadline exceeded"}
-"""Texts that say so too; etcd 3.4 sends its timeout as UNKNOWN."""
+"""Error texts that blame the member, whatever the code; etcd 3.4 sends its timeout as UNKNOWN."""
 
 
 class Verdict(Enum):
@@ -84,7 +84,7 @@ def pause(failures: int, endpoints: int) -> float:
 
 
 def after_conflict(conflicts: int, took: float) -> float:
-    """Seconds to wait after so many lost races, the last of which `took` so long; random."""
+    """A random pause in seconds, which grows with `conflicts` and with the last try's duration."""
     share = int.from_bytes(os.urandom(2)) / 0xFFFF
     return share * min(PAUSE_MAX, took * (1 << min(conflicts, 6)))
 

@@ -125,7 +125,10 @@ def put_request(
 
 
 def set_ttl(request: rpc.PutRequest, ttl: int) -> None:
-    """Mark a put for `expiring.write`, in a way that servers refuse if it is sent as it is."""
+    """Encode `ttl` in the put's lease field, where `expiring.write` replaces it with a lease.
+
+    `ignore_lease` is set too, so that a server refuses the put if it is sent unchanged.
+    """
     if request.lease or request.ignore_lease:
         raise ValueError("ttl: must not be given with lease or ignore_lease")
     request.lease = _TTL_MARK + arguments.integer("ttl", ttl, 1, MAX_TTL)

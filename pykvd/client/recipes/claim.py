@@ -92,7 +92,7 @@ class Claim(Generic[L]):
         try:
             yield from self._let_go(self._finish if done else self._fail)
         except errors.EtcdError:
-            if done:  # else the block's error counts
+            if done:  # otherwise the block's own exception is raised
                 raise
 
     def give_back(self) -> Plan[None]:
@@ -136,7 +136,8 @@ class Claim(Generic[L]):
         except errors.Unavailable as error:
             if isinstance(error, TimeoutError) or not error.maybe_applied:
                 raise
-        # The claim may hide the first item, which the next one would pass if this did not wait.
+        # The claim may have been written. Revoke it before trying again, or the next try would skip
+        # the first item.
         with contextlib.suppress(errors.LeaseNotFound):
             yield from leases.revoke(self._engine, lease.id, bounded(self._engine, deadline))
         lease.let_go()
@@ -166,7 +167,8 @@ class Claim(Generic[L]):
         earlier = (count.version if count else 0) - (returns.version if returns else 0)
         self.attempt = max(earlier, 0) + 1
         if any(each and each.create_revision < item.mod_revision for each in (count, returns)):
-            # The count of an earlier item with this key, which a worker of another kind has done.
+            # These counts belong to an earlier item with the same key, which `get` or another
+            # client has taken. Delete them and try again.
             yield from self._release(item, deadline, *self._uncounting())
         elif 0 < self._attempts < self.attempt:
             yield from self._set_aside(item, deadline)
@@ -203,7 +205,7 @@ class Claim(Generic[L]):
         yield from self._release(item, None, *(self._uncounting() if self.attempt == 1 else ()))
 
     def _count(self, item: KeyValue, key: bytes) -> Plan[None]:
-        """Raise the version of a key, unless that would keep the item from being released."""
+        """Count by raising a key's version; a full quota must not stop the release."""
         try:
             yield from commit_spare(self._engine, self._if_ours(item).then(put(key, b"")), None)
         except errors.NoSpace as refusal:
@@ -223,7 +225,7 @@ class Claim(Generic[L]):
             yield from self._postpone(item, max(self._delay, self.session.ttl), deadline)
 
     def _postpone(self, item: KeyValue, seconds: int, deadline: float | None) -> Plan[None]:
-        """Leave the claim to a lease that nobody renews."""
+        """Hide the item for `seconds`, by moving its claim to a lease that nobody renews."""
         draft = self._if_ours(item).then(put(self._claim_key, b"", ttl=seconds))
         self._note((yield from commit_spare(self._engine, draft, bounded(self._engine, deadline))))
 
@@ -232,7 +234,8 @@ class Claim(Generic[L]):
         draft, doubts = self._if_ours(item).then(*also, delete(self._claim_key)), list[bool]()
         timeout, tell = bounded(self._engine, deadline), partial(doubts.append, True)
         done = yield from commit(self._engine, draft, timeout, guarded=True, in_doubt=tell)
-        # With etcd's calls a repeat does not find the claim that its first attempt has deleted.
+        # Without an identity, a repeat fails if the first attempt has deleted the claim. That is no
+        # lost claim.
         if done or not doubts:
             self._note(done)
         return done.succeeded
@@ -243,7 +246,7 @@ class Claim(Generic[L]):
         return draft.otherwise(get(self._claim_key))
 
     def _note(self, done: TxnResult) -> None:
-        """Note the outcome of a write `_if_ours` that takes the claim off its lease."""
+        """After an `_if_ours` write, record that our lease is empty, or the claim was lost."""
         if done:
             self.session.emptied()
         elif not (claim := _pair(done.responses[0])) or claim.lease != self._lease_id:

@@ -51,7 +51,7 @@ class ContenderKey:
         shared: bool,
         unique: bool = True,
     ) -> None:
-        """`shared` says that the lease is the caller's; `unique` that no other has this content."""
+        """`shared`: the lease is the caller's. `unique`: no other contender has this `content`."""
         self.key = key
         self.revision = 0
         """The revision that created it; 0 while it is not there, as far as we know."""
@@ -68,7 +68,7 @@ class ContenderKey:
         self._void = name + b"\0" + self._token if shared else b""
         """The marker key, whose presence turns our create requests into no-ops."""
         self._signature = name + b"\0%x" % lease_id if shared and not unique else b""
-        """The key that has the token of whoever created ours."""
+        """A second key with the creator's token, to recognize our key after a lost answer."""
         self._doubtful = False
         """Whether a create request may still be applied late."""
         self._may_have_left = False
@@ -160,7 +160,7 @@ class ContenderKey:
             except errors.NoSpace:
                 if not void:
                     raise
-                self._void = b""  # a late request would find no room either
+                self._void = b""  # no marker is needed: a late create would find no room either
                 continue
             except errors.LeaseNotFound:
                 self.vanished = True  # with its lease

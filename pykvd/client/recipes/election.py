@@ -40,7 +40,7 @@ class Candidacy(Generic[L]):
         self.revision = 0
         """The revision at which our key was created."""
         self.deposed = False
-        """Whether `proclaim` has found its lead lost, and it has not resigned since."""
+        """Whether `proclaim` has found that the lead was lost; `resign` resets it."""
 
     @property
     def acquired(self) -> bool:
@@ -193,7 +193,7 @@ class Observation:
             return
         for event in events:
             if not (self._leader or event.kv.lease):
-                continue  # data
+                continue  # a key without a lease is no candidate
             if self._leader and not event.deleted:
                 self._pending.append(event.kv)
                 self._leased = bool(event.kv.lease)

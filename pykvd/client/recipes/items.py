@@ -40,12 +40,12 @@ PAGE: Final = 16
 CLAIMS_PAGE: Final = 64
 """Claims that are read with them; if there are more, the member is asked to find the item."""
 WINDOW = 256
-"""With etcd's calls: items that are taken for each sorting of the whole queue."""
+"""With etcd's calls: how many of the oldest items one sort of the whole queue returns."""
 CANDIDATES: Final = 8
 """With etcd's calls: items that one transaction tries, if workers compete."""
 CROWD_MAX: Final = 6
 DENIED_S: Final = 60.0
-"""Seconds for which a user who may not read the delays does not try it again."""
+"""Seconds that the delays are not read again after PermissionDenied."""
 _MISSED: Final = "no item came in time"
 
 
@@ -59,12 +59,12 @@ class _Hints:
     write_seconds: float = 0.0
     denied_until: float = 0.0
     window: Operation | None = None
-    """Reads the oldest items only. Later puts sort behind them."""
+    """A read limited to the items that the last sort found oldest; later puts cannot be older."""
 
 
 @lru_cache(maxsize=1024)
 def _hints(_client: object, _prefix: bytes) -> _Hints:
-    """Not in the queue's object, which programs make anew for each item."""
+    """The hints of one client and queue; cached here, as programs often make a new queue object."""
     return _Hints()
 
 
@@ -73,14 +73,15 @@ class _Look(NamedTuple):
     items: RangeResult
     revision: int
     has_copies: bool = False
-    """Whether a claim has no lease, as `make-mirror` and `import` leave it."""
+    """Whether a free item has a claim without a lease, as `make-mirror` and `import` leave them."""
 
 
 class Items:
-    """One search in the keys below `prefix`. It passes those whose name is below `claims`.
+    """One search for a free item below `prefix`. An item is taken if `claims` + its name exists.
 
-    A claim without a lease would never end, so it does not count. If they `are_delays`, they come
-    only with a put of their item, and a user who may not read them ignores them.
+    A claim without a lease would never end, so it does not count. With `are_delays`, the keys
+    below `claims` are delays. A delay is only written together with its item, and a user who may
+    not read the delays ignores them.
     """
 
     def __init__(
@@ -143,7 +144,7 @@ class Items:
         return (draft.when(create_revision(self._claims) == 0) if self._claims else draft).request
 
     def pick(self, make: Callable[[bytes], Draft], timeout: float | None) -> Plan[TxnResult | None]:
-        """Send that Txn, if it needs no lease; raises Unimplemented."""
+        """Send the Txn of `template`, for a caller that needs no lease; raises Unimplemented."""
         template, extension = self.template(make), Extension(WriteRequest(pick=self._order))
         answer = yield from self._engine.call(methods.TXN, template, timeout, extension=extension)
         return self.picked(template, answer)
@@ -200,7 +201,7 @@ class Items:
         self._seen = seen
 
     def _until_put(self, seen: _Look, deadline: float | None) -> Plan[bool]:
-        """False if it is time to look at the claims again."""
+        """Wait until an item is put; False if it is time to check the claims again instead."""
         look = self._engine.clock() + LOOK_PAUSE
         polls, revision = bool(seen.items) or not self._are_delays, seen.revision + 1
         until = min(look, deadline or look) if polls else deadline
@@ -229,7 +230,7 @@ class Items:
         return get(self._prefix, prefix=True, limit=PAGE, keys_only=True)
 
     def _look(self, read: Operation, deadline: float | None) -> Plan[_Look]:
-        """Read items, and beyond the limit if all are claimed."""
+        """Read items and their claims; while all items are claimed, read more of them."""
         draft = Draft().then(read)
         if self._claims:
             draft.then(get(self._claims, prefix=True, limit=CLAIMS_PAGE))
@@ -240,7 +241,8 @@ class Items:
                 raise errors.DataLoss("the server has refused a read without a condition")
             items, *claims = (each for each in done.responses if isinstance(each, RangeResult))
             if items and claims and claims[0].more:
-                with contextlib.suppress(errors.Unimplemented, errors.InvalidArgument):  # level 5
+                with contextlib.suppress(errors.Unimplemented, errors.InvalidArgument):
+                    # A pick that only reads needs level 5.
                     return _Look((yield from self._ask(deadline)), items, done.revision)
                 draft.request.success[1].request_range.limit = 0
                 continue

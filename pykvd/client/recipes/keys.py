@@ -33,16 +33,17 @@ _made = count()
 
 
 def timed_keys(prefix: bytes) -> Iterator[bytes]:
-    """Keys `<prefix>/<nanoseconds of the clock>` to try; they differ also if the clock stands."""
+    """Keys `<prefix>/<time in nanoseconds>` to try; they differ even if the clock stands still."""
     yield b"%b/%d" % (prefix, time.time_ns() + next(_made))
     while True:
         yield b"%b/%d" % (prefix, time.time_ns() + int.from_bytes(os.urandom(4)))
 
 
 def unique_key(key: bytes, revision: int) -> bytes:
-    """A key in the place of one that `create_next` may use again; each revision gives another.
+    """Derive from `key` one that is never used again; `create_next` may reuse `key` itself.
 
-    It sorts right behind that key, and ends with the same number, from which producers count on.
+    The new key sorts right after `key`. It ends with the same number, because producers number
+    their items after the last key.
     """
     key = re.sub(rb"/at-\d+/[^/]*\Z", b"", key)
     return b"%b/at-%d/%b" % (key, revision, key.rpartition(b"/")[2])
@@ -56,9 +57,9 @@ def whole_seconds(field: str, delay: float) -> int:
 def create_unique(
     engine: Engine, prefix: bytes, value: bytes, source: KeyValue | None = None, delay: int = 0
 ) -> Plan[bool]:
-    """Make one of `timed_keys`. That deletes `source`; False, and no key, if it is gone.
+    """Create an item with a key from `timed_keys`, which workers see after `delay` seconds.
 
-    Workers see it after `delay` seconds.
+    The same write deletes `source`. If `source` is gone, this creates nothing and returns False.
     """
     until, keys = engine.deadline(None), timed_keys(prefix)
     while True:
@@ -87,7 +88,7 @@ def create_next(
         last = only(found)
         number = int(last.key.rpartition(b"/")[2]) + 1 if last else 0
         key = prefix + b"/%0*d" % (SEQUENCE_DIGITS, number)
-        if delay:  # if it is deleted early, what hides it must not hide the next item
+        if delay:  # a delay can outlive its item, and must not hide a new item with this key
             key = unique_key(key, found.revision)
         draft = Draft().when(mod_revision(guard) < found.revision + 1)
         draft.then(put(guard, b""), put(key, value), *_hiding(key, delay))
@@ -96,12 +97,12 @@ def create_next(
 
 
 def _hiding(key: bytes, delay: int) -> list[Operation]:
-    """Hide an item from `claim`, also that of earlier releases, and from `get`."""
+    """The puts that hide an item for `delay` seconds from `get`, and any release's `claim`."""
     return [put(prefix + key, b"", ttl=delay) for prefix in (CLAIMS, DELAYS) if delay]
 
 
 def _create(engine: Engine, draft: Draft, source: KeyValue | None) -> Plan[bool | None]:
-    """None if another key has to be tried."""
+    """Commit `draft` and delete `source`; False if `source` is gone, None if the key is taken."""
     if source:
         draft.when(version(source.key) > 0).then(delete(source.key))
         draft.otherwise(get(source.key, keys_only=True))

@@ -32,7 +32,7 @@ if TYPE_CHECKING:
 LONG_WAIT_S = 10.0
 #: Seconds between looks at a contender's key without a lease, whose end causes no event.
 LOOK_S = 1.0
-#: Keys that are read at once to get past data.
+#: Keys that are read at once to skip those that are no contenders.
 PAGE = 256
 
 
@@ -78,7 +78,7 @@ def _former_lease(pair: KeyValue) -> int:
 
 
 class Line:
-    """The wait of one contender. With `warns` a long wait is a warning, else it is usual."""
+    """The wait of one contender. A long wait is logged: as a warning with `warns`, else as info."""
 
     def __init__(self, engine: Engine, name: bytes, *, warns: bool) -> None:
         self._engine = engine
@@ -111,7 +111,7 @@ class Line:
     def behind(
         self, key: bytes, seen: int, deadline: float | None, look: float | None = None
     ) -> Plan[None]:
-        """Wait until a key may have left since revision `seen`, or until the time `look`."""
+        """Wait until a key is deleted or loses its lease after revision `seen`, or until `look`."""
         self._ahead = key
         watcher = Watcher(self._engine, watch_request(key, start_revision=seen + 1), None)
         with contextlib.closing(watcher), contextlib.suppress(errors.Compacted):
@@ -131,7 +131,7 @@ class Line:
                     yield from self._log()
 
     def blocker(self) -> Plan[str]:
-        """Names the holder's key, or without a quick answer the key that was waited for."""
+        """Name the holder's key for a message; if servers are slow, the key that was waited for."""
         key = self._ahead
         with contextlib.suppress(errors.EtcdError):
             if holder := only((yield from find(self._engine, self._name, self._engine.clock()))):

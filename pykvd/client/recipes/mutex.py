@@ -47,7 +47,7 @@ class Mutex(Generic[L]):
         self._entry: ContenderKey | None = None
         """The key of this contender while it has the lock."""
         self.hold: Hold[L] | None = None
-        """Its time with the lock."""
+        """Watches its key while it has the lock."""
         self.revision = 0
         """The revision at which our key was created: a fencing token, higher for each holder."""
 
@@ -93,7 +93,7 @@ class Mutex(Generic[L]):
     def release(self, *, check: bool = False) -> Plan[bool]:
         """Release the lock; False if the servers say that it was lost before.
 
-        Under its own lease that takes `check`, which may cost a read, to cover a deleted key.
+        With its own lease, a deleted key is only noticed with `check`, which may cost a read.
         """
         entry, self._entry = self._entry, None
         if entry is None or self.hold is None:
@@ -122,7 +122,10 @@ class Mutex(Generic[L]):
         return ContenderKey(self._engine, self._name, key, _holder(), lease_id, shared=shared)
 
     def _enter_with_lease(self, deadline: float | None) -> Plan[tuple[ContenderKey, bool] | None]:
-        """Make lease and key in one write, if possible. Returns the key, and if it is alone."""
+        """Create lease and key in one write; None if that is not possible.
+
+        Returns the key, and whether it is the only one below the lock's name.
+        """
         if self.session.given:
             return None
         entry = self._new_entry(lease_id := leases.new_id())
@@ -130,7 +133,7 @@ class Mutex(Generic[L]):
         request.success.add(request_put=entry.put_request())
         count = request.success.add().request_range
         count.key, count.range_end, count.count_only = self._prefix, prefix_end(self._prefix), True
-        fields = WriteRequest(spare_room=True)  # it may guard the clean-up of a full store
+        fields = WriteRequest(spare_room=True)  # a full store's clean-up may need this lock
         try:
             done = yield from self.session.begin_with(lease_id, request, fields, deadline)
         except errors.Unimplemented:

@@ -5,8 +5,9 @@ moment. `claim.Claim` delivers it at least once. For the item `<queue>/<name>` t
 
 - `__claims/<queue>/<name>`, with a lease, while a worker has it or it is delayed;
 - `__delays/<queue>/<name>`, with the same lease, while `put` delays it: `take` ignores claims;
-- `__claims/<queue>/attempts/<name>`, whose version counts its attempts, less that of
-  `__claims/<queue>/returns/<name>`, as a version cannot be lowered;
+- `__claims/<queue>/attempts/<name>`, whose version counts the attempts;
+- `__claims/<queue>/returns/<name>`, whose version counts the attempts that were given back. It is
+  subtracted from the other count, because a version cannot be lowered;
 - `__failed/<queue>/<name>/<revision>` in its place, once it is set aside.
 """
 
@@ -103,12 +104,13 @@ class BaseQueue:
             if removed and timeout >= UNDO_TIMEOUT:
                 yield from self._restore(removed.pop())
             elif removed:
-                # It cannot be sent twice, so it goes on when the caller stops waiting for it.
+                # Repeating the put could add the item twice, so this one attempt goes on after the
+                # caller stops waiting.
                 restoring, now = self._restore(removed.pop()), self.engine.clock()
                 with contextlib.suppress(TimeoutError):
                     yield from finished(self.engine, restoring, give_back, now + timeout - GRACE)
 
-        # Only with a deadline does the blocking client write in a thread that no interrupt reaches.
+        # A deadline makes the blocking client write in another thread, safe from interrupts.
         deadline = deadline or self.engine.deadline(None)
         try:
             return (yield from finished(self.engine, remove(), give_back, deadline))

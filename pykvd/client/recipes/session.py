@@ -97,9 +97,9 @@ class Session(Generic[L]):
     def begin_with(
         self, lease_id: int, request: rpc.TxnRequest, fields: WriteRequest, deadline: float | None
     ) -> Plan[rpc.TxnResponse | None]:
-        """Get our own lease by the Txn that puts its key; raises Unimplemented, as `hold` does.
+        """Grant our own lease in the Txn that puts the recipe's key; raises Unimplemented.
 
-        None says that it holds nothing: no operation ran, or the lease has ended already.
+        Returns None if nothing is held: no operation ran, or the lease has ended already.
         """
         engine, self.granted_at = self.engine, self.engine.clock()
         fields.leases.add(ID=lease_id, TTL=arguments.integer("ttl", self.ttl, 1, MAX_TTL))
@@ -111,7 +111,7 @@ class Session(Generic[L]):
             if not answer.responses:
                 return None
             self.lease, self.ends_with_key = lease, True
-            # The answer to a repeat is that of the first attempt, however long ago.
+            # A repeat gets the answer of the first attempt, so the lease may be old by now.
             if engine.clock() - self.granted_at > self.ttl / leases.RENEWALS:
                 yield from leases.renew_once(engine, lease_id, bounded(engine, deadline))
         except errors.LeaseNotFound:
@@ -124,12 +124,12 @@ class Session(Generic[L]):
         return answer
 
     def share_lease(self) -> L | None:
-        """The lease for the caller, who may give it further keys; so it will need a revocation."""
+        """Hand out the lease. The caller may attach more keys, so it must be revoked at the end."""
         self.ends_with_key = False
         return self.lease
 
     def emptied(self) -> None:
-        """Note that the lease has lost its key, which may save revoking it."""
+        """Record that our key has left the lease; if that has ended the lease, skip revoking it."""
         if self.ends_with_key:
             self._leave()
 

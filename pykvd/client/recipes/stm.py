@@ -43,7 +43,7 @@ Within a run a key that was read stays the same at every level.
 """
 MAX_REVISION: Final = arguments.INT64_MAX
 PATIENCE: Final = 3
-"""Pauses after which a caller makes one more run between two pauses."""
+"""After every so many pauses, a caller gets one more immediate run before its next pause."""
 
 
 class Read(NamedTuple):

@@ -116,7 +116,7 @@ class Turns(Generic[U]):
 
     @contextlib.contextmanager
     def within(self, statement: Statement) -> Iterator[None]:
-        """Calls mean the statement's turn meanwhile, also those of a subclass's method."""
+        """Inside this block, calls apply to the statement's turn, also those of a subclass."""
         before, cell = _within.get(), dict[object, Statement]({self: statement})
         try:
             _within.set(cell)
@@ -141,13 +141,13 @@ class Turns(Generic[U]):
             turn.waiting = False
 
     def replace_lost(self) -> None:
-        """For a winner: earlier holders have lost, and stay only for their owners and blocks."""
+        """Forget earlier holders after a new win; only their owners and blocks still see them."""
         for other in self._holding():
             if not other.in_block:
                 self._entered.pop(other, None)
 
     def own(self) -> U | None:
-        """The turn by which the caller holds."""
+        """The caller's own turn, if that holds the lock, lead or item."""
         return next(iter(self._own()), None)
 
     def orphan(self) -> U | None:
@@ -182,11 +182,11 @@ class Turns(Generic[U]):
         return turn
 
     def hint(self) -> str:
-        """For the error of a caller that holds nothing: what to do if it meant another's turn."""
+        """Text to add to a "not held" error if another caller's turn holds."""
         return f" by this caller, but by another; {self._advice}" if self._holding() else ""
 
     def _meant(self) -> list[U]:
-        """The turns that the caller may mean, the first one first."""
+        """The turns that the caller may mean, the most likely one first."""
         if (statement := self._statement()) and statement.turn:
             return [statement.turn]
         if own := self._own():

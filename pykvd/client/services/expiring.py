@@ -34,7 +34,7 @@ def write(
 ) -> Plan[Resp]:
     """Make a Put or a Txn; each `ttl` in the request is replaced with a new lease.
 
-    With `one_lease` they are equal, and share it. For `spare_room` see `WriteRequest`.
+    With `one_lease` all `ttl`s are equal, and share one lease. For `spare_room` see `WriteRequest`.
     """
     deadline = engine.deadline(timeout)
     fields = WriteRequest(spare_room=spare_room)
@@ -56,7 +56,8 @@ def write(
         is_sent = True
         answer = yield from engine.call(method, request, engine.left(deadline))
     except errors.EtcdError as error:
-        # Where a key may have been written, revoking would also delete its earlier value.
+        # If the write may have been applied, keep the leases: revoking would delete the key, whose
+        # earlier value is gone.
         if not (is_sent and error.maybe_applied):
             yield from _revoke(engine, granted, error)
         raise

@@ -213,7 +213,7 @@ class Renewal:
         self.batch = sys.maxsize
 
     def refused(self, suspects: int, now: float) -> None:
-        """Record that one of so many renewals, among them this one, was not permitted."""
+        """Record that the server refused one of `suspects` renewals, which may be this one."""
         self.batch = suspects // 2
         if not self.batch:
             self.due = min(now + self.ttl / REFUSED_RENEWALS, self.expires)
@@ -280,7 +280,8 @@ class Keeper:
         size = max(renewal.batch for renewal in due)
         batch = [renewal for renewal in due if renewal.batch == size][: size or 1]
         metadata: Metadata | None = None
-        # Leases that are not due yet wait for this round too.
+        # Leases that are not due yet cannot be renewed until this round ends, so the earliest
+        # expiry of all limits it.
         waiting = [*batch, *(each for each in list(self._renewals.values()) if each.batch)]
         expires = min(renewal.expires for renewal in waiting)
         try:

@@ -43,7 +43,7 @@ PAUSE_MAX: Final = 1.0
 OPEN_TIMEOUT: Final = 5.0
 """Seconds of silence after which a server that has not confirmed a watch counts as failed."""
 CHECK_PAUSE: Final = 1.0
-"""Seconds between checks whether other calls have found that a quiet stream's member hangs."""
+"""Seconds between checks, while the stream is quiet, whether its member was found to hang."""
 ALL: Final = -1
 """The id in messages that concern all watches of a stream."""
 
@@ -187,7 +187,8 @@ class Watches:
         self._watchers.pop(watcher, None)
         if not self._watchers:
             self._drop()
-        elif self._by_id.get(watcher.watch_id) is watcher:  # a later stream uses its id again
+        elif self._by_id.get(watcher.watch_id) is watcher:
+            # After a reconnect its old id may be another's.
             self._cancel(watcher.watch_id)
 
     def _cancel(self, watch_id: int) -> None:

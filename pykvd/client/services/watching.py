@@ -46,7 +46,7 @@ class Progress:
         self._after_progress = 0
         """The revision after the last progress notification."""
         self.wanted = request.progress_notify
-        """Whether the consumer has asked for those; only then they advance `next_revision`."""
+        """Whether the consumer wants progress notifications, which then move `next_revision`."""
         self.confirmed = False
         """Whether the present stream has confirmed it."""
 

@@ -84,11 +84,11 @@ class Renewer(PerProcess):
         return not self._closed and self._keeper.wait_seconds() is not None
 
     def _run(self) -> None:
-        # Again after the release: `keep` starts no thread while this one is ending.
+        # Check again after releasing `_running`: `keep` starts no thread while it is held.
         while self._has_work() and self._running.acquire(blocking=False):
             try:
                 self._thread = threading.current_thread()
-                # Of this thread's kind, if gevent has patched.
+                # Made here, so that they suit this thread if gevent has patched `threading`.
                 self._changed, self._closing = threading.Lock(), threading.Lock()
                 self._closing.acquire()
                 self._renew()
@@ -100,9 +100,10 @@ class Renewer(PerProcess):
     def _renew(self) -> None:
         while not self._closed:
             seconds = self._keeper.wait_seconds()
-            pause = min(seconds or LINGER, threading.TIMEOUT_MAX)  # 49 days on Windows
+            # Windows cannot wait longer than 49 days.
+            pause = min(seconds or LINGER, threading.TIMEOUT_MAX)
             if seconds != 0 and self._changed.acquire(timeout=pause):
-                # Rest, so that a loop of locks does not wake it twice for each.
+                # Rest, or a loop of locks would wake this thread at each acquire and release.
                 self._closing.acquire(timeout=LINGER)
             elif seconds is None:
                 return

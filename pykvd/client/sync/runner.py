@@ -38,7 +38,7 @@ T = TypeVar("T")
 HELPERS: Final = 4
 """The most threads that run plans in the background; they end when there is nothing to do."""
 POLL: Final = 0.005
-"""Seconds between looks at plans that are ending. An interrupt can leave a `Condition` locked."""
+"""Seconds between polls for unfinished plans; an interrupt could leave a `Condition` locked."""
 
 
 class Runner(PerProcess):
@@ -103,7 +103,7 @@ class Runner(PerProcess):
             result = done.value
             return cast(T, result)
         except BaseException:
-            plan.close()  # interrupted between two steps: a kept traceback would keep it waiting
+            plan.close()  # end it now: a stored traceback would delay its clean-up
             raise
 
     def check(self) -> None:
@@ -201,7 +201,7 @@ class Runner(PerProcess):
     def _wait_settled(self) -> None:
         limit = clocks.monotonic() + CLOSE_TIMEOUT
         while (self._unsettled or self._helpers) and clocks.monotonic() < limit:
-            threading.Event().wait(POLL)  # tests patch `time.sleep`
+            threading.Event().wait(POLL)  # not `time.sleep`, which programs' tests patch
 
     def _seen(self, failure: BaseException) -> BaseException:
         """Return ClientClosed for a failure that closing the client has caused."""

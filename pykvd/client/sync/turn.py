@@ -65,7 +65,7 @@ class Turn(BaseTurn[R]):
         def work() -> T:
             self._steps[plan] = None
             try:
-                if left:  # the undoing may be over already
+                if left:  # the caller has left, and its undo may have run before this
                     raise _Abandoned
                 return self._runner.settle(self._while_wanted(plan, left))
             finally:
@@ -80,7 +80,7 @@ class Turn(BaseTurn[R]):
         return Job(work, self._watch).run(undo=undo)
 
     def watch(self, hold: Hold[Any]) -> None:
-        """For a plan: watch a key after its end, in its thread. Raises ClientClosed."""
+        """Have the running plan's thread watch the holder's key afterwards. Raises ClientClosed."""
         self._runner.check()
         self._unwatched = hold
 
@@ -113,7 +113,10 @@ class Turn(BaseTurn[R]):
         yield from self.recipe.abandon()
 
     def _while_wanted(self, plan: Plan[T], left: list[bool]) -> Plan[T]:
-        """Calls are completed, so that their outcome is known and can be undone."""
+        """Run a plan, but cut its waits short once the caller has `left`.
+
+        Unary calls are still completed, so that their outcome is known and can be undone.
+        """
         try:
             step = next(plan)
             while True:

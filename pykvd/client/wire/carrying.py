@@ -10,13 +10,13 @@ _OURS: dict[object, object] = {}
 
 
 def ours(kind: T) -> T:
-    """Keep a class's `carries_any_method` from counting for what a program makes of the class."""
+    """Mark a class of ours: its `carries_any_method` does not count for subclasses or patches."""
     _OURS[kind] = kind.unary
     return kind
 
 
 def carries_any_method(transport: Any) -> bool:
-    """Whether a transport or its factory has asked for it; a filter may know only etcd's paths."""
+    """Whether a transport or its factory has opted in; otherwise it may filter by etcd's paths."""
     if getattr(transport, _NAME, False) is not True:
         return False
     if _NAME in getattr(transport, "__dict__", ()) and not isinstance(transport, type):
@@ -24,5 +24,6 @@ def carries_any_method(transport: Any) -> bool:
     kind = transport if isinstance(transport, type) else type(transport)
     if kind in _OURS:
         return getattr(transport.unary, "__func__", transport.unary) is _OURS[kind]
-    # No class has it if a wrapper's `__getattr__` has answered.
+    # The class that sets it must not be ours. If no class does, a wrapper's `__getattr__` has
+    # passed it on, which does not count.
     return next((each not in _OURS for each in kind.__mro__ if _NAME in vars(each)), False)

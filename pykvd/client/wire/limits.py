@@ -26,7 +26,8 @@ class Times(NamedTuple):
     dial: float = 3.0
     """Timeout for connecting to one server, with the handshake; then another one is tried.
 
-    A look-up of its name is awaited as long before that, and then goes on for the next attempt.
+    The DNS look-up before it gets the same time. A slower look-up goes on in the background, for
+    the next attempt.
     """
     keepalive_interval: float = 10.0
     """Silence, while calls are open, after which a PING asks whether the server is still there.

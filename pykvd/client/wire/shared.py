@@ -197,7 +197,7 @@ class Connection:
             self._settle()
 
     def tear(self) -> None:
-        """Lose the connection, in whatever state it is."""
+        """Close the connection at once, in whatever state it is, and wake all waiters."""
         with self._lock:
             with contextlib.suppress(OSError):
                 self._sock.shutdown(socket.SHUT_RDWR)
@@ -227,7 +227,7 @@ class Connection:
         """Wait until the call is ready or has ended; raises TimeoutError."""
         try:
             self._wait(call, deadline, ready)
-        except BaseException:  # an interrupt too must leave the reading to the others
+        except BaseException:  # also after an interrupt another thread must take over reading
             with self._lock:
                 self._waiters.pop(call, None)
                 if self._leading is call:
