@@ -26,7 +26,7 @@ def main(files: Files) -> int:
     try:
         with caller.makefile("rb") as lines:
             hello = Hello.parse(lines.readline())
-        os.chdir(files.home)  # short names stay with this folder if it is moved
+        os.chdir(files.home)  # relative names keep working if the folder is moved
         lock = _lock(files)
         if lock is None and hello.step != "take over":
             send(caller, Launched(0))

@@ -55,7 +55,8 @@ class _Transport(AsyncioTransport):
         self._attachment = attachment
 
     async def _connect(self) -> ClientDriver:
-        # Short, so that a call learns what the start waits for; it dials again until its deadline.
+        # Wait only briefly, so that a call's error can say what the start waits for. The call dials
+        # again until its own deadline.
         await in_thread(lambda: self._attachment.ensure(clocks.monotonic() + LINGER_S))
         return await super()._connect()
 

@@ -1,4 +1,4 @@
-"""A caller's hold on the daemon of a directory, which it finds or starts."""
+"""A caller's connection to the daemon of a directory, which it finds or starts."""
 
 from __future__ import annotations
 
@@ -63,7 +63,7 @@ _CLOSED = "the client is closed"
 
 
 class Retry(NamedTuple):
-    """No daemon has decided. `has_died`: one that this attempt launched has ended in silence."""
+    """The attempt got no final answer. `has_died`: the daemon that it launched has ended."""
 
     has_died: bool = False
 
@@ -126,16 +126,19 @@ class Attachment:
         self._was_alone = not in_cluster(stored_settings(self.files))
 
     def _check_store(self) -> None:
-        """Keys, revisions and leases that the client knows mean nothing in another store."""
+        """Raise OpenError if the store was replaced: the client's revisions and leases are void."""
         if self._store.loss():
             settings = stored_settings(self.files)
             if settings.get("join") or (self._was_alone and in_cluster(settings)):
-                self._store.close()  # it gets the keys from the others
+                self._store.close()  # a member's new store gets the keys from its cluster
         if loss := self._holder.loss() or self._store.loss():
             raise OpenError(f"{loss}: open the directory again")
 
     def ensure(self, deadline: float) -> None:
-        """Attach again if the daemon has ended; that goes on past the deadline. Raises OSError."""
+        """Attach again if the daemon has ended; raises OSError.
+
+        At the deadline only the wait ends: the attaching goes on in the background.
+        """
         if self._supervisor_pid:
             self._supervise()
         if any(map(_is_open, self._connections.copy())):
@@ -153,12 +156,12 @@ class Attachment:
             raise OpenError(reason)
 
     def _keep_attaching(self) -> None:
-        # Not one endless wait: a fork may hold the launcher's connection open after its end.
+        # Wait in rounds: if the launcher dies, a fork may keep its connection open for ever.
         while not self._attach_again(clocks.monotonic() + START_TIMEOUT_S):
             pass
 
     def _attach_again(self, deadline: float) -> bool:
-        """Record how a start ends; False if it has not ended by the deadline."""
+        """Try to attach, and record the outcome for `ensure`; False if the deadline came first."""
         try:
             self._attach(self._hello, deadline)
         except OSError as error:
@@ -290,7 +293,7 @@ class Attachment:
             return self._connect(self._hello, deadline) or Retry()
         finally:
             with suppress(OSError):
-                turn.shutdown(socket.SHUT_RDWR)  # a fork would keep it
+                turn.shutdown(socket.SHUT_RDWR)  # after a mere close, a fork would keep it open
 
     def _launch(self, hello: Hello, deadline: float) -> Outcome:
         check_owner(self.files.home)
@@ -301,9 +304,10 @@ class Attachment:
                 match answer:
                     case Launched(pid):
                         spawning.reap(child, exiting=True)
-                        child = pid  # the first process of a container adopts the daemon
+                        child = pid  # as a container's first process, we have to reap the daemon
                     case Ready():
-                        # A fork during the spawn holds both ends, and would hide a death.
+                        # Connect anew: a fork during the spawn may have both ends of this
+                        # connection, so that it would not close when the daemon dies.
                         return self._connect(self._hello, deadline) or Retry()
                     case Refused() | Failed():
                         return answer

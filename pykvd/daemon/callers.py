@@ -35,10 +35,11 @@ class Callers(Generic[T]):
         self._release = release
         self._settings = settings
         self._idle_since = now
-        #: Of the admitted callers, and of those that wait for the end.
+        #: The hellos of the admitted callers, and of those that wait for the daemon's end.
         self.hellos: dict[T, Hello] = {}
         self.admitted: set[T] = set()
-        #: Until a start with new settings or code is ready, the callers that asked for them.
+        #: The callers that asked for this start's new settings or code. None once the server is
+        #: ready, or if nothing is new.
         self.proposers: set[T] | None = None
         #: The one caller that may start a successor.
         self.restarter: T | None = None
@@ -48,7 +49,7 @@ class Callers(Generic[T]):
 
     @property
     def has_older(self) -> bool:
-        """Whether an application of an older release is attached, which may have to restart it."""
+        """Whether an application of an older release is attached; it may start the next server."""
         admitted = (self.hellos[each] for each in self.admitted)
         return any(
             each.role == "application" and is_older(each.release, self._release)

@@ -29,7 +29,7 @@ def in_cluster(settings: Settings) -> bool:
 
 
 def loss(old: Settings, new: Settings) -> str:
-    """What a change would take from those who rely on `old`, after "would"; empty if nothing."""
+    """What is lost from `old` to `new`, as words to follow "would"; empty if nothing is."""
     if in_cluster(old) and not in_cluster(new):
         return "leave the cluster"
     names = [name for name in differences(old, new) if _weakens(name, old, new)]
@@ -46,7 +46,7 @@ def _weakens(name: str, old: Settings, new: Settings) -> bool:
 
 
 def numbers(release: str) -> list[int]:
-    """Orders releases."""
+    """The numbers of a release, for comparing it with another."""
     return [int(each) for each in re.findall(r"\d+", release)[:3]]
 
 

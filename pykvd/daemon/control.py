@@ -87,7 +87,8 @@ class Control:
             self._state = state
             if isinstance(state, Ready):
                 callers.proposers = None
-            # After a failure the others see this daemon end, and start one as it was before.
+            # Only the proposers are told of a failure. The other callers see this daemon end, and
+            # start one with the old settings.
             proposers = callers.proposers if isinstance(state, Failed) else None
             for caller in proposers or callers.admitted:
                 send(caller, state)
@@ -125,7 +126,7 @@ class Control:
             self._selector.unregister(self._seat.listener)
             for caller in callers.admitted:
                 send(caller, Waiting("it is restarting"))
-            # Those that arrived just now were not judged: they ask again.
+            # Callers that arrived while it was ending are not handed over: they ask again.
             kept = {
                 caller: hello
                 for caller, hello in callers.hellos.items()

@@ -45,7 +45,7 @@ def give(successor: socket.socket, seat: Seat) -> None:
 
 
 def take(control: str, hello: Hello) -> Seat | None:
-    """Get the running daemon's seat, and wait for its end; None if it has ended without that.
+    """Get the running daemon's seat, and wait for its end; None if it ends without handing over.
 
     Raises OpenError if it refuses.
     """

@@ -28,7 +28,8 @@ if TYPE_CHECKING:
 PREFIX = f"holdings-{DAEMON_HOLDINGS}-"
 #: A lease, and the revision that created one of its keys, or 0 for the whole lease.
 RECORD = struct.Struct("<qq")
-#: Records before one is reused: a lock counts as ended a moment before the server has freed it.
+#: A record is reused only once there are this many, because the client counts a lock as ended a
+#: moment before the server has freed it.
 RECORDS = 64
 
 #: The files that are open, which may outlive their clients.
@@ -36,7 +37,7 @@ _files: set[_File] = set()
 
 
 class Holdings(PerProcess):
-    """Those of one client. Each process makes its file when it first holds something."""
+    """What one client holds. Each process makes its file when it first holds something."""
 
     def __init__(self, home: Path) -> None:
         """`home` is the daemon's folder."""
@@ -54,7 +55,8 @@ class Holdings(PerProcess):
         try:
             with self._lock:
                 while self._file is None:
-                    with suppress(BlockingIOError):  # the daemon saw it before it was locked
+                    with suppress(BlockingIOError):
+                        # The daemon removed the file before we locked it.
                         self._file = _File(self._home)
                         weakref.finalize(self, self._file.close).atexit = False
                 self._file.write(RECORD.pack(lease_id, revision), has_ended)
@@ -64,7 +66,7 @@ class Holdings(PerProcess):
                 logger().warning("if this process dies, its locks last for their ttl: %s", error)
 
     def close(self) -> None:
-        """Remove the file, unless something is held: its owner may be at work without a client."""
+        """Remove the file, unless a lock is still held: its holder may work on after the close."""
         self._check_process()
         with self._lock:
             file, self._file = self._file, None

@@ -55,7 +55,7 @@ def drop_unwritten(config: Config, holder: Holder) -> None:
 
 
 def _check_start(config: Config, data_dir: Path) -> None:
-    """Raise for the usual mistakes while the old settings can still return."""
+    """Raise for the usual mistakes in `config` now, before the old store is removed."""
     if not config.socket_reuse_port:
         check_free((*config.listen_peer_urls, *config.listen_client_urls))
     open_archive(config)

@@ -1,4 +1,4 @@
-"""Finds the processes at a control socket where 0.5 is one end, as that names none. Linux only."""
+"""Names the processes on a control socket, as a peer of 0.5 does not report them. Linux only."""
 
 import os
 import socket

@@ -1,4 +1,4 @@
-"""Loads what the server would load late: a daemon outlives the folder of its release."""
+"""Imports the server's lazy modules early: a deployment may delete their files while it runs."""
 
 import pkgutil
 import threading
@@ -12,7 +12,7 @@ from pykvd.common.optional import import_zstd
 #: Seconds before it begins, so that a short script does not pay for it.
 DELAY_S = 1.0
 PACKAGES = ("api", "cluster", "common", "doctor", "net", "server", "store")
-#: Those that a request may need. A start imports the ones that its options need.
+#: Libraries that a request may need. Those that an option needs are imported at the start.
 LIBRARIES = ("bcrypt", "ctypes", "encodings.idna", "lmdb._envid", "tempfile")
 
 _log = get_logger("daemon")

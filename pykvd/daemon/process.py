@@ -40,7 +40,7 @@ if TYPE_CHECKING:
 REPORT_S = 0.2
 #: Seconds between checks of a server that is ready.
 CHECK_S = 1.0
-#: How many of them in a row may find another cluster beside a lone store.
+#: A lone store may see another cluster in this many checks in a row before the daemon fails.
 SEPARATE_CHECKS = 2
 
 _log = get_logger("daemon")
@@ -75,7 +75,7 @@ def run(files: Files, seat: handover.Seat | None, starter: socket.socket, hello:
 
             drop_unwritten(config, holder)
         if config.listen_peer_urls and not Path(files.directory, "member").exists():
-            # Or a caller without a Config would found a store of its own.
+            # Save the settings now, or a later caller without a Config would start a lone store.
             remember(files, settings, holder)
         seat = seat._replace(callers={**seat.callers, starter: hello})
         control = Control(files, holder, seat, settings, starter if is_new else None)
@@ -90,7 +90,7 @@ def _last_and_next(files: Files, hello: Hello) -> tuple[Settings | None, Setting
         if hello.settings is None:
             raise
         return None, hello.settings
-    # The Config of a caller that returns may have been replaced since.
+    # A caller that reconnects uses the stored settings: another may have changed them since.
     keeps = hello.step == "return" and os.path.exists(files.settings)
     return last, last if keeps or hello.settings is None else hello.settings
 
@@ -133,7 +133,7 @@ class _Daemon:
         self._config = config
         self._control = control
         self._has_port = len(config.listen_urls) > 1
-        #: The Raft term and the time of the last stop for want of callers, by which 0.5 counts.
+        #: The file with the Raft term and time of the last idle stop, for `_downtime` and 0.5.
         self._stopped = holder.path(files.stopped)
         self._term = 0
         self._ready = asyncio.Event()
@@ -180,7 +180,7 @@ class _Daemon:
             await asyncio.sleep(CHECK_S)
             if node := server._node:
                 node.feature_level.hold(holds=self._holds_level)
-                # A store that starts beside this one gives up first.
+                # Allow a few checks, so that of two lone stores the one that is starting gives up.
                 separate = separate + 1 if node.event_log.other_clusters else 0
                 if separate > SEPARATE_CHECKS:
                     self._fails_if_separate(server)
@@ -219,7 +219,7 @@ class _Daemon:
             # Only now, so that a Config that fails does not fail the callers without one.
             remember(self._files, self._settings, self._holder)
         except OSError as error:
-            # On a full disk reads go on, if only the release or the mount is another.
+            # A full disk need not stop reads, as long as the stored settings are still right.
             is_full = error.errno in {errno.ENOSPC, errno.EDQUOT}
             if not (is_full and stored_settings(self._files) == self._settings):
                 self._control.announce(Failed(str(error)))

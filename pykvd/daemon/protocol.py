@@ -55,10 +55,13 @@ class Hello(NamedTuple):
     release: str
     settings: Settings | None = None
     step: Literal["open", "return", "take over", "legacy"] = "open"
-    """Only `open` may restart the server, whose successor says `take over`. A caller says `return`
-    after a lost connection. `legacy` is a caller of 0.5, which cannot follow a restart."""
+    """Why it connects.
+
+    `open`: a new caller, which may restart the server. `return`: a caller whose daemon has ended.
+    `take over`: the successor of a restart. `legacy`: a caller of 0.5, which cannot follow one.
+    """
     process: str = ""
-    """The caller, for people."""
+    """The caller's process, for messages."""
     directory: str = ""
     """The directory's path for the caller, which may be in another container."""
 
@@ -92,7 +95,7 @@ class Ready(NamedTuple):
 
 
 class Restart(NamedTuple):
-    """The caller is to launch a successor; no other may while this connection lasts."""
+    """Tells the caller to launch a successor; no other caller may while this connection lasts."""
 
     optional: bool
     """Whether a caller that cannot do so may use this daemon."""

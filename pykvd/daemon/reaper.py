@@ -39,12 +39,12 @@ async def keep_reaping(server: Server, home: Path) -> None:
 
 
 async def reap(server: Server, home: Path) -> None:
-    """Free what the dead hold. A file stays until that is done, also for the next daemon."""
+    """Free what ended processes hold. Their files go last, so that a later daemon can finish."""
     with suppress(OSError, RpcError):
         for path, records in (await asyncio.to_thread(_of_the_dead, home)).items():
             if not (node := server._running and server._running.node):
                 return
-            # Its last write may bring a lease, and still wait for the disk.
+            # An empty write, to wait for the process's last one, which may still grant a lease.
             await node.proposals.execute(Command.TXN, rpc.TxnRequest(), ITSELF)
             if ends := list(_ends(node.applier, records)):
                 await asyncio.gather(*(node.proposals.execute(*end, ITSELF) for end in ends))

@@ -77,13 +77,13 @@ def remember(files: Files, settings: Settings, holder: Holder) -> None:
 
 
 def _inode(home: Path) -> list[int]:
-    """The same at each place where a directory is mounted, and another for a copy."""
+    """Identify a directory: the result is the same at each mount point, and differs for a copy."""
     status = home.stat()
     return [status.st_dev, status.st_ino]
 
 
 def relocated(settings: Settings, old: str, new: str) -> Settings:
-    """The settings, with the paths in the directory `old` for the same one at `new`."""
+    """Rewrite each path below `old` to lie below `new`."""
 
     def moved(value: Any) -> Any:
         if isinstance(value, list):

@@ -36,7 +36,7 @@ def client_options(options: ClientOptions) -> dict[str, Any]:
 
 
 def adopt_limit(engine: Engine, attachment: Attachment, options: ClientOptions) -> None:
-    """Give a client without a limit of its own that of the server which it has just opened."""
+    """Use the server's `max_request_bytes` for the client, unless `options` has one."""
     limit = stored_settings(attachment.files).get("max_request_bytes")
     if limit and "max_request_bytes" not in options:
         engine._max_request_bytes = arguments.request_limit(limit)
