@@ -1,4 +1,4 @@
-"""Finds settings that a member would accept, with harm or without effect."""
+"""Finds settings that a member would accept, but that do harm or have no effect."""
 
 import re
 from difflib import get_close_matches
@@ -31,7 +31,7 @@ def fault(name: str, value: str) -> str:
 
 
 def backup_keys(text: str) -> list[str]:
-    """The keys of a backup.key as they are spelled; the first one encrypts."""
+    """The keys in the text of a backup.key, without comments; the first one encrypts."""
     return re.sub("#.*|\ufeff", "", text).split()
 
 

@@ -67,7 +67,7 @@ class ClusterFolder:
 
     @property
     def history(self) -> list[history.State]:
-        """The states that it has had."""
+        """The folder's recorded states, oldest first."""
         return history.parse(disk.content(self.admin / "history"), self.admin / "history")
 
     def create(self, hosts: Sequence[str], shared: str, authority: Authority) -> None:
@@ -101,7 +101,7 @@ class ClusterFolder:
     def rebuild(
         self, homes: Mapping[str, Mapping[str, bytes]], shared: str, admin: Mapping[str, bytes]
     ) -> bool:
-        """Take the hosts' files, by host and name; returns whether that needed a new CA.
+        """Rebuild the folder from the hosts' files in `homes`; returns whether it made a new CA.
 
         `admin` has ca.crt, backup.key and history. Without `shared` the files are those of 0.4.0.
         """
@@ -175,7 +175,7 @@ class ClusterFolder:
         return self.home(host) / "missed-restore"
 
     def missed_abort(self, host: str) -> Path:
-        """A file that exists while a host may have the data of a restore that was given up."""
+        """The file that marks a host which may still have the data of an aborted restore."""
         return self.home(host) / "missed-abort"
 
     def files(self, host: str) -> dict[str, bytes]:
@@ -331,7 +331,7 @@ class ClusterFolder:
         return own | {name: disk.packaged(name) for name in ("pykvd.service", "install.sh")}
 
     def _replace(self, new: Mapping[Path, bytes]) -> None:
-        """Replace files, in order, after copying all to `replaced`, and record the new state."""
+        """Copy the old files to `replaced`, write the new ones in order, and record the state."""
         places = (self.path / "replaced" / str(number) for number in count(1))
         kept = next(each for each in places if not each.exists())
         for path in filter(Path.exists, new):

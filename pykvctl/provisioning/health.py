@@ -36,7 +36,7 @@ class Health(NamedTuple):
     size: int = 0
     """Bytes of the largest store."""
     alarms: frozenset[tuple[str, int]] = frozenset()
-    """Kinds and member IDs; also the NOSPACE that the next write would raise."""
+    """Each alarm's kind and member ID. A store that has reached its quota counts as NOSPACE."""
 
     def can_spare(self, host: str) -> bool:
         """Whether a majority stays while a member restarts. One or two voters never have that."""

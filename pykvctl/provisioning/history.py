@@ -38,7 +38,7 @@ def encode(states: Iterable[State]) -> bytes:
 
 
 def extended(states: list[State], content: bytes, hosts: Sequence[str]) -> list[State]:
-    """The states with that of `content` last."""
+    """Append a state for `content`, unless it is already the newest."""
     if states and states[-1].digest == _digest(content):
         return states
     return [*states, State(_digest(encode(states) + content), _digest(content), ",".join(hosts))]

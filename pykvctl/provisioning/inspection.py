@@ -40,7 +40,8 @@ class Inspection:
                 if needs_pykvd and not self.states[host].release:
                     raise HostError(f"{host}: it has no /opt/pykvd: see `pykvctl hosts install`")
         witnesses = dict(self.states)
-        # A host without a running member may be one that was removed without learning of it.
+        # A host without a running member may have been removed, and then has an old history. So
+        # check the histories of the other hosts too.
         if any(state.service != "running" for state in self.states.values()):
             for other in sorted(set(self.folder.hosts) - {*hosts, *self.skipped}):
                 with suppress(CommandError):

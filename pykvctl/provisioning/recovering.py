@@ -40,7 +40,8 @@ def recover(
     homes = {host: _given(found[host]) for host in ordered}
     if not homes:
         raise CommandError(f"none of {', '.join(hosts)} has given its files")
-    # Those of all hosts, so that each accepts the folder even if two copies were in use.
+    # Merge the histories of all hosts, so that each accepts the new folder even if two copies of
+    # the old one were in use.
     states = dict.fromkeys(state for each in found.values() for state in each.history)
     copies = {host: settings.shared_of(os.fsdecode(homes[host]["pykvd.conf"])) for host in homes}
     recent = [x for x in homes if len(found[x].history) == len(found[ordered[0]].history)]
@@ -85,7 +86,7 @@ def _hosts_of(state: HostState) -> list[str]:
 
 
 def _given(state: HostState) -> Mapping[str, bytes]:
-    """A host's files without the edits made there, which `hosts apply` then names."""
+    """A host's files as they were installed; `hosts apply` later reports edits made on the host."""
     return {name: state.files.get(f"installed/{name}", state.files[name]) for name in HOST_FILES}
 
 

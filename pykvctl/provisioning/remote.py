@@ -51,13 +51,13 @@ class HostState(NamedTuple):
     """What the folder gave it last; 0.4.0 did not record that."""
     needs_restart: bool
     files: Mapping[str, bytes]
-    """By their names below /etc/pykvd."""
+    """The contents of its files, by their names below /etc/pykvd."""
     trial: str | None
-    """While its last change can be put back: the kinds of alarms from before that change."""
+    """The kinds of alarms from before its last change; None once that change is final."""
 
     @property
     def history(self) -> list[history.State]:
-        """The folder's states, up to the one that it has got last."""
+        """The folder's history as it was when this host was last updated."""
         return history.parse(self.files.get("history", b""), "a host's /etc/pykvd/history")
 
 
@@ -82,7 +82,7 @@ class Remote:
                     _ask_ssh(f"-oControlPath={socket}", "-Oexit", host)
 
     def inspect(self, host: str, *more: str) -> HostState:
-        """Reads `more` files of /etc/pykvd too. Raises CommandError."""
+        """Read a host's state, and the `more` files of its /etc/pykvd. Raises CommandError."""
         pairs = (line.partition(" ") for line in self.run(host, {}, "inspect", *more).splitlines())
         found = {name: b64decode(value) for name, _, value in pairs}
         installed = {Path(name).name: found[name] for name in found if "/" in name}
@@ -147,7 +147,7 @@ class Remote:
         return ssh.returncode, output, errors
 
     def _ssh(self, host: str) -> list[str]:
-        """All steps on a host share one login: each may cost a password, or meet a rate limit."""
+        """A host's ssh command. Steps share one login, as logins may prompt or be rate-limited."""
         if host not in self._commands:
             socket = f"-oControlPath={self._sockets.name}/{len(self._commands)}"
             own = _ask_ssh("-G", host)

@@ -2,7 +2,7 @@
 
 From the first stop to the last join the folder has the file `restoring`, so that a repetition
 continues. A second restore would drop what applications have written since the first.
-A restore that replaces an unfinished one extends its label by `+`, so that `abort` undoes both.
+A restore that replaces an unfinished one gets the label `OLD+NEW`, so that `abort` undoes both.
 """
 
 import json
@@ -147,7 +147,10 @@ def _unfinished(folder: ClusterFolder) -> tuple[str, str, str] | None:
 
 
 def _raise_revision(rollout: Rollout, backup: Backup, host: str, label: str, served: int) -> None:
-    """Prepare again unless the new cluster begins far above the old, which may have been down."""
+    """Restore again with a higher bump, unless the new revision is far above the old cluster's.
+
+    `served` is the old cluster's revision; if it is 0, the hosts' files are read instead.
+    """
     old = served or max(int(rollout.step(each, "revision") or 0) for each in rollout.states)
     needed = old + BUMP_REVISION // 2
     if needed > BUMP_REVISION and needed > int(rollout.step(host, "revision", label) or 0):

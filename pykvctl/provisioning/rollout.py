@@ -118,7 +118,7 @@ class Rollout(Inspection):
         trials.end()
 
     def _restart(self, due: set[str], release: str, health: Health, trials: Trials) -> None:
-        """Take the hosts out of `due` as they are started."""
+        """Start or restart the hosts in `due`, and remove each from that set."""
 
         def start(host: str) -> None:
             state = self.states[host]

@@ -11,7 +11,7 @@ from pykvctl.provisioning.remote import HostState, Remote
 
 
 class Trials:
-    """The hosts whose change is on trial. Those in `due` have yet to start with it."""
+    """The hosts whose change can still be undone. `due` always means those not yet restarted."""
 
     def __init__(
         self,
@@ -28,7 +28,7 @@ class Trials:
         }
 
     def begin(self, host: str, health: Health) -> None:
-        """Have a host keep what it runs with. Raises HostError."""
+        """Have a host save its present settings and release. Raises HostError."""
         if host not in self._alarms_before:
             # A cluster that does not answer may have any alarm.
             kinds = (
@@ -43,7 +43,7 @@ class Trials:
             self._remote.run(host, {}, "end_trial")
 
     def new_alarms(self, health: Health, due: Collection[str]) -> set[tuple[str, int]]:
-        """The alarms of a kind that has come with a change."""
+        """The alarms of a kind that was not active before some restarted host was changed."""
         before = [kinds for host, kinds in self._alarms_before.items() if host not in due]
         return {each for each in health.alarms if any(each[0] not in kinds for kinds in before)}
 
@@ -65,7 +65,7 @@ class Trials:
                     self._remote.run(host, {}, "put_back")
                     yield f"{host} was put back on its earlier settings and release."
                 health = self._wait_healthy(group)
-            # The next write raises it again if the change was not its cause.
+            # Lift NOSPACE; if the change was not its cause, the next write raises it again.
             for member in (member for kind, member in alarms if kind == "NOSPACE"):
                 self._members.disarm(min(health.healthy), member)
             for host in started:
