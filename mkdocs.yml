@@ -20,6 +20,8 @@ plugins:
   - search
   - offline
 
+hooks: [scripts/site_hooks.py]
+
 extra_css: [theme/tables.css]
 extra:
   # Search in a site that is opened from disk; `offline` would fetch this script from elsewhere.
@@ -60,6 +62,7 @@ nav:
       - Troubleshooting: troubleshooting.md
       - Recovery: recovery.md
       - Upgrading: upgrading.md
+      - Changelog: changelog.md
   - Coming from etcd:
       - Migrating: migrating.md
       - Differences: reference/differences.md
@@ -75,10 +78,23 @@ nav:
       - Commands: reference/commands.md
       - Metrics and logs: reference/metrics.md
       - Archives: reference/archives.md
-      - Recipes in detail: reference/recipes.md
-      - Embedding in detail: reference/embedding-details.md
-      - HTTP proxies in detail: reference/http-proxies.md
       - Extensions of the wire API: reference/extensions.md
+      - In detail:
+          - Client: reference/client-details.md
+          - Recipes: reference/recipes.md
+          - Embedding: reference/embedding-details.md
+          - HTTP proxies: reference/http-proxies.md
+          - Command line: reference/cli-details.md
+          - Guarantees: reference/guarantees-details.md
+          - Limits: reference/limits-details.md
+          - Operating: reference/operating-details.md
+          - Monitoring: reference/monitoring-details.md
+          - Security: reference/security-details.md
+          - Recovery: reference/recovery-details.md
+          - Migrating: reference/migrating-details.md
+          - Members' messages: reference/member-messages.md
+          - Platforms: reference/platforms.md
+          - Older releases: reference/older-releases.md
   - Python API:
       - Blocking client: reference/client.md
       - asyncio client: reference/asyncio.md

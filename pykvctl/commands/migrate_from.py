@@ -33,7 +33,7 @@ _CALLER = "pykvctl/commands/migrate_from.py"
 _V2_PREFIX = b"/_etcd/v2/"
 #: gRPC's limit for a message; the destination enforces its own.
 _REQUEST_BYTES = (1 << 31) - 1
-#: Our file is up to this many times as large as etcd's (docs/sizing.md).
+#: Our file is up to this many times as large as etcd's (docs/reference/operating-details.md).
 _GROWTH = 1.4
 
 

@@ -1,4 +1,4 @@
-"""What to say when this Python or this machine lacks something (docs/installing.md lists it)."""
+"""What to say when this Python or this machine lacks something (docs/reference/platforms.md)."""
 
 import os
 import sys

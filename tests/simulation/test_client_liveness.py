@@ -1,4 +1,4 @@
-"""Our client beside a broken minority: one delay, then none. The bounds are in guarantees.md."""
+"""Our client beside a broken minority: one delay, then none (bounds: guarantees-details.md)."""
 
 from __future__ import annotations
 

@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from tests.harness.methods import Method
 
 MEGABYTE = 1 << 20
-#: As docs/limits.md has them.
+#: As docs/reference/limits-details.md has them.
 DOWNLOADS, KEPT_DESCRIPTORS = 128, 64
 LONG = pytest.mark.long
 COUNTS = {

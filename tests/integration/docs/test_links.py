@@ -52,7 +52,8 @@ def test_pages_that_the_source_names() -> None:
 def test_troubleshooting_quotes_messages_of_the_programs() -> None:
     # Adjacent string literals are one text.
     source = re.sub(r'"\s+f?"', "", "".join(file.read_text() for file in SOURCES))
-    page = (ROOT / "docs/troubleshooting.md").read_text()
+    names = "troubleshooting.md", "reference/member-messages.md"
+    page = "".join((ROOT / "docs" / name).read_text() for name in names)
     quoted = re.findall(r"`([^`]+)`", "".join(re.findall(r"^\| (`[^|]+)\|", page, re.MULTILINE)))
     assert len(quoted) > 40
     assert [part for each in quoted for part in each.split(" ... ") if part not in source] == []

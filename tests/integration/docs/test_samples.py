@@ -25,6 +25,11 @@ def name(page: Path) -> str:
     return str(page.relative_to(ROOT))
 
 
+def module(page: Path) -> str:
+    """The file for a page's program: unlike `client.py` it is unique, and hides no module."""
+    return re.sub(r"\W", "_", f"page_{name(page.with_suffix(''))}") + ".py"
+
+
 def pages_with(has: Callable[[Path], object]) -> list[object]:
     return [
         pytest.param(page, marks=[pytest.mark.quick] if name(page) == "README.md" else [])
@@ -58,7 +63,7 @@ def server() -> Iterator[pykvd.BackgroundServer]:
 
 @pytest.mark.parametrize("page", pages_with(program), ids=name)
 def test_programs_run(page: Path, tmp_path: Path, server: pykvd.BackgroundServer) -> None:
-    script = tmp_path / f"{page.stem}.py"
+    script = tmp_path / module(page)
     script.write_text(DEFAULT_ENDPOINT.sub(server.endpoint, program(page)))
     done = run([sys.executable, "-W", "error", str(script)], tmp_path)
     assert done.returncode == 0, done.stderr
@@ -124,13 +129,14 @@ def test_the_site_builds(tmp_path: Path) -> None:
     done = run(command, ROOT, NO_MKDOCS_2_WARNING="1")
     assert done.returncode == 0, done.stderr
     assert "serve_cluster" in (tmp_path / "reference" / "embedding.html").read_text()
+    assert 'href="compatibility.html#exceptions"' in (tmp_path / "changelog.html").read_text()
 
 
 def test_types_of_samples(tmp_path: Path) -> None:
     """`mypy --strict` passes on what readers copy."""
     for page in PAGES:
         if program(page):
-            (tmp_path / f"page_{page.stem.replace('-', '_')}.py").write_text(program(page))
+            (tmp_path / module(page)).write_text(program(page))
         for title, text in files(page).items():
             (tmp_path / title).write_text(text)
     done = run(

@@ -59,7 +59,7 @@ class _Found(NamedTuple):
         )
 
     def _checked(self, whole: _Found) -> list[tuple[str, bytes, bytes]]:
-        """What has a checksum in the format of `whole` (docs/guarantees.md)."""
+        """What has a checksum in the format of `whole` (docs/reference/guarantees-details.md)."""
         if any(each[:2] == (META_TABLE, CHECKSUMS_KEY) for each in whole.store):
             return self.store
         return [each for each in self.store if each[0] in (RECORD_TABLE, *JOINT_TABLES)]

@@ -5,7 +5,7 @@ that of an earlier revision where that is later: the timeline does not go back w
 
 When one is wrong by more than that, answers are right but for what the other clocks differ by, or
 they say that nothing certain is known. Only a member that has not heard a majority of clocks since
-its start may date by its wrong one, as `docs/cli.md` says.
+its start may date by its wrong one, as `docs/reference/cli-details.md` says.
 """
 
 from __future__ import annotations

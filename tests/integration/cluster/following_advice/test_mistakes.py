@@ -458,7 +458,7 @@ def test_the_message_names_the_cause_and_its_advice_works(row):
 
 
 def test_the_manual_has_each_message_under_its_task():
-    page = (Path(__file__).parents[4] / "docs/troubleshooting.md").read_text()
+    page = (Path(__file__).parents[4] / "docs/reference/member-messages.md").read_text()
     section = page.partition("\n## Usual mistakes\n")[2].partition("\n## ")[0]
     rows = [line.split(" | ") for line in section.splitlines() if line.startswith("| ")][2:]
     told = {(task[2:], text) for task, cell, *_ in rows for text in re.findall("`(.*?)`", cell)}
