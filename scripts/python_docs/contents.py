@@ -63,7 +63,12 @@ PAGES = {
         "Transports",
         "pykvd.client.transport pykvd.client.wire.grpcio.GrpcioTransport "
         "pykvd.client.wire.endpoint.Endpoint",
-        "A transport carries a client's calls. You need these only for `Client(transport=...)`.",
+        "A transport carries a client's calls. You need these only for `Client(transport=...)`, "
+        "which takes `GrpcioTransport` or any other implementation of [`Transport`](#transport). "
+        "That entry shows a wrapper and a mock.\n\n"
+        "Your own transport, subclass or wrapper sees etcd's methods. Set `carries_any_method = "
+        "True` on it to have its writes [applied once](../guarantees.md#each-write-once); they "
+        "then call `/pykvdpb.Writes/Put` and its siblings.",
     ),
     "client.md": Page("The blocking client", "pykvd.client.Client pykvd.client", _CALLS),
     # It gets those names of client.md that begin with `Async`.

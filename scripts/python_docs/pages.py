@@ -41,6 +41,9 @@ PROTOCOLS = {
     "__getitem__": "`[]`",
     "__lt__": "`==`, `!=`, `<`, `>`",
 }
+_PARTS = re.split(r"^## (.*)", Path(__file__).with_name("notes.md").read_text(), flags=re.MULTILINE)
+#: Examples and links to the guides, by the name of their entry.
+ENTRY_NOTES = dict(zip(_PARTS[1::2], map(str.strip, _PARTS[2::2]), strict=True))
 
 
 def pages(entries: Entries) -> dict[Path, str]:
@@ -86,6 +89,7 @@ class _Writer:
         # Some classes define the other kind of `with` only to explain the mistake.
         works = [n for n in PROTOCOLS if n in own and own[n].is_function and _is_typed(own[n])]
         yield f"Works with {', '.join(PROTOCOLS[name] for name in works)}." if works else ""
+        yield _notes(entry.name)
         if is_options:
             yield table(("option", "type", "default", "meaning"), _options(kind, source))
             return
@@ -97,6 +101,7 @@ class _Writer:
             if is_shown(f"{entry.name}.{name}"):
                 yield f"### {entry.name}.{name}"
                 yield from self._item(name, member)
+                yield _notes(f"{entry.name}.{name}")
 
     def _can_be_called(self, constructor: griffe.Object) -> bool:
         """Whether programs can make all arguments that a constructor requires."""
@@ -186,6 +191,17 @@ class _Writer:
     def _link(self, entry: Entry) -> str:
         page = "" if entry.page == self._name else entry.page
         return f"[`{entry.name}`]({page}#{entry.name.lower()})"
+
+
+def _notes(name: str) -> str:
+    """An entry's notes; an asyncio entry without its own links to those of its blocking twin."""
+    twin = name.removeprefix("Async")
+    if name in ENTRY_NOTES or twin not in ENTRY_NOTES:
+        return ENTRY_NOTES.get(name, "")
+    page = "" if twin == "Transport" else "client.md"
+    link = f"[`{twin}`]({page}#{twin.lower().replace('.', '')})"
+    example = f"{link} has an example for blocking code." if "```" in ENTRY_NOTES[twin] else ""
+    return " ".join(filter(None, [example, *re.findall(r"Guide: .*", ENTRY_NOTES[twin])]))
 
 
 def _imported(source: griffe.Object) -> Any:

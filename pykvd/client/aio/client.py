@@ -655,5 +655,5 @@ class Txn(Draft):
         self._engine = engine
 
     async def commit(self, *, timeout: float | None = None) -> TxnResult:
-        """Commit the transaction; it is never sent twice, unless it only reads."""
+        """Commit the transaction; as with `put`, it may be repeated but is applied at most once."""
         return await self._runner.run(commit(self._engine, self.request, timeout))

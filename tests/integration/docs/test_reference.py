@@ -9,7 +9,7 @@ import pykvd
 from scripts import surface
 from scripts.python_docs.contents import PAGES
 from scripts.python_docs.entries import find_entries, is_shown
-from scripts.python_docs.pages import pages
+from scripts.python_docs.pages import ENTRY_NOTES, pages
 from tests.integration.docs.samples import ROOT
 
 TEXTS = {name: (ROOT / "docs/reference" / name).read_text() for name in PAGES}
@@ -49,6 +49,10 @@ def test_every_entry_has_a_type_and_a_description() -> None:
     assert [name for name, text in SECTIONS.items() if bare.match(text)] == []
 
 
+def test_every_example_and_link_to_a_guide_is_shown() -> None:
+    assert [name for name, text in ENTRY_NOTES.items() if text not in SECTIONS.get(name, "")] == []
+
+
 @pytest.mark.parametrize("page", PAGES)
 def test_headings_have_anchors_of_their_own(page: str) -> None:
     anchors = re.findall(r"^#+ (.*)", TEXTS[page].lower().replace(".", ""), re.MULTILINE)
@@ -64,6 +68,7 @@ def test_headings_have_anchors_of_their_own(page: str) -> None:
         ("AsyncClient.lock", "-> AsyncLock"),
         ("AsyncLease.lost", "lost: asyncio.Event"),
         ("Lock.acquire", "[`SessionExpired`](errors.md#sessionexpired)"),
+        ("AsyncLock", "Guide: [Locks](../client.md#locks-elections-and-others)"),
         ("AddressOptions", "| `max_txn_ops` | `int` | `128` |"),
     ],
 )
