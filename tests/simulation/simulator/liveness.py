@@ -211,17 +211,22 @@ class LivenessWorld(World):
             self._check_calls(began, back, BREAK_SECONDS)
 
     def _slow_leader(self) -> None:
-        self._read_beside(self.leader(), 0.002)
+        # The renewal of a lease that the leader has not applied yet waits in its queue three times:
+        # as a call, for the round of a read barrier, and for its answer.
+        self._read_beside(self.leader(), 0.002, queues=3)
 
     def _slow_follower(self) -> None:
         self.faults.heal()
         self._pass(LEADER_SECONDS)
         self.faults.transfer(self._majority[0].id)
         self._pass(ELECTION_SECONDS)
-        self._read_beside(self._others[0], 0.01)
+        self._read_beside(self._others[0], 0.01, queues=0)
 
-    def _read_beside(self, slow: Process, message_seconds: float) -> None:
-        """Start 100 reads a second at each member, while one takes long for each message."""
+    def _read_beside(self, slow: Process, message_seconds: float, queues: int) -> None:
+        """Start 100 reads a second at each member, while one takes long for each message.
+
+        A call may wait `queues` times for the slow member's whole backlog.
+        """
         began, slow.message_seconds = self.scheduler.now, message_seconds
         for _ in range(300):
             for process in self._majority:
@@ -230,8 +235,7 @@ class LivenessWorld(World):
                 self._pass(0.01 / len(self._majority))
             if slow.loop.backlog > BACKLOG_MAX:
                 raise Violation(f"messages pile up at m{slow.id}")
-        # A renewal queues three times: as a call, for its round, and for its answer.
-        self._check_calls(began, began, CALL_SECONDS + 3 * BACKLOG_MAX * message_seconds)
+        self._check_calls(began, began, CALL_SECONDS + queues * BACKLOG_MAX * message_seconds)
         slow.message_seconds = 0.0
 
     def _new_leaders(self) -> None:
