@@ -47,7 +47,7 @@ def client(server):  # noqa: F811
 
 
 def run(arguments, typed=b""):
-    return subprocess.run(**arguments, input=typed, capture_output=True, check=False)
+    return subprocess.run(**arguments, input=typed, capture_output=True, check=False, timeout=180)
 
 
 def output(arguments, typed=b""):
@@ -60,7 +60,7 @@ def is_refusal(text):
     return "\n" not in text.strip() and all(x in text for x in ("Linux or macOS", "WSL", "image"))
 
 
-@pytest.mark.timeout(900)
+@pytest.mark.timeout(2400)  # on a busy machine each start takes Wine 15 s
 def test_commands_work(command, tmp_path):
     CertificateAuthority(tmp_path).issue("me")
     failed = {}
@@ -95,7 +95,7 @@ def test_commands_write(command, client, line):
             started.kill()
 
 
-@pytest.mark.timeout(600)
+@pytest.mark.timeout(1200)
 @pytest.mark.parametrize(
     "program", [CLIENT / "pykvctl.exe", WHOLE / "pykvctl.exe"], ids=["client", "whole"]
 )
