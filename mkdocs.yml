@@ -132,3 +132,4 @@ nav:
           - Fast elections: adr/0018-fast-elections.md
           - Dating archives: adr/0019-dating-archives.md
           - Writes with an identity: adr/0020-writes-with-an-identity.md
+          - Reads from memory: adr/0021-reads-from-memory.md
