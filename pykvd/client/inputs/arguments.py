@@ -44,7 +44,7 @@ def data(field: str, given: object) -> bytes:
 
 def key(field: str, given: object) -> bytes:
     """Bytes of a key, which must not be empty; raises TypeError or ValueError."""
-    found = data(field, given)
+    found = given.encode() if type(given) is str and given.isascii() else data(field, given)
     if not found:
         raise ValueError(f"{field}: must not be empty")
     return found

@@ -49,6 +49,8 @@ def span(key: Data, end: Data | None, *, prefix: bool) -> tuple[bytes, bytes]:
 
 def key_request(key: Data, revision: int, *, serializable: bool) -> rpc.RangeRequest:
     """As `range_request` for one key, in a third of the time."""
+    if type(revision) is int and not revision and serializable is False:
+        return rpc.RangeRequest(key=arguments.key("key", key))
     return rpc.RangeRequest(
         key=arguments.key("key", key),
         revision=arguments.integer("revision", revision),
