@@ -62,6 +62,8 @@ class LocalMember:
         self.while_corrupt: list[Callable[[], None]] = []
         #: `LeaseFile.covers`, if this member keeps such a file.
         self.covers_renewal: Callable[[int], Awaitable[bool]] | None = None
+        #: Called after a change of the leader or of Raft's configuration.
+        self.changed: Callable[[], None] = lambda: None
         self.configured(storage.conf_state)
 
     def configured(self, state: ConfState) -> None:
@@ -70,6 +72,7 @@ class LocalMember:
         self.alone = state.members() == (self.member_id,)
         #: Whether this member is a learner, which does not vote.
         self.is_learner = self.member_id in state.learners
+        self.changed()
 
     @property
     def is_leader(self) -> bool:

@@ -89,6 +89,7 @@ class RaftEvents:
 
     def _leader_changed(self, before: int) -> None:
         local, term = self.local, self.raft.term
+        local.changed()
         local.leader_changes += bool(local.leader)
         local.handovers += bool(local.leader) and term == local.handover_term
         local.leader_since = local.machine.time_ns()
