@@ -23,6 +23,8 @@ DAEMON_LEASES = 1
 """In `daemon/leases`, which is ignored if it has another number."""
 DAEMON_SETTINGS = 1
 """In `daemon/settings.json` of a directory of `pykvd.open`; it does not depend on the level."""
+DAEMON_TABLE = 1
+"""At the start of a daemon's change table, which a client ignores if it has another number."""
 
 
 class NewerFormatError(Exception):

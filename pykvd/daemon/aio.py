@@ -32,6 +32,8 @@ class AsyncDatabase(AsyncClient):
     def __init__(self, attachment: Attachment, **options: Any) -> None:
         super().__init__([attachment.endpoint], **options)
         self._attachment = attachment
+        self._read_cache = attachment.cache
+        attachment.cache.is_async = True
         self._engine.on_hold = attachment.holdings.add
         self._runner.dial = lambda _: _Transport(attachment)
 

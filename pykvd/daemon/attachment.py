@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, NamedTuple, TypeAlias
 from pykvd.client.inputs import arguments
 from pykvd.client.runtime.log import logger
 from pykvd.client.runtime.threads import make_thread
+from pykvd.client.services.read_cache import ReadCache
 from pykvd.common import clocks
 from pykvd.common.held import Holder
 from pykvd.common.hints import with_hint
@@ -42,6 +43,7 @@ from pykvd.daemon.protocol import (
     send,
     stored_settings,
 )
+from pykvd.store import change_table
 
 if TYPE_CHECKING:
     import threading
@@ -96,6 +98,7 @@ class Attachment:
         for holder in (self._holder, self._store):
             weakref.finalize(self, holder.close).atexit = False
         self.holdings = Holdings(self._holder.path(self.files.home))
+        self.cache = ReadCache()
 
     @classmethod
     def of(cls, path: str | os.PathLike[str], config: Config | None) -> Attachment:
@@ -191,6 +194,7 @@ class Attachment:
         """Detach; forks of this process stay attached."""
         self._closed = True
         self.holdings.close()
+        self.cache.follow(None)
         _close_all(self._connections)
         self._holder.close()
         self._store.close()
@@ -224,8 +228,9 @@ class Attachment:
             elif isinstance(outcome, Refused) and outcome.release == LEGACY_RELEASE:
                 outcome = self._use_legacy(hello, deadline)
             match outcome:
-                case Ready(has_port):
+                case Ready(has_port, table):
                     self._check_store()
+                    self.cache.follow(None if self._closed else table)
                     if has_port or self._hello.role == "tool":
                         self._supervise()
                     return
@@ -330,7 +335,7 @@ class Attachment:
         while not self._closed:
             connection.settimeout(min(self._left(deadline), CHECK_S))
             try:
-                data = connection.recv(1 << 16)
+                data, table = change_table.receive(connection, 1 << 16)
             except TimeoutError:
                 continue
             except ConnectionError:
@@ -341,7 +346,7 @@ class Attachment:
             for answer in [each for line in lines if (each := _parse(line))]:
                 if isinstance(answer, Waiting):
                     self._waiting_for = answer.reason
-                yield answer
+                yield answer._replace(table=table) if isinstance(answer, Ready) else answer
         raise OpenError(_CLOSED)
 
     def _supervise(self) -> None:

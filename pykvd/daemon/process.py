@@ -7,6 +7,7 @@ import errno
 import gc
 import os
 import signal
+import sys
 import time
 from contextlib import suppress
 from dataclasses import replace
@@ -28,6 +29,7 @@ from pykvd.daemon.control import Control
 from pykvd.daemon.preloading import preload
 from pykvd.daemon.protocol import Failed, Launched, OpenError, Ready, Waiting, send, stored_settings
 from pykvd.daemon.settings import remember, remembered, server_config
+from pykvd.store.change_table import TableWriter
 
 if TYPE_CHECKING:
     import socket
@@ -115,6 +117,16 @@ def _hold(files: Files) -> Holder:
     return holder
 
 
+def _make_table(config: Config) -> TableWriter | None:
+    """The change table, unless every read has to reach the server."""
+    if sys.platform == "linux" and not config.require_auth:
+        try:
+            return TableWriter()
+        except OSError as error:
+            _log.warn("clients cannot answer repeated reads from memory", error=str(error))
+    return None
+
+
 class _Daemon:
     def __init__(
         self,
@@ -136,6 +148,7 @@ class _Daemon:
         #: The file with the Raft term and time of the last idle stop, for `_downtime` and 0.5.
         self._stopped = holder.path(files.stopped)
         self._term = 0
+        self._table = _make_table(config)
         self._ready = asyncio.Event()
 
     def serve(self) -> int:
@@ -153,6 +166,7 @@ class _Daemon:
                     self._holder.path(self._files.leases),
                     self._downtime,
                     drops_history="auto_compaction_retention" not in self._settings,
+                    table=self._table,
                 ),
             )
             if self._term and self._control.was_idle and not code:
@@ -224,7 +238,7 @@ class _Daemon:
             if not (is_full and stored_settings(self._files) == self._settings):
                 self._control.announce(Failed(str(error)))
                 return
-        self._control.announce(Ready(has_port=self._has_port))
+        self._control.announce(Ready(self._has_port, self._table))
         self._ready.set()
 
     async def _report(self, server: Server) -> None:

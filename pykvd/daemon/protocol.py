@@ -9,11 +9,12 @@ from __future__ import annotations
 
 import json
 import os
+import socket
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Literal, NamedTuple, TypeAlias
 
 if TYPE_CHECKING:
-    import socket
+    from pykvd.store.change_table import ChangeTable
 
 #: The fields of a `Config` that were set, as JSON values.
 Settings: TypeAlias = dict[str, Any]
@@ -92,6 +93,8 @@ class Ready(NamedTuple):
     """Calls work. `has_port`: the server has other listeners than the directory's socket."""
 
     has_port: bool
+    table: ChangeTable | None = None
+    """The change table. It travels as a descriptor beside the line; 0.6 sends and takes none."""
 
 
 class Restart(NamedTuple):
@@ -175,5 +178,9 @@ def compatible(one: str, other: str) -> bool:
 
 def send(connection: socket.socket, message: Hello | Answer) -> None:
     """Send a message; the next read notices a closed connection."""
+    line = encode(message)
+    if isinstance(message, Ready) and message.table:
+        with suppress(OSError):  # too many descriptors are under way: the caller does without
+            line = line[socket.send_fds(connection, [line], [message.table.descriptor]) :]
     with suppress(OSError):
-        connection.sendall(encode(message))
+        connection.sendall(line)

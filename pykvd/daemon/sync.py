@@ -48,6 +48,7 @@ class Database(Client):
     def __init__(self, attachment: Attachment, **options: Any) -> None:
         super().__init__([attachment.endpoint], proxy="never", **options)
         self._attachment = attachment
+        self._read_cache = attachment.cache
         self._engine.on_hold = attachment.holdings.add
         self._runner.dial = lambda _: _Transport(attachment)
 

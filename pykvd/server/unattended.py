@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from pykvd.cluster.maintenance.periodic import PeriodicTask
 from pykvd.cluster.maintenance.room import RoomKeeper
+from pykvd.server.table_keeper import TableKeeper
 from pykvd.store.datadir.lease_file import LeaseFile
 from pykvd.store.datadir.reserve import Reserve
 
@@ -16,6 +17,7 @@ if TYPE_CHECKING:
 
     from pykvd.cluster.node.node import Node
     from pykvd.cluster.node.write.space_quota import SpaceQuota
+    from pykvd.store.change_table import TableWriter
     from pykvd.store.wal import Wal
 
 #: Seconds between checks of whether the wall clock was set.
@@ -30,6 +32,8 @@ class Unattended(NamedTuple):
     """Seconds since the stop before this term, for a release that kept no such file; or 0."""
     drops_history: bool
     """Whether the retention gives way to writes."""
+    table: TableWriter | None = None
+    """Tells clients which of their answers are still current."""
 
 
 class UnattendedTasks(PeriodicTask):
@@ -40,6 +44,7 @@ class UnattendedTasks(PeriodicTask):
         self._options = options
         self._node = node
         self._leases: LeaseFile | None = None
+        self._table = options.table and TableKeeper(options.table, node.local, node.applier)
         quota.room = self._room = RoomKeeper(
             node.local,
             node.applier,
@@ -53,6 +58,8 @@ class UnattendedTasks(PeriodicTask):
     async def start(self) -> None:
         """Call it after the node has started, and before clients can see or renew a lease."""
         await self._room.start()
+        if self._table:
+            self._table.start()
         node = self._node
         if node.peers.network:
             return  # the cluster's leader has the clocks
@@ -75,6 +82,8 @@ class UnattendedTasks(PeriodicTask):
     def stop(self) -> None:
         """Cancel the work, and sync the ends of the leases; later renewals are still recorded."""
         super().stop()
+        if self._table:
+            self._table.stop()
         self._room.stop()
         if self._leases:
             self._leases.stop()

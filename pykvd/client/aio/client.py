@@ -35,6 +35,7 @@ if TYPE_CHECKING:
     from pykvd.client.recipes.blocks import OnLost
     from pykvd.client.recipes.mirror import OnChange
     from pykvd.client.recipes.stm import Isolation
+    from pykvd.client.services.read_cache import ReadCache
     from pykvd.client.transport import AsyncTransport
     from pykvd.client.values import DeleteResult, KeyValue, PutResult, RangeResult, TxnResult
     from pykvd.client.wire.limits import Times
@@ -50,6 +51,9 @@ class AsyncClient:
     returns or raises; it is repeated on other endpoints if that cannot apply a change twice. Keys
     and values are bytes or text (sent as UTF-8) and come back as bytes.
     """
+
+    #: Set by `pykvd.open`.
+    _read_cache: ReadCache | None = None
 
     def __init__(
         self,
@@ -182,8 +186,12 @@ class AsyncClient:
             timeout: seconds.
 
         """
+        cache = None if self._runner.closed else self._read_cache
+        if cache and (answer := cache.find(self._engine, key, revision, serializable, timeout)):
+            return answer[0]
         request = requests.key_request(key, revision, serializable=serializable)
-        return await self._runner.run(calls.get(self._engine, request, timeout))
+        read = cache.get if cache else calls.get
+        return await self._runner.run(read(self._engine, request, timeout))
 
     @overload
     async def get_text(self, key: Data, *, timeout: float | None = None) -> str | None: ...

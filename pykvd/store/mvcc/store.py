@@ -133,6 +133,8 @@ class Store:
         self.released: Callable[[], object] = lambda: None
         #: Set while there are quotas.
         self.accounts: Accounts | None = None
+        #: Called with keys and their next revision, before they are put or deleted.
+        self.before_change: Callable[[Sequence[bytes], int], None] | None = None
         #: Called with keys right after they were put or deleted.
         self.on_change: Callable[[Sequence[bytes]], None] | None = None
         #: Lease id of each live key that has one.
@@ -377,6 +379,8 @@ class Store:
     def put(self, key: bytes, value: bytes, lease: int) -> int:
         """Put a key; returns the record id of the version before, or 0."""
         self.puts += 1
+        if self.before_change is not None:
+            self.before_change((key,), self._main)
         if self.accounts is not None:
             self.accounts.change((key,), value)
         record_id, create, version, previous = self.index.put(
@@ -397,6 +401,8 @@ class Store:
     def delete(self, *keys: bytes) -> list[tuple[bytes, int]]:
         """Delete live keys; returns those that had a lease, with its id."""
         self.deletes += len(keys)
+        if self.before_change is not None:
+            self.before_change(keys, self._main)
         if self.accounts is not None:
             self.accounts.change(keys, None)
         ids = self.index.delete(keys, self._main, self._sub)

@@ -1,0 +1,120 @@
+"""Shared memory in which a daemon tells its clients when each key may have changed last.
+
+docs/adr/0021-reads-from-memory.md has the design. The memory holds native 64-bit integers: the
+number of the format, then `SLOTS` revisions.
+"""
+
+from __future__ import annotations
+
+import fcntl
+import mmap
+import os
+import socket
+import struct
+import weakref
+from binascii import crc32
+from contextlib import suppress
+from typing import TYPE_CHECKING, Final
+
+from pykvd.common import formats
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+SLOTS: Final = 1 << 16
+#: In every slot of a closed table: no answer is that recent.
+CLOSED: Final = (1 << 63) - 1
+_WORD: Final = struct.Struct("q")
+_DESCRIPTOR: Final = struct.Struct("i")
+_BYTES: Final = _WORD.size * (1 + SLOTS)
+#: Linux's numbers for `memfd_create` and its seals, whose names some builds of Python lack.
+_CLOEXEC_AND_SEALABLE: Final = 3
+_ADD_SEALS: Final = 1033
+_SEAL_SIZE: Final = 7
+#: Linux's `struct flock` for a whole file, and how it begins if another process has that locked.
+_WHOLE_FILE: Final = struct.pack("hhqqi4x", fcntl.F_RDLCK, os.SEEK_SET, 0, 0, 0)
+_LOCKED: Final = struct.pack("h", fcntl.F_WRLCK)
+
+
+class ChangeTable:
+    """Any thread or fork may use it, so only the end of its last reference closes it."""
+
+    def __init__(self, descriptor: int, access: int = mmap.ACCESS_READ) -> None:
+        """Takes the descriptor over. Raises OSError, or ValueError for another format."""
+        self.descriptor = descriptor
+        weakref.finalize(self, _close, descriptor).atexit = False
+        if os.pread(descriptor, _WORD.size, 0) != _WORD.pack(formats.DAEMON_TABLE):
+            raise ValueError("the change table has another format")
+        self.slots = memoryview(mmap.mmap(descriptor, _BYTES, access=access)).cast("q")[1:]
+
+    def slot_of(self, key: bytes) -> int:
+        """The index of a key in `slots`."""
+        return crc32(key) % SLOTS
+
+    def has_writer(self) -> bool:
+        """Whether the daemon that writes it still lives; for other processes than that."""
+        try:
+            return fcntl.fcntl(self.descriptor, fcntl.F_GETLK, _WHOLE_FILE).startswith(_LOCKED)
+        except OSError:
+            return False
+
+
+class TableWriter(ChangeTable):
+    """The daemon's side. The table begins closed."""
+
+    def __init__(self) -> None:
+        """Raises OSError if this system cannot share such memory."""
+        with open(_create_memory(), "wb") as file:
+            # Written, since a page that cannot be had at its first use would cause SIGBUS.
+            file.write(_WORD.pack(formats.DAEMON_TABLE) + _WORD.pack(CLOSED) * SLOTS)
+            descriptor = os.dup(file.fileno())
+        super().__init__(descriptor, mmap.ACCESS_WRITE)
+        fcntl.fcntl(descriptor, _ADD_SEALS, _SEAL_SIZE)
+        # Not `flock`: at a death this lock must end before that of the data directory.
+        fcntl.lockf(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        #: Whether it is closed for good.
+        self.is_retired = False
+
+    def fill(self, revision: int) -> None:
+        """Say that every key may have changed at a revision; `CLOSED` closes the table."""
+        self.slots[:] = memoryview(_WORD.pack(revision) * SLOTS).cast("q")
+
+    def mark(self, keys: Sequence[bytes], revision: int) -> None:
+        """Say that keys change at a revision, which is the highest so far."""
+        slots = self.slots
+        for key in keys:
+            slots[crc32(key) % SLOTS] = revision
+
+
+def receive(connection: socket.socket, size: int) -> tuple[bytes, ChangeTable | None]:
+    """As `connection.recv`, with the table that comes with these bytes, if it can be used."""
+    # Not `socket.recv_fds`, which ignores its flags.
+    room, flags = socket.CMSG_LEN(_DESCRIPTOR.size), getattr(socket, "MSG_CMSG_CLOEXEC", 0)
+    data, attached, _, _ = connection.recvmsg(size, room, flags)
+    for level, kind, content in attached:
+        if (level, kind) == (socket.SOL_SOCKET, socket.SCM_RIGHTS) and content:
+            with suppress(OSError, ValueError):
+                return data, ChangeTable(*_DESCRIPTOR.unpack(content))
+    return data, None
+
+
+def _close(descriptor: int) -> None:
+    with suppress(OSError):  # a fork may have closed all that it inherited
+        os.close(descriptor)
+
+
+def _create_memory() -> int:
+    name = "pykvd-changes"
+    if hasattr(os, "memfd_create"):
+        return os.memfd_create(name, _CLOEXEC_AND_SEALABLE)
+    try:
+        import ctypes  # noqa: PLC0415 - only for a Python that was built for an old C library
+
+        descriptor: int = ctypes.CDLL(None, use_errno=True).memfd_create(
+            name.encode(), _CLOEXEC_AND_SEALABLE
+        )
+    except (ImportError, AttributeError):
+        raise OSError("this Python has no memfd_create") from None
+    if descriptor < 0:
+        raise OSError(code := ctypes.get_errno(), os.strerror(code))
+    return descriptor
