@@ -1,4 +1,4 @@
-"""`pykvd.open` beside Redis, a plain server and `pykvd.serve`. All sync each write."""
+"""`pykvd.open` beside Redis, diskcache, a plain server and `pykvd.serve`. All sync each write."""
 
 import subprocess
 import sys
@@ -14,6 +14,7 @@ import click
 
 import pykvd
 from benchmarks.command import Measurement, require
+from benchmarks.embedded_reads import READERS, READS, read_rates
 from benchmarks.embedded_tasks import SECONDS, SPAWN, STORES, VALUE, rates
 from benchmarks.report import Readings
 from pykvd.common.dialling import accepts_connections
@@ -98,13 +99,16 @@ def busy_threads(root: str) -> Figures:
     "embedded",
     Measurement,
     help=__doc__,
-    columns=list(STORES),
+    columns=list(dict.fromkeys([*STORES, *READERS])),
     side_by_side=True,
     needs="redis-server",
 )
 def command(name: str) -> Readings:
     require("strace")
-    yield from rates(name)
+    # Redis passes its turns, so that it stays beside `open` in the later rows.
+    yield from read_rates(name) if name in READERS else ((row, {}) for row in READS)
+    if name in STORES:
+        yield from rates(name)
     if name == "open":
         with TemporaryDirectory() as root:
             for row, seconds in [*starts(root), *busy_threads(root)]:
