@@ -132,7 +132,8 @@ class Leader(RoleState):
 
     def _handle_append_response(self, message: Message) -> None:
         if self.peers.handle_append_response(message):
-            self._maybe_commit()
+            if message.index > self.raft.log.commit:
+                self._maybe_commit()
             self._maybe_transfer(message.sender)
 
     def has_work(self) -> bool:

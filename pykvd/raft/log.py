@@ -63,8 +63,11 @@ class RaftLog:
     ) -> None:
         self.offset, self.offset_term = start.index, start.term
         self.entries: list[Entry] = []
+        #: Index of the last entry, or of the last compacted one if the log is empty.
+        self.last_index = self.offset
         self.snapshot: Snapshot | None = None
-        self._snapshot_handed_out = False
+        #: The restored snapshot, until it is passed to storage.
+        self.unwritten_snapshot: Snapshot | None = None
         self.writes: deque[Write] = deque()
         self._extend_recovered(entries)
         self.commit = max(commit, applied, self._commit_implied_by_conf_changes())
@@ -85,7 +88,7 @@ class RaftLog:
                     f"entry {self.last_index} of term {term}"
                 )
             term = entry.term
-            self.entries.append(entry)
+            self.append(entry)
 
     def _commit_implied_by_conf_changes(self) -> int:
         """The index of the second-to-last conf change in the log, which must be committed.
@@ -97,11 +100,6 @@ class RaftLog:
         return changes[-2] if len(changes) > 1 else 0
 
     # Positions and terms
-
-    @property
-    def last_index(self) -> int:
-        """Index of the last entry, or of the last compacted one if the log is empty."""
-        return self.offset + len(self.entries)
 
     @property
     def last_term(self) -> int:
@@ -165,8 +163,9 @@ class RaftLog:
     # Growth
 
     def append(self, entry: Entry) -> None:
-        """Add the next entry, on the leader."""
+        """Add the next entry."""
         self.entries.append(entry)
+        self.last_index += 1
 
     def maybe_append(self, previous: EntryId, entries: Sequence[Entry], commit: int) -> int | None:
         """AppendEntries steps 2-5 of figure 2; the index known to match the leader, or None.
@@ -186,9 +185,11 @@ class RaftLog:
     def _replace_from(self, index: int, entries: Sequence[Entry]) -> None:
         if index <= self.commit:
             raise InvariantError(f"entry {index} conflicts with committed entry {self.commit}")
-        del self.entries[index - self.offset - 1 :]
-        self._forget_writes_from(index)
+        if index <= self.last_index:
+            del self.entries[index - self.offset - 1 :]
+            self._forget_writes_from(index)
         self.entries.extend(entries)
+        self.last_index = self.offset + len(self.entries)
 
     def _forget_writes_from(self, index: int) -> None:
         self.persisted = min(self.persisted, index - 1)
@@ -209,10 +210,9 @@ class RaftLog:
         """Replace the whole log with `snapshot`, which storage still has to install."""
         self.entries.clear()
         self._forget_writes_from(1)
-        self.snapshot = snapshot
-        self._snapshot_handed_out = False
+        self.snapshot = self.unwritten_snapshot = snapshot
         self.offset, self.offset_term = snapshot.index, snapshot.term
-        self.handed_out = self.commit = self.applying = snapshot.index
+        self.last_index = self.handed_out = self.commit = self.applying = snapshot.index
 
     # Storage
 
@@ -220,14 +220,9 @@ class RaftLog:
         """Entries that were not passed to storage yet."""
         return self.entries[self.handed_out - self.offset :]
 
-    def unwritten_snapshot(self) -> Snapshot | None:
-        """The restored snapshot, if it was not passed to storage yet."""
-        return None if self._snapshot_handed_out else self.snapshot
-
     def begin_write(self, number: int, term: int, vote: int) -> None:
         """Record that everything unwritten is passed to storage with Ready `number`."""
-        snapshot = self.unwritten_snapshot()
-        self._snapshot_handed_out = self.snapshot is not None
+        snapshot, self.unwritten_snapshot = self.unwritten_snapshot, None
         self.handed_out = self.last_index
         self.writes.append(Write(number, term, vote, self.last_index, snapshot))
 

@@ -178,7 +178,7 @@ class RawNode:
             or raft.read_states
             or raft.term != self._term
             or raft.vote != self._vote
-            or log.unwritten_snapshot() is not None
+            or log.unwritten_snapshot is not None
             or self._soft_state_changed()
             or raft.role.has_work()
         )
@@ -201,7 +201,7 @@ class RawNode:
             hard_state = raft.hard_state()
             self._term, self._vote, self._commit = raft.term, raft.vote, log.commit
         entries = log.unwritten()
-        snapshot = log.unwritten_snapshot()
+        snapshot = log.unwritten_snapshot
         must_sync = bool(entries) or vote_changed or snapshot is not None
         if must_sync:
             log.begin_write(self._number, raft.term, raft.vote)

@@ -61,7 +61,7 @@ class Replication:
         """Begin to probe members that a change of configuration has just added."""
         for peer, progress in self.progress.items():
             if progress.match == 0 and peer != self.raft.id:
-                self.send_append(peer, even_if_empty=True)
+                self.send_append(peer)
 
     def count_own_log(self) -> bool:
         """Record this member's last entry on disk; returns False if that is not new."""
@@ -88,7 +88,7 @@ class Replication:
     def broadcast_append(self) -> None:
         """Send every peer its missing entries, or at least the commit index."""
         for peer in self.progress:
-            if peer != self.raft.id and self.send_append(peer, even_if_empty=True):
+            if peer != self.raft.id and self.send_append(peer):
                 self.send_all(peer)
 
     def broadcast_news(self) -> None:
@@ -100,20 +100,18 @@ class Replication:
                 progress.next > self.raft.log.last_index
             ):
                 self._send(peer, MessageKind.COMMIT, [])
-            elif self.send_append(peer, even_if_empty=True):
+            elif self.send_append(peer):
                 self.send_all(peer)
 
     def send_all(self, peer: int) -> None:
         """Send `peer` as many entries as the window allows."""
-        while self.send_append(peer):
+        while self.progress[peer].next <= self.raft.log.last_index and self.send_append(peer):
             pass
 
-    def send_append(self, peer: int, *, even_if_empty: bool = False) -> bool:
-        """Send one append or a snapshot; returns False if there is none or the window is full."""
+    def send_append(self, peer: int) -> bool:
+        """Send one append, even an empty one, or a snapshot; returns False if none may be sent."""
         progress, log = self.progress[peer], self.raft.log
         if progress.paused:
-            return False
-        if not even_if_empty and progress.next > log.last_index:
             return False
         if log.term(progress.next - 1) is None:
             return self._send_snapshot(peer)
@@ -185,7 +183,7 @@ class Replication:
         was_paused = progress.paused
         advanced = self._advance(progress, message.index)
         # A follower that got no appends may also lack the commit index.
-        if not was_paused or self.send_append(message.sender, even_if_empty=True):
+        if not was_paused or self.send_append(message.sender):
             self.send_all(message.sender)
         if progress.match >= self.raft.log.commit:
             progress.catching_up = False
@@ -200,7 +198,7 @@ class Replication:
             return
         if progress.state is ProgressState.REPLICATE:
             progress.become_probe()
-        self.send_append(message.sender, even_if_empty=True)
+        self.send_append(message.sender)
 
     def _advance(self, progress: Progress, index: int) -> bool:
         advanced = progress.maybe_update(index)
@@ -272,9 +270,7 @@ class Replication:
             return
         progress.probe_sent = False
         self.checked.add(peer)
-        if not self.send_append(peer, even_if_empty=True) and (
-            progress.state is ProgressState.REPLICATE
-        ):
+        if not self.send_append(peer) and progress.state is ProgressState.REPLICATE:
             # The window is full. If all of it was lost, only the rejection of a later append shows
             # that.
             self._append(peer, [])

@@ -351,15 +351,13 @@ class Wal:
 
     def _note(self, record: Record | Synced) -> None:
         """Remember the records that the next segment has to repeat."""
-        match record:
-            case EntryRecord():
-                self._last_index = record.index
-                self._segments[-1].last_index = record.index
-            case HardState():
-                self._hard_state = record
-            case Snapshot():
-                self._snapshot = record
-                self._last_index = max(self._last_index, record.index)
+        if isinstance(record, EntryRecord):
+            self._last_index = self._segments[-1].last_index = record.index
+        elif isinstance(record, HardState):
+            self._hard_state = record
+        elif isinstance(record, Snapshot):
+            self._snapshot = record
+            self._last_index = max(self._last_index, record.index)
 
     def _extend(self, size: int) -> None:
         """Write zeros after the end, so that at least `size` more bytes fit."""
