@@ -111,6 +111,7 @@ class Http2Protocol(asyncio.Protocol):
         set_tcp_options(sock)
         _set_user_timeout(sock, GIVE_UP_S)
         self._connection = server.make_connection(self, _describe_peer(transport))
+        self._connection.send_now = self.flush
         self._connection.secure = transport.get_extra_info("ssl_object") is not None
         self._connection.common_name = transport.get_extra_info("common_name", "")
         if not server.admit(self, transport):

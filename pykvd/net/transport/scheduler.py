@@ -66,7 +66,7 @@ class Scheduler:
         self._spent += seconds
         if self._spent > REQUESTS_SLICE_S:
             self._arm()
-        elif self._spent > REQUESTS_SLICE_S / 8:
+        elif self._spent > REQUESTS_SLICE_S / 2:
             # The count restarts with each iteration, but for little input that is not worth a call.
             self._run_soon()
 

@@ -63,6 +63,7 @@ class FrameSender:
         "linger",
         "max_frame_size",
         "queued_bytes",
+        "send_now",
         "send_window",
         "streams",
         "writable",
@@ -87,6 +88,8 @@ class FrameSender:
         self.linger = 0.0
         """Seconds that the driver may wait, once `closing`, until the peer has the output."""
         self._wake = wake
+        self.send_now = wake
+        """Called instead of `wake` for a response that no other can join; the driver may set it."""
         self._out: list[bytes | memoryview] = []
         self._ready: dict[int, Http2Stream] = {}
         self._cut_streams: dict[int, None] = {}
@@ -157,7 +160,10 @@ class FrameSender:
             self._close_if_drained()
         if not self.dirty:
             self.dirty = True
-            self._wake()
+            if self.streams:
+                self._wake()
+            else:
+                self.send_now()
 
     def schedule(self, stream: Http2Stream) -> None:
         """Schedule a stream with queued output; it sends once its window allows."""
