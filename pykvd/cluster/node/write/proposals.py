@@ -168,7 +168,7 @@ class Proposals:
             backlog.cost
             # Splitting a batch that is only a little too large costs more than it saves.
             or self._batch_cost > self._limit.cost + ENTRY_COST_MIN
-            or backlog.estimates
+            or (backlog.estimates and len(self._batch) > 1)
             or self._throttled
         ):
             self._queue_batch()
