@@ -3,6 +3,8 @@
 On an idle machine a wake-up costs more than the work of most timers, because the caches are cold.
 """
 
+import asyncio
+
 #: Seconds between two beats. Just under a quarter, so that the beats do not keep one phase of a
 #: CPU limit's period, of which the measurement of the loop's lag would then see only a part.
 BEAT_S = 0.249
@@ -19,3 +21,8 @@ def on_beat(now: float, seconds: float) -> float:
     if seconds < BEAT_S:
         return seconds
     return max(seconds - (now + seconds) % BEAT_S, LEAST * seconds)
+
+
+async def sleep_on_beat(seconds: float) -> None:
+    """Pause between two rounds of periodic work; see `on_beat`."""
+    await asyncio.sleep(on_beat(asyncio.get_running_loop().time(), seconds))

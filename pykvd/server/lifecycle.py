@@ -16,6 +16,7 @@ from pykvd.common.logs import get_logger
 from pykvd.common.logs.repeats import Repeats
 from pykvd.common.oserrors import opening
 from pykvd.common.shield import shield
+from pykvd.common.timer_coalescing import sleep_on_beat
 from pykvd.config.paths import check_data_dir
 from pykvd.raft import InvariantError
 from pykvd.server.bootstrap import MismatchError, directory_of
@@ -205,7 +206,7 @@ class Lifecycle:
             except RpcError as error:
                 if repeats.wants(text := error.message):
                     _log.warn("cannot leave the cluster to replace corrupt data", error=text)
-            await asyncio.sleep(CORRUPTION_INTERVAL)
+            await sleep_on_beat(CORRUPTION_INTERVAL)
 
     async def leave(self) -> None:
         """Have the member removed from its cluster; a later start may join. Raises RpcError."""

@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Coroutine
 
 from pykvd.common import memory
-from pykvd.common.timer_coalescing import on_beat
+from pykvd.common.timer_coalescing import sleep_on_beat
 
 
 class PeriodicTask:
@@ -29,7 +29,7 @@ class PeriodicTask:
         self._spawn(repeat())
 
     async def _pause(self, seconds: float) -> None:
-        await asyncio.sleep(on_beat(asyncio.get_running_loop().time(), seconds))
+        await sleep_on_beat(seconds)
 
     def _spawn(self, work: Coroutine[None, None, None]) -> None:
         task = asyncio.create_task(work)

@@ -222,7 +222,9 @@ class Node:
         self.leader_transfer = LeaderTransfer(
             local, driver, proposals, self.leadership, self.lease_keeper
         )
-        self.ticker = Ticker(local, driver, self.leadership, timings.loop_steps, self._tick)
+        self.ticker = Ticker(
+            local, driver, self.leadership, timings.loop_steps, self._tick, self._is_idle
+        )
         self._publisher = publisher(local, proposals, committer, self.feature_level)
         self._connect(make_network, inspector)
         self._memory = MemoryWatch(self.failed, config.election_timeout)
@@ -301,6 +303,13 @@ class Node:
         self.quota_keeper.count()
         if self.applier.lessor.leases:
             self.confirmation.request(now)
+
+    def _is_idle(self) -> bool:
+        """Whether no tick is needed soon: nobody expects a heartbeat, and all is written."""
+        is_written = self.committer.settled_index == self.committer.index
+        return (
+            self.local.alone and self.local.is_leader and is_written and not self.proposals.pending
+        )
 
     def _look(self) -> None:
         last = self.raft.status().last_index

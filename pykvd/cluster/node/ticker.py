@@ -10,9 +10,15 @@ from pykvd.cluster.node.local_member import LocalMember
 from pykvd.cluster.node.observation.loop_steps import LoopSteps
 from pykvd.common.timer_coalescing import on_beat
 
+#: Seconds between the ticks of an idle member; other timers wake it that often anyway.
+IDLE_TICK_S = 0.25
+
 
 class Ticker:
-    """Gives Raft a tick every heartbeat interval, and then calls `on_tick` with the loop's time."""
+    """Gives Raft a tick every heartbeat interval, and then calls `on_tick` with the loop's time.
+
+    Ticks are rarer while `is_idle()`.
+    """
 
     def __init__(
         self,
@@ -21,6 +27,7 @@ class Ticker:
         leadership: Leadership,
         loop_steps: LoopSteps,
         on_tick: Callable[[float], None],
+        is_idle: Callable[[], bool],
     ) -> None:
         self._local = local
         self._config = local.config
@@ -28,9 +35,10 @@ class Ticker:
         self._leadership = leadership
         self._loop_steps = loop_steps
         self._on_tick = on_tick
+        self._is_idle = is_idle
         self._loop = asyncio.get_running_loop()
         self._timers: list[asyncio.TimerHandle] = []
-        self._ticked = math.inf
+        self._due = math.inf
         #: Ticks after the start in which to campaign at once: the others may start later.
         self._first_campaigns = 0
         #: Heartbeats that this member, as leader, sent an interval late or more.
@@ -38,32 +46,37 @@ class Ticker:
 
     def start(self) -> None:
         """Begin to tick."""
-        self.every(self._config.heartbeat_interval, self._tick, exact=True)
+        self._repeat(self._until_tick, self._tick)
 
     def every(self, seconds: float, work: Callable[[], None], *, exact: bool = False) -> None:
         """Call `work` at an interval, until `stop`; unless `exact`, together with other timers."""
+        self._repeat(lambda: seconds if exact else on_beat(self._loop.time(), seconds), work)
 
-        def arm() -> asyncio.TimerHandle:
-            delay = seconds if exact else on_beat(self._loop.time(), seconds)
-            return self._loop.call_later(delay, fire)
-
+    def _repeat(self, delay: Callable[[], float], work: Callable[[], None]) -> None:
         def fire() -> None:
-            self._timers[slot] = arm()
+            self._timers[slot] = self._loop.call_later(delay(), fire)
             work()
 
         slot = len(self._timers)
-        self._timers.append(arm())
+        self._timers.append(self._loop.call_later(delay(), fire))
 
     def stop(self) -> None:
         """End all periodic work."""
         for timer in self._timers:
             timer.cancel()
 
+    def _until_tick(self) -> float:
+        """Note how late the present tick is, and return the seconds until the next."""
+        now, seconds = self._loop.time(), self._config.heartbeat_interval
+        self.late_ticks += now - self._due > seconds and self._local.is_leader
+        self._loop_steps.tick(now, now - self._due)
+        if seconds < IDLE_TICK_S and self._is_idle():
+            seconds = on_beat(now, IDLE_TICK_S)
+        self._due = now + seconds
+        return seconds
+
     def _tick(self) -> None:
-        now, heartbeat = self._loop.time(), self._config.heartbeat_interval
-        self.late_ticks += now - self._ticked > 2 * heartbeat and self._local.is_leader
-        self._loop_steps.tick(now, now - self._ticked - heartbeat)
-        self._ticked = now
+        now = self._loop.time()
         self._leadership.tick(now)
         self._driver.raft.tick()
         if self._first_campaigns:

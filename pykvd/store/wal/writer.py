@@ -154,8 +154,11 @@ class WalWriter:
         """Wait for an item. Meanwhile log a stalled `commit_now`: its thread cannot."""
         log_at = STALL_S
         while True:
+            # Only a recent write can be followed by `commit_now`.
+            is_quiet = perf_counter() - self._written_at > BURST_S + STALL_S
+            timeout = None if is_quiet and not self._caller_since else STALL_S
             try:
-                return self._tasks.get(timeout=STALL_S)
+                return self._tasks.get(timeout=timeout)
             except Empty:
                 since = self._caller_since
             waited = perf_counter() - since if since else 0.0
