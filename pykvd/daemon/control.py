@@ -107,7 +107,7 @@ class Control:
 
     def _run(self) -> None:
         while True:
-            events = self._selector.select(TICK_S)
+            events = self._selector.select(None if self._callers.admitted else TICK_S)
             with self._lock:
                 was_ending = self._callers.ending
                 for key, _ in events:

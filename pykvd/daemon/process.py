@@ -20,6 +20,7 @@ from pykvd.common.held import Holder
 from pykvd.common.interpreter import GC_THRESHOLDS
 from pykvd.common.logs import get_logger, open_log
 from pykvd.common.logs.rotation import RotationConfig
+from pykvd.common.timer_coalescing import sleep_on_beat
 from pykvd.common.version import VERSION
 from pykvd.config.checks import check
 from pykvd.config.paths import held_log_outputs
@@ -191,7 +192,7 @@ class _Daemon:
         preload()
         separate = 0
         while True:
-            await asyncio.sleep(CHECK_S)
+            await sleep_on_beat(CHECK_S)
             if node := server._node:
                 node.feature_level.hold(holds=self._holds_level)
                 # Allow a few checks, so that of two lone stores the one that is starting gives up.

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import fcntl
+import itertools
 import os
 from contextlib import suppress
 from typing import TYPE_CHECKING
@@ -11,6 +12,7 @@ from typing import TYPE_CHECKING
 from pykvd.common.errors import RpcError
 from pykvd.common.lock_txns import leaving
 from pykvd.common.logs import get_logger
+from pykvd.common.timer_coalescing import sleep_on_beat
 from pykvd.daemon.holdings import PREFIX, RECORD
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.store.apply.commands import Command
@@ -27,15 +29,19 @@ if TYPE_CHECKING:
 
 #: Seconds between looks at the files.
 LOOK_S = 0.25
+#: Without leases nothing is held, and only every nth look is made, to remove files.
+IDLE_LOOKS = 20
 
 _log = get_logger("daemon")
 
 
 async def keep_reaping(server: Server, home: Path) -> None:
     """`reap` until it is cancelled."""
-    while True:
-        await asyncio.sleep(LOOK_S)
-        await reap(server, home)
+    for look in itertools.count(1):
+        await sleep_on_beat(LOOK_S)
+        node = server._running and server._running.node
+        if (node and node.applier.lessor.leases) or look % IDLE_LOOKS == 0:
+            await reap(server, home)
 
 
 async def reap(server: Server, home: Path) -> None:
