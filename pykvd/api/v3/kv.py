@@ -182,15 +182,21 @@ class KVService:
         except DecodeError as error:
             raise malformed(error) from None
         if isinstance(request, TxnOp):
-            if self._auth.enabled:
-                return self._permit_txn(call, request, payload, write, False)
-            return self._run_txn(call, request, payload, write, None, False)
+            return self.brief_txn(call, request, payload, write)
         self._access.permit(call, "txn")
         if self._unchecked_bytes > _UNCHECKED_BYTES:
             return self._permit_txn(call, finish(self._checked(payload)), payload, write, True)
         self._unchecked_bytes += len(payload)
         self._tasks.run(call, self._long_txn(call, payload, write))
         return None
+
+    def brief_txn(
+        self, call: Call, request: TxnOp, payload: bytes, write: Envelope
+    ) -> bytes | None:
+        """As `txn`, with the result of `decode_brief_txn`."""
+        if self._auth.enabled:
+            return self._permit_txn(call, request, payload, write, False)
+        return self._run_txn(call, request, payload, write, None, False)
 
     def _checked(self, payload: bytes) -> Work[TxnOp]:
         message = rpc.TxnRequest.FromString(payload)
