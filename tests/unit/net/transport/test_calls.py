@@ -42,6 +42,15 @@ def test_reply_made_later_wakes_the_driver_once_for_many_calls() -> None:
     assert all(peer.status(stream_id) == (0, "") for stream_id in ids)
 
 
+@pytest.mark.parametrize("others", [0, 1])
+def test_a_later_reply_is_sent_at_once_if_no_other_can_join_it(others: int) -> None:
+    peer = Peer()
+    peer.connection.send_now = peer.collect
+    stream_id, *_ = (peer.call(LATER) for _ in range(1 + others))
+    peer.calls[0].reply(b"x")
+    assert (bool(peer.of(stream_id)), peer.wakes) == (not others, others)
+
+
 def test_first_outcome_wins() -> None:
     peer = Peer()
     stream_id = peer.call(LATER)
