@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Any
 
 from pykvd.cluster.peer import PeerNetwork
 from pykvd.common.errors import Code, RpcError
+from pykvd.raft import NONE
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -26,10 +27,12 @@ class CuttableNetwork(PeerNetwork):
         super().__init__(**rest)
         self._cut = cut
 
-    def send(self, messages: Sequence[Message], *, at_once: bool = False) -> None:
+    def send(
+        self, messages: Sequence[Message], *, at_once: bool = False, partner: int = NONE
+    ) -> None:
         """As `PeerNetwork.send`."""
         kept = [message for message in messages if message.to not in self._cut]
-        super().send(kept, at_once=at_once)
+        super().send(kept, at_once=at_once, partner=partner)
 
     async def send_snapshot(self, message: Message, path: Path | Content) -> None:
         """As `PeerNetwork.send_snapshot`; a transfer in progress is not cut."""

@@ -284,6 +284,11 @@ class RawNode:
         """Whether several rounds of reads are in flight: fewer Readys would make larger rounds."""
         return self._raft.reads.overlap()
 
+    def commits_with(self, peer: int) -> bool:
+        """Whether this member leads, and needs no answer but that of `peer` to commit."""
+        role = self._raft.role
+        return isinstance(role, Leader) and peer in role.peers.partners
+
     def has_unapplied_conf_change(self) -> bool:
         """Whether a committed membership change is not applied, which prevents campaigns."""
         return self._raft.has_unapplied_conf_change()

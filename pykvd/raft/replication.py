@@ -13,6 +13,7 @@ from pykvd.raft.inflights import Inflights
 from pykvd.raft.log import entry_size
 from pykvd.raft.message import Message, MessageKind
 from pykvd.raft.progress import Progress, ProgressState
+from pykvd.raft.quorum import VoteResult
 from pykvd.raft.types import Snapshot
 
 if TYPE_CHECKING:
@@ -35,6 +36,8 @@ class Replication:
         self.raft = raft
         self.progress: dict[int, Progress] = {}
         self.has_peers = False
+        #: Peers that are a majority together with this member.
+        self.partners: set[int] = set()
         #: Peers whose appends were checked for losses since the last tick.
         self.checked: set[int] = set()
         self.follow_configuration()
@@ -55,6 +58,11 @@ class Replication:
             progress.is_learner = not raft.conf.is_voter(node)
             self.progress[node] = progress
         self.has_peers = any(node != raft.id for node in self.progress)
+        self.partners = {
+            node
+            for node in self.progress
+            if node != raft.id and raft.vote_result({raft.id: True, node: True}) is VoteResult.WON
+        }
         self.count_own_log()
 
     def probe_new_members(self) -> None:

@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 from typing import Protocol
 
-from pykvd.raft import Message
+from pykvd.raft import NONE, Message
 from pykvd.store.announcement import Announcement
 from pykvd.store.mvcc.backend.export import Export
 
@@ -25,11 +25,13 @@ class Network(Protocol):
     def remove_peer(self, member_id: int) -> None:
         """Stop talking to a member."""
 
-    def send(self, messages: Sequence[Message], *, at_once: bool = False) -> None:
+    def send(
+        self, messages: Sequence[Message], *, at_once: bool = False, partner: int = NONE
+    ) -> None:
         """Send without waiting. Messages that cannot be delivered are lost, which Raft allows.
 
-        They leave at the end of the loop iteration, unless `at_once`; a COMMIT may wait a moment
-        longer.
+        They leave at the end of the loop iteration, unless `at_once`. A COMMIT may wait a moment
+        longer, and so may an append if there is a `partner`: the only member whose callers wait.
         """
 
     def flush_now(self, peer_id: int) -> None:

@@ -20,7 +20,7 @@ from pykvd.cluster.node.snapshot_transfer import SnapshotTransfer
 from pykvd.cluster.node.write.apply_queue import ApplyQueue
 from pykvd.cluster.node.write.batches import Batches
 from pykvd.cluster.node.write.proposals import Proposals
-from pykvd.raft import Entry, Message, RawNode, ReadState, Role, Snapshot, SoftState
+from pykvd.raft import NONE, Entry, Message, RawNode, ReadState, Role, Snapshot, SoftState
 from pykvd.store.apply.applier import Applier
 from pykvd.store.datadir.committer import Committer
 from pykvd.store.datadir.sweeper import Sweeper
@@ -120,10 +120,10 @@ class RaftEvents:
         if self.local.leader == self.local.member_id:
             self.feature_level.check()
 
-    def send(self, messages: Sequence[Message], *, at_once: bool = False) -> None:
+    def send(self, messages: Sequence[Message], *, at_once: bool, partner: int = NONE) -> None:
         """Send messages without files."""
         if network := self.peers.network:
-            network.send(messages, at_once=at_once)
+            network.send(messages, at_once=at_once, partner=partner)
 
     def send_snapshot(self, message: Message) -> None:
         """Send the present state."""

@@ -21,7 +21,7 @@ from pykvd.common.errors import Code, RpcError
 from pykvd.common.histogram import Histogram, exponential, timing
 from pykvd.common.logs import get_logger
 from pykvd.net.transport import async_stream
-from pykvd.raft import Link, MessageKind
+from pykvd.raft import NONE, Link, MessageKind
 from pykvd.store.membership import Member
 
 if TYPE_CHECKING:
@@ -34,6 +34,10 @@ if TYPE_CHECKING:
     from pykvd.net.transport import Call, StreamHandler, UnaryHandler
     from pykvd.raft import Message
     from pykvd.store.announcement import Announcement
+
+#: Kinds that may wait for the next message: always, and beside a partner.
+_COMMITS = frozenset({MessageKind.COMMIT})
+_REPLICATION = frozenset({MessageKind.COMMIT, MessageKind.APPEND})
 
 _log = get_logger("peer")
 
@@ -220,19 +224,33 @@ class PeerNetwork:
 
     # Messages.
 
-    def send(self, messages: Sequence[Message], *, at_once: bool = False) -> None:
+    def send(
+        self, messages: Sequence[Message], *, at_once: bool = False, partner: int = NONE
+    ) -> None:
         """Send raft messages; those of one loop iteration to one member travel together.
 
-        Never blocks. A COMMIT waits a little for an append, unless `flush_now` is called. With
-        `at_once` nothing waits for the end of the iteration. Messages to unknown members are
-        dropped. Raises ValueError for SNAPSHOT messages, which `send_snapshot` takes.
+        Never blocks. With `at_once` they do not wait for the end of the iteration. A COMMIT waits a
+        little for the next message or `flush_now`. With a `partner`, messages to that member do
+        not wait, and appends to the others do. Messages to unknown members are dropped. Raises
+        ValueError for SNAPSHOT messages, which `send_snapshot` takes.
         """
+        urgent: list[Peer] = []
+        patient = _REPLICATION if partner else _COMMITS
         for message in messages:
             if message.kind is MessageKind.SNAPSHOT:
                 raise ValueError("SNAPSHOT messages travel with their file")
             peer = self._peers.get(message.to)
-            if peer is not None:
-                peer.enqueue(message, at_once=at_once)
+            if peer is None:
+                continue
+            peer.enqueue(message)
+            if message.kind in patient and message.to != partner:
+                peer.flush_patiently()
+            elif not at_once:
+                peer.flush_soon()
+            elif peer not in urgent:
+                urgent.append(peer)
+        for peer in urgent:
+            peer.flush()
 
     def flush_now(self, peer_id: int) -> None:
         """Send queued messages, including a delayed COMMIT, now: the member's clients wait."""

@@ -36,7 +36,7 @@ REMOVED = Code.PERMISSION_DENIED
 BACKOFF_SHARE = 0.05
 """The part of an outage by which a pause between two attempts may prolong it."""
 COMMIT_DELAY_S = 0.001
-"""Seconds that a COMMIT waits for an append, which includes the commit index."""
+"""Seconds that a commit index, or an append that no caller waits for, waits for the next append."""
 BUSY_COMMIT_DELAY_S = 0.003
 """The same after two appends that were no further apart than this: the next is probably as near."""
 
@@ -85,21 +85,20 @@ class Peer:
 
     # Sending.
 
-    def enqueue(self, message: Message, *, at_once: bool = False) -> None:
-        """Send a message now, or at the end of this loop iteration; a COMMIT a little later."""
+    def enqueue(self, message: Message) -> None:
+        """Queue a message for the next flush."""
         self._dropped += self._queue.push(message)
         if message.kind is MessageKind.APPEND:
             now = self._loop.time()
             self._is_busy, self._appended_at = now - self._appended_at <= BUSY_COMMIT_DELAY_S, now
-        if at_once:
-            self.flush()
-        elif message.kind is not MessageKind.COMMIT:
-            self._flush_soon()
-        elif self._patience is None and not self._flush_armed:
+
+    def flush_patiently(self) -> None:
+        """Send what is queued with the next urgent message, or after a moment."""
+        if self._patience is None and not self._flush_armed:
             patience = BUSY_COMMIT_DELAY_S if self._is_busy else COMMIT_DELAY_S
             self._patience = self._loop.call_later(patience, self.flush)
 
-    def _flush_soon(self) -> None:
+    def flush_soon(self) -> None:
         """Send what is queued at the end of this loop iteration."""
         if not self._flush_armed:
             self._flush_armed = True
@@ -326,7 +325,7 @@ class Peer:
             return
         if stream.code is None:
             if self._queue:
-                self._flush_soon()
+                self.flush_soon()
             return
         self._failed(stream.text, refused=stream.code in REFUSALS)
         self._stream = None

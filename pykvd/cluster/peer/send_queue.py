@@ -33,12 +33,12 @@ def message_bytes(message: Message) -> int:
 
 def _supersedes(message: Message, last: Message) -> bool:
     """Whether this message makes the previous one redundant."""
-    return (
-        last.kind is MessageKind.COMMIT
-        and message.kind in _COMMITTING
-        and message.term == last.term
-        and message.commit >= last.commit
-    )
+    if message.term != last.term:
+        return False
+    if last.kind is MessageKind.COMMIT:
+        return message.kind in _COMMITTING and message.commit >= last.commit
+    are_answers = last.kind is message.kind is MessageKind.APPEND_RESPONSE
+    return are_answers and not (last.reject or message.reject) and message.index >= last.index
 
 
 class SendQueue:

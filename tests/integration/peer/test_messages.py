@@ -88,10 +88,27 @@ async def test_a_commit_index_travels_with_the_next_append(stations: list[Statio
     one.network.flush_now(99)
     await asyncio.sleep(0)
     assert one.network.statistics().peers[2].batches_sent == 3
-    one.network.send([commit], at_once=True)
+    one.network.send([commit], at_once=True, partner=2)
     assert one.network.statistics().peers[2].batches_sent == 4
     await eventually(lambda: len(two.handler.batches) == 4, "all")
     assert two.handler.batches == [[append(2, 1, 1)], [commit], [commit], [commit]]
+
+
+async def test_beside_a_partner_appends_travel_with_the_next_message(
+    stations: list[Station], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    one, two, three = stations
+    await connected(*stations)
+    with monkeypatch.context() as patch:
+        patch.setattr(outbound, "COMMIT_DELAY_S", 600.0)
+        one.network.send([append(2, 1, 1), append(3, 1, 1)], at_once=True, partner=2)
+        await eventually(lambda: bool(two.handler.messages), "the partner's append")
+        assert one.network.statistics().peers[3].batches_sent == 0
+        one.network.send([append(3, 1, 2)], at_once=True, partner=3)
+    one.network.send([append(2, 1, 2)], at_once=True, partner=3)
+    await eventually(lambda: len(two.handler.messages) == 2, "an append that nothing follows")
+    await eventually(lambda: bool(three.handler.batches), "the other appends")
+    assert three.handler.batches == [[append(3, 1, 1), append(3, 1, 2)]]
 
 
 async def test_a_commit_index_waits_longer_only_between_close_appends(

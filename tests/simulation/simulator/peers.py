@@ -101,7 +101,7 @@ class SimulatedPeers:
     def flush_now(self, peer_id: int) -> None:
         """Nothing is held back."""
 
-    def send(self, messages: Sequence[Message], *, at_once: bool = False) -> None:
+    def send(self, messages: Sequence[Message], *, at_once: bool = False, partner: int = 0) -> None:
         """Each message travels alone, so that they overtake each other."""
         for message in messages:
             if message.to in self._peers and message.to in self._world.members:

@@ -437,3 +437,31 @@ def test_an_answer_from_before_a_snapshot_causes_no_second_one() -> None:
     assert acknowledge(3, 1) == [MessageKind.SNAPSHOT]
     node.report_snapshot(3, ok=True)
     assert acknowledge(3, 2) == [MessageKind.APPEND]
+
+
+@pytest.mark.parametrize(
+    ("conf", "partners"),
+    [
+        (ConfState(voters=(1, 2, 3), learners=(4,)), {2, 3}),
+        (ConfState(voters=(1, 2, 3, 4)), set()),
+        (ConfState(voters=(1, 2, 4), voters_outgoing=(1, 2, 3)), {2}),
+    ],
+    ids=str,
+)
+def test_a_leader_knows_with_whom_alone_it_commits(conf: ConfState, partners: set[int]) -> None:
+    node = RawNode(
+        RaftConfig(id=1),
+        hard_state=HardState(),
+        conf_state=conf,
+        snapshot_id=(0, 0),
+        entries=(),
+        applied=0,
+        rng=random.Random(1),
+    )
+    assert not node.commits_with(2)
+    node.step(Message(MessageKind.TIMEOUT_NOW, to=1, sender=2))
+    run(node)
+    for voter in (2, 3):
+        node.step(Message(MessageKind.VOTE_RESPONSE, to=1, sender=voter, term=1))
+    assert node.role is Role.LEADER
+    assert {peer for peer in range(6) if node.commits_with(peer)} == partners

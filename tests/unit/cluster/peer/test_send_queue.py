@@ -68,6 +68,7 @@ def test_bounds_and_order_hold(steps: list[tuple[MessageKind, int] | int]) -> No
             pushed += 1
             commits = step[0] in {MessageKind.APPEND, MessageKind.COMMIT}
             superseded += bool(queue) and last is MessageKind.COMMIT and commits
+            superseded += bool(queue) and last is step[0] is MessageKind.APPEND_RESPONSE
             dropped += queue.push(make(step[0], pushed, step[1]))
             last = step[0]
         assert len(queue) <= 5
@@ -78,7 +79,8 @@ def test_bounds_and_order_hold(steps: list[tuple[MessageKind, int] | int]) -> No
     order = [message.index for message in taken + pending]
     assert order == sorted(set(order))
     assert len(order) + dropped + superseded == pushed
-    if not any(not isinstance(step, int) and step[0] in REPEATED for step in steps) and not dropped:
+    repeats = any(not isinstance(step, int) and step[0] in REPEATED for step in steps)
+    if not (repeats or dropped or superseded):
         assert order == list(range(1, pushed + 1))
 
 
@@ -126,3 +128,20 @@ def test_heartbeats_pass_large_appends() -> None:
     for message in (*appends, *beats):
         queue.push(message)
     assert queue.take(8 << 20) == beats + appends
+
+
+def test_an_acknowledgement_replaces_only_one_that_says_less() -> None:
+    answer = make(MessageKind.APPEND_RESPONSE, 5)
+    refusal = replace(answer, reject=True)
+    for first, second, enough in [
+        (answer, replace(answer, index=6), True),
+        (answer, replace(answer, index=4), False),
+        (answer, replace(answer, term=9), False),
+        (answer, make(MessageKind.HEARTBEAT_RESPONSE, 6), False),
+        (answer, refusal, False),
+        (refusal, answer, False),
+    ]:
+        queue = SendQueue(max_bytes=1000, max_messages=10)
+        queue.push(first)
+        queue.push(second)
+        assert queue.take(1000) == ([second] if enough else [first, second])

@@ -1,0 +1,45 @@
+"""A member leaves out what nobody waits for: ticks while it is idle, and haste for a third copy."""
+
+import pytest
+
+from pykvd.cluster.node.ticker import IDLE_TICK_S
+from pykvd.raft import NONE, MessageKind
+from tests.simulation.simulator.script import Script
+from tests.simulation.simulator.world import HEARTBEAT_SECONDS
+
+
+@pytest.mark.parametrize(
+    ("size", "writes", "pause"),
+    [(1, False, IDLE_TICK_S), (1, True, HEARTBEAT_SECONDS), (3, False, HEARTBEAT_SECONDS)],
+)
+def test_only_a_lone_member_without_writes_ticks_less_often(monkeypatch, size, writes, pause):
+    with Script(size=size) as script:
+        script.run(2)
+        leader, ticks = script.leader, []
+        monkeypatch.setattr(leader.node.leadership, "tick", ticks.append)
+        while len(ticks) <= 20:
+            if writes:
+                script.put(leader, b"k")
+            script.run(0.01)
+        assert (ticks[20] - ticks[0]) / 20 == pytest.approx(pause, rel=0.1)
+        assert not leader.node.ticker.late_ticks
+
+
+@pytest.mark.parametrize("size", [3, 5])
+def test_a_follower_is_the_partner_if_it_proposed_and_is_enough(monkeypatch, size):
+    def record(messages, *, at_once, partner):
+        if any(each.kind is MessageKind.APPEND and each.entries for each in messages):
+            partners.append(partner)
+        send(messages, at_once=at_once, partner=partner)
+
+    with Script(size=size) as script:
+        script.run(2)
+        network = script.leader.node.peers.network
+        send, partners = network.send, []
+        monkeypatch.setattr(network, "send", record)
+        for process in script.members:
+            script.put(process, b"k")
+            script.run(0.5)
+            is_enough = size == 3 and process is not script.leader
+            assert set(partners) == {process.id if is_enough else NONE}
+            partners.clear()
