@@ -1,7 +1,7 @@
-"""`python -m benchmarks.counted FLAGS`: pykvd, counting the bytecodes of its event loop.
+"""`python -m benchmarks.counted FLAGS`: pykvd, counting the calls and bytecodes of its event loop.
 
-SIGUSR1 begins the count. SIGUSR2 ends it and writes it, by function, to the file `bytecodes` beside
-the data directory.
+SIGUSR1 begins the count. SIGUSR2 ends it and writes the calls, and the bytecodes by function, to
+the file `bytecodes` beside the data directory.
 """
 
 import json
@@ -15,10 +15,13 @@ from typing import Any
 from pykvd import cli
 
 _counts = Counter[str]()
+_events = Counter[str]()
 
 
 def _trace(frame: FrameType, event: str, _argument: object) -> Any:
-    if event == "opcode":
+    if event == "call":
+        _events[event] += 1
+    elif event == "opcode":
         _counts[f"{frame.f_globals['__name__']}:{frame.f_code.co_name}"] += 1
     frame.f_trace_opcodes, frame.f_trace_lines = True, False
     return _trace
@@ -31,7 +34,7 @@ def main() -> int:
     def write(*_: object) -> None:
         sys.settrace(None)
         new = Path(data).with_name("bytecodes.new")
-        new.write_text(json.dumps(_counts))
+        new.write_text(json.dumps([_events.pop("call"), _counts]))
         new.replace(new.with_suffix(""))
         _counts.clear()
 

@@ -6,7 +6,7 @@ import threading
 import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ProcessPoolExecutor
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, closing, contextmanager
 from statistics import median
 from tempfile import TemporaryDirectory
 
@@ -17,7 +17,10 @@ from benchmarks.command import Measurement, require
 from benchmarks.embedded_reads import READERS, READS, read_rates
 from benchmarks.embedded_tasks import SECONDS, SPAWN, STORES, VALUE, rates
 from benchmarks.report import Readings
+from benchmarks.servers import wake_ups
 from pykvd.common.dialling import accepts_connections
+
+IDLE_S = 5
 
 Figures = Iterator[tuple[str, float]]
 
@@ -95,6 +98,20 @@ def busy_threads(root: str) -> Figures:
     db.wait_stopped()
 
 
+def idle_wake_ups(name: str) -> float:
+    """Those of the server in a second, with a client that has written and now makes no calls."""
+    with (
+        TemporaryDirectory() as root,
+        STORES[name].serving(root, []) as pid,
+        closing((store := STORES[name](root)).db),
+    ):
+        store.put("k")
+        time.sleep(IDLE_S)
+        before = wake_ups(pid)
+        time.sleep(IDLE_S)
+        return (wake_ups(pid) - before) / IDLE_S
+
+
 @click.command(
     "embedded",
     Measurement,
@@ -109,6 +126,7 @@ def command(name: str) -> Readings:
     yield from read_rates(name) if name in READERS else ((row, {}) for row in READS)
     if name in STORES:
         yield from rates(name)
+        yield "idle server", {"wake-ups a second": idle_wake_ups(name)}
     if name == "open":
         with TemporaryDirectory() as root:
             for row, seconds in [*starts(root), *busy_threads(root)]:

@@ -8,6 +8,7 @@ import time
 from collections.abc import Iterator
 from concurrent.futures import ProcessPoolExecutor
 from contextlib import closing, contextmanager
+from pathlib import Path
 from tempfile import TemporaryDirectory
 
 import redis
@@ -48,13 +49,13 @@ class _Pykvd:
 
     @staticmethod
     @contextmanager
-    def serving(root: str, launcher: list[str]) -> Iterator[None]:
+    def serving(root: str, launcher: list[str]) -> Iterator[int]:
         command = [*launcher, sys.executable, "-c", f"{_OPEN}; db.wait_stopped()", f"{root}/data"]
         with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as first:
             if not (first.stdout and first.stdout.readline()):
                 raise OSError("the daemon did not start")
             time.sleep(SETTLE_S)
-            yield
+            yield int(Path(root, "data/daemon/pid").read_text())
 
     def get(self, _: str) -> None:
         self.db.get("k")
@@ -89,7 +90,7 @@ class _Redis:
 
     @staticmethod
     @contextmanager
-    def serving(root: str, launcher: list[str]) -> Iterator[None]:
+    def serving(root: str, launcher: list[str]) -> Iterator[int]:
         command = [*launcher, "redis-server", "--port", "0", "--unixsocket", f"{root}/socket"]
         command += ["--dir", root, "--save", "", "--appendonly", "yes", "--appendfsync", "always"]
         with subprocess.Popen(command, stdout=subprocess.DEVNULL) as server:
@@ -98,7 +99,7 @@ class _Redis:
                     if server.poll() is not None:
                         raise OSError("redis-server did not start")
                     time.sleep(0.01)
-                yield
+                yield server.pid
             finally:
                 server.terminate()
 

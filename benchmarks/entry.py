@@ -1,8 +1,8 @@
-"""What a lone Put or Get costs each of three members.
+"""What a lone Put or Get costs each member.
 
 The calls go to the leader one at a time, with pauses, so that each has an entry or a round of its
 own. Except for the CPU time the figures are counts, which other work on the machine hardly changes.
-The server `counted` is pykvd with a count of bytecodes.
+The server `counted` is pykvd with a count of Python's calls and bytecodes.
 """
 
 import asyncio
@@ -14,11 +14,13 @@ import time
 from collections import Counter
 from collections.abc import Callable, Sequence
 from functools import partial
+from itertools import cycle, islice
 from pathlib import Path
 from urllib.request import urlopen
 
 import click
 
+from benchmarks.closed_loop import close_all
 from benchmarks.command import Measurement, amount
 from benchmarks.connection import call, connect
 from benchmarks.headers import Method
@@ -41,14 +43,14 @@ Load = Callable[[], None]
 Totals = list[dict[str, float]]
 
 
-def _send(port: int, name: str, calls: int, pause: float) -> None:
+def _send(ports: Sequence[int], name: str, calls: int, pause: float) -> None:
     async def send() -> None:
-        connection = await connect(port)
-        method = Method(f"/etcdserverpb.KV/{name}", f"127.0.0.1:{port}")
-        for _ in range(calls):
+        connections = [await connect(port) for port in ports]
+        method = Method(f"/etcdserverpb.KV/{name}", "127.0.0.1")
+        for connection in islice(cycle(connections), calls):
             await call(connection, method, _REQUESTS[name])
             await asyncio.sleep(pause)
-        connection.close()
+        close_all(connections)
 
     asyncio.run(send())
 
@@ -109,9 +111,11 @@ def _bytecodes(servers: Sequence[Server], load: Load, *, details: int) -> Totals
         while not file.exists():
             each.check()
             time.sleep(0.01)
-        counts = Counter[str](json.loads(file.read_text()))
+        calls, by_function = json.loads(file.read_text())
         file.unlink()
-        totals.append({"bytecodes": counts.total(), **dict(counts.most_common(details))})
+        counts = Counter[str](by_function)
+        largest = dict(counts.most_common(details))
+        totals.append({"Python functions": calls, "bytecodes": counts.total(), **largest})
     return totals
 
 
@@ -119,17 +123,23 @@ def _bytecodes(servers: Sequence[Server], load: Load, *, details: int) -> Totals
 @amount("--calls", 200, "For each count.")
 @amount("--pause", 0.005, "Seconds after each call.", zero=True)
 @amount("--details", 0, "Functions to list with their bytecodes.", zero=True)
-def command(name: str, calls: int, pause: float, details: int) -> Readings:
-    with fresh_cluster(name, flags=_FLAGS) as cluster:
+@amount("--members", 3, "Of the cluster.")
+@click.option("--in-turn", is_flag=True, help="Call all members in turn.")
+def command(
+    name: str, calls: int, pause: float, details: int, members: int, in_turn: bool
+) -> Readings:
+    with fresh_cluster(name, members, _FLAGS) as cluster:
         cluster.start()
         servers = cluster.leader_first()
+        ports = [each.client_port for each in servers[: None if in_turn else 1]]
+        roles = ["leader", *(f"follower {number}" for number in range(1, members))]
         for request in _REQUESTS:
-            load = partial(_send, servers[0].client_port, request, calls, pause)
+            load = partial(_send, ports, request, calls, pause)
             found = [_growth(read, servers, load) for read in (_messages, _gauges)]
             found.append(_system_calls(servers, load))
             if name == "counted":
                 found.append(_bytecodes(servers, load, details=details))
             for totals in found:
-                for role, own in zip(("leader", "follower 1", "follower 2"), totals, strict=True):
+                for role, own in zip(roles, totals, strict=True):
                     for what, total in own.items():
                         yield what, {f"{request}, {role}": total / calls}

@@ -1,7 +1,8 @@
 """The load of etcd's own `benchmark`.
 
 Build that program with `go build ./tools/benchmark` in etcd's source, and put it on the PATH. Each
-row has fresh servers, and ten callers on each connection to the leader.
+row has fresh servers. A lone caller knows all members and calls them in turn, as clients do. Many
+callers share connections to the leader, ten on each.
 """
 
 import re
@@ -18,6 +19,7 @@ _PUT = "put --key-size=8 --sequential-keys --key-space-size=1000000 --val-size="
 _STM = "stm --keys=10000 --keys-per-txn=3 --isolation=s"
 #: The label, the tool's command, the callers and the calls.
 ROWS = {
+    "put-1": ("Put, 1 caller", f"{_PUT}256", 1, 3000),
     "put": ("Put, 100 callers", f"{_PUT}256", 100, 30_000),
     "put-1000": ("Put, 1000 callers", f"{_PUT}256", 1000, 40_000),
     "put-10k": ("Put of 10 kB, 100 callers", f"{_PUT}10000", 100, 10_000),
@@ -40,7 +42,8 @@ def command(name: str, rows: list[str], scale: float) -> Readings:
         words.append(f"--conns={max(1, callers // 10)}")
         with fresh_cluster(name, 3 if row.startswith("cluster") else 1) as cluster:
             cluster.start()
-            words.append(f"--endpoints={cluster.leader_first()[0].endpoint}")
+            known = cluster.leader_first()[: None if callers == 1 else 1]
+            words.append(f"--endpoints={','.join(each.endpoint for each in known)}")
             before = cluster.cpu_seconds()
             done = subprocess.run(words, check=False, capture_output=True, text=True, timeout=300)
             seconds = cluster.cpu_seconds() - before

@@ -36,7 +36,9 @@ class Part(NamedTuple):
 
 
 PARTS = {
-    "etcd-tool": Part("etcd-tool --only 'put|put-10k|stm|cluster-(put-1|put|get)'", "--scale 0.02"),
+    "etcd-tool": Part(
+        "etcd-tool --only 'put(-1|-10k)?|stm|cluster-(put-1|put|get)'", "--scale 0.02"
+    ),
     "outages": Part("outages --only '(?!failover).*'", "--only killed"),
     "neighbours": Part("neighbours --only 'lists|delete'", "--only lists", "worst (Put|Get)"),
     "embedded": Part("embedded"),

@@ -81,8 +81,7 @@ class Server(harness.Member):
 
     def counter(self, name: str, files: str = "status") -> int:
         """The sum of a field of the process's files in /proc."""
-        lines = (line for _, text in _read(self.pid, files) for line in text.splitlines())
-        return sum(int(line.split()[1]) for line in lines if line.startswith(f"{name}:"))
+        return _counter(self.pid, name, files)
 
     def has_port(self, port: int) -> bool:
         """Whether one of its TCP sockets has this local port."""
@@ -100,7 +99,7 @@ class Server(harness.Member):
 
     def wake_ups(self) -> int:
         """The voluntary context switches of its threads."""
-        return self.counter("voluntary_ctxt_switches", "task/*/status")
+        return wake_ups(self.pid)
 
     def thread_seconds(self) -> dict[int, float]:
         """CPU time of each thread, also of its workers, by id."""
@@ -115,6 +114,16 @@ class Server(harness.Member):
     def _family(self) -> list[int]:
         children = " ".join(text for _, text in _read(self.pid, "task/*/children"))
         return [self.pid, *map(int, children.split())]
+
+
+def wake_ups(pid: int) -> int:
+    """The voluntary context switches of a process's threads."""
+    return _counter(pid, "voluntary_ctxt_switches", "task/*/status")
+
+
+def _counter(pid: int, name: str, files: str) -> int:
+    lines = (line for _, text in _read(pid, files) for line in text.splitlines())
+    return sum(int(line.split()[1]) for line in lines if line.startswith(f"{name}:"))
 
 
 def _read(pid: int, pattern: str) -> Iterator[tuple[Path, str]]:
