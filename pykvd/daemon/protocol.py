@@ -72,7 +72,7 @@ class Hello(NamedTuple):
         match message := json.loads(line):
             case {"role": role, "release": str(release), "settings": dict() | None as settings}:
                 process, directory = (str(message.get(key, "")) for key in ("process", "directory"))
-                step = message.get("step") or "legacy"
+                step: Any = message.get("step") or "legacy"
                 return cls(role, release, settings, step, process, directory)
         raise ValueError("malformed hello")
 
