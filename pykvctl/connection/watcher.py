@@ -7,9 +7,9 @@ from typing import Self
 
 from pykvctl.connection.client import Client
 from pykvctl.errors import RequestError
+from pykvd.client.core.watch_multiplexer import ALL
+from pykvd.client.core.watching import BaseWatcher, Progress
 from pykvd.client.errors import Compacted, FutureRevision, NoLeader
-from pykvd.client.services.watch_multiplexer import ALL
-from pykvd.client.services.watching import BaseWatcher, Progress
 from pykvd.client.transport import CallError
 from pykvd.pb import rpc_pb2 as rpc
 

@@ -105,6 +105,12 @@ def test_the_parts_of_the_node_form_no_circle() -> None:
     TopologicalSorter(graph).prepare()
 
 
+def test_the_core_of_the_client_knows_no_service() -> None:
+    named = {name for file in (ROOT / "client/core").glob("*.py") for name in named_modules(file)}
+    assert "pykvd.client.core.steps" in named
+    assert [name for name in named if name.startswith("pykvd.client.services")] == []
+
+
 def test_only_what_assembles_a_member_knows_the_node() -> None:
     """Everything else gets the parts that it uses."""
     assert {

@@ -14,12 +14,12 @@ from pykvd.client.aio.runner import Runner
 from pykvd.client.aio.starting import AwaitableContext
 from pykvd.client.aio.watch import Watch
 from pykvd.client.core.engine import DEFAULT_TIMEOUT
+from pykvd.client.core.watching import Watcher
 from pykvd.client.errors import LeaseNotFound
 from pykvd.client.inputs import arguments, formats, requests, settings
 from pykvd.client.recipes.session import Session
 from pykvd.client.recipes.stm import Memory
 from pykvd.client.services import calls, counters, leases
-from pykvd.client.services.watching import Watcher
 from pykvd.client.txn import Draft, commit
 
 if TYPE_CHECKING:

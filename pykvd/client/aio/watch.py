@@ -11,7 +11,7 @@ from pykvd.client.inputs import arguments
 
 if TYPE_CHECKING:
     from pykvd.client.aio.runner import Runner
-    from pykvd.client.services.watching import Watcher
+    from pykvd.client.core.watching import Watcher
     from pykvd.client.values import Event
 
 

@@ -15,11 +15,11 @@ from pykvd.client import errors
 from pykvd.client.core import health, identity, methods, retry
 from pykvd.client.core.attempts import Attempts
 from pykvd.client.core.steps import Detach, Open, Pause, Receive, mapped
+from pykvd.client.core.watch_multiplexer import Watches
 from pykvd.client.inputs import arguments
 from pykvd.client.runtime.forking import PerProcess
 from pykvd.client.runtime.log import logger
 from pykvd.client.runtime.threads import in_greenlet
-from pykvd.client.services.watch_multiplexer import Watches
 from pykvd.client.transport import CallError
 from pykvd.common import clocks
 from pykvd.common.methods import IDENTIFIED

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Generic
 
 from pykvd.client import errors
+from pykvd.client.core.watching import Watcher
 from pykvd.client.inputs.requests import watch_request
 from pykvd.client.recipes import line
 from pykvd.client.recipes.contender import ContenderKey
@@ -13,7 +14,6 @@ from pykvd.client.recipes.line import Line, find
 from pykvd.client.recipes.session import L
 from pykvd.client.recipes.waiting import only
 from pykvd.client.services.cancellation import finished, undo
-from pykvd.client.services.watching import Watcher
 from pykvd.client.txn import never
 
 if TYPE_CHECKING:

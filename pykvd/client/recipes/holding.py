@@ -8,11 +8,11 @@ from typing import TYPE_CHECKING, Final, Generic
 from pykvd.client import errors
 from pykvd.client.core import retry
 from pykvd.client.core.steps import Await
+from pykvd.client.core.watching import Watcher
 from pykvd.client.inputs.requests import range_request, watch_request
 from pykvd.client.recipes.session import L
 from pykvd.client.recipes.waiting import read
 from pykvd.client.runtime.log import logger
-from pykvd.client.services.watching import Watcher
 
 if TYPE_CHECKING:
     from pykvd.client.core.steps import Plan

@@ -12,12 +12,12 @@ import re
 from typing import TYPE_CHECKING
 
 from pykvd.client import errors
+from pykvd.client.core.watching import Watcher
 from pykvd.client.inputs.requests import watch_request
 from pykvd.client.recipes.waiting import blocks, only, read
 from pykvd.client.runtime.log import logger
 from pykvd.client.services import leases
 from pykvd.client.services.cancellation import bounded
-from pykvd.client.services.watching import Watcher
 from pykvd.client.values import RangeResult
 from pykvd.pb import rpc_pb2 as rpc
 

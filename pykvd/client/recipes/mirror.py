@@ -17,13 +17,13 @@ from typing import TYPE_CHECKING, Any, Final, Generic, NamedTuple, TypeVar
 from pykvd.client import errors
 from pykvd.client.core import retry
 from pykvd.client.core.steps import Await
+from pykvd.client.core.watching import Watcher
 from pykvd.client.inputs import arguments
 from pykvd.client.inputs.requests import range_request, watch_request
 from pykvd.client.recipes.waiting import commit
 from pykvd.client.runtime.log import logger
 from pykvd.client.services import calls
 from pykvd.client.services.paging import FIRST_PAGE
-from pykvd.client.services.watching import Watcher
 from pykvd.client.txn import Draft, get
 from pykvd.client.values import RangeResult
 from pykvd.common.platforms import after_fork

@@ -6,10 +6,10 @@ from typing import TYPE_CHECKING
 
 from pykvd.client import errors
 from pykvd.client.core import methods
+from pykvd.client.core.watching import Watcher
 from pykvd.client.inputs import requests
 from pykvd.client.services import expiring
 from pykvd.client.services.cancellation import bounded
-from pykvd.client.services.watching import Watcher
 from pykvd.client.txn import txn_result
 from pykvd.client.values import KeyValue, RangeResult
 

@@ -9,12 +9,12 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Literal, Self, TypeVar, Unpack, overload
 
 from pykvd.client.core.engine import DEFAULT_TIMEOUT
+from pykvd.client.core.watching import Watcher
 from pykvd.client.errors import LeaseNotFound
 from pykvd.client.inputs import arguments, formats, requests, settings
 from pykvd.client.recipes.session import Session
 from pykvd.client.recipes.stm import Memory
 from pykvd.client.services import calls, counters, leases
-from pykvd.client.services.watching import Watcher
 from pykvd.client.sync import dialling, queues, recipes, stm
 from pykvd.client.sync.admin import Auth, Cluster, Maintenance, Quotas
 from pykvd.client.sync.lease import Lease

@@ -12,7 +12,7 @@ from pykvd.client.errors import ClientClosed
 from pykvd.client.inputs import arguments
 
 if TYPE_CHECKING:
-    from pykvd.client.services.watching import Watcher
+    from pykvd.client.core.watching import Watcher
     from pykvd.client.sync.runner import Runner
     from pykvd.client.values import Event
 

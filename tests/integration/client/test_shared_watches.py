@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING
 import pytest
 
 from pykvd.client import AsyncClient, Client, Compacted, PermissionDenied, put
+from pykvd.client.core.watch_multiplexer import BACKLOG_BYTES
 from pykvd.client.errors import EtcdError
-from pykvd.client.services.watch_multiplexer import BACKLOG_BYTES
 from tests.harness import Server, frozen, wait_until
 
 if TYPE_CHECKING:

@@ -4,9 +4,9 @@ import pytest
 
 from pykvd.client import errors
 from pykvd.client.aio import turn
+from pykvd.client.core.watching import Progress
 from pykvd.client.recipes import claim, items, queue, turns
 from pykvd.client.recipes.waiting import commit
-from pykvd.client.services.watching import Progress
 from pykvd.client.txn import Draft, put, version
 from tests.unit.client.simulated.member import ETCD
 from tests.unit.client.simulated.model import Run

@@ -11,12 +11,12 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from pykvd.client import errors
+from pykvd.client.core import watch_multiplexer
 from pykvd.client.core.engine import Engine
 from pykvd.client.core.pool import Pool
 from pykvd.client.core.steps import Await, Detach, Open, Receive, Step
+from pykvd.client.core.watching import Watcher
 from pykvd.client.inputs.requests import watch_request
-from pykvd.client.services import watch_multiplexer
-from pykvd.client.services.watching import Watcher
 from pykvd.client.transport import CallError
 from pykvd.common.status import Code
 from pykvd.pb import kv_pb2

@@ -10,8 +10,8 @@ from pykvd.client import errors
 from pykvd.client.core.engine import Engine
 from pykvd.client.core.pool import Pool
 from pykvd.client.core.steps import Open, Receive, Send, Step
+from pykvd.client.core.watching import Progress, Watcher
 from pykvd.client.inputs.requests import watch_request
-from pykvd.client.services.watching import Progress, Watcher
 from pykvd.client.transport import CallError
 from pykvd.common.status import Code
 from pykvd.pb import kv_pb2

@@ -32,7 +32,7 @@ if TYPE_CHECKING:
 
     from pykvd.client.core.engine import Engine
     from pykvd.client.core.steps import Plan, Signal
-    from pykvd.client.services.watching import AnyWatcher
+    from pykvd.client.core.watching import AnyWatcher
     from pykvd.client.transport import AsyncStream, Metadata, Stream
 
 BACKLOG_BYTES: Final = 1 << 20
