@@ -44,7 +44,7 @@ COMPILED = [
     "pykvd/cluster/peer/wire.py",
     "pykvd/common/fairqueue.py",
     "pykvd/common/histogram.py",
-    "pykvd/common/protowire.py",
+    "pykvd/common/etcd/protowire.py",
     "pykvd/common/steps.py",
     "pykvd/net/http/stream.py",
     "pykvd/net/transport/abuse.py",

@@ -18,7 +18,7 @@ from benchmarks.embedded_reads import READERS, READS, read_rates
 from benchmarks.embedded_tasks import SECONDS, SPAWN, STORES, VALUE, rates
 from benchmarks.report import Readings
 from benchmarks.servers import wake_ups
-from pykvd.common.dialling import accepts_connections
+from pykvd.common.sockets.dialling import accepts_connections
 
 IDLE_S = 5
 

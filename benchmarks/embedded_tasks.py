@@ -17,7 +17,7 @@ import pykvd
 from benchmarks.report import Readings
 from benchmarks.slowness import slow_disk
 from pykvd.client import put
-from pykvd.common.dialling import accepts_connections
+from pykvd.common.sockets.dialling import accepts_connections
 
 SECONDS = 0.5
 #: A new daemon imports the rest of the server in its first seconds.

@@ -14,8 +14,8 @@ from google.protobuf.message import Message
 from benchmarks.connection import call, connect
 from benchmarks.headers import Method as Headers
 from benchmarks.messages import framed
-from pykvd.common import methods
-from pykvd.common.methods import Method
+from pykvd.common.etcd import methods
+from pykvd.common.etcd.methods import Method
 from pykvd.net.tls.self_signed import KeyPair
 from pykvd.pb import rpc_pb2 as rpc
 

@@ -29,7 +29,7 @@ from benchmarks.report import Readings
 from benchmarks.servers import Cluster, Server, fresh_cluster
 from benchmarks.slowness import Links, slowed
 from benchmarks.throttle import throttled
-from pykvd.common import methods
+from pykvd.common.etcd import methods
 from pykvd.pb import rpc_pb2 as rpc
 from tests.harness import free_port
 

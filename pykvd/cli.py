@@ -17,13 +17,13 @@ from pykvd.common.platforms import NEEDS_UNIX, WINDOWS
 if WINDOWS:  # before the imports that fail there
     sys.exit(f"pykvd's server {NEEDS_UNIX}")
 
+from pykvd.common.files.held import Holder
+from pykvd.common.files.oserrors import opening, reason
 from pykvd.common.flags.commands import HELP, Group, Line
-from pykvd.common.held import Holder
 from pykvd.common.hints import hint_field, hint_for
 from pykvd.common.interpreter import GC_THRESHOLDS
 from pykvd.common.logs import STREAMS, get_logger, open_log
 from pykvd.common.optional import remedy
-from pykvd.common.oserrors import opening, reason
 from pykvd.common.version import API_VERSION, VERSION, build
 from pykvd.config import (
     Config,

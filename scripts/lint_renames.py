@@ -1,4 +1,4 @@
-"""Fails if code in the given folders renames a file without `pykvd.common.durable`.
+"""Fails if code in the given folders renames a file without `pykvd.common.files.durable`.
 
 ruff's banned-api cannot do this, because it does not see methods such as `Path.rename`.
 """
@@ -20,7 +20,7 @@ ALLOWED = {
     "upstream.replace",
 }
 ALLOWED_IN = {
-    "pykvd/common/durable.py": "os.replace",
+    "pykvd/common/files/durable.py": "os.replace",
     # The log renames and syncs through an interface, which the simulation replaces.
     "pykvd/store/wal/filesystem.py": "os.rename",
     "pykvd/store/wal/log.py": "self._files.rename",
@@ -50,7 +50,7 @@ def _fits_path(call: ast.Call | None) -> bool:
 
 if __name__ == "__main__":
     findings = [
-        f"{path}:{line}: a power cut can undo `{text}`: use pykvd.common.durable"
+        f"{path}:{line}: a power cut can undo `{text}`: use pykvd.common.files.durable"
         for folder in sys.argv[1:]
         for path in sorted(Path(folder).rglob("*.py"))
         for line, text in renames(path.read_text(encoding="utf-8"))

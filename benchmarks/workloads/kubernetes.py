@@ -17,7 +17,7 @@ from benchmarks.errors import BenchmarkError, CallError
 from benchmarks.headers import Method
 from benchmarks.messages import framed, split
 from benchmarks.workload import Workload
-from pykvd.common.keyrange import prefix_end
+from pykvd.common.etcd.keyrange import prefix_end
 from pykvd.pb import rpc_pb2
 
 _CONNECTIONS = 80

@@ -3,7 +3,7 @@
 from pykvctl.errors import BadArgumentsError
 from pykvctl.options.command import Group
 from pykvctl.session import Session
-from pykvd.common.methods import ALARM
+from pykvd.common.etcd.methods import ALARM
 from pykvd.pb import rpc_pb2 as rpc
 
 alarm = Group("alarm", short_help="Alarm related commands")

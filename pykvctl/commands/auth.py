@@ -5,7 +5,13 @@ from pykvctl.errors import BadArgumentsError, RequestError
 from pykvctl.options.command import Group
 from pykvctl.session import Session
 from pykvd.client.errors import RootRoleNotExist
-from pykvd.common.methods import AUTH_DISABLE, AUTH_ENABLE, AUTH_STATUS, ROLE_ADD, USER_GRANT_ROLE
+from pykvd.common.etcd.methods import (
+    AUTH_DISABLE,
+    AUTH_ENABLE,
+    AUTH_STATUS,
+    ROLE_ADD,
+    USER_GRANT_ROLE,
+)
 from pykvd.pb import rpc_pb2 as rpc
 
 auth = Group("auth", short_help="Enable or disable authentication")

@@ -14,10 +14,11 @@ from pykvctl.errors import BadArgumentsError, CommandError
 from pykvctl.options.command import command, flag
 from pykvctl.provisioning.hosts import check_user
 from pykvctl.session import Session
-from pykvd.common import durable, methods
+from pykvd.common.etcd import methods
+from pykvd.common.files import durable
+from pykvd.common.files.oserrors import opening
 from pykvd.common.flags.values import STRING
 from pykvd.common.gotext.quoting import quote
-from pykvd.common.oserrors import opening
 from pykvd.common.platforms import require_unix
 from pykvd.pb import auth_pb2 as authpb
 from pykvd.pb import rpc_pb2 as rpc

@@ -17,8 +17,8 @@ from pykvctl.tasks.guarded_writer import GuardedWriter
 from pykvd.backup.operations import reading
 from pykvd.backup.restore_point import Moment
 from pykvd.backup.selection import Selection
+from pykvd.common.etcd.methods import RANGE
 from pykvd.common.gotext.quoting import quote
-from pykvd.common.methods import RANGE
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.pb.kv_pb2 import KeyValue
 

@@ -11,8 +11,8 @@ from pykvctl.errors import ExitCode, ReportedError, RequestError, UnreachedError
 from pykvctl.options.command import command, flag
 from pykvctl.session import Session
 from pykvd.client.errors import PermissionDenied
+from pykvd.common.etcd.methods import ALARM, MEMBER_LIST, RANGE
 from pykvd.common.flags.values import BOOL
-from pykvd.common.methods import ALARM, MEMBER_LIST, RANGE
 from pykvd.pb import rpc_pb2 as rpc
 
 #: Seconds between the checks of `--forever`.

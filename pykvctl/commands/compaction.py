@@ -4,9 +4,9 @@ from pykvctl.connection.patience import store_timeout_s
 from pykvctl.errors import BadArgumentsError, CommandError
 from pykvctl.options.command import command, flag
 from pykvctl.session import Session
+from pykvd.common.etcd.methods import COMPACT
 from pykvd.common.flags.values import BOOL
 from pykvd.common.gotext.numbers import parse_int
-from pykvd.common.methods import COMPACT
 from pykvd.pb import rpc_pb2 as rpc
 
 

@@ -9,9 +9,9 @@ from pykvctl.connection.remote import ask
 from pykvctl.errors import ReportedError, RequestError
 from pykvctl.options.command import command, flag, lock_timeout
 from pykvctl.session import Session
+from pykvd.common.etcd.methods import DEFRAGMENT
 from pykvd.common.flags.values import STRING
 from pykvd.common.gotext.durations import format_duration
-from pykvd.common.methods import DEFRAGMENT
 from pykvd.pb import rpc_pb2 as rpc
 
 

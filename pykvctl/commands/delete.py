@@ -9,9 +9,9 @@ from pykvctl.errors import BadArgumentsError
 from pykvctl.options.command import command, flag
 from pykvctl.session import Session
 from pykvctl.terminal.hints import hint_at_prefix
+from pykvd.common.etcd.methods import DELETE_RANGE
 from pykvd.common.flags.values import BOOL
 from pykvd.common.gotext.quoting import quote
-from pykvd.common.methods import DELETE_RANGE
 from pykvd.pb import rpc_pb2 as rpc
 
 # Seconds to cancel a range delete that no flag asked for: the user may have meant two keys.

@@ -3,7 +3,7 @@
 from pykvctl.errors import BadArgumentsError
 from pykvctl.options.command import Group
 from pykvctl.session import Session
-from pykvd.common.methods import DOWNGRADE
+from pykvd.common.etcd.methods import DOWNGRADE
 from pykvd.pb import rpc_pb2 as rpc
 
 downgrade = Group("downgrade", short_help="Downgrade related commands")

@@ -15,8 +15,8 @@ from pykvctl.output.rows import alarm_name
 from pykvctl.session import Session
 from pykvctl.terminal.hints import hint_about
 from pykvd.client.errors import PermissionDenied
+from pykvd.common.etcd.methods import ALARM, HASH_KV, RANGE, STATUS
 from pykvd.common.flags.values import INT
-from pykvd.common.methods import ALARM, HASH_KV, RANGE, STATUS
 from pykvd.pb import rpc_pb2 as rpc
 
 endpoint = Group("endpoint", short_help="Endpoint related commands", params=[CLUSTER])

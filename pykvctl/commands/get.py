@@ -8,9 +8,9 @@ from pykvctl.errors import BadArgumentsError, CommandError, ExitCode
 from pykvctl.options.command import command, flag
 from pykvctl.session import Session
 from pykvctl.terminal.hints import hint_at_prefix
+from pykvd.common.etcd.methods import RANGE, RANGE_STREAM
 from pykvd.common.flags.values import BOOL, INT, STRING
 from pykvd.common.gotext.quoting import quote
-from pykvd.common.methods import RANGE, RANGE_STREAM
 from pykvd.pb import rpc_pb2 as rpc
 
 _ORDERS = {"": "NONE", "ASCEND": "ASCEND", "DESCEND": "DESCEND"}

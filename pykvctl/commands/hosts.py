@@ -17,7 +17,7 @@ from pykvctl.provisioning.release import read_release
 from pykvctl.session import Session
 from pykvctl.tasks.timeline import parse_time
 from pykvctl.terminal.prompt import read_line, read_password
-from pykvd.common import durable
+from pykvd.common.files import durable
 from pykvd.common.flags.values import BOOL, DURATION, STRING, UINT
 from pykvd.common.gotext.durations import SECOND
 from pykvd.common.platforms import require_unix

@@ -13,8 +13,8 @@ from pykvctl.options.command import command, flag
 from pykvctl.provisioning.hosts import check_user, parse_hosts, shared_settings, url
 from pykvctl.session import Session
 from pykvctl.terminal.prompt import read_password
+from pykvd.common.files.oserrors import opening
 from pykvd.common.flags.values import BOOL, INT, STRING
-from pykvd.common.oserrors import opening
 from pykvd.common.platforms import require_unix
 
 if TYPE_CHECKING:

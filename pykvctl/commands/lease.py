@@ -7,9 +7,9 @@ from pykvctl.errors import BadArgumentsError, CommandError, ExitCode, RequestErr
 from pykvctl.options.command import Group, flag
 from pykvctl.session import Session
 from pykvd.client.errors import LeaseNotFound
+from pykvd.common.etcd.methods import LEASE_GRANT, LEASE_LEASES, LEASE_REVOKE, LEASE_TIME_TO_LIVE
 from pykvd.common.flags.values import BOOL
 from pykvd.common.gotext.numbers import parse_int
-from pykvd.common.methods import LEASE_GRANT, LEASE_LEASES, LEASE_REVOKE, LEASE_TIME_TO_LIVE
 from pykvd.pb import rpc_pb2 as rpc
 
 #: How often a lease is renewed within its time to live.

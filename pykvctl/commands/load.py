@@ -13,12 +13,12 @@ from pykvctl.tasks.timeline import format_time
 from pykvctl.terminal.fancy import console_on, is_fancy
 from pykvctl.terminal.interrupts import interruptible
 from pykvd.client.errors import Unimplemented
-from pykvd.common import methods
+from pykvd.common.etcd import methods
+from pykvd.common.etcd.methods import Method, Req, Resp
 from pykvd.common.flags.values import INT
 from pykvd.common.gotext.durations import MILLISECOND, SECOND
 from pykvd.common.gotext.numbers import human_bytes
 from pykvd.common.gotext.quoting import visible
-from pykvd.common.methods import Method, Req, Resp
 from pykvd.pb import pykvd_pb2 as pb
 
 TOP = Method(methods.OVERVIEW_TOP, pb.TopRequest, pb.TopResponse, repeatable=True)

@@ -4,9 +4,9 @@ from pykvctl.connection.cluster import fall_back
 from pykvctl.errors import CommandError, ExitCode, ReportedError, RequestError
 from pykvctl.options.command import Group, flag
 from pykvctl.session import Session
+from pykvd.common.etcd.methods import MEMBER_LIST
 from pykvd.common.flags.values import STRING
 from pykvd.common.gotext.quoting import quote
-from pykvd.common.methods import MEMBER_LIST
 from pykvd.pb import rpc_pb2 as rpc
 
 _CHANGES = "pykvctl.commands.member_change"

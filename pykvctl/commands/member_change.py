@@ -5,8 +5,7 @@ from pykvctl.errors import BadArgumentsError, CommandError
 from pykvctl.options.command import command, flag
 from pykvctl.session import Session
 from pykvd.common.corruption import FORCE_ADVICE
-from pykvd.common.flags.values import BOOL, STRING
-from pykvd.common.methods import (
+from pykvd.common.etcd.methods import (
     MEMBER_ADD,
     MEMBER_LIST,
     MEMBER_PROMOTE,
@@ -14,6 +13,7 @@ from pykvd.common.methods import (
     MEMBER_UPDATE,
     STATUS,
 )
+from pykvd.common.flags.values import BOOL, STRING
 from pykvd.pb import rpc_pb2 as rpc
 
 

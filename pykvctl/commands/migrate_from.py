@@ -20,12 +20,12 @@ from pykvctl.options.new_member import new_member
 from pykvctl.session import Session
 from pykvctl.terminal.fancy import progress_of_bytes
 from pykvctl.terminal.interrupts import interruptible
-from pykvd.common import durable
+from pykvd.common.etcd.keyrange import prefix_end
+from pykvd.common.etcd.methods import RANGE, STATUS
+from pykvd.common.etcd.quota import SHORT
+from pykvd.common.files import durable
+from pykvd.common.files.oserrors import opening
 from pykvd.common.flags.values import BOOL, STRING, UINT
-from pykvd.common.keyrange import prefix_end
-from pykvd.common.methods import RANGE, STATUS
-from pykvd.common.oserrors import opening
-from pykvd.common.quota import SHORT
 from pykvd.pb import rpc_pb2 as rpc
 
 _CALLER = "pykvctl/commands/migrate_from.py"

@@ -4,7 +4,7 @@ from pykvctl.connection.members import find_member
 from pykvctl.errors import BadArgumentsError, RequestError
 from pykvctl.options.command import command
 from pykvctl.session import Session
-from pykvd.common.methods import MOVE_LEADER, STATUS
+from pykvd.common.etcd.methods import MOVE_LEADER, STATUS
 from pykvd.pb import rpc_pb2 as rpc
 
 

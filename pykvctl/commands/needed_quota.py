@@ -5,8 +5,8 @@ from pathlib import Path
 
 from pykvctl.session import Session
 from pykvctl.terminal.hints import hint
+from pykvd.common.etcd.quota import DEFAULT_BYTES, SHORT
 from pykvd.common.gotext.numbers import human_bytes
-from pykvd.common.quota import DEFAULT_BYTES, SHORT
 
 _STEP = 10_000_000
 

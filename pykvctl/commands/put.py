@@ -8,10 +8,10 @@ from pykvctl.options.command import command, flag
 from pykvctl.session import Session
 from pykvctl.terminal.hints import hint
 from pykvd.client.inputs.requests import MAX_TTL, set_ttl
+from pykvd.common.etcd.methods import PUT
 from pykvd.common.flags.values import BOOL, INT, STRING
 from pykvd.common.gotext.numbers import parse_int
 from pykvd.common.hints import ONE_VALUE
-from pykvd.common.methods import PUT
 from pykvd.pb import rpc_pb2 as rpc
 
 

@@ -14,9 +14,9 @@ from pykvctl.output.quotas import COLUMNS, describe, row
 from pykvctl.output.table import draw_table
 from pykvctl.session import Session
 from pykvd.client.errors import Unimplemented
+from pykvd.common.etcd.methods import QUOTA_DELETE, QUOTA_LIST, QUOTA_SET, Method, Req, Resp
 from pykvd.common.flags.values import BOOL, INT, FlagType
 from pykvd.common.gotext.quoting import quote
-from pykvd.common.methods import QUOTA_DELETE, QUOTA_LIST, QUOTA_SET, Method, Req, Resp
 from pykvd.pb import quota_pb2 as pb
 
 _POLL_S = 0.1

@@ -6,8 +6,7 @@ from pykvctl.connection.ranges import ZERO, prefix_end
 from pykvctl.errors import BadArgumentsError
 from pykvctl.options.command import Group, flag
 from pykvctl.session import Session
-from pykvd.common.flags.values import BOOL
-from pykvd.common.methods import (
+from pykvd.common.etcd.methods import (
     ROLE_ADD,
     ROLE_DELETE,
     ROLE_GET,
@@ -15,6 +14,7 @@ from pykvd.common.methods import (
     ROLE_LIST,
     ROLE_REVOKE_PERMISSION,
 )
+from pykvd.common.flags.values import BOOL
 from pykvd.pb import auth_pb2 as authpb
 from pykvd.pb import rpc_pb2 as rpc
 

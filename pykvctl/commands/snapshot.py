@@ -18,12 +18,12 @@ from pykvctl.options.command import Group, flag
 from pykvctl.session import Session
 from pykvctl.terminal.fancy import progress_of_bytes
 from pykvctl.terminal.interrupts import interruptible
-from pykvd.common import durable
+from pykvd.common.etcd.methods import SNAPSHOT
+from pykvd.common.files import durable
 from pykvd.common.flags.values import STRING
 from pykvd.common.gotext.durations import format_duration
 from pykvd.common.gotext.numbers import human_bytes
 from pykvd.common.gotext.quoting import quote
-from pykvd.common.methods import SNAPSHOT
 from pykvd.common.platforms import require_unix
 from pykvd.pb import rpc_pb2 as rpc
 

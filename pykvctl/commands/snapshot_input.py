@@ -10,8 +10,8 @@ from pykvctl.errors import BadArgumentsError, CommandError
 from pykvctl.options.command import flag
 from pykvctl.session import Session
 from pykvctl.terminal.interrupts import interruptible
+from pykvd.common.files.oserrors import opening
 from pykvd.common.flags.values import UINT, Sized
-from pykvd.common.oserrors import opening
 
 #: Twice the largest database that etcd recommends.
 UNPACKED_BYTES = 16 << 30

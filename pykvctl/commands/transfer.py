@@ -26,10 +26,10 @@ from pykvctl.tasks.importing import Import, Wanted, moved
 from pykvctl.tasks.keyfiles import FORMATS, READ_FORMATS, read_pairs, write_pairs
 from pykvctl.terminal.fancy import progress_of_keys
 from pykvctl.terminal.interrupts import interruptible
-from pykvd.common import durable
+from pykvd.common.files import durable
+from pykvd.common.files.oserrors import reason
 from pykvd.common.flags.values import BOOL, INT, STRING
 from pykvd.common.gotext.quoting import quote
-from pykvd.common.oserrors import reason
 from pykvd.common.platforms import WINDOWS
 
 _V2_FLAGS = {"--snap", "-snap", "--hidden", "-c"}

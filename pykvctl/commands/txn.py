@@ -10,9 +10,9 @@ from pykvctl.options.command import command, flag
 from pykvctl.session import Session
 from pykvctl.tasks.txntext import parse_compare, parse_operation
 from pykvctl.terminal.hints import hint
+from pykvd.common.etcd.methods import TXN
 from pykvd.common.flags.values import BOOL
 from pykvd.common.gotext.quoting import quote
-from pykvd.common.methods import TXN
 from pykvd.pb import rpc_pb2 as rpc
 
 T = TypeVar("T")

@@ -7,8 +7,8 @@ from pykvctl.errors import BadArgumentsError, CommandError
 from pykvctl.options.command import command, flag
 from pykvctl.session import Session
 from pykvctl.tasks.examination import Examination
+from pykvd.common.files.oserrors import reason
 from pykvd.common.flags.values import BOOL, INT
-from pykvd.common.oserrors import reason
 
 
 @command(

@@ -12,9 +12,9 @@ from pykvctl.session import Session
 from pykvctl.tasks.history import Change, history_of
 from pykvctl.terminal.fancy import is_fancy
 from pykvd.client.errors import Compacted, LeaseNotFound
+from pykvd.common.etcd.methods import RANGE, TXN
 from pykvd.common.flags.values import BOOL
 from pykvd.common.gotext.quoting import quote
-from pykvd.common.methods import RANGE, TXN
 from pykvd.pb import kv_pb2 as kvpb
 from pykvd.pb import rpc_pb2 as rpc
 

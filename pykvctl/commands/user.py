@@ -5,8 +5,7 @@ from pykvctl.errors import BadArgumentsError
 from pykvctl.options.command import Group, flag
 from pykvctl.session import Session
 from pykvctl.terminal.prompt import read_line, read_password
-from pykvd.common.flags.values import BOOL, STRING
-from pykvd.common.methods import (
+from pykvd.common.etcd.methods import (
     ROLE_GET,
     USER_ADD,
     USER_CHANGE_PASSWORD,
@@ -16,6 +15,7 @@ from pykvd.common.methods import (
     USER_LIST,
     USER_REVOKE_ROLE,
 )
+from pykvd.common.flags.values import BOOL, STRING
 from pykvd.pb import auth_pb2 as authpb
 from pykvd.pb import rpc_pb2 as rpc
 

@@ -16,8 +16,8 @@ from pykvctl.errors import ExitCode, ReportedError, RequestError
 from pykvctl.options.command import command, flag
 from pykvctl.session import Session
 from pykvd.client.inputs.requests import set_ttl
+from pykvd.common.etcd.methods import TXN
 from pykvd.common.flags.values import BOOL, INT, LIST, STRING, Option
-from pykvd.common.methods import TXN
 from pykvd.pb import kv_pb2 as kvpb
 from pykvd.pb import rpc_pb2 as rpc
 

@@ -26,8 +26,8 @@ from pykvd.client.inputs.requests import puts_of, ttl_of
 from pykvd.client.sync.runner import Runner
 from pykvd.client.transport import CallError, Metadata, decode
 from pykvd.client.wire.proxy import Router
+from pykvd.common.etcd.methods import AUTHENTICATE, Method, Req, Resp
 from pykvd.common.gotext.durations import SECOND
-from pykvd.common.methods import AUTHENTICATE, Method, Req, Resp
 from pykvd.pb import rpc_pb2 as rpc
 
 if TYPE_CHECKING:

@@ -6,8 +6,8 @@ from pykvctl.connection.endpoints import Endpoint
 from pykvctl.connection.remote import endpoints_of
 from pykvctl.errors import CommandError, ReportedError, RequestError
 from pykvctl.session import Session
+from pykvd.common.etcd.methods import MEMBER_LIST
 from pykvd.common.flags.values import BOOL, Option
-from pykvd.common.methods import MEMBER_LIST
 from pykvd.pb import rpc_pb2 as rpc
 
 if TYPE_CHECKING:

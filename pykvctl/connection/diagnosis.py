@@ -10,8 +10,8 @@ from pykvctl.connection.metrics import read_health
 from pykvctl.connection.remote import endpoints_of, remote_status
 from pykvctl.errors import RequestError
 from pykvd.client.errors import DeadlineExceeded, Unavailable
+from pykvd.common.etcd.methods import MEMBER_LIST, STATUS
 from pykvd.common.gotext.quoting import visible
-from pykvd.common.methods import MEMBER_LIST, STATUS
 from pykvd.pb import rpc_pb2 as rpc
 
 #: How long a member is given to answer; the command has waited already.

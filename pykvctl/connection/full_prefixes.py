@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 from pykvctl.errors import RequestError
 from pykvd.client.inputs.requests import puts_of
-from pykvd.common.methods import PUT, QUOTA_LIST, TXN
+from pykvd.common.etcd.methods import PUT, QUOTA_LIST, TXN
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.pb.quota_pb2 import Quota, QuotaListRequest
 

@@ -11,10 +11,10 @@ from pykvctl.errors import BadArgumentsError, CommandError, ReportedError, Reque
 from pykvctl.session import Session
 from pykvctl.terminal.hints import hint
 from pykvctl.terminal.streams import Streams
+from pykvd.common.etcd.methods import MEMBER_LIST, Method, Req, Resp
 from pykvd.common.gotext.durations import SECOND
 from pykvd.common.gotext.numbers import parse_uint
 from pykvd.common.gotext.quoting import quote, visible
-from pykvd.common.methods import MEMBER_LIST, Method, Req, Resp
 from pykvd.pb import rpc_pb2 as rpc
 
 #: Shorter hexadecimal words, such as `db1`, may be names.

@@ -12,9 +12,9 @@ from pykvctl.connection.tls import tls_settings
 from pykvctl.connection.transport import uses_tls
 from pykvctl.options.global_flags import GlobalFlags
 from pykvd.client.wire.proxy import URL_PATTERN, Router
-from pykvd.common.dialling import accepts_connections
-from pykvd.common.racing import connect_tcp
-from pykvd.common.unix_sockets import connect_unix
+from pykvd.common.sockets.dialling import accepts_connections
+from pykvd.common.sockets.racing import connect_tcp
+from pykvd.common.sockets.unix_sockets import connect_unix
 from pykvd.doctor.samples import Samples
 from pykvd.doctor.windows import Snapshots
 

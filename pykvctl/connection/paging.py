@@ -4,7 +4,7 @@ from collections.abc import Iterator
 
 from pykvctl.connection.client import Client
 from pykvd.client.services.paging import FIRST_PAGE, turn_page
-from pykvd.common.methods import RANGE
+from pykvd.common.etcd.methods import RANGE
 from pykvd.pb import kv_pb2 as kvpb
 from pykvd.pb import rpc_pb2 as rpc
 

@@ -5,7 +5,7 @@ from collections.abc import Iterable
 from pykvctl.connection.endpoints import Endpoint
 from pykvctl.connection.members import answers
 from pykvctl.session import Session
-from pykvd.common.methods import STATUS
+from pykvd.common.etcd.methods import STATUS
 from pykvd.pb import rpc_pb2 as rpc
 
 #: Even a busy member with small keys gets through this much of its store in a second.

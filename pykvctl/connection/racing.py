@@ -14,7 +14,7 @@ from pykvd.client.core.retry import blames_member
 from pykvd.client.core.steps import Plan, Send
 from pykvd.client.sync.runner import Runner
 from pykvd.client.transport import CallError
-from pykvd.common.methods import HEALTH_CHECK
+from pykvd.common.etcd.methods import HEALTH_CHECK
 
 #: Seconds that an endpoint has before the next one is asked too.
 HEAD_START_S = 0.25

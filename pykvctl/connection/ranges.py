@@ -1,6 +1,6 @@
 """Key ranges of the API: everything with a prefix, everything from a key on."""
 
-from pykvd.common.keyrange import FROM_KEY, prefix_end
+from pykvd.common.etcd.keyrange import FROM_KEY, prefix_end
 
 __all__ = ["ZERO", "is_beside", "key_range", "prefix_end"]
 

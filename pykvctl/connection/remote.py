@@ -10,8 +10,8 @@ from pykvctl.connection.client import Client
 from pykvctl.connection.endpoints import Endpoint, parse_endpoints
 from pykvctl.errors import RequestError
 from pykvd.client.errors import NoLeader
+from pykvd.common.etcd.methods import OVERVIEW_MEMBERS, STATUS, Method, Req, Resp
 from pykvd.common.gotext.quoting import visible
-from pykvd.common.methods import OVERVIEW_MEMBERS, STATUS, Method, Req, Resp
 from pykvd.pb import rpc_pb2 as rpc
 
 _SOCKET = "/daemon/socket"

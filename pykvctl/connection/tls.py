@@ -6,8 +6,8 @@ import ssl
 from pykvctl.errors import BadArgumentsError
 from pykvctl.options.global_flags import GlobalFlags
 from pykvd.client.wire.tls import TLS
-from pykvd.common.oserrors import opening
-from pykvd.common.pem import DER, PemError, load_ca, load_key_pair
+from pykvd.common.certificates.pem import DER, PemError, load_ca, load_key_pair
+from pykvd.common.files.oserrors import opening
 
 
 def check_files(flags: GlobalFlags) -> None:

@@ -11,8 +11,8 @@ from pykvd.client.errors import NoSpace
 from pykvd.client.inputs.arguments import MAX_SECONDS
 from pykvd.client.transport import CallError
 from pykvd.client.wire.limits import Times
+from pykvd.common.etcd.methods import PLAIN
 from pykvd.common.gotext.durations import SECOND
-from pykvd.common.methods import PLAIN
 from pykvd.common.status import Code
 from pykvd.pb.writes_pb2 import WriteRequest
 

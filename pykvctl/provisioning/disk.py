@@ -5,7 +5,7 @@ from collections.abc import Mapping
 from importlib.resources import files
 from pathlib import Path
 
-from pykvd.common import durable
+from pykvd.common.files import durable
 
 #: By suffix. Other files are for their owner alone: settings, too, may get credentials.
 _MODES = {".crt": 0o644, ".service": 0o644, ".sh": 0o755}

@@ -27,7 +27,7 @@ from pykvctl.provisioning import checks, disk, history, settings
 from pykvctl.provisioning.authority import Authority, read_certificates
 from pykvctl.provisioning.hosts import MEMBER, REQUIRE_AUTH, own_settings, url
 from pykvctl.provisioning.settings import Settings
-from pykvd.common import durable
+from pykvd.common.files import durable
 from pykvd.net.tls.issuing import certificate_pem
 
 #: Members' certificates also serve clients on the same machine.

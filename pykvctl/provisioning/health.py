@@ -15,7 +15,7 @@ from pykvctl.options.global_flags import from_flags
 from pykvctl.provisioning.folder import ClusterFolder
 from pykvctl.provisioning.hosts import url
 from pykvd.client.wire.proxy import Router
-from pykvd.common import methods
+from pykvd.common.etcd import methods
 from pykvd.pb import rpc_pb2 as rpc
 
 #: Seconds in which a healthy member answers.

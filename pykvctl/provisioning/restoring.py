@@ -18,7 +18,7 @@ from pykvctl.errors import CommandError, RequestError
 from pykvctl.provisioning.folder import ClusterFolder
 from pykvctl.provisioning.health import Health
 from pykvctl.provisioning.rollout import Rollout
-from pykvd.common import durable
+from pykvd.common.files import durable
 from pykvd.common.formats import BUMP_REVISION
 
 ABORT = "`pykvctl hosts restore --abort`"

@@ -13,7 +13,7 @@ from pykvctl.provisioning.inspection import FORCE, Inspection
 from pykvctl.provisioning.release import Release
 from pykvctl.provisioning.settings import WITHOUT_RESTART
 from pykvctl.provisioning.trials import Trials
-from pykvd.common import durable
+from pykvd.common.files import durable
 
 #: Seconds between two looks at the members.
 PAUSE_S = 1.0

@@ -9,8 +9,8 @@ from pykvctl.connection.ranges import key_range
 from pykvctl.errors import CommandError, ExitCode
 from pykvctl.session import Session
 from pykvctl.terminal.fancy import console_on, is_fancy
+from pykvd.common.etcd.methods import COMPACT, DEFRAGMENT, DELETE_RANGE, RANGE
 from pykvd.common.gotext.quoting import quote
-from pykvd.common.methods import COMPACT, DEFRAGMENT, DELETE_RANGE, RANGE
 from pykvd.pb import rpc_pb2 as rpc
 
 if TYPE_CHECKING:

@@ -6,7 +6,7 @@ from itertools import islice
 
 from pykvd.client import AsyncClient
 from pykvd.client.errors import Compacted
-from pykvd.common.methods import LEASE_TIME_TO_LIVE, Method, Req, Resp
+from pykvd.common.etcd.methods import LEASE_TIME_TO_LIVE, Method, Req, Resp
 from pykvd.pb import rpc_pb2 as rpc
 
 #: Concurrent calls about leases.

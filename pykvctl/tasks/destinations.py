@@ -12,8 +12,8 @@ from pykvctl.errors import CommandError
 from pykvctl.tasks.clusters import LONG_S, WINDOW, call
 from pykvd.client import AsyncClient, EtcdError, Event, errors, txn
 from pykvd.client.txn import Operation
-from pykvd.common import methods
-from pykvd.common.methods import LEASE_REVOKE, LEASE_TIME_TO_LIVE, STORE_REVISION, Method
+from pykvd.common.etcd import methods
+from pykvd.common.etcd.methods import LEASE_REVOKE, LEASE_TIME_TO_LIVE, STORE_REVISION, Method
 from pykvd.pb import kv_pb2
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.pb.migration_pb2 import Changes, FillRequest, FillResponse

@@ -18,8 +18,7 @@ from pykvctl.connection.metrics import (
 from pykvctl.errors import RequestError
 from pykvctl.options.global_flags import GlobalFlags
 from pykvd.client.errors import DeadlineExceeded, Unavailable, UserEmpty
-from pykvd.common.gotext.durations import SECOND
-from pykvd.common.methods import (
+from pykvd.common.etcd.methods import (
     AUTH_STATUS,
     AUTHENTICATE,
     MEMBER_LIST,
@@ -30,7 +29,8 @@ from pykvd.common.methods import (
     Req,
     Resp,
 )
-from pykvd.common.resolving import blames_dns
+from pykvd.common.gotext.durations import SECOND
+from pykvd.common.sockets.resolving import blames_dns
 from pykvd.doctor.checks.clients import USAGE_REQUESTS, is_busy
 from pykvd.doctor.facts import Facts, MemberFacts, member_id, with_peers
 from pykvd.doctor.samples import Samples

@@ -6,7 +6,7 @@ from pykvctl.connection.client import Client
 from pykvctl.errors import CommandError, RequestError
 from pykvctl.output.differences import Difference
 from pykvd.client.errors import RequestTooLarge, TooManyOps
-from pykvd.common.methods import PUT, RANGE, TXN
+from pykvd.common.etcd.methods import PUT, RANGE, TXN
 from pykvd.pb import rpc_pb2 as rpc
 
 #: Keys and bytes in one transaction; servers allow 128 operations and 1.5 MiB by default.

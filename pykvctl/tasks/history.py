@@ -13,7 +13,7 @@ from pykvctl.connection.client import Client
 from pykvctl.connection.watcher import Watch, WatchUpdate
 from pykvctl.errors import CommandError, ExitCode, RequestError
 from pykvd.client.errors import Compacted
-from pykvd.common.methods import RANGE
+from pykvd.common.etcd.methods import RANGE
 from pykvd.pb import kv_pb2 as kvpb
 from pykvd.pb import rpc_pb2 as rpc
 

@@ -9,8 +9,8 @@ from pykvctl.errors import RequestError
 from pykvctl.output.differences import Difference
 from pykvctl.tasks.filetext import KeyFileError, Pair, too_large
 from pykvctl.tasks.guarded_writer import GuardedWriter, is_too_large, request_bytes
+from pykvd.common.etcd.methods import TXN
 from pykvd.common.gotext.quoting import quote
-from pykvd.common.methods import TXN
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.pb.kv_pb2 import KeyValue
 

@@ -20,7 +20,7 @@ from pykvd.client.recipes.waiting import first_created, until_deleted
 from pykvd.client.services.leases import Keeper
 from pykvd.client.sync.lease import Lease
 from pykvd.client.sync.renewing import Renewer
-from pykvd.common.methods import LEASE_GRANT, RANGE, TXN
+from pykvd.common.etcd.methods import LEASE_GRANT, RANGE, TXN
 from pykvd.pb import kv_pb2 as kvpb
 from pykvd.pb import rpc_pb2 as rpc
 

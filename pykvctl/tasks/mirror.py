@@ -19,8 +19,8 @@ from pykvctl.connection.ranges import key_range
 from pykvctl.connection.watcher import Watch
 from pykvctl.errors import CommandError, RequestError
 from pykvd.client.errors import Compacted
+from pykvd.common.etcd.methods import RANGE, TXN
 from pykvd.common.gotext.quoting import quote
-from pykvd.common.methods import RANGE, TXN
 from pykvd.pb import kv_pb2 as kvpb
 from pykvd.pb import rpc_pb2 as rpc
 

@@ -6,10 +6,10 @@ from datetime import UTC, datetime
 from pykvctl.connection.client import Client
 from pykvctl.errors import BadArgumentsError, CommandError, RequestError
 from pykvd.client.errors import Compacted, Unimplemented
-from pykvd.common import methods
+from pykvd.common.etcd import methods
+from pykvd.common.etcd.methods import Method
 from pykvd.common.gotext.durations import parse_duration
 from pykvd.common.gotext.quoting import quote
-from pykvd.common.methods import Method
 from pykvd.pb import pykvd_pb2 as pb
 
 REVISION_AT = Method(

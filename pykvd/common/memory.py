@@ -15,7 +15,7 @@ from traceback import walk_tb
 from google.protobuf.message import Error as ProtobufError
 
 from pykvd.common.clocks import monotonic
-from pykvd.common.errors import Failure
+from pykvd.common.etcd.errors import Failure
 from pykvd.common.logs import Logger, get_logger
 
 #: What a caller is told, and the `failure` of a member.

@@ -1,10 +1,11 @@
-"""Runs blocking work in threads that never keep the process from ending."""
+"""Runs blocking work in threads, also while the process ends."""
 
 import asyncio
 from collections.abc import Callable
+from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import suppress
 from threading import Thread
-from typing import TypeVar
+from typing import Any, TypeVar
 
 T = TypeVar("T")
 
@@ -38,3 +39,26 @@ async def in_thread(work: Callable[[], T]) -> T:
 
     Thread(target=run, name="pykvd-job", daemon=True).start()
     return await future
+
+
+class ThreadPool(ThreadPoolExecutor):
+    """Python closes all pools when the main thread ends; this one then starts a thread per job."""
+
+    def submit(self, work: Callable[..., T], /, *arguments: Any, **options: Any) -> Future[T]:
+        """As `Executor.submit`."""
+        try:
+            return super().submit(work, *arguments, **options)
+        except RuntimeError as error:
+            if "futures after interpreter shutdown" not in str(error):
+                raise
+        future: Future[T] = Future()
+        future.set_running_or_notify_cancel()
+
+        def run() -> None:
+            try:
+                future.set_result(work(*arguments, **options))
+            except Exception as error:  # noqa: BLE001 - raised where it is awaited
+                future.set_exception(error)
+
+        Thread(target=run, name="pykvd-job", daemon=True).start()
+        return future

@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 import yaml
 
+from pykvd.common.files.oserrors import reason
 from pykvd.common.logs import get_logger
-from pykvd.common.oserrors import reason
 from pykvd.config.catalog import FLAGS, Flag, Settings
 from pykvd.config.errors import ConfigError
 from pykvd.config.yaml_values import GoLoader, convert, is_swallowed, is_unset

@@ -1,6 +1,6 @@
 """Options of the member itself: its addresses, its storage, its clocks and its limits."""
 
-from pykvd.common import quota
+from pykvd.common.etcd import quota
 from pykvd.config.fields import AutoBool, Bool, FilePath, Int, Seconds, Urls
 from pykvd.config.options import (
     AUTO_BOOL,

@@ -6,8 +6,8 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-from pykvd.common.directories import MEMBER_FOLDER, is_member_folder
-from pykvd.common.held import Holder
+from pykvd.common.files.directories import MEMBER_FOLDER, is_member_folder
+from pykvd.common.files.held import Holder
 from pykvd.common.logs import STREAMS
 from pykvd.config.catalog import OPTIONS
 from pykvd.config.config import Config

@@ -6,7 +6,7 @@ import re
 from dataclasses import dataclass
 from functools import total_ordering
 
-from pykvd.common.hostport import InvalidPortError, MissingPortError, is_ip, split_host_port
+from pykvd.common.sockets.hostport import InvalidPortError, MissingPortError, is_ip, split_host_port
 from pykvd.config.values import quote
 
 _SCHEME = re.compile(r"([a-zA-Z][a-zA-Z0-9+.-]*):")

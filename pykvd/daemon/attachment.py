@@ -18,9 +18,9 @@ from pykvd.client.runtime.log import logger
 from pykvd.client.runtime.threads import make_thread
 from pykvd.client.services.read_cache import ReadCache
 from pykvd.common import clocks
-from pykvd.common.held import Holder
+from pykvd.common.files.held import Holder
 from pykvd.common.hints import with_hint
-from pykvd.common.unix_sockets import connect_unix
+from pykvd.common.sockets.unix_sockets import connect_unix
 from pykvd.common.version import VERSION
 from pykvd.daemon import spawning
 from pykvd.daemon.changes import in_cluster

@@ -11,7 +11,8 @@ import time
 from contextlib import suppress
 from typing import cast
 
-from pykvd.common import clocks, held
+from pykvd.common import clocks
+from pykvd.common.files import held
 from pykvd.common.logs import get_logger
 from pykvd.common.version import VERSION
 from pykvd.daemon import handover, legacy

@@ -20,7 +20,7 @@ from pykvd.store.mvcc import tables
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from pykvd.common.held import Holder
+    from pykvd.common.files.held import Holder
     from pykvd.config import Config
     from pykvd.server.running import RunningMember
 

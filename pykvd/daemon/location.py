@@ -5,8 +5,8 @@ from contextlib import suppress
 from pathlib import Path
 
 from pykvd.client.inputs import arguments
-from pykvd.common import durable
-from pykvd.common.directories import MEMBER_FOLDER, directory_meant, is_member_folder
+from pykvd.common.files import durable
+from pykvd.common.files.directories import MEMBER_FOLDER, directory_meant, is_member_folder
 from pykvd.daemon.protocol import Files, OpenError
 
 

@@ -14,9 +14,9 @@ from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from pykvd.common import durable
+from pykvd.common.files import durable
+from pykvd.common.files.held import Holder
 from pykvd.common.formats import NewerFormatError
-from pykvd.common.held import Holder
 from pykvd.common.interpreter import GC_THRESHOLDS
 from pykvd.common.logs import get_logger, open_log
 from pykvd.common.logs.rotation import RotationConfig

@@ -9,8 +9,8 @@ import os
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
-from pykvd.common.errors import RpcError
-from pykvd.common.lock_txns import leaving
+from pykvd.common.etcd.errors import RpcError
+from pykvd.common.etcd.lock_txns import leaving
 from pykvd.common.logs import get_logger
 from pykvd.common.timer_coalescing import sleep_on_beat
 from pykvd.daemon.holdings import PREFIX, RECORD

@@ -12,9 +12,10 @@ from ipaddress import ip_address
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from pykvd.common import durable, formats
-from pykvd.common.hostport import join_host_port
+from pykvd.common import formats
+from pykvd.common.files import durable
 from pykvd.common.logs import STREAMS
+from pykvd.common.sockets.hostport import join_host_port
 from pykvd.common.version import VERSION
 from pykvd.config import URL, Config, ConfigError, FeatureGates
 from pykvd.config.gates import FEATURE_GATES
@@ -25,7 +26,7 @@ from pykvd.daemon.changes import CLUSTER
 from pykvd.daemon.protocol import OpenError, compatible
 
 if TYPE_CHECKING:
-    from pykvd.common.held import Holder
+    from pykvd.common.files.held import Holder
     from pykvd.daemon.protocol import Files, Hello, Settings
 
 RETENTIONS = {"periodic": "1h", "revision": "10000"}

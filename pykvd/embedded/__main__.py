@@ -9,10 +9,10 @@ from pathlib import Path
 import click
 
 from pykvd.common.corruption import DamagedError
-from pykvd.common.errors import RpcError
+from pykvd.common.etcd.errors import RpcError
+from pykvd.common.files.oserrors import opening
 from pykvd.common.formats import NewerFormatError
 from pykvd.common.logs import LEVELS, ROOT, Event, open_log
-from pykvd.common.oserrors import opening
 from pykvd.config import Config
 from pykvd.embedded.background import THREAD
 from pykvd.embedded.cluster import BackgroundCluster

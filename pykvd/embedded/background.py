@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Self, TypeAlias
 from pykvd.api.v3.in_process import ForkedError
 from pykvd.common.logs import get_logger
 from pykvd.common.logs.unhandled import new_event_loop
-from pykvd.common.thread_pool import ThreadPool
+from pykvd.common.threads import ThreadPool
 from pykvd.server.embedding import check_streams, check_threads
 from pykvd.server.member import STOPPED, Server
 

@@ -16,8 +16,9 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Self, TypeAlias
 
-from pykvd.common import clocks, durable
-from pykvd.common.directories import directory_meant
+from pykvd.common import clocks
+from pykvd.common.files import durable
+from pykvd.common.files.directories import directory_meant
 from pykvd.config.config import Config
 from pykvd.config.urls import URL
 from pykvd.embedded.background import BackgroundServer

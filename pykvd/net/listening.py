@@ -6,10 +6,10 @@ import socket
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 
+from pykvd.common.files.oserrors import reason
 from pykvd.common.forks import close_in_forks
 from pykvd.common.logs import get_logger
 from pykvd.common.optional import warn_once
-from pykvd.common.oserrors import reason
 from pykvd.config.urls import URL
 
 #: Connections that the kernel queues while the loop is busy.
@@ -31,7 +31,7 @@ def bindable(host: str) -> str:
 def bind(host: str, port: int, *, reuse_port: bool = False) -> list[socket.socket]:
     """Listen on all addresses of a host, at one port. Raises OSError.
 
-    Event loops get the sockets, never the host: `pykvd.common.dialling.resolve` says why.
+    Event loops get the sockets, never the host: `pykvd.common.sockets.dialling.resolve` says why.
     """
     # As bytes, because text is encoded with the codec `idna`, which takes milliseconds to load.
     name = host.encode() or None

@@ -5,8 +5,8 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from pykvd.common import durable
-from pykvd.common.oserrors import reason
+from pykvd.common.files import durable
+from pykvd.common.files.oserrors import reason
 from pykvd.offline.snapshot_file import (
     RestoreError,
     check_digest,

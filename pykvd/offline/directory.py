@@ -8,7 +8,7 @@ from pathlib import Path
 
 import lmdb
 
-from pykvd.common.oserrors import opening
+from pykvd.common.files.oserrors import opening
 from pykvd.offline.snapshot_file import RestoreError, opened
 from pykvd.store.mvcc.backend.environment import latest
 from pykvd.store.wal import DataDirLock, DataDirLocked

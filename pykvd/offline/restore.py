@@ -11,7 +11,7 @@ from contextlib import AbstractContextManager, ExitStack, contextmanager
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-from pykvd.common import durable
+from pykvd.common.files import durable
 from pykvd.common.formats import BUMP_REVISION
 from pykvd.config.urls import parse_members, parse_urls
 from pykvd.config.values import quote

@@ -15,9 +15,9 @@ import lmdb
 from google.protobuf.message import DecodeError
 
 from pykvd.common import formats
+from pykvd.common.files.oserrors import reason
 from pykvd.common.formats import NewerFormatError
 from pykvd.common.gotext.quoting import quote
-from pykvd.common.oserrors import reason
 from pykvd.offline.convert import appearing
 from pykvd.offline.snapshot_file import RestoreError, parts_of
 from pykvd.offline.store_check import parse_strictly

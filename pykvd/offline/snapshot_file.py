@@ -16,8 +16,8 @@ from typing import BinaryIO
 import lmdb
 
 from pykvd.common import formats
+from pykvd.common.files.oserrors import reason
 from pykvd.common.formats import NewerFormatError
-from pykvd.common.oserrors import reason
 from pykvd.common.version import STORAGE_VERSION
 from pykvd.store.etcdfiles.bolt.pages import BoltError
 from pykvd.store.etcdfiles.database import EtcdDatabase, is_etcd

@@ -2,7 +2,7 @@
 
 from pathlib import Path
 
-from pykvd.common.keyrange import FROM_KEY
+from pykvd.common.etcd.keyrange import FROM_KEY
 from pykvd.offline.snapshot_file import opened_snapshot, readable_revision, revision_of
 from pykvd.pb.rpc_pb2 import RangeRequest, RangeResponse
 from pykvd.store.mvcc.record import MAIN_SHIFT, TOMBSTONE, key_of, parse

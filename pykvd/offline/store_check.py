@@ -12,9 +12,9 @@ import lmdb
 from google.protobuf.message import DecodeError
 
 from pykvd.common.corruption import ANY_WAY_OUT
+from pykvd.common.etcd.protowire import KEY_VALUE, read_varint
+from pykvd.common.files.oserrors import reason
 from pykvd.common.formats import NewerFormatError
-from pykvd.common.oserrors import reason
-from pykvd.common.protowire import KEY_VALUE, read_varint
 from pykvd.offline.findings import Finding, Severity
 from pykvd.offline.snapshot_file import RestoreError, opened_snapshot
 from pykvd.pb.auth_pb2 import Role, User

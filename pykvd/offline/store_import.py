@@ -4,7 +4,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Protocol
 
-from pykvd.common.oserrors import opening, reason
+from pykvd.common.files.oserrors import opening, reason
 from pykvd.offline.snapshot_file import (
     DIGEST_BYTES,
     RestoreError,

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import lmdb
 
-from pykvd.common import durable
+from pykvd.common.files import durable
 from pykvd.offline.store_import import RestoreReport
 from pykvd.store.mvcc.backend.environment import Environment
 from pykvd.store.mvcc.record import MAIN_SHIFT, TOMBSTONE, key_of

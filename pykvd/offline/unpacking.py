@@ -17,10 +17,10 @@ from io import BufferedIOBase
 from pathlib import Path
 from typing import IO
 
-from pykvd.common import durable
+from pykvd.common.files import durable
+from pykvd.common.files.oserrors import reason
 from pykvd.common.formats import NewerFormatError
 from pykvd.common.optional import import_zstd, remedy
-from pykvd.common.oserrors import reason
 from pykvd.offline.snapshot_file import DIGEST_BYTES, RestoreError
 from pykvd.store.etcdfiles.bolt.pages import BoltError
 from pykvd.store.etcdfiles.bolt.reader import is_bolt, open_map, read_meta

@@ -12,7 +12,7 @@ from typing import NamedTuple
 from pykvd.api.v2 import records
 from pykvd.api.v2.changes import Event
 from pykvd.api.v2.nodes import Expiry, Fields, Node, to_bytes
-from pykvd.common.keyrange import prefix_end
+from pykvd.common.etcd.keyrange import prefix_end
 from pykvd.offline.v2_replay import AUTH, KEYS, V2Replay
 from pykvd.pb.etcd_files_pb2 import V2Request
 from pykvd.store.etcdfiles.log import LogError, LogTail

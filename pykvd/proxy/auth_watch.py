@@ -4,8 +4,8 @@ import asyncio
 from collections.abc import Callable
 from contextlib import closing, suppress
 
-from pykvd.common.errors import RpcError
-from pykvd.common.methods import WATCH
+from pykvd.common.etcd.errors import RpcError
+from pykvd.common.etcd.methods import WATCH
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.proxy.upstream import Upstream
 

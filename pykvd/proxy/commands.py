@@ -7,12 +7,12 @@ import signal
 import sys
 from typing import TYPE_CHECKING, Any
 
+from pykvd.common.certificates.pem import PemError
 from pykvd.common.flags.commands import Command, Group
 from pykvd.common.flags.values import BOOL, STRING, UINT, FlagType, ListType, Option, Sized
 from pykvd.common.logs import get_logger, open_log
 from pykvd.common.logs.unhandled import new_event_loop
 from pykvd.common.optional import warn_of_fallbacks
-from pykvd.common.pem import PemError
 from pykvd.config.values import format_duration, parse_duration
 from pykvd.proxy.front import FrontOptions, start_front
 from pykvd.proxy.gateway import GatewayError, start_gateway

@@ -15,8 +15,8 @@ import asyncio
 from typing import TYPE_CHECKING, Final, Protocol
 
 from pykvd.api.v3.guard import REQUIRE_LEADER
-from pykvd.common.errors import Code, Failure, RpcError
-from pykvd.common.methods import RANGE, WATCH
+from pykvd.common.etcd.errors import Code, Failure, RpcError
+from pykvd.common.etcd.methods import RANGE, WATCH
 from pykvd.common.shield import shield
 from pykvd.net.transport.grpc import frame_message
 from pykvd.pb import rpc_pb2 as rpc

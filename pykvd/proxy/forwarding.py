@@ -6,9 +6,9 @@ import asyncio
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
-from pykvd.common.dialling import dial
-from pykvd.common.hostport import join_host_port
 from pykvd.common.logs import get_logger
+from pykvd.common.sockets.dialling import dial
+from pykvd.common.sockets.hostport import join_host_port
 from pykvd.config.values import format_duration
 from pykvd.net.listening import accept, bind, bindable, if_available, other_wildcard
 from pykvd.net.transport.splice import SplicedSocket

@@ -13,9 +13,10 @@ from pykvd.client.aio.client import AsyncClient
 from pykvd.client.errors import EtcdError
 from pykvd.client.wire.endpoint import Endpoint
 from pykvd.client.wire.limits import Times
-from pykvd.common import clocks, methods
+from pykvd.common import clocks
+from pykvd.common.etcd import methods
+from pykvd.common.files.oserrors import reason
 from pykvd.common.logs import get_logger
-from pykvd.common.oserrors import reason
 from pykvd.common.status import RpcError
 from pykvd.common.systemd import notify_ready
 from pykvd.config.checks import check_tls_versions

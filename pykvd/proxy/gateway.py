@@ -9,11 +9,11 @@ from typing import TYPE_CHECKING
 
 from pykvd.client.wire.endpoint import Endpoint
 from pykvd.cluster.discovery.srv import Host, LookupFailed, lookup_clients
-from pykvd.common.dialling import dial, resolve
-from pykvd.common.hostport import split_host_port
+from pykvd.common.files.oserrors import reason
 from pykvd.common.logs import get_logger
-from pykvd.common.oserrors import reason
-from pykvd.common.resolving import forward
+from pykvd.common.sockets.dialling import dial, resolve
+from pykvd.common.sockets.hostport import split_host_port
+from pykvd.common.sockets.resolving import forward
 from pykvd.common.systemd import notify_ready
 from pykvd.proxy.forwarding import DIAL_TIMEOUT, Forwarder
 

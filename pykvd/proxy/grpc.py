@@ -13,8 +13,9 @@ from pykvd.api.v3.lazy import HEALTH, HEALTH_WATCH
 from pykvd.api.v3.reflection import ReflectionService
 from pykvd.api.v3.tasks import CallTasks
 from pykvd.client.core.namespace import Namespace
-from pykvd.common import clocks, methods
-from pykvd.common.errors import Code, Failure, RpcError
+from pykvd.common import clocks
+from pykvd.common.etcd import methods
+from pykvd.common.etcd.errors import Code, Failure, RpcError
 from pykvd.net.transport import Server as Listener
 from pykvd.net.transport import async_stream
 from pykvd.net.transport.budget import MemoryBudget

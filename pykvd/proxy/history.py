@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from pykvd.api.v3.decode import decode
-from pykvd.common import methods
-from pykvd.common.methods import QUOTA_LIST
+from pykvd.common.etcd import methods
+from pykvd.common.etcd.methods import QUOTA_LIST
 from pykvd.pb import pykvd_pb2 as pb
 
 if TYPE_CHECKING:

@@ -11,8 +11,13 @@ from itertools import compress
 from typing import TYPE_CHECKING, Final
 
 from pykvd.api.v3.decode import decode
-from pykvd.common.errors import Code, RpcError
-from pykvd.common.methods import LEASE_KEEP_ALIVE, LEASE_LEASES, LEASE_REVOKE, LEASE_TIME_TO_LIVE
+from pykvd.common.etcd.errors import Code, RpcError
+from pykvd.common.etcd.methods import (
+    LEASE_KEEP_ALIVE,
+    LEASE_LEASES,
+    LEASE_REVOKE,
+    LEASE_TIME_TO_LIVE,
+)
 from pykvd.common.shield import shield
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.proxy.namespace import outside

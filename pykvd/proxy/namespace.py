@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import Final
 
 from pykvd.api.v3.lazy import HEALTH, HEALTH_WATCH
-from pykvd.common import methods
-from pykvd.common.errors import Code, RpcError
+from pykvd.common.etcd import methods
+from pykvd.common.etcd.errors import Code, RpcError
 
 #: Methods that neither show nor change keys, and so pass a namespace unchanged. A method that is
 #: not here, and that the proxy does not translate, is refused.

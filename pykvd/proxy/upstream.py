@@ -14,8 +14,8 @@ from pykvd.client.inputs.settings import locate
 from pykvd.client.transport import CallError, Metadata
 from pykvd.client.wire.asynchronous import AsyncioTransport
 from pykvd.common import clocks
+from pykvd.common.etcd.methods import REPEATABLE
 from pykvd.common.logs import get_logger
-from pykvd.common.methods import REPEATABLE
 from pykvd.common.status import Code, RpcError
 from pykvd.net.transport.client_connection import DEFAULT_LIMITS
 

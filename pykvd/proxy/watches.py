@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING, Final
 
 from pykvd.api.v3.decode import decode
 from pykvd.api.v3.watch import DUPLICATE_ID, drops_cancel_reason
-from pykvd.common.errors import Code, Failure, RpcError
-from pykvd.common.keyrange import FROM_KEY
+from pykvd.common.etcd.errors import Code, Failure, RpcError
+from pykvd.common.etcd.keyrange import FROM_KEY
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.proxy.feeds import Batch, Feed, Feeds, not_resumed
 from pykvd.proxy.upstream import metadata_of

@@ -11,7 +11,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from pykvd.cluster.maintenance.periodic import PeriodicTask
-from pykvd.common.errors import Failure, RpcError
+from pykvd.common.etcd.errors import Failure, RpcError
 from pykvd.common.logs import get_logger
 from pykvd.common.logs.repeats import Repeats
 from pykvd.config.member import DEFAULT_PEER_URLS

@@ -9,12 +9,12 @@ from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, TypeAlias
 
-from pykvd.common import durable, held
 from pykvd.common.corruption import DamagedError
-from pykvd.common.errors import RpcError
+from pykvd.common.etcd.errors import RpcError
+from pykvd.common.files import durable, held
+from pykvd.common.files.oserrors import opening
 from pykvd.common.logs import get_logger
 from pykvd.common.logs.repeats import Repeats
-from pykvd.common.oserrors import opening
 from pykvd.common.shield import shield
 from pykvd.common.timer_coalescing import sleep_on_beat
 from pykvd.config.paths import check_data_dir

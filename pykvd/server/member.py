@@ -10,10 +10,10 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Self
 
 from pykvd.cluster.autopilot.changes import PAIRING_WAIT_PERIODS
-from pykvd.common.directories import directory_meant
+from pykvd.common.files.directories import directory_meant
 from pykvd.common.hints import note_hint, with_hint
-from pykvd.common.hostport import join_host_port
 from pykvd.common.shield import shield
+from pykvd.common.sockets.hostport import join_host_port
 from pykvd.config.paths import with_absolute_paths
 from pykvd.server import embedding
 from pykvd.server.lifecycle import Lifecycle, OnFailure
@@ -31,7 +31,7 @@ if TYPE_CHECKING:
     from pykvd.cluster.node.node import Node
     from pykvd.cluster.peer import PeerNetwork
     from pykvd.common.corruption import DamagedError
-    from pykvd.common.held import Holder
+    from pykvd.common.files.held import Holder
     from pykvd.config import Config
     from pykvd.server.unattended import Unattended
     from pykvd.server.workers.processes import Workers

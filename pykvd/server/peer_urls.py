@@ -12,8 +12,8 @@ import socket
 from functools import partial
 from typing import TYPE_CHECKING
 
-from pykvd.common.hostport import is_ip
 from pykvd.common.logs import get_logger
+from pykvd.common.sockets.hostport import is_ip
 from pykvd.common.threads import in_thread
 
 if TYPE_CHECKING:

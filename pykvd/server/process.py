@@ -12,14 +12,14 @@ from pathlib import Path
 
 from pykvd.common import memory
 from pykvd.common.corruption import DamagedError
-from pykvd.common.errors import RpcError
+from pykvd.common.etcd.errors import RpcError
+from pykvd.common.files.held import Holder
+from pykvd.common.files.oserrors import opening
 from pykvd.common.formats import NewerFormatError
-from pykvd.common.held import Holder
 from pykvd.common.hints import hint_field
 from pykvd.common.levels import HIGHEST
 from pykvd.common.logs import get_logger
 from pykvd.common.logs.unhandled import new_event_loop
-from pykvd.common.oserrors import opening
 from pykvd.common.systemd import STOPPING, notify, notify_ready
 from pykvd.common.version import API_VERSION, VERSION, build
 from pykvd.config import Config, ConfigError

@@ -10,8 +10,8 @@ import asyncio
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from pykvd.common import durable, held
 from pykvd.common.corruption import DamagedError
+from pykvd.common.files import durable, held
 from pykvd.common.logs import get_logger
 from pykvd.store.datadir.directory import ASIDE, LEFT, Directory
 from pykvd.store.wal import DataDirLock

@@ -13,8 +13,8 @@ from pykvd.cluster.node.feature_level import random_identity
 from pykvd.cluster.node.force_new_cluster import RemovedMemberError, expel_others, logged_peer_urls
 from pykvd.cluster.node.machine import THIS_MACHINE
 from pykvd.cluster.node.node import Node
-from pykvd.common import held
 from pykvd.common.corruption import DamagedError
+from pykvd.common.files import held
 from pykvd.common.logs import get_logger
 from pykvd.common.optional import warn_of_fallbacks
 from pykvd.common.version import API_VERSION
@@ -101,7 +101,7 @@ class RunningMember:
         unattended: Unattended | None = None,
     ) -> None:
         self._config = config
-        #: Held paths (`common.held`): the member reaches its files only through these.
+        #: Held paths (`common.files.held`): the member reaches its files only through these.
         self.directory = directory
         self._on_failure = on_failure
         #: Stops serving at once, also during a stop, and reports the error.

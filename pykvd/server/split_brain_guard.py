@@ -12,8 +12,8 @@ import json
 from typing import TYPE_CHECKING, NamedTuple
 
 from pykvd.cluster.autopilot import startup_policy
-from pykvd.common import durable
-from pykvd.common.errors import Code, Failure, RpcError
+from pykvd.common.etcd.errors import Code, Failure, RpcError
+from pykvd.common.files import durable
 from pykvd.common.hints import hint_field
 from pykvd.common.logs import get_logger
 from pykvd.common.logs.repeats import Repeats

@@ -14,7 +14,7 @@ from tempfile import TemporaryDirectory
 from types import FunctionType, SimpleNamespace
 from typing import Any
 
-from pykvd.common.held import HeldPath
+from pykvd.common.files.held import HeldPath
 from pykvd.daemon import preloading
 
 _COPIED = ("asyncio", "fcntl", "io", "os", "pathlib", "shutil", "tempfile", "time")
@@ -22,7 +22,7 @@ _COPIED = ("asyncio", "fcntl", "io", "os", "pathlib", "shutil", "tempfile", "tim
 _COPIED_TOO = ("genericpath", "posixpath", "pathlib._abc", "pathlib._local")
 _SHIELDED = (*preloading.PACKAGES, "config.paths", "embedded", "testing.plugin")
 #: Clients read certificates with the first; PyJWT checks the second's tokens by the test's time.
-_EXPOSED = ("pykvd.common.pem", "pykvd.store.auth.options")
+_EXPOSED = ("pykvd.common.certificates.pem", "pykvd.store.auth.options")
 #: Wrapped, or pyfakefs would know it.
 _OPEN = {"open": partial(io.open)}
 

@@ -10,7 +10,7 @@ from contextlib import ExitStack, closing, contextmanager
 
 import pytest
 
-from pykvd.common.keyrange import prefix_end
+from pykvd.common.etcd.keyrange import prefix_end
 from pykvd.pb import rpc_pb2
 from tests.conformance.auth_requests import auth_episode
 from tests.conformance.duel import QUICK_HASHES, Duel

@@ -8,7 +8,7 @@ import pytest
 
 from pykvd.cluster.node.write import backlog
 from pykvd.cluster.node.write.entry_limit import ENTRY_COST_MIN
-from pykvd.common.methods import RANGE
+from pykvd.common.etcd.methods import RANGE
 from pykvd.net.transport.budget import MemoryBudget
 from pykvd.pb import rpc_pb2 as rpc
 from tests.simulation.simulator.disk import Disk

@@ -21,7 +21,7 @@ from pykvd.cluster.discovery.acceptor import BootstrapAcceptor
 from pykvd.cluster.discovery.join_addresses import JoinAddress
 from pykvd.cluster.discovery.join_loop import JoinLoop
 from pykvd.cluster.peer import wire
-from pykvd.common.errors import Code, RpcError
+from pykvd.common.etcd.errors import Code, RpcError
 from pykvd.config.urls import URL
 from pykvd.store.membership import Member, member_id
 from tests.harness.models import new_seed

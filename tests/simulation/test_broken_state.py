@@ -11,7 +11,7 @@ import pytest
 
 from pykvd.cluster.maintenance.space import SpaceKeeper
 from pykvd.cluster.node.leader.leader_transfer import LeaderTransfer
-from pykvd.common.errors import Failure
+from pykvd.common.etcd.errors import Failure
 from pykvd.pb import pykvd_pb2 as pb
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.store.apply.applier import Applier

@@ -10,7 +10,7 @@ from pykvd.api.metrics import quotas as quota_metrics
 from pykvd.api.metrics import storage as storage_metrics
 from pykvd.api.metrics.exposition import render
 from pykvd.cluster.node.read.large_writes import LargeWrites
-from pykvd.common.methods import QUOTA_LIST
+from pykvd.common.etcd.methods import QUOTA_LIST
 from pykvd.common.version import build
 from pykvd.doctor.samples import Samples
 from pykvd.pb import rpc_pb2 as rpc

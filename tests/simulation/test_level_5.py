@@ -5,7 +5,7 @@ from contextlib import suppress
 import pytest
 
 from pykvd.cluster.node import feature_level
-from pykvd.common.errors import RpcError
+from pykvd.common.etcd.errors import RpcError
 from pykvd.common.levels import HIGHEST, Level
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.store.membership import Action, Member

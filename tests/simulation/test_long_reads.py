@@ -2,7 +2,7 @@
 
 import pytest
 
-from pykvd.common.errors import Failure
+from pykvd.common.etcd.errors import Failure
 from pykvd.pb import rpc_pb2 as rpc
 from tests.simulation.simulator.operation import Method
 from tests.simulation.simulator.script import Script

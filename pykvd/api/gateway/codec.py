@@ -21,7 +21,7 @@ from typing import TYPE_CHECKING, Any, Final, NoReturn
 from google.protobuf import message_factory
 from google.protobuf.descriptor import FieldDescriptor
 
-from pykvd.common.nesting import MAX_MESSAGE_DEPTH
+from pykvd.common.etcd.nesting import MAX_MESSAGE_DEPTH
 from pykvd.pb.fields import is_repeated
 
 if TYPE_CHECKING:

@@ -16,7 +16,7 @@ from pykvd.api.gateway.stream import GatewayStream
 from pykvd.api.gateway.unary import GatewayCall
 from pykvd.common import memory
 from pykvd.common.status import Code, RpcError
-from pykvd.common.thread_pool import ThreadPool
+from pykvd.common.threads import ThreadPool
 from pykvd.net.transport.grpc import message_too_large
 
 if TYPE_CHECKING:

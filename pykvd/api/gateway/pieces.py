@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from pykvd.common.protowire import skip_field
+from pykvd.common.etcd.protowire import skip_field
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

@@ -13,8 +13,8 @@ from pykvd.api.v3.cluster import message_of
 from pykvd.api.v3.load import TOP
 from pykvd.api.v3.overview import EXAMINE, MEMBER_TIMEOUT_S, STATUS
 from pykvd.common import clocks
-from pykvd.common.dialling import accepts_connections
-from pykvd.common.errors import Code, RpcError
+from pykvd.common.etcd.errors import Code, RpcError
+from pykvd.common.sockets.dialling import accepts_connections
 from pykvd.config.urls import parse_urls
 from pykvd.doctor.checks.clients import USAGE_REQUESTS, is_busy
 from pykvd.doctor.facts import Facts, MemberFacts, with_peers

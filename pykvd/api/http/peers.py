@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 from pykvd.api.http.about import get_only
 from pykvd.api.v3.hashing import hash_kv
-from pykvd.common.errors import RpcError
+from pykvd.common.etcd.errors import RpcError
 from pykvd.net.http import Exchange, Handler, Response
 from pykvd.net.http.message import JSON, TEXT, method_not_allowed, text_response
 from pykvd.net.http.tasks import async_handler

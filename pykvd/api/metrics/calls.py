@@ -5,9 +5,9 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import cache
 
 from pykvd.api.metrics.exposition import Family, Labels, counter, counters, histograms, labels
-from pykvd.common import methods
+from pykvd.common.etcd import methods
+from pykvd.common.etcd.methods import PLAIN
 from pykvd.common.histogram import Histogram
-from pykvd.common.methods import PLAIN
 from pykvd.common.status import Code
 from pykvd.net.transport.cutoffs import Limit
 from pykvd.net.transport.statistics import CALL_BOUNDS, Counters, MethodCounters

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, cast
 
 from pykvd.api.metrics.exposition import Family, counters, gauges, histogram, histograms, labels
 from pykvd.common.histogram import DISK_BOUNDS, Histogram, exponential
-from pykvd.common.resolving import blames_dns
+from pykvd.common.sockets.resolving import blames_dns
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

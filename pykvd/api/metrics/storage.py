@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 
 from pykvd.api.metrics.calls import stream_count
 from pykvd.api.metrics.exposition import Family, counter, counters, gauge, gauges, histogram, labels
-from pykvd.common import methods
+from pykvd.common.etcd import methods
 from pykvd.store.wal import WalWriter
 
 if TYPE_CHECKING:

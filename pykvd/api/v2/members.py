@@ -10,7 +10,7 @@ from google.protobuf.message import Message
 from pykvd.api.v2.answers import PageError, cluster_header, json_response, refusal, wrong_method
 from pykvd.api.v2.users import REFUSED, V3Caller
 from pykvd.api.v3.local import call_handler
-from pykvd.common.errors import Failure, RpcError
+from pykvd.common.etcd.errors import Failure, RpcError
 from pykvd.config.urls import parse_urls
 from pykvd.net.http import Response
 from pykvd.net.http.message import TEXT, text_response

@@ -11,7 +11,7 @@ from pykvd.api.v2.answers import PageError, json_response, refusal, wrong_method
 from pykvd.cluster.maintenance.prober import PING
 from pykvd.cluster.peer import PeerNetwork
 from pykvd.common import clocks
-from pykvd.common.errors import RpcError
+from pykvd.common.etcd.errors import RpcError
 from pykvd.net.http.tasks import async_handler
 
 if TYPE_CHECKING:

@@ -16,9 +16,9 @@ from pykvd.api.v2.state import Record, State
 from pykvd.api.v2.writing import Writer, delete, put
 from pykvd.api.v3.lease import TIME_TO_LIVE
 from pykvd.cluster.node.observation.audit import check_log, when_logged
-from pykvd.common.errors import RpcError
+from pykvd.common.etcd.errors import RpcError
+from pykvd.common.etcd.keyrange import prefix_end
 from pykvd.common.fairqueue import client_of
-from pykvd.common.keyrange import prefix_end
 from pykvd.common.logs import get_logger
 from pykvd.common.steps import Budget, Work
 from pykvd.net.transport.grpc import unframed

@@ -23,8 +23,8 @@ from pykvd.api.v2.roles import (
     paths_of,
 )
 from pykvd.api.v3.local import call_handler
-from pykvd.common.errors import RpcError
-from pykvd.common.methods import AUTHENTICATE, ROLE_LIST
+from pykvd.common.etcd.errors import RpcError
+from pykvd.common.etcd.methods import AUTHENTICATE, ROLE_LIST
 from pykvd.net.http import Response
 from pykvd.net.http.tasks import async_handler
 from pykvd.pb import rpc_pb2 as rpc

@@ -16,9 +16,9 @@ from pykvd.api.v2.errors import RAFT_INTERNAL, V2Error
 from pykvd.api.v2.nodes import to_bytes
 from pykvd.cluster.node.responder import IGNORED
 from pykvd.cluster.node.write.proposal import COMMAND_COST
-from pykvd.common.errors import Failure, RpcError
+from pykvd.common.etcd.errors import Failure, RpcError
+from pykvd.common.etcd.keyrange import prefix_end
 from pykvd.common.fairqueue import Client, FairQueue
-from pykvd.common.keyrange import prefix_end
 from pykvd.common.levels import Level
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.store.apply.commands import Command

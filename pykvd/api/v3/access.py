@@ -11,7 +11,7 @@ from functools import partial
 from typing import Any, NamedTuple, Protocol
 
 from pykvd.cluster.node.observation.audit import Audit
-from pykvd.common.errors import Failure, RpcError
+from pykvd.common.etcd.errors import Failure, RpcError
 from pykvd.common.fairqueue import Client, client_of
 from pykvd.store.apply.applier import Applier
 from pykvd.store.auth.identity import Identity, name_of

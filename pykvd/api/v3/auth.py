@@ -18,7 +18,7 @@ from pykvd.cluster.node.machine import Machine
 from pykvd.cluster.node.observation.audit import Audit, check_log, when_logged
 from pykvd.cluster.node.read.local_reads import LocalReads
 from pykvd.cluster.node.write.proposals import Proposals
-from pykvd.common.errors import Code, Failure, RpcError
+from pykvd.common.etcd.errors import Code, Failure, RpcError
 from pykvd.common.steps import STEP, Budget, Work, in_order, joined
 from pykvd.net.transport import Call, UnaryHandler
 from pykvd.pb import auth_pb2

@@ -12,9 +12,9 @@ from pykvd.cluster.node.local_member import LocalMember
 from pykvd.cluster.node.peers import Peers
 from pykvd.cluster.node.read.local_reads import LocalReads
 from pykvd.cluster.node.reconfigurer import Reconfigurer
-from pykvd.common import methods
-from pykvd.common.errors import Code, Failure, RpcError
-from pykvd.common.oserrors import opening
+from pykvd.common.etcd import methods
+from pykvd.common.etcd.errors import Code, Failure, RpcError
+from pykvd.common.files.oserrors import opening
 from pykvd.config.urls import parse_urls
 from pykvd.net.transport import Call, UnaryHandler
 from pykvd.pb import rpc_pb2 as rpc

@@ -5,8 +5,8 @@ from typing import TypeVar
 from google.protobuf.message import DecodeError, Message
 
 from pykvd.common import memory
-from pykvd.common.errors import Code, RpcError
-from pykvd.common.nesting import NESTING_TEXT
+from pykvd.common.etcd.errors import Code, RpcError
+from pykvd.common.etcd.nesting import NESTING_TEXT
 
 M = TypeVar("M", bound=Message)
 

@@ -5,7 +5,7 @@ from collections import deque
 from collections.abc import Awaitable, Callable
 
 from pykvd.common import memory
-from pykvd.common.errors import Code, RpcError
+from pykvd.common.etcd.errors import Code, RpcError
 from pykvd.common.logs import get_logger
 from pykvd.net.transport import Stream, StreamHandler, StreamReceiver
 

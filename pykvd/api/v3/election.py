@@ -7,8 +7,8 @@ from pykvd.api.v3.decode import decode
 from pykvd.api.v3.local import LocalClient
 from pykvd.api.v3.lock_recipe import LockRecipe
 from pykvd.api.v3.tasks import CallTasks
-from pykvd.common import methods
-from pykvd.common.errors import Code, RpcError
+from pykvd.common.etcd import methods
+from pykvd.common.etcd.errors import Code, RpcError
 from pykvd.net.transport import (
     AsyncStream,
     Call,

@@ -17,9 +17,9 @@ from pykvd.cluster.node.local_member import LocalMember
 from pykvd.cluster.node.observation.loop_steps import NOTED_S
 from pykvd.cluster.node.observation.request_timings import RequestTimings
 from pykvd.cluster.node.read.local_reads import LocalReads
-from pykvd.common import methods
 from pykvd.common.clocks import perf_counter
-from pykvd.common.errors import Code, Failure, RpcError
+from pykvd.common.etcd import methods
+from pykvd.common.etcd.errors import Code, Failure, RpcError
 from pykvd.net.transport import Call, Stream, StreamHandler, StreamReceiver, UnaryHandler
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.store.apply.applier import Applier

@@ -1,6 +1,6 @@
 """The hash of a member's records, for gRPC and the peer port."""
 
-from pykvd.common.errors import Failure
+from pykvd.common.etcd.errors import Failure
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.store.datadir.committer import Committer
 from pykvd.store.datadir.compaction_hashes import CompactionHashes

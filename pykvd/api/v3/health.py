@@ -10,8 +10,8 @@ from collections.abc import Iterable
 from pykvd.api.v3.decode import decode
 from pykvd.cluster.node.disks import DiskWatch
 from pykvd.cluster.node.local_member import LocalMember
-from pykvd.common import methods
-from pykvd.common.errors import Code, RpcError
+from pykvd.common.etcd import methods
+from pykvd.common.etcd.errors import Code, RpcError
 from pykvd.net.transport import AsyncStream, Call, StreamHandler, UnaryHandler, async_stream
 from pykvd.pb import health_pb2 as health
 

@@ -9,7 +9,7 @@ from itertools import count
 from typing import TYPE_CHECKING, NamedTuple, Protocol
 
 from pykvd.api.v3.calls import LocalCall, LocalStream
-from pykvd.common.errors import Failure
+from pykvd.common.etcd.errors import Failure
 from pykvd.common.status import Code, RpcError
 from pykvd.net.transport.grpc import message_too_large
 

@@ -20,9 +20,9 @@ from pykvd.cluster.node.read.local_reads import LocalReads
 from pykvd.cluster.node.write.entry_limit import ENTRY_COST_MAX
 from pykvd.cluster.node.write.proposals import Proposals
 from pykvd.cluster.node.write.space_quota import SpaceQuota
-from pykvd.common import methods
 from pykvd.common.clocks import perf_counter
-from pykvd.common.errors import Failure, RpcError
+from pykvd.common.etcd import methods
+from pykvd.common.etcd.errors import Failure, RpcError
 from pykvd.common.levels import Level
 from pykvd.common.steps import Budget, Work, finish
 from pykvd.net.transport import AsyncStream, Call, StreamHandler, UnaryHandler, async_stream

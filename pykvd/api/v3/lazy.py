@@ -5,7 +5,7 @@ from __future__ import annotations
 from functools import cache
 from typing import TYPE_CHECKING, ParamSpec, TypeVar
 
-from pykvd.common import methods
+from pykvd.common.etcd import methods
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping

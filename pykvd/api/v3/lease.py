@@ -17,10 +17,10 @@ from pykvd.cluster.node.read.local_reads import LocalReads
 from pykvd.cluster.node.responder import FutureResponder
 from pykvd.cluster.node.write.proposals import Proposals
 from pykvd.cluster.node.write.space_quota import SpaceQuota
-from pykvd.common import memory, methods
-from pykvd.common.errors import Code, Failure, RpcError
-from pykvd.common.logs import get_logger
-from pykvd.common.protowire import (
+from pykvd.common import memory
+from pykvd.common.etcd import methods
+from pykvd.common.etcd.errors import Code, Failure, RpcError
+from pykvd.common.etcd.protowire import (
     LEASE_ID_FIELD,
     LEASE_STATUS_ID,
     LEASE_TTL_FIELD,
@@ -28,6 +28,7 @@ from pykvd.common.protowire import (
     delimited,
     varint,
 )
+from pykvd.common.logs import get_logger
 from pykvd.common.steps import STEP, Budget, Work, in_order, joined
 from pykvd.net.transport import Call, Stream, StreamHandler, StreamReceiver, UnaryHandler
 from pykvd.pb import rpc_pb2 as rpc

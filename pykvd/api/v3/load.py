@@ -15,8 +15,8 @@ from pykvd.api.v3.watch import WatchService
 from pykvd.cluster.node.observation.request_timings import RequestTimings
 from pykvd.cluster.node.observation.usage import Grouping, Sample, by_client, by_prefix, by_user
 from pykvd.cluster.node.peers import Peers
-from pykvd.common import methods
-from pykvd.common.errors import Code, Failure, RpcError
+from pykvd.common.etcd import methods
+from pykvd.common.etcd.errors import Code, Failure, RpcError
 from pykvd.common.fairqueue import SECOND_COST
 from pykvd.net.transport import Call, UnaryHandler
 from pykvd.pb import pykvd_pb2 as pb

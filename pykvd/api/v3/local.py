@@ -13,8 +13,8 @@ from typing import TypeVar
 from google.protobuf.message import Message
 
 from pykvd.api.v3.calls import ClientEvent, LocalCall, LocalStream
-from pykvd.common import methods
-from pykvd.common.errors import Code, RpcError
+from pykvd.common.etcd import methods
+from pykvd.common.etcd.errors import Code, RpcError
 from pykvd.net.transport import StreamHandler, UnaryHandler
 from pykvd.net.transport.service import Caller
 from pykvd.pb import rpc_pb2 as rpc

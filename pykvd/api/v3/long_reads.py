@@ -15,8 +15,8 @@ from pykvd.cluster.node.local_member import LocalMember
 from pykvd.cluster.node.observation.request_timings import RequestTimings
 from pykvd.cluster.node.read.local_reads import LocalReads
 from pykvd.common.clocks import perf_counter
-from pykvd.common.errors import Code, Failure, RpcError
-from pykvd.common.protowire import RANGE_STREAM_RESPONSE, delimited
+from pykvd.common.etcd.errors import Code, Failure, RpcError
+from pykvd.common.etcd.protowire import RANGE_STREAM_RESPONSE, delimited
 from pykvd.net.transport import AsyncStream, Call
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.store.apply.applier import Applier

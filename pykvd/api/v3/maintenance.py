@@ -20,10 +20,11 @@ from pykvd.cluster.node.leader.leader_transfer import LeaderTransfer
 from pykvd.cluster.node.local_member import LocalMember
 from pykvd.cluster.node.write.proposals import Proposals
 from pykvd.cluster.node.write.space_quota import SpaceQuota
-from pykvd.common import methods, open_files
-from pykvd.common.errors import Code, Failure, RpcError
+from pykvd.common import open_files
+from pykvd.common.etcd import methods
+from pykvd.common.etcd.errors import Code, Failure, RpcError
+from pykvd.common.etcd.protowire import varint
 from pykvd.common.logs import get_logger
-from pykvd.common.protowire import varint
 from pykvd.common.version import API_VERSION, STORAGE_VERSION
 from pykvd.net.transport import AsyncStream, Call, StreamHandler, UnaryHandler, async_stream
 from pykvd.pb import rpc_pb2 as rpc

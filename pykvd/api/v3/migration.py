@@ -6,7 +6,7 @@ from pykvd.api.v3.tasks import CallTasks
 from pykvd.cluster.node.feature_level import FeatureLevel
 from pykvd.cluster.node.write.proposals import Proposals
 from pykvd.cluster.node.write.space_quota import SpaceQuota
-from pykvd.common import methods
+from pykvd.common.etcd import methods
 from pykvd.common.levels import Level
 from pykvd.common.logs import get_logger
 from pykvd.net.transport import Call, UnaryHandler

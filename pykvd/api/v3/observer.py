@@ -10,8 +10,8 @@ from pykvd.cluster.node.observation.describe import describe, first_key
 from pykvd.cluster.node.observation.loop_steps import LONG_S
 from pykvd.cluster.node.observation.request_timings import RequestTimings
 from pykvd.cluster.node.observation.slow import SlowRequest
-from pykvd.common import methods
 from pykvd.common.clocks import perf_counter
+from pykvd.common.etcd import methods
 from pykvd.common.logs import get_logger
 from pykvd.common.status import Code
 from pykvd.net.transport import Call, UnaryHandler

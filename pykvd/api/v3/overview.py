@@ -13,8 +13,8 @@ from pykvd.cluster.node.leader.leader_transfer import LeaderTransfer
 from pykvd.cluster.node.local_member import LocalMember
 from pykvd.cluster.node.observation.statistics_history import STEP_S, Load, StatisticsHistory
 from pykvd.cluster.node.peers import Peers
-from pykvd.common import methods
-from pykvd.common.errors import Code, Failure, RpcError
+from pykvd.common.etcd import methods
+from pykvd.common.etcd.errors import Code, Failure, RpcError
 from pykvd.common.levels import HIGHEST, Level
 from pykvd.common.version import VERSION, build
 from pykvd.net.transport import Call, UnaryHandler

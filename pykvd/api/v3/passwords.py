@@ -16,9 +16,9 @@ from hmac import compare_digest
 from typing import NamedTuple, TypeVar
 
 from pykvd.cluster.node.observation.audit import GAVE_UP
-from pykvd.common.errors import Code, Failure, RpcError
+from pykvd.common.etcd.errors import Code, Failure, RpcError
 from pykvd.common.logs import get_logger
-from pykvd.common.thread_pool import ThreadPool
+from pykvd.common.threads import ThreadPool
 
 T = TypeVar("T")
 

@@ -8,10 +8,10 @@ from pykvd.api.v3.tasks import CallTasks
 from pykvd.cluster.node.feature_level import FeatureLevel
 from pykvd.cluster.node.read.local_reads import LocalReads
 from pykvd.cluster.node.write.proposals import Proposals
-from pykvd.common.keyrange import prefix_end
+from pykvd.common.etcd.keyrange import prefix_end
+from pykvd.common.etcd.methods import QUOTA_DELETE, QUOTA_LIST, QUOTA_SET
 from pykvd.common.levels import Level
 from pykvd.common.logs import get_logger
-from pykvd.common.methods import QUOTA_DELETE, QUOTA_LIST, QUOTA_SET
 from pykvd.net.transport import Call, UnaryHandler
 from pykvd.pb import quota_pb2 as pb
 from pykvd.store.apply.applier import Applier

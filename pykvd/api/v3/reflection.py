@@ -9,7 +9,7 @@ from google.protobuf.descriptor import FileDescriptor
 from google.protobuf.descriptor_pb2 import FileDescriptorProto
 
 from pykvd.api.v3.decode import decode
-from pykvd.common.errors import Code, RpcError
+from pykvd.common.etcd.errors import Code, RpcError
 from pykvd.net.transport import AsyncStream, StreamHandler, async_stream
 
 # Register these descriptors in the pool: their services are only imported at their first call.

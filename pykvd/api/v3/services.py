@@ -26,8 +26,8 @@ from pykvd.api.v3.timeline import TimelineService
 from pykvd.api.v3.tree import TreeService
 from pykvd.api.v3.watch import WatchService
 from pykvd.api.v3.writes import WritesService
-from pykvd.common.errors import Failure
-from pykvd.common.methods import REPEATABLE, WRITES_BEGIN
+from pykvd.common.etcd.errors import Failure
+from pykvd.common.etcd.methods import REPEATABLE, WRITES_BEGIN
 
 if TYPE_CHECKING:
     from collections.abc import Mapping

@@ -5,8 +5,8 @@ from typing import NoReturn
 from pykvd.api.v3.decode import decode
 from pykvd.api.v3.services import Services
 from pykvd.cluster.node.local_member import LocalMember
-from pykvd.common import methods
-from pykvd.common.errors import Code, Failure, RpcError
+from pykvd.common.etcd import methods
+from pykvd.common.etcd.errors import Code, Failure, RpcError
 from pykvd.net.transport import Call, Stream, StreamHandler, UnaryHandler
 from pykvd.net.transport.calls import UnaryCall
 from pykvd.net.transport.stream_calls import StreamCall

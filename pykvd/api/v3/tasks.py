@@ -6,7 +6,7 @@ from functools import partial
 
 from pykvd.cluster.node.responder import refuse
 from pykvd.common import memory
-from pykvd.common.errors import Code, RpcError
+from pykvd.common.etcd.errors import Code, RpcError
 from pykvd.common.logs import get_logger
 from pykvd.net.transport import Call
 

@@ -13,8 +13,8 @@ from pykvd.api.v3.read_scheduler import ReadScheduler, check_still_wanted
 from pykvd.api.v3.tasks import CallTasks
 from pykvd.cluster.node.machine import Machine
 from pykvd.cluster.node.read.local_reads import LocalReads, Read
-from pykvd.common import methods
-from pykvd.common.errors import Code, Failure, RpcError
+from pykvd.common.etcd import methods
+from pykvd.common.etcd.errors import Code, Failure, RpcError
 from pykvd.common.steps import STEP, fitting
 from pykvd.net.transport import Call, UnaryHandler
 from pykvd.pb import pykvd_pb2 as pb

@@ -12,8 +12,8 @@ import threading
 from functools import partial
 from typing import TYPE_CHECKING
 
-from pykvd.common.errors import Code
-from pykvd.common.methods import PLAIN
+from pykvd.common.etcd.errors import Code
+from pykvd.common.etcd.methods import PLAIN
 from pykvd.common.version import VERSION
 from pykvd.config import ConfigError
 from pykvd.net.transport.calls import INTERNAL_TEXT

@@ -8,9 +8,9 @@ from typing import Final
 from pykvd.api.v3.access import Access
 from pykvd.api.v3.decode import decode
 from pykvd.cluster.node.read.local_reads import LocalReads
-from pykvd.common import methods
-from pykvd.common.errors import Failure
-from pykvd.common.keyrange import prefix_end
+from pykvd.common.etcd import methods
+from pykvd.common.etcd.errors import Failure
+from pykvd.common.etcd.keyrange import prefix_end
 from pykvd.net.transport import Call, UnaryHandler
 from pykvd.pb import pykvd_pb2 as pb
 from pykvd.pb import rpc_pb2 as rpc

@@ -10,7 +10,7 @@ from pykvd.client.core import health, retry
 from pykvd.client.core.retry import Verdict
 from pykvd.client.core.steps import REQUIRE_LEADER, Pause, Send
 from pykvd.client.transport import CallError, decode
-from pykvd.common.methods import IDENTIFIED
+from pykvd.common.etcd.methods import IDENTIFIED
 from pykvd.common.status import ANSWER_DROPPED, FINAL_REFUSALS, FORGOTTEN, Code
 
 if TYPE_CHECKING:

@@ -22,7 +22,7 @@ from pykvd.client.runtime.log import logger
 from pykvd.client.runtime.threads import in_greenlet
 from pykvd.client.transport import CallError
 from pykvd.common import clocks
-from pykvd.common.methods import IDENTIFIED
+from pykvd.common.etcd.methods import IDENTIFIED
 from pykvd.common.status import Code
 from pykvd.pb import rpc_pb2 as rpc
 

@@ -12,7 +12,7 @@ from pykvd.client import errors
 from pykvd.client.core import retry
 from pykvd.client.core.steps import Send
 from pykvd.client.transport import CallError, decode
-from pykvd.common.methods import WRITES_BEGIN
+from pykvd.common.etcd.methods import WRITES_BEGIN
 from pykvd.common.status import FORGOTTEN, Code
 from pykvd.pb import writes_pb2 as pb
 

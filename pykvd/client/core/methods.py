@@ -5,8 +5,8 @@ It also repeats writes that do nothing the second time, or whose outcome it can 
 
 from __future__ import annotations
 
-from pykvd.common import methods as api
-from pykvd.common.methods import Method, Req, Resp
+from pykvd.common.etcd import methods as api
+from pykvd.common.etcd.methods import Method, Req, Resp
 
 __all__ = ["Method", "Req", "Resp"]
 

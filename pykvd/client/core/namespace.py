@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from pykvd.common.keyrange import FROM_KEY, prefix_end
+from pykvd.common.etcd.keyrange import FROM_KEY, prefix_end
 
 if TYPE_CHECKING:
     from collections.abc import Iterable

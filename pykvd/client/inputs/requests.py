@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final, Literal
 
 from pykvd.client.inputs import arguments
-from pykvd.common.keyrange import FROM_KEY, prefix_end
+from pykvd.common.etcd.keyrange import FROM_KEY, prefix_end
 from pykvd.pb import rpc_pb2 as rpc
 
 if TYPE_CHECKING:

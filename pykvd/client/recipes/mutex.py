@@ -20,7 +20,7 @@ from pykvd.client.services import leases
 from pykvd.client.services.cancellation import finished, undo
 from pykvd.client.txn import get, never
 from pykvd.client.values import RangeResult
-from pykvd.common.keyrange import prefix_end
+from pykvd.common.etcd.keyrange import prefix_end
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.pb.writes_pb2 import WriteRequest
 

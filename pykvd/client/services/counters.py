@@ -13,7 +13,7 @@ from pykvd.client.inputs import arguments
 from pykvd.client.inputs.requests import MAX_TTL
 from pykvd.client.services import expiring, leases
 from pykvd.client.txn import Draft, mod_revision, put
-from pykvd.common.counters import added
+from pykvd.common.etcd.counters import added
 from pykvd.common.status import RpcError
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.pb.writes_pb2 import WriteRequest

@@ -17,9 +17,10 @@ from pykvd.client.wire.limits import (
     Times,
 )
 from pykvd.client.wire.reasons import dial_failure, reason
-from pykvd.common import clocks, dialling
-from pykvd.common.resolving import forward
+from pykvd.common import clocks
 from pykvd.common.shield import shield
+from pykvd.common.sockets import dialling
+from pykvd.common.sockets.resolving import forward
 from pykvd.common.status import Code
 from pykvd.net.transport.client_call import Call, no_listener, timeout_text
 from pykvd.net.transport.client_connection import DEFAULT_LIMITS, ClientConnection

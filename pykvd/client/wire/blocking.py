@@ -10,10 +10,10 @@ from pykvd.client.wire.limits import CLOSED, DEADLINE, READ_BYTES, Times
 from pykvd.client.wire.reasons import dial_failure
 from pykvd.client.wire.shared import Connection, opened, over
 from pykvd.common import clocks
-from pykvd.common.racing import race
-from pykvd.common.resolving import forward
+from pykvd.common.sockets.racing import race
+from pykvd.common.sockets.resolving import forward
+from pykvd.common.sockets.unix_sockets import connect_unix
 from pykvd.common.status import Code
-from pykvd.common.unix_sockets import connect_unix
 
 if TYPE_CHECKING:
     import socket

@@ -6,7 +6,7 @@ import re
 from typing import NamedTuple
 
 from pykvd.common.hints import USE_OPEN, with_hint
-from pykvd.common.hostport import MissingPortError, join_host_port, split_host_port
+from pykvd.common.sockets.hostport import MissingPortError, join_host_port, split_host_port
 
 DEFAULT_PORT = 2379
 UNIX = ("unix", "unixs")

@@ -9,7 +9,7 @@ from collections.abc import Callable
 from pykvd.client.transport import CallError, Metadata, Stream, Transport
 from pykvd.client.wire.limits import CLOSED, DEADLINE
 from pykvd.common import clocks
-from pykvd.common.methods import HEALTH_CHECK
+from pykvd.common.etcd.methods import HEALTH_CHECK
 from pykvd.common.platforms import TIMER_SLACK_S
 from pykvd.common.status import Code
 

@@ -16,7 +16,7 @@ from pykvd.client.wire.endpoint import Endpoint
 from pykvd.client.wire.limits import CLOSED, DEADLINE, Times
 from pykvd.client.wire.tls import TLS
 from pykvd.common import clocks
-from pykvd.common.pem import read_file
+from pykvd.common.certificates.pem import read_file
 from pykvd.common.status import Code
 
 #: Messages that a stream reads before they are asked for.

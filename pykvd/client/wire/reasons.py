@@ -10,7 +10,7 @@ from pykvd.client.wire.limits import GONE
 from pykvd.common import clocks
 from pykvd.common.hints import AFTER_HANDSHAKE, USE_OPEN, with_hint
 from pykvd.common.platforms import TIMER_SLACK_S
-from pykvd.common.racing import PartlyRefusedError
+from pykvd.common.sockets.racing import PartlyRefusedError
 from pykvd.common.status import Code
 
 if TYPE_CHECKING:

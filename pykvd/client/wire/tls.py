@@ -6,7 +6,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from pykvd.client.wire.reasons import reason
-from pykvd.common import pem
+from pykvd.common.certificates import pem
 
 ALPN = "h2"
 
@@ -25,8 +25,8 @@ def verifying_context(ca: str | Path | None = None) -> ssl.SSLContext:
         context = ssl.create_default_context()
     context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
     context.verify_flags &= ~ssl.VERIFY_X509_STRICT
-    from pykvd.common.certificate_names import accept_names_like_go  # noqa: PLC0415
-    from pykvd.common.keyusage import accept_usage_like_go  # noqa: PLC0415 - only with TLS
+    from pykvd.common.certificates.certificate_names import accept_names_like_go  # noqa: PLC0415
+    from pykvd.common.certificates.keyusage import accept_usage_like_go  # noqa: PLC0415 - only with TLS
 
     accept_usage_like_go(context)
     accept_names_like_go(context)

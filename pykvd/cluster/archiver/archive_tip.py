@@ -7,7 +7,7 @@ from pykvd.cluster.archiver.archive_formats import history_of
 from pykvd.cluster.archiver.archive_state import Trouble
 from pykvd.cluster.archiver.own_history import own_histories
 from pykvd.cluster.archiver.parts import Parts
-from pykvd.common.errors import Code, RpcError
+from pykvd.common.etcd.errors import Code, RpcError
 from pykvd.common.logs import get_logger
 from pykvd.store.archive.catalog import Catalog
 from pykvd.store.archive.names import Name

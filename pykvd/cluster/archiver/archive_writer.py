@@ -18,7 +18,7 @@ from pykvd.cluster.archiver.change_feed import ChangeFeed
 from pykvd.cluster.archiver.own_history import find_parent, is_own, own_histories
 from pykvd.cluster.archiver.parts import Parts
 from pykvd.cluster.archiver.spool import Chunk, SnapshotReader, Spool, SpoolError
-from pykvd.common.errors import RpcError
+from pykvd.common.etcd.errors import RpcError
 from pykvd.store.archive import ArchiveError
 from pykvd.store.archive.catalog import Catalog
 from pykvd.store.archive.changes import STEP, Changes, revision_of

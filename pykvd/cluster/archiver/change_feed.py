@@ -13,7 +13,7 @@ from typing import NamedTuple
 import google_crc32c
 
 from pykvd.cluster.archiver.source import Source
-from pykvd.common.quota import SHORT
+from pykvd.common.etcd.quota import SHORT
 from pykvd.store.archive import ArchiveError
 from pykvd.store.mvcc.record import MAIN_SHIFT
 

@@ -9,8 +9,8 @@ import math
 from pykvd.cluster.archiver.archive_writer import Writer
 from pykvd.cluster.archiver.parts import Parts
 from pykvd.cluster.archiver.spool import Spool, SpoolError
+from pykvd.common.etcd.quota import SHORT
 from pykvd.common.logs import get_logger
-from pykvd.common.quota import SHORT
 
 #: Seconds for which the archive may delay a sweep that is needed at once.
 GRACE_S = 2.0

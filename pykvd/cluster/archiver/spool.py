@@ -15,8 +15,8 @@ from pathlib import Path
 
 import google_crc32c
 
+from pykvd.common.files.oserrors import reason
 from pykvd.common.gotext.numbers import human_bytes
-from pykvd.common.oserrors import reason
 from pykvd.common.system import sync_data
 from pykvd.store.archive import ArchiveError
 from pykvd.store.mvcc.backend.backend import Backend

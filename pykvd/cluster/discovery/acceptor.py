@@ -20,8 +20,8 @@ from pykvd.cluster.autopilot.bootstrap import (
 from pykvd.cluster.autopilot.startup_policy import HAS_SEEN, Empty, MemberState, Newcomer
 from pykvd.cluster.discovery.survey import Caller, caller_of
 from pykvd.cluster.peer import wire
-from pykvd.common import durable
-from pykvd.common.errors import Code, RpcError
+from pykvd.common.etcd.errors import Code, RpcError
+from pykvd.common.files import durable
 from pykvd.common.levels import HIGHEST
 from pykvd.store.datadir.known_cluster import KnownCluster
 

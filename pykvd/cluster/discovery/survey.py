@@ -15,9 +15,9 @@ from pykvd.cluster.autopilot.bootstrap import BootstrapMember
 from pykvd.cluster.autopilot.startup_policy import MemberState, Newcomer
 from pykvd.cluster.discovery.join_addresses import JoinAddress, find_addresses
 from pykvd.cluster.peer import ask, wire
-from pykvd.common import methods
-from pykvd.common.errors import Code, RpcError
-from pykvd.common.oserrors import reason as system_reason
+from pykvd.common.etcd import methods
+from pykvd.common.etcd.errors import Code, RpcError
+from pykvd.common.files.oserrors import reason as system_reason
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.store.membership import Member
 

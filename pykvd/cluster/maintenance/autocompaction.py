@@ -9,7 +9,7 @@ from pykvd.cluster.maintenance.periodic import PeriodicTask
 from pykvd.cluster.node.local_member import LocalMember
 from pykvd.cluster.node.write.proposals import Proposals
 from pykvd.common import clocks
-from pykvd.common.errors import RpcError
+from pykvd.common.etcd.errors import RpcError
 from pykvd.common.logs import get_logger
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.store.apply.applier import Applier

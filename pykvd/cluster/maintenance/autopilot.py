@@ -21,7 +21,7 @@ from pykvd.cluster.autopilot.changes import (
     may_remove,
 )
 from pykvd.cluster.maintenance.periodic import PeriodicTask
-from pykvd.common.errors import Code, Failure, RpcError
+from pykvd.common.etcd.errors import Code, Failure, RpcError
 from pykvd.common.logs import get_logger
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.store.apply.commands import Command

@@ -9,7 +9,7 @@ from pykvd.cluster.node.clock import ClusterClock
 from pykvd.cluster.node.local_member import LocalMember
 from pykvd.cluster.node.peers import Peers
 from pykvd.common.clocks import perf_counter
-from pykvd.common.errors import RpcError
+from pykvd.common.etcd.errors import RpcError
 from pykvd.common.histogram import Histogram, exponential
 
 #: Seconds between two probes of a member (etcd's figure).

@@ -9,10 +9,10 @@ from typing import TYPE_CHECKING
 
 from pykvd.cluster.maintenance.periodic import PeriodicTask
 from pykvd.cluster.maintenance.space import INTERVAL, PAUSE_AFTER_FAILURE
-from pykvd.common.errors import Failure, RpcError
+from pykvd.common.etcd.errors import Failure, RpcError
+from pykvd.common.etcd.quota import SHORT
 from pykvd.common.logs import get_logger
 from pykvd.common.logs.repeats import Repeats
-from pykvd.common.quota import SHORT
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.store.apply.commands import Command
 from pykvd.store.datadir.reserve import free_bytes

@@ -10,7 +10,7 @@ from math import inf
 from pykvd.cluster.maintenance.periodic import PeriodicTask
 from pykvd.cluster.node.local_member import LocalMember
 from pykvd.cluster.node.peers import Peers
-from pykvd.common.errors import RpcError
+from pykvd.common.etcd.errors import RpcError
 from pykvd.common.steps import STEP
 from pykvd.store.auth.store import AuthStore
 from pykvd.store.auth.tokens import SimpleTokens

@@ -8,7 +8,7 @@ from pykvd.cluster.node.driver import RaftDriver
 from pykvd.cluster.node.lease_comparison import LeaseComparison
 from pykvd.cluster.node.local_member import LocalMember
 from pykvd.cluster.node.peers import Peers
-from pykvd.common.errors import Code, RpcError
+from pykvd.common.etcd.errors import Code, RpcError
 from pykvd.common.levels import HIGHEST, Level
 from pykvd.common.logs import get_logger
 from pykvd.pb import pykvd_pb2 as pb

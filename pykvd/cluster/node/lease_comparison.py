@@ -14,7 +14,7 @@ from struct import pack, unpack
 
 from pykvd.cluster.node.local_member import LocalMember
 from pykvd.cluster.node.peers import Peers
-from pykvd.common.errors import Code, RpcError
+from pykvd.common.etcd.errors import Code, RpcError
 from pykvd.common.logs import get_logger
 from pykvd.common.logs.repeats import Repeats
 from pykvd.pb.pykvd_pb2 import LevelRequest

@@ -56,7 +56,7 @@ from pykvd.cluster.node.write.entries import Entries
 from pykvd.cluster.node.write.proposals import Proposals
 from pykvd.cluster.node.write.quotas import QuotaKeeper
 from pykvd.common import memory
-from pykvd.common.errors import Failure, RpcError
+from pykvd.common.etcd.errors import Failure, RpcError
 from pykvd.common.formats import NewerFormatError
 from pykvd.common.logs import get_logger
 from pykvd.config.sizes import message_bytes

@@ -6,7 +6,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from pykvd.cluster.node.local_member import LocalMember
-from pykvd.common.errors import Code, Failure, RpcError
+from pykvd.common.etcd.errors import Code, Failure, RpcError
 
 if TYPE_CHECKING:
     from pykvd.cluster.node.network import Network

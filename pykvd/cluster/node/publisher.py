@@ -5,7 +5,7 @@ import asyncio
 from pykvd.cluster.node.feature_level import FeatureLevel, random_identity
 from pykvd.cluster.node.local_member import LocalMember
 from pykvd.cluster.node.write.proposals import Proposals
-from pykvd.common.errors import RpcError
+from pykvd.common.etcd.errors import RpcError
 from pykvd.common.hints import hint_field
 from pykvd.common.levels import HIGHEST
 from pykvd.common.logs import get_logger

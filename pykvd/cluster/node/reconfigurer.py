@@ -9,7 +9,7 @@ from pykvd.cluster.node.event_log import EventLog
 from pykvd.cluster.node.local_member import LocalMember
 from pykvd.cluster.node.peers import Peers
 from pykvd.cluster.node.responder import FutureResponder
-from pykvd.common.errors import Failure
+from pykvd.common.etcd.errors import Failure
 from pykvd.raft import (
     ConfChange,
     ConfChangeError,

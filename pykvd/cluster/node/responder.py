@@ -3,7 +3,7 @@
 import asyncio
 from typing import Protocol
 
-from pykvd.common.errors import RpcError
+from pykvd.common.etcd.errors import RpcError
 from pykvd.common.logs import get_logger
 
 _log = get_logger("node")

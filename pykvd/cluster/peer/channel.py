@@ -6,11 +6,11 @@ import asyncio
 from typing import TYPE_CHECKING, Self
 
 from pykvd.common import memory
-from pykvd.common.dialling import dial
-from pykvd.common.errors import Code, RpcError
+from pykvd.common.etcd.errors import Code, RpcError
 from pykvd.common.hints import AFTER_HANDSHAKE
 from pykvd.common.logs import get_logger
-from pykvd.common.resolving import LOOKUP_S
+from pykvd.common.sockets.dialling import dial
+from pykvd.common.sockets.resolving import LOOKUP_S
 from pykvd.config.urls import URL
 from pykvd.net.tls import Dialler, TlsError
 from pykvd.net.transport.client_call import timeout_text

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 from pykvd.cluster.peer import wire
 from pykvd.cluster.peer.handler import peer_fields
 from pykvd.common import memory
-from pykvd.common.errors import Code, RpcError
+from pykvd.common.etcd.errors import Code, RpcError
 from pykvd.common.hints import hint_field
 from pykvd.common.logs import get_logger
 from pykvd.raft import MessageKind

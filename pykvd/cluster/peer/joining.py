@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 from pykvd.cluster.peer import wire
 from pykvd.cluster.peer.channel import Channel
 from pykvd.cluster.peer.limits import PeerLimits
-from pykvd.common.errors import Code, RpcError
+from pykvd.common.etcd.errors import Code, RpcError
 from pykvd.common.levels import HIGHEST
 from pykvd.store.announcement import Announcement
 

@@ -17,7 +17,7 @@ from pykvd.cluster.peer.outbound import Peer
 from pykvd.cluster.peer.snapshot_receiver import SnapshotReceiver
 from pykvd.cluster.peer.snapshot_sender import SnapshotSender
 from pykvd.cluster.peer.state import PeerContext
-from pykvd.common.errors import Code, RpcError
+from pykvd.common.etcd.errors import Code, RpcError
 from pykvd.common.histogram import Histogram, exponential, timing
 from pykvd.common.logs import get_logger
 from pykvd.net.transport import async_stream

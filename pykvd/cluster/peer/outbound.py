@@ -15,11 +15,11 @@ from pykvd.cluster.peer.send_queue import SendQueue
 from pykvd.cluster.peer.state import PeerContext, PeerStatistics
 from pykvd.common import memory
 from pykvd.common.corruption import NO_DATA
-from pykvd.common.errors import Code, RpcError
+from pykvd.common.etcd.errors import Code, RpcError
+from pykvd.common.files.oserrors import reason
 from pykvd.common.hints import hint_field
 from pykvd.common.logs import get_logger
 from pykvd.common.logs.repeats import Repeats
-from pykvd.common.oserrors import reason
 from pykvd.net.transport.client_call import no_listener
 from pykvd.raft import Link, MessageKind
 

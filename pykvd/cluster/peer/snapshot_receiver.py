@@ -19,7 +19,7 @@ from pykvd.cluster.peer.blocking import off_loop
 from pykvd.cluster.peer.handler import peer_fields
 from pykvd.cluster.peer.snapshot_compression import WAITING_SHARE, can_unpack, unpack
 from pykvd.common.clocks import perf_counter
-from pykvd.common.errors import Code, RpcError
+from pykvd.common.etcd.errors import Code, RpcError
 from pykvd.common.histogram import DISK_BOUNDS, Histogram, exponential, timing
 from pykvd.common.logs import get_logger
 from pykvd.common.logs.progress import Progress

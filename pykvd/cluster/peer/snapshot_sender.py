@@ -14,7 +14,7 @@ from pykvd.cluster.peer.channel import Channel
 from pykvd.cluster.peer.outbound import REFUSALS
 from pykvd.cluster.peer.snapshot_compression import Packer
 from pykvd.common.clocks import perf_counter
-from pykvd.common.errors import Code, RpcError
+from pykvd.common.etcd.errors import Code, RpcError
 from pykvd.common.logs import get_logger
 
 if TYPE_CHECKING:

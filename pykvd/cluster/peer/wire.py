@@ -32,7 +32,7 @@ from typing import TYPE_CHECKING, Final
 from google_crc32c import extend
 from google_crc32c import value as crc32c
 
-from pykvd.common.errors import Code, RpcError
+from pykvd.common.etcd.errors import Code, RpcError
 from pykvd.raft import Message, MessageDecodeError, decode_message, encode_message
 from pykvd.store.announcement import Announcement
 

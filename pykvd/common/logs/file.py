@@ -5,7 +5,7 @@ import os
 from contextlib import suppress
 from pathlib import Path
 
-from pykvd.common.held import HeldPath
+from pykvd.common.files.held import HeldPath
 
 
 class LogFile:

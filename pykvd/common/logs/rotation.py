@@ -16,7 +16,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
-from pykvd.common import durable
+from pykvd.common.files import durable
 from pykvd.common.logs.file import LogFile
 
 if TYPE_CHECKING:

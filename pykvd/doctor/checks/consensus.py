@@ -3,7 +3,7 @@
 from collections.abc import Iterator
 
 from pykvd.common.corruption import TWO_CLUSTERS
-from pykvd.common.resolving import blames_dns
+from pykvd.common.sockets.resolving import blames_dns
 from pykvd.doctor.facts import Facts, MemberFacts
 from pykvd.doctor.findings import CHECK_DNS, Finding, Severity, lately, names, span
 from pykvd.doctor.windows import ELECTION_WINDOWS

@@ -9,7 +9,7 @@ from urllib.parse import SplitResult, urlencode, urljoin, urlsplit
 
 import h11
 
-from pykvd.common.dialling import dial
+from pykvd.common.sockets.dialling import dial
 
 if TYPE_CHECKING:
     import ssl

@@ -9,7 +9,7 @@ from __future__ import annotations
 from ipaddress import ip_address
 from typing import TYPE_CHECKING
 
-from pykvd.common.hostport import is_ip
+from pykvd.common.sockets.hostport import is_ip
 from pykvd.net.http.message import Head, Response, text_response
 
 if TYPE_CHECKING:

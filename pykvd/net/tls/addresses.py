@@ -5,9 +5,9 @@ from __future__ import annotations
 import asyncio
 from typing import TYPE_CHECKING
 
-from pykvd.common.certificate_names import parse_address
-from pykvd.common.dialling import resolve
-from pykvd.common.resolving import DnsError, Name, forward, reverse
+from pykvd.common.certificates.certificate_names import parse_address
+from pykvd.common.sockets.dialling import resolve
+from pykvd.common.sockets.resolving import DnsError, Name, forward, reverse
 from pykvd.config.values import quote
 from pykvd.net.tls.errors import TlsError
 

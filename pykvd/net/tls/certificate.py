@@ -6,8 +6,8 @@ import ssl
 import time
 from typing import Any, NamedTuple
 
-from pykvd.common.certificate_names import is_valid_for, parse_address
-from pykvd.common.keyusage import verified_chain
+from pykvd.common.certificates.certificate_names import is_valid_for, parse_address
+from pykvd.common.certificates.keyusage import verified_chain
 from pykvd.net.tls.errors import TlsError
 
 

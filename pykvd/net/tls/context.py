@@ -5,9 +5,9 @@ from __future__ import annotations
 import ssl
 from typing import TYPE_CHECKING
 
-from pykvd.common import pem
-from pykvd.common.certificate_names import accept_names_like_go
-from pykvd.common.keyusage import accept_usage_like_go
+from pykvd.common.certificates import pem
+from pykvd.common.certificates.certificate_names import accept_names_like_go
+from pykvd.common.certificates.keyusage import accept_usage_like_go
 from pykvd.net.tls.ciphers import openssl_names
 from pykvd.net.tls.errors import TlsError
 from pykvd.net.tls.reloading import file_errors

@@ -9,7 +9,7 @@ from functools import lru_cache
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from pykvd.common import keyusage
+from pykvd.common.certificates import keyusage
 from pykvd.common.logs import get_logger
 from pykvd.net.tls.errors import TlsError
 from pykvd.net.tls.reloading import read_bytes

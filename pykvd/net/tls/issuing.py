@@ -11,7 +11,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
-from pykvd.common.certificate_names import parse_address
+from pykvd.common.certificates.certificate_names import parse_address
 
 
 def new_key() -> ec.EllipticCurvePrivateKey:

@@ -5,9 +5,9 @@ from __future__ import annotations
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Generic, TypeVar
 
-from pykvd.common import pem
+from pykvd.common.certificates import pem
+from pykvd.common.files.oserrors import reason
 from pykvd.common.logs import get_logger
-from pykvd.common.oserrors import reason
 from pykvd.net.tls.errors import TlsError
 
 if TYPE_CHECKING:

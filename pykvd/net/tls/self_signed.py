@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from typing import TYPE_CHECKING
 
-from pykvd.common import durable
+from pykvd.common.files import durable
 from pykvd.common.logs import get_logger
 from pykvd.net.tls.errors import TlsError
 

@@ -8,8 +8,8 @@ from __future__ import annotations
 import asyncio
 from typing import TYPE_CHECKING, cast
 
+from pykvd.common.sockets.tcp import set_tcp_options
 from pykvd.common.status import Code
-from pykvd.common.tcp import set_tcp_options
 from pykvd.common.timer_coalescing import on_beat
 from pykvd.net.transport.keepalive import Action, KeepAlive
 

@@ -13,8 +13,8 @@ from typing import TYPE_CHECKING, Protocol, cast
 
 from pykvd.common import memory
 from pykvd.common.forks import close_in_forks
+from pykvd.common.sockets.tcp import GIVE_UP_S, set_tcp_options
 from pykvd.common.steps import REQUESTS_SLICE_S
-from pykvd.common.tcp import GIVE_UP_S, set_tcp_options
 from pykvd.net.transport.cutoffs import Limit
 from pykvd.net.transport.frames import CLIENT_PREFACE, ErrorCode, refusal
 from pykvd.net.transport.pacing import ClientQueue, Pacing, is_crowded

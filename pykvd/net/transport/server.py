@@ -15,8 +15,8 @@ from typing import TYPE_CHECKING, Any, cast
 
 from pykvd.common import clocks, open_files
 from pykvd.common.forks import close_in_forks
+from pykvd.common.sockets.unix_sockets import short_path
 from pykvd.common.timer_coalescing import on_beat
-from pykvd.common.unix_sockets import short_path
 from pykvd.net.listening import BACKLOG, accept, bind, bindable, if_available, other_wildcard
 from pykvd.net.transport.budget import MemoryBudget
 from pykvd.net.transport.connection import ServerConnection

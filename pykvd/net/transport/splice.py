@@ -6,7 +6,7 @@ import asyncio
 from contextlib import suppress
 from typing import TYPE_CHECKING, cast
 
-from pykvd.common.tcp import set_tcp_options
+from pykvd.common.sockets.tcp import set_tcp_options
 
 if TYPE_CHECKING:
     from collections.abc import Callable

@@ -7,7 +7,7 @@ import pickle
 from functools import partial
 from typing import TYPE_CHECKING, TypeAlias, cast
 
-from pykvd.common.methods import RANGE
+from pykvd.common.etcd.methods import RANGE
 from pykvd.server.workers import channel as kind
 from pykvd.server.workers.link import Head
 from pykvd.server.workers.read_cache import ReadCache, key_to_copy

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 
 from google.protobuf.message import DecodeError
 
-from pykvd.common.protowire import RANGE_COUNT_ONE
+from pykvd.common.etcd.protowire import RANGE_COUNT_ONE
 from pykvd.store.mvcc.decoding import decode_range
 from pykvd.store.mvcc.record import TOMBSTONE
 

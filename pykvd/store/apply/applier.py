@@ -11,9 +11,9 @@ steps.
 from collections.abc import Callable, Iterable
 from functools import partial
 
-from pykvd.common.errors import Failure
+from pykvd.common.etcd.errors import Failure
+from pykvd.common.etcd.protowire import LEASE_ID_FIELD, LEASE_TTL_FIELD, varint
 from pykvd.common.levels import Level
-from pykvd.common.protowire import LEASE_ID_FIELD, LEASE_TTL_FIELD, varint
 from pykvd.common.steps import Budget, Work, finish, joined
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.pb.pykvd_pb2 import LevelRequest

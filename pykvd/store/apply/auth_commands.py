@@ -2,7 +2,7 @@
 
 from collections.abc import Callable
 
-from pykvd.common.errors import Failure
+from pykvd.common.etcd.errors import Failure
 from pykvd.common.steps import Work
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.store.apply.commands import Command, Request

@@ -1,6 +1,6 @@
 """Response headers, encoded once and shared."""
 
-from pykvd.common.protowire import (
+from pykvd.common.etcd.protowire import (
     HEADER_CLUSTER_ID,
     HEADER_MEMBER_ID,
     HEADER_RAFT_TERM,

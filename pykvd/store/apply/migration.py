@@ -13,7 +13,7 @@ from typing import Final
 from google.protobuf.message import DecodeError
 
 from pykvd.common import memory
-from pykvd.common.errors import Code, RpcError
+from pykvd.common.etcd.errors import Code, RpcError
 from pykvd.common.levels import Level
 from pykvd.common.steps import Budget, Work
 from pykvd.pb import rpc_pb2 as rpc

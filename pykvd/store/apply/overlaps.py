@@ -11,7 +11,7 @@ from typing import Final
 
 from sortedcontainers import SortedSet
 
-from pykvd.common.errors import Failure
+from pykvd.common.etcd.errors import Failure
 from pykvd.common.steps import STEP, Budget, Work, finish
 from pykvd.store.mvcc.operations import DeleteOp, Op, PutOp, RangeOp, TxnOp
 

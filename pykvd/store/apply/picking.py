@@ -12,7 +12,7 @@ from typing import Final, NamedTuple
 
 from sortedcontainers import SortedList
 
-from pykvd.common.keyrange import prefix_end
+from pykvd.common.etcd.keyrange import prefix_end
 from pykvd.common.levels import Level
 from pykvd.common.steps import ITEM_BYTES, Work
 from pykvd.pb import rpc_pb2 as rpc

@@ -12,8 +12,8 @@ from collections.abc import Iterable, Iterator
 
 from sortedcontainers import SortedDict
 
-from pykvd.common.errors import Failure
-from pykvd.common.keyrange import FROM_KEY, prefix_end
+from pykvd.common.etcd.errors import Failure
+from pykvd.common.etcd.keyrange import FROM_KEY, prefix_end
 from pykvd.common.steps import Budget, Work
 from pykvd.pb.kv_pb2 import Event
 from pykvd.store.apply.quotas import LOOKUP_ITEMS, PrefixQuota, Quotas

@@ -11,9 +11,9 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from pykvd.common.errors import Code, RpcError
+from pykvd.common.etcd.errors import Code, RpcError
+from pykvd.common.etcd.keyrange import prefix_end
 from pykvd.common.gotext.quoting import quote
-from pykvd.common.keyrange import prefix_end
 from pykvd.common.levels import Level
 from pykvd.common.steps import Budget, Work
 from pykvd.pb import quota_pb2 as pb

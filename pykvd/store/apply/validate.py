@@ -3,9 +3,9 @@
 from collections.abc import Iterable
 from typing import Final
 
-from pykvd.common.errors import Code, Failure, RpcError
-from pykvd.common.methods import STORE_REVISION
-from pykvd.common.nesting import MAX_NESTED_TRANSACTIONS, NESTING_TEXT
+from pykvd.common.etcd.errors import Code, Failure, RpcError
+from pykvd.common.etcd.methods import STORE_REVISION
+from pykvd.common.etcd.nesting import MAX_NESTED_TRANSACTIONS, NESTING_TEXT
 from pykvd.common.steps import Budget, Work
 from pykvd.pb.rpc_pb2 import TxnRequest
 from pykvd.store.apply.overlaps import check_overlaps, overlaps_in_steps

@@ -1,7 +1,7 @@
 """Puts and deletes keys in the store and in the lessor together."""
 
-from pykvd.common.errors import Failure
-from pykvd.common.protowire import DELETE_DELETED, DELETE_PREV_KVS, varint
+from pykvd.common.etcd.errors import Failure
+from pykvd.common.etcd.protowire import DELETE_DELETED, DELETE_PREV_KVS, varint
 from pykvd.common.steps import ITEM_BYTES, Budget, Work
 from pykvd.store.lessor import Lessor
 from pykvd.store.mvcc.index import Resume, ids_of

@@ -18,7 +18,7 @@ from struct import Struct
 from struct import error as StructError  # noqa: N812 - it is one
 from typing import NamedTuple
 
-from pykvd.common.protowire import read_varint
+from pykvd.common.etcd.protowire import read_varint
 from pykvd.store.mvcc.errors import UncertainTimeError
 from pykvd.store.mvcc.record import ID_BYTES, MAIN_SHIFT
 from pykvd.store.mvcc.tables import (

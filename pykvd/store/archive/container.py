@@ -30,7 +30,7 @@ from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 
-from pykvd.common.oserrors import reason
+from pykvd.common.files.oserrors import reason
 from pykvd.store.archive import FORMAT, ArchiveError, NewerArchiveError, WrongKeyError
 from pykvd.store.archive.stores import Data
 

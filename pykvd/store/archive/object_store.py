@@ -9,7 +9,7 @@ from datetime import timedelta
 from pathlib import Path
 from typing import Any
 
-from pykvd.common.oserrors import reason
+from pykvd.common.files.oserrors import reason
 from pykvd.store.archive import ArchiveError, MissingError, StoreError
 from pykvd.store.archive.names import History
 from pykvd.store.archive.stores import Data

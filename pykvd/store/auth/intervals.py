@@ -7,7 +7,7 @@ one zero byte means every key from `key` on.
 from bisect import bisect_right
 from collections.abc import Callable, Collection, Iterable, Iterator
 
-from pykvd.common.keyrange import FROM_KEY
+from pykvd.common.etcd.keyrange import FROM_KEY
 
 Range = tuple[bytes, bytes]
 

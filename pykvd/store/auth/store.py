@@ -11,7 +11,7 @@ from bisect import bisect_right
 from hashlib import sha256
 from typing import TYPE_CHECKING
 
-from pykvd.common.errors import Code, Failure, RpcError
+from pykvd.common.etcd.errors import Code, Failure, RpcError
 from pykvd.common.steps import STEP, Budget, Work
 from pykvd.pb.auth_pb2 import Permission, Role, User
 from pykvd.store.auth.identity import Identity

@@ -5,7 +5,7 @@ from math import inf
 from string import ascii_letters
 from typing import Protocol
 
-from pykvd.common.errors import Failure
+from pykvd.common.etcd.errors import Failure
 from pykvd.store.auth.identity import Identity
 
 PREFIX_LETTERS = 16

@@ -2,8 +2,8 @@
 
 from pathlib import Path
 
-from pykvd.common import durable
 from pykvd.common.corruption import FORCE_ADVICE
+from pykvd.common.files import durable
 
 
 class KnownCluster:

@@ -19,8 +19,9 @@ from pathlib import Path
 from struct import Struct
 from typing import TYPE_CHECKING
 
-from pykvd.common import durable, formats
-from pykvd.common.thread_pool import ThreadPool
+from pykvd.common import formats
+from pykvd.common.files import durable
+from pykvd.common.threads import ThreadPool
 from pykvd.store.datadir.host_time import Time, host_time
 from pykvd.store.lessor import Lease, Lessor
 

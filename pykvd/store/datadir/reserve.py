@@ -14,7 +14,7 @@ from contextlib import suppress
 from functools import cache
 from pathlib import Path
 
-from pykvd.common.thread_pool import ThreadPool
+from pykvd.common.threads import ThreadPool
 from pykvd.store.mvcc.backend.backend import Backend
 from pykvd.store.wal import Wal
 

@@ -12,8 +12,9 @@ from typing import NamedTuple
 import lmdb
 from google.protobuf.message import DecodeError
 
-from pykvd.common import durable, memory
+from pykvd.common import memory
 from pykvd.common.corruption import DamagedError
+from pykvd.common.files import durable
 from pykvd.common.logs.progress import Progress
 from pykvd.common.system import check_machine
 from pykvd.raft import ConfState, HardState

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 import google_crc32c
 from google.protobuf.message import DecodeError
 
-from pykvd.common.protowire import KEY_VALUE, delimited
+from pykvd.common.etcd.protowire import KEY_VALUE, delimited
 from pykvd.pb.auth_pb2 import Role, User
 from pykvd.pb.etcd_files_pb2 import Lease
 from pykvd.pb.kv_pb2 import KeyValue

@@ -14,8 +14,8 @@ from pathlib import Path
 import bcrypt
 from google.protobuf.message import DecodeError, Message
 
-from pykvd.common.errors import RpcError
-from pykvd.common.keyrange import FROM_KEY
+from pykvd.common.etcd.errors import RpcError
+from pykvd.common.etcd.keyrange import FROM_KEY
 from pykvd.pb.etcd_files_pb2 import Entry, Request
 from pykvd.pb.rpc_pb2 import (
     AuthUserAddRequest,

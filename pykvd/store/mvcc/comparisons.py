@@ -4,7 +4,7 @@ from collections.abc import Generator
 from functools import partial
 from typing import Final
 
-from pykvd.common.methods import STORE_REVISION
+from pykvd.common.etcd.methods import STORE_REVISION
 from pykvd.pb.rpc_pb2 import Compare, RangeRequest
 from pykvd.store.mvcc.index import Page, ids_of
 from pykvd.store.mvcc.operations import Comparison

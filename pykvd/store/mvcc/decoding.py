@@ -11,8 +11,8 @@ value's length is read, that includes varints of two bytes, which most values ha
 
 from typing import Final
 
-from pykvd.common.methods import STORE_REVISION
-from pykvd.common.protowire import (
+from pykvd.common.etcd.methods import STORE_REVISION
+from pykvd.common.etcd.protowire import (
     COMPARE_CREATE_REVISION,
     COMPARE_KEY,
     COMPARE_LEASE,

@@ -3,7 +3,7 @@
 from pathlib import Path
 
 from pykvd.common.corruption import DamagedError
-from pykvd.common.errors import Code, RpcError
+from pykvd.common.etcd.errors import Code, RpcError
 
 #: What a client gets from a member that knows that its data are corrupt; another one can answer.
 CORRUPT_TEXT = "pykvd: the data of this member are corrupt"

@@ -18,7 +18,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from itertools import filterfalse, islice
 from typing import Final, cast
 
-from pykvd.common.keyrange import FROM_KEY
+from pykvd.common.etcd.keyrange import FROM_KEY
 from pykvd.common.steps import ITEM_BYTES, STEP, fitting
 from pykvd.store.mvcc.record import FRESH, LEASED, MAIN_SHIFT, SUB_SHIFT, TOMBSTONE
 from pykvd.store.mvcc.sorted_keys import SortedKeys

@@ -7,7 +7,7 @@ read: comparing costs a fifth of encoding.
 
 from typing import NamedTuple
 
-from pykvd.common.keyrange import FROM_KEY
+from pykvd.common.etcd.keyrange import FROM_KEY
 from pykvd.store.mvcc.index import Index, Page, Resume
 
 #: Memory for encoded runs, with the lists that they are compared with.

@@ -9,7 +9,7 @@ messages.
 from collections.abc import Callable, Iterable
 from typing import Any, Final
 
-from pykvd.common.methods import STORE_REVISION
+from pykvd.common.etcd.methods import STORE_REVISION
 from pykvd.common.steps import STEP, Budget, Work, finish
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.store.mvcc.ranges import has_filters

@@ -13,7 +13,7 @@ from heapq import merge
 from itertools import islice
 from typing import NamedTuple, Protocol, TypeVar
 
-from pykvd.common.keyrange import FROM_KEY
+from pykvd.common.etcd.keyrange import FROM_KEY
 from pykvd.pb.rpc_pb2 import RangeRequest
 from pykvd.store.mvcc.backend.backend import Backend
 from pykvd.store.mvcc.errors import CompactedError

@@ -3,8 +3,8 @@
 from collections.abc import Generator, Sequence
 from typing import Final
 
-from pykvd.common.errors import Code, Failure, RpcError
-from pykvd.common.protowire import (
+from pykvd.common.etcd.errors import Code, Failure, RpcError
+from pykvd.common.etcd.protowire import (
     HEADER_REVISION,
     RANGE_COUNT,
     RANGE_COUNT_ONE,

@@ -14,7 +14,7 @@ from collections.abc import Sequence
 from operator import add
 from typing import Final
 
-from pykvd.common.protowire import KEY_VALUE, LOW_VARINTS, SMALL_VARINTS, read_varint, varint
+from pykvd.common.etcd.protowire import KEY_VALUE, LOW_VARINTS, SMALL_VARINTS, read_varint, varint
 from pykvd.pb.kv_pb2 import KeyValue
 
 TOMBSTONE: Final = 1

@@ -11,8 +11,8 @@ import os
 from pathlib import Path
 from typing import TYPE_CHECKING, Protocol
 
-from pykvd.common import held
-from pykvd.common.durable import make_directory
+from pykvd.common.files import held
+from pykvd.common.files.durable import make_directory
 from pykvd.common.system import sync_data, sync_path
 
 if TYPE_CHECKING:
@@ -87,7 +87,7 @@ def kind_of_file_system(path: Path) -> str:
 
 
 class OsFileSystem:
-    """The real disk. In a held directory (`common.held`) the segments are held too."""
+    """The real disk. In a held directory (`common.files.held`) the segments are held too."""
 
     def __init__(self) -> None:
         self._heeds_flag = bool(_RWF_DSYNC)

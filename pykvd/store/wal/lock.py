@@ -6,7 +6,7 @@ import fcntl
 import os
 from typing import TYPE_CHECKING, Self
 
-from pykvd.common import durable, held
+from pykvd.common.files import durable, held
 from pykvd.common.forks import close_in_forks
 from pykvd.store.wal.errors import DataDirLocked
 

@@ -7,7 +7,7 @@ which every node knows the last end below it. Adding, removing and each range fo
 from collections.abc import Iterator
 from typing import Generic, TypeVar
 
-from pykvd.common.keyrange import FROM_KEY
+from pykvd.common.etcd.keyrange import FROM_KEY
 
 T = TypeVar("T")
 

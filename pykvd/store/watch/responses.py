@@ -6,7 +6,13 @@ from itertools import compress, count
 from operator import add
 from typing import Final
 
-from pykvd.common.protowire import EVENT_PREV_KV, WATCH_EVENTS, WATCH_FRAGMENT, WATCH_ID, varint
+from pykvd.common.etcd.protowire import (
+    EVENT_PREV_KV,
+    WATCH_EVENTS,
+    WATCH_FRAGMENT,
+    WATCH_ID,
+    varint,
+)
 from pykvd.common.steps import ITEM_BYTES, Budget, Work, joined
 from pykvd.store.mvcc.integrity.page_format import Records
 from pykvd.store.mvcc.record import MAIN_SHIFT, TOMBSTONE, encode_delete_event

@@ -9,7 +9,7 @@ from collections import Counter
 from collections.abc import Iterator, Sequence
 from typing import Protocol
 
-from pykvd.common.keyrange import FROM_KEY, prefix_end
+from pykvd.common.etcd.keyrange import FROM_KEY, prefix_end
 from pykvd.store.mvcc.record import TOMBSTONE
 from pykvd.store.watch.intervals import Intervals
 

@@ -15,7 +15,7 @@ import grpc
 import pytest
 from google.protobuf.message import Message
 
-from pykvd.common.methods import IDENTIFIED, WRITES_BEGIN
+from pykvd.common.etcd.methods import IDENTIFIED, WRITES_BEGIN
 from pykvd.pb import migration_pb2, pykvd_pb2, quota_pb2, v3election_pb2, v3lock_pb2
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.pb.writes_pb2 import BeginRequest, Ticket, WriteRequest

@@ -9,7 +9,7 @@ import pytest
 
 from pykvd.client import DeadlineExceeded, Unavailable
 from pykvd.client.wire.limits import Times
-from pykvd.common.methods import STATUS
+from pykvd.common.etcd.methods import STATUS
 from pykvd.common.status import RpcError
 from pykvd.proxy.upstream import Upstream
 from tests.harness import eventually, wait_until

@@ -13,7 +13,7 @@ from pykvd.client import Client, PermissionDenied, Unavailable, put, version
 from pykvd.client.errors import NoSpace
 from pykvd.client.transport import CallError
 from pykvd.common import clocks
-from pykvd.common.methods import IDENTIFIED, PLAIN
+from pykvd.common.etcd.methods import IDENTIFIED, PLAIN
 from pykvd.common.status import Code
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.pb.writes_pb2 import WriteRequest

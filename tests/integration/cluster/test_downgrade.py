@@ -4,7 +4,7 @@ from pathlib import Path
 
 import grpc
 
-from pykvd.common.errors import Failure
+from pykvd.common.etcd.errors import Failure
 from pykvd.pb import rpc_pb2 as rpc
 from tests.harness import eventually, methods
 from tests.integration.cluster.together import NAMES, Together, together

@@ -5,7 +5,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from pykvd.common.methods import HEALTH_WATCH, REFLECTION, REFLECTION_V1ALPHA
+from pykvd.common.etcd.methods import HEALTH_WATCH, REFLECTION, REFLECTION_V1ALPHA
 from pykvd.pb import quota_pb2, reflection_pb2, v3election_pb2, v3lock_pb2
 from pykvd.pb import rpc_pb2 as rpc
 from tests.harness import Client, free_port

@@ -13,7 +13,7 @@ import pytest
 
 import pykvd
 from pykvd.client import EtcdError
-from pykvd.common.unix_sockets import connect_unix
+from pykvd.common.sockets.unix_sockets import connect_unix
 from pykvd.common.version import VERSION
 from tests.harness import wait_until
 

@@ -12,7 +12,7 @@ import pytest
 
 import pykvd
 from pykvd.client import Unavailable, put
-from pykvd.common.dialling import accepts_connections
+from pykvd.common.sockets.dialling import accepts_connections
 from tests.harness import free_port, freeze, wait_until
 from tests.harness.files import contents
 from tests.harness.server import log_lines

@@ -18,8 +18,8 @@ import pytest
 import pykvd
 from pykvd.client import EtcdError, delete, errors, put
 from pykvd.client.services import read_cache
+from pykvd.common.sockets.unix_sockets import connect_unix
 from pykvd.common.steps import STEP
-from pykvd.common.unix_sockets import connect_unix
 from tests.harness import free_port, wait_until
 from tests.harness.certificates import CertificateAuthority
 from tests.harness.releases import released

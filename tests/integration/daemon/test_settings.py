@@ -12,7 +12,7 @@ import pytest
 
 import pykvd
 from pykvd.client import Compacted, Unavailable
-from pykvd.common.unix_sockets import connect_unix
+from pykvd.common.sockets.unix_sockets import connect_unix
 from pykvd.common.version import VERSION
 from pykvd.daemon import attachment
 from tests.harness import frozen, wait_until

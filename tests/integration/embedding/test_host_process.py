@@ -140,7 +140,7 @@ def test_gevent_after_the_start_gets_no_hub_in_the_servers_threads():
     program = """
         import gc
         from gevent import hub, monkey
-        from pykvd.common.held import Holder
+        from pykvd.common.files.held import Holder
         server = pykvd.serve()
         server.start()
         sleep, checks = time.sleep, []
@@ -217,7 +217,7 @@ def test_faked_files_are_no_loss_of_the_directory(patch):
     program = f"""
         from unittest import mock
         from pyfakefs.fake_filesystem_unittest import Patcher
-        from pykvd.common import held
+        from pykvd.common.files import held
         held.CHECK_S, checks, loss = 0.01, threading.Semaphore(0), held.Holder.loss
         held.Holder.loss = lambda *arguments: (loss(*arguments), checks.release())[0]
         with pykvd.serve() as server, pykvd.Client(server.endpoint) as client:

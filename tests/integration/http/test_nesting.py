@@ -6,8 +6,8 @@ import threading
 import pytest
 
 from pykvd.api.v3.decode import decode
-from pykvd.common.errors import Code, RpcError
-from pykvd.common.nesting import MAX_NESTED_TRANSACTIONS, NESTING_TEXT
+from pykvd.common.etcd.errors import Code, RpcError
+from pykvd.common.etcd.nesting import MAX_NESTED_TRANSACTIONS, NESTING_TEXT
 from pykvd.pb import rpc_pb2 as rpc
 from tests.harness import Client, Server
 from tests.harness.methods import PUT, TXN

@@ -23,7 +23,7 @@ from opentelemetry.trace import SpanKind, StatusCode
 
 from pykvd.api.v3.calls import LocalCall
 from pykvd.api.v3.tracing import CallTracer
-from pykvd.common.errors import Code, RpcError
+from pykvd.common.etcd.errors import Code, RpcError
 from pykvd.config import ConfigError
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.server.member import Server

@@ -9,8 +9,8 @@ import pytest
 
 from pykvd import AsyncClient, Config, Server
 from pykvd.client import TLS
-from pykvd.common import methods
-from pykvd.common.errors import Failure
+from pykvd.common.etcd import methods
+from pykvd.common.etcd.errors import Failure
 from pykvd.common.status import Code, RpcError
 from pykvd.net.transport import Server as Listener
 from pykvd.pb import pykvd_pb2 as pb

@@ -7,8 +7,8 @@ restarted then kept such a lease when its key went, and the others ended it.
 import pytest
 
 from pykvd.client import LeaseNotFound
+from pykvd.common.etcd.methods import MIGRATION_FILL
 from pykvd.common.levels import HIGHEST
-from pykvd.common.methods import MIGRATION_FILL
 from pykvd.pb.migration_pb2 import Changes, FillRequest, FillResponse
 from tests.harness import PYKVD, wait_until
 from tests.harness.methods import Method

@@ -12,8 +12,8 @@ import pykvd
 import pykvd.backup
 from pykvctl.connection.metrics import parse_metrics
 from pykvd.client import EtcdError, txn
+from pykvd.common.etcd.methods import STORE_REVISION
 from pykvd.common.levels import HIGHEST
-from pykvd.common.methods import STORE_REVISION
 from pykvd.common.version import VERSION, build
 from pykvd.pb import rpc_pb2
 from tests.harness import PYKVD, wait_until

@@ -9,7 +9,7 @@ import grpc
 import pytest
 
 from pykvd.api.v3 import read_scheduler
-from pykvd.common.errors import Failure
+from pykvd.common.etcd.errors import Failure
 from pykvd.pb import kv_pb2
 from pykvd.pb import rpc_pb2 as rpc
 from tests.harness import methods

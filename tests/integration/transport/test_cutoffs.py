@@ -7,7 +7,7 @@ from urllib.request import urlopen
 import pytest
 from hpack import Encoder
 
-from pykvd.common.methods import PUT
+from pykvd.common.etcd.methods import PUT
 from pykvd.doctor.samples import Samples
 from pykvd.net.transport import frames
 from tests.harness.server import PYKVD, running

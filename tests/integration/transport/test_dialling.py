@@ -162,7 +162,7 @@ def test_a_call_ends_while_its_one_look_up_hangs(dns, port, way, dial):
 
 
 def test_a_name_that_has_moved_or_is_deleted(dns, port, monkeypatch):
-    monkeypatch.setattr("pykvd.common.resolving.FRESH_WAIT_S", 60)
+    monkeypatch.setattr("pykvd.common.sockets.resolving.FRESH_WAIT_S", 60)
     peer(dns.name, port)
     dns.answer = ["127.0.0.3"]
     with pytest.raises(ConnectionRefusedError):
@@ -201,7 +201,7 @@ def test_a_connection_that_is_reset_at_once_is_closed_only_once(monkeypatch):
             reset.register(sock, selectors.EVENT_READ)
             assert reset.select(60)
 
-    monkeypatch.setattr("pykvd.common.racing.set_tcp_options", stop_listening)
+    monkeypatch.setattr("pykvd.common.sockets.racing.set_tcp_options", stop_listening)
     with socket.create_server((GOOD, 0)) as listener:
         peer(*listener.getsockname())
     # A socket that kept its number would later close whichever file has that number then.

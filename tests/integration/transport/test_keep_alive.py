@@ -14,7 +14,7 @@ from pykvd.client.transport import CallError
 from pykvd.client.wire.endpoint import Endpoint
 from pykvd.client.wire.grpcio import GrpcioTransport
 from pykvd.client.wire.limits import Times
-from pykvd.common.methods import WATCH
+from pykvd.common.etcd.methods import WATCH
 from pykvd.net.http.client import fetch
 from pykvd.proxy.forwarding import Forwarder
 from tests.harness import PYKVD, free_port, running, wait_until

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import deque
 from typing import TYPE_CHECKING, Any
 
-from pykvd.common.errors import Failure
+from pykvd.common.etcd.errors import Failure
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.pb.auth_pb2 import Permission
 from tests.simulation.simulator.auth_model import ROOT

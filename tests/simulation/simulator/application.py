@@ -17,7 +17,8 @@ from pykvd.api.v3.guard import Guard
 from pykvd.client import AsyncClient, EtcdError
 from pykvd.client.wire import asynchronous
 from pykvd.client.wire.limits import GONE, KEEPALIVE_PAUSE, SILENT
-from pykvd.common import clocks, methods
+from pykvd.common import clocks
+from pykvd.common.etcd import methods
 from pykvd.net.transport import Server
 from pykvd.net.transport.client_connection import ClientConnection
 from pykvd.net.transport.client_driver import ClientDriver

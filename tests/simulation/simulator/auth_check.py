@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from pykvd.common.errors import Failure
+from pykvd.common.etcd.errors import Failure
 from tests.simulation.simulator.auth_model import ROOT, AuthState, needs
 from tests.simulation.simulator.history import is_read, is_serializable
 from tests.simulation.simulator.operation import AUTH_CHANGES, Method, Operation, Outcome

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from typing import TYPE_CHECKING, Any
 
-from pykvd.common.errors import Code
+from pykvd.common.etcd.errors import Code
 from pykvd.pb import rpc_pb2 as rpc
 
 if TYPE_CHECKING:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from contextvars import copy_context
 from typing import TYPE_CHECKING, Any
 
-from pykvd.common.errors import Code, Failure
+from pykvd.common.etcd.errors import Code, Failure
 from pykvd.pb import rpc_pb2 as rpc
 from tests.simulation.simulator.auth_model import ROOT
 from tests.simulation.simulator.call import ClientCall, CursedCall, StreamCall

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 
 from google.protobuf.message import Message
 
-from pykvd.common.errors import Failure, RpcError
+from pykvd.common.etcd.errors import Failure, RpcError
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.store.apply.commands import Command, decode_batch_head
 from pykvd.store.apply.validate import puts_of

@@ -10,7 +10,7 @@ import shutil
 from functools import partial
 from typing import TYPE_CHECKING
 
-from pykvd.common.errors import RpcError
+from pykvd.common.etcd.errors import RpcError
 from pykvd.raft import EntryKind
 from pykvd.store.datadir.storage import BOOTSTRAP_ENTRY
 from tests.simulation.simulator.host import Host

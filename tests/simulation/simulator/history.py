@@ -26,7 +26,7 @@ from bisect import bisect_left
 from typing import TYPE_CHECKING, Any
 
 from pykvd.api.v3.long_reads import STREAM_HOLD_S
-from pykvd.common.errors import Failure
+from pykvd.common.etcd.errors import Failure
 from pykvd.pb import rpc_pb2 as rpc
 from tests.simulation.simulator.model import Model
 from tests.simulation.simulator.operation import WRITES, Method, Operation, Outcome

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 
 from pykvd import Config
 from pykvd.cluster.peer import wire
-from pykvd.common.errors import Code, RpcError
+from pykvd.common.etcd.errors import Code, RpcError
 from pykvd.config.urls import URL
 from pykvd.server.bootstrap import bootstrap_member
 from tests.simulation.simulator.loop import ProcessLoop

@@ -13,7 +13,7 @@ from itertools import cycle
 from typing import TYPE_CHECKING
 
 from pykvd.cluster.node.leader.leadership import ANSWER_SHARE
-from pykvd.common.errors import Failure
+from pykvd.common.etcd.errors import Failure
 from pykvd.pb import rpc_pb2 as rpc
 from tests.simulation.simulator.call import ClientCall
 from tests.simulation.simulator.client import Client

@@ -13,7 +13,7 @@ from pykvd.cluster.node.force_new_cluster import expel_others
 from pykvd.cluster.node.machine import Machine
 from pykvd.cluster.node.node import Node
 from pykvd.cluster.node.publisher import Publisher
-from pykvd.common.errors import RpcError
+from pykvd.common.etcd.errors import RpcError
 from pykvd.common.steps import APPLY_SLICE_S
 from pykvd.server.wiring import make_autopilot, make_split_brain_guard
 from pykvd.store.auth.tokens import SimpleTokens

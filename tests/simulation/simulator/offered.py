@@ -16,8 +16,8 @@ from pykvd.api.v3.services import Services, make_kv, make_maintenance
 from pykvd.api.v3.timeline import TimelineService
 from pykvd.api.v3.watch import WatchService
 from pykvd.api.v3.writes import WritesService
-from pykvd.common.errors import Code, RpcError
-from pykvd.common.methods import WATCH, WRITES_BEGIN
+from pykvd.common.etcd.errors import Code, RpcError
+from pykvd.common.etcd.methods import WATCH, WRITES_BEGIN
 from pykvd.net.transport import Server
 from pykvd.net.transport.request import OVERDUE
 from pykvd.server.wiring import make_quota, make_space_keeper

@@ -6,7 +6,7 @@ import asyncio
 from typing import TYPE_CHECKING
 
 from pykvd.cluster.maintenance.prober import PING
-from pykvd.common.errors import Failure, RpcError
+from pykvd.common.etcd.errors import Failure, RpcError
 from pykvd.raft import MessageKind, decode_message, encode_message
 from pykvd.store.announcement import Announcement, is_foreign, refusal
 from tests.simulation.simulator.raft_checks import Violation

@@ -31,7 +31,7 @@ from pykvd.cluster.node.responder import refuse
 from pykvd.cluster.node.write.batches import Batches
 from pykvd.cluster.node.write.proposals import Proposals
 from pykvd.cluster.peer import wire
-from pykvd.common.errors import Failure, RpcError
+from pykvd.common.etcd.errors import Failure, RpcError
 from pykvd.net.transport.request import OVERDUE
 from pykvd.raft import RawNode
 from pykvd.store.announcement import holds_back

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
+from pykvd.common.etcd.methods import STORE_REVISION
 from pykvd.common.levels import Level
-from pykvd.common.methods import STORE_REVISION
 from pykvd.pb import quota_pb2 as pb
 from pykvd.pb import rpc_pb2 as rpc
 from tests.simulation.simulator.auth_model import ROOT

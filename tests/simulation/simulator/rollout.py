@@ -9,8 +9,8 @@ from __future__ import annotations
 from enum import Enum
 from typing import TYPE_CHECKING
 
+from pykvd.common.etcd.methods import STORE_REVISION
 from pykvd.common.levels import HIGHEST, Level
-from pykvd.common.methods import STORE_REVISION
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.store.apply.commands import Command
 from pykvd.store.apply.validate import compares_store_revision

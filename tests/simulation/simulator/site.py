@@ -21,7 +21,7 @@ from unittest.mock import patch
 
 from pykvd.cluster.autopilot.startup_policy import LISTEN
 from pykvd.cluster.discovery import survey
-from pykvd.common.errors import RpcError
+from pykvd.common.etcd.errors import RpcError
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.server.split_brain_guard import CALM_INTERVAL
 from pykvd.store.apply.commands import Command

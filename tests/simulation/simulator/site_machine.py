@@ -15,7 +15,7 @@ from pykvd.cluster.node.force_new_cluster import RemovedMemberError, expel_other
 from pykvd.cluster.node.machine import Machine as Clocks
 from pykvd.cluster.node.node import Node
 from pykvd.cluster.peer import wire
-from pykvd.common.errors import Code, RpcError
+from pykvd.common.etcd.errors import Code, RpcError
 from pykvd.common.steps import APPLY_SLICE_S
 from pykvd.config.urls import URL
 from pykvd.raft import InvariantError, Role

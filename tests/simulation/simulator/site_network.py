@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 from pykvd.cluster.peer import wire
 from pykvd.cluster.peer.inbound import PeerValidator
-from pykvd.common.errors import Code, Failure, RpcError
+from pykvd.common.etcd.errors import Code, Failure, RpcError
 from pykvd.raft import Link, decode_message, encode_message
 
 if TYPE_CHECKING:

@@ -15,7 +15,7 @@ from itertools import accumulate, starmap
 from typing import TYPE_CHECKING, NamedTuple
 
 from pykvd.api.v3.timeline import UNCERTAIN
-from pykvd.common.errors import Failure
+from pykvd.common.etcd.errors import Failure
 from pykvd.store.mvcc.timeline import RESOLUTION_NS
 from tests.simulation.simulator.operation import Method, Operation, Outcome
 from tests.simulation.simulator.raft_checks import Violation

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from pykvd.common.errors import Failure
+from pykvd.common.etcd.errors import Failure
 from pykvd.net.transport.grpc import unframed
 from pykvd.pb import kv_pb2
 from pykvd.pb import rpc_pb2 as rpc

@@ -6,7 +6,7 @@ from functools import partial
 from math import inf
 from typing import TYPE_CHECKING
 
-from pykvd.common import methods
+from pykvd.common.etcd import methods
 from pykvd.net.transport.client_connection import ClientConnection
 from pykvd.pb import rpc_pb2 as rpc
 

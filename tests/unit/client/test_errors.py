@@ -6,7 +6,7 @@ from pykvd.client import errors
 from pykvd.client.core.retry import translate
 from pykvd.client.errors import BY_TEXT, EtcdError, from_status
 from pykvd.client.transport import CallError
-from pykvd.common.errors import Failure
+from pykvd.common.etcd.errors import Failure
 from pykvd.common.status import Code
 
 #: What our server words for itself, and no client has to tell apart.

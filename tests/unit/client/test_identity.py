@@ -7,7 +7,7 @@ from pykvd.client.core import methods
 from pykvd.client.core.engine import Engine
 from pykvd.client.core.pool import Pool
 from pykvd.client.transport import CallError
-from pykvd.common.methods import PLAIN, WRITES_BEGIN
+from pykvd.common.etcd.methods import PLAIN, WRITES_BEGIN
 from pykvd.common.status import ANSWER_DROPPED, FORGOTTEN, Code
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.pb.writes_pb2 import Ticket, WriteRequest

@@ -7,7 +7,7 @@ import pytest
 
 from pykvd.client import LeaseLost, delete
 from pykvd.client.errors import LeaseLostWarning, NoSpace
-from pykvd.common import methods
+from pykvd.common.etcd import methods
 from pykvd.pb import rpc_pb2 as rpc
 from tests.unit.client.simulated.member import ETCD
 from tests.unit.client.simulated.network import Faults

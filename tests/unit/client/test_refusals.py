@@ -12,7 +12,8 @@ from pykvd.client import AsyncClient, Client, errors, get
 from pykvd.client.transport import CallError
 from pykvd.client.wire.blocking import BlockingTransport
 from pykvd.client.wire.endpoint import Endpoint
-from pykvd.common import clocks, methods
+from pykvd.common import clocks
+from pykvd.common.etcd import methods
 from pykvd.common.status import Code
 from pykvd.pb import rpc_pb2 as rpc
 from tests.harness import eventually

@@ -24,8 +24,8 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 SHARED = {
-    "pykvd.common.keyrange",
-    "pykvd.common.methods",
+    "pykvd.common.etcd.keyrange",
+    "pykvd.common.etcd.methods",
     "pykvd.common.status",
     "pykvd.net.transport",
     "pykvd.net.transport.client_call",

@@ -10,9 +10,9 @@ from pathlib import Path
 
 import pytest
 
-from pykvd.common import durable, held
+from pykvd.common.files import durable, held
+from pykvd.common.files.oserrors import opening
 from pykvd.common.logs import get_logger, open_log
-from pykvd.common.oserrors import opening
 from tests.harness.files import contents, swap_for_copy
 
 

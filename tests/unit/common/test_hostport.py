@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from pykvd.common.hostport import (
+from pykvd.common.sockets.hostport import (
     InvalidPortError,
     MissingPortError,
     join_host_port,

@@ -2,7 +2,7 @@
 
 import pytest
 
-from pykvd.common.keyrange import FROM_KEY, prefix_end
+from pykvd.common.etcd.keyrange import FROM_KEY, prefix_end
 
 
 @pytest.mark.parametrize(

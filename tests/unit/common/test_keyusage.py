@@ -12,7 +12,7 @@ import pytest
 from cryptography.x509.oid import ExtendedKeyUsageOID
 
 from pykvd.client import TLS
-from pykvd.common import keyusage
+from pykvd.common.certificates import keyusage
 from tests.harness.certificates import CLIENT, SERVER, CertificateAuthority
 
 ANY = ExtendedKeyUsageOID.ANY_EXTENDED_KEY_USAGE

@@ -3,7 +3,7 @@
 import pytest
 from google.protobuf.message import DecodeError
 
-from pykvd.common.nesting import MAX_NESTED_TRANSACTIONS
+from pykvd.common.etcd.nesting import MAX_NESTED_TRANSACTIONS
 from pykvd.pb.rpc_pb2 import TxnResponse
 
 

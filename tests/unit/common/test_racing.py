@@ -6,7 +6,7 @@ import sys
 
 import pytest
 
-from pykvd.common.racing import PartlyRefusedError, race
+from pykvd.common.sockets.racing import PartlyRefusedError, race
 from tests.harness.ports import free_port
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="needs all of 127.0.0.0/8")

@@ -7,7 +7,7 @@ from contextlib import closing
 import pytest
 
 import pykvd
-from pykvd.common.held import Holder
+from pykvd.common.files.held import Holder
 from pykvd.daemon.joining import drop_unwritten
 
 CALLS = {

@@ -21,7 +21,7 @@ from pykvd.client.core.view import in_namespace
 from pykvd.client.inputs.requests import key_request
 from pykvd.client.services import read_cache
 from pykvd.client.values import KeyValue
-from pykvd.common.errors import RpcError
+from pykvd.common.etcd.errors import RpcError
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.server import table_keeper
 from pykvd.store import change_table

@@ -14,7 +14,7 @@ import pytest
 import pykvd
 from pykvd import Config, OpenError
 from pykvd.common import clocks
-from pykvd.common.held import Holder
+from pykvd.common.files.held import Holder
 from pykvd.daemon import handover, holdings, process, protocol
 from pykvd.daemon.attachment import Attachment
 from pykvd.daemon.protocol import Files, Hello

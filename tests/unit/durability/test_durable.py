@@ -1,4 +1,4 @@
-"""`pykvd.common.durable` on unusual and failing file systems, and the lint rule that demands it."""
+"""`durable` on unusual and failing file systems, and the lint rule that demands it."""
 
 import errno
 import fcntl
@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from pykvd.common import durable
+from pykvd.common.files import durable
 from pykvd.common.system import sync_data
 from pykvd.store.wal import Wal, WalFailed
 

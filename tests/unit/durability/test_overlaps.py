@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from pykvd.common import durable
+from pykvd.common.files import durable
 from pykvd.net.tls.self_signed import self_signed
 from pykvd.store.archive.stores import DirectoryStore
 from tests.integration.pykvctl.runner import run_cli

@@ -8,7 +8,7 @@ from pykvctl.commands import cluster_health, endpoint
 from pykvctl.connection import remote
 from pykvctl.connection.endpoints import parse_endpoints
 from pykvctl.errors import RequestError
-from pykvd.common.methods import DEFRAGMENT
+from pykvd.common.etcd.methods import DEFRAGMENT
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.pb.pykvd_pb2 import MembersResponse
 from tests.unit.pykvctl.test_command_line import cli

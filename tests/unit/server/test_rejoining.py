@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from pykvd.common.held import Holder, LostError
+from pykvd.common.files.held import Holder, LostError
 from pykvd.config import Config
 from pykvd.server.bootstrap import directory_of
 from pykvd.server.rejoining import set_aside, stay_out, was_set_aside

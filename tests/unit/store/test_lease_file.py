@@ -121,7 +121,7 @@ def test_a_file_that_may_be_wrong_is_ignored(host, case):
 
 def test_a_file_that_cannot_be_written_is_removed_and_written_later(host, monkeypatch):
     with monkeypatch.context() as patch:
-        patch.setattr("pykvd.common.durable.part_for", lambda target: target / "impossible")
+        patch.setattr("pykvd.common.files.durable.part_for", lambda target: target / "impossible")
         host.wait(10)
         host.lessor.renew(LOCK, 10)
         host.file.flush()

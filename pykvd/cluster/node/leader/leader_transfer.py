@@ -8,7 +8,7 @@ from pykvd.cluster.node.leader.leadership import Leadership
 from pykvd.cluster.node.leader.leases import LeaseKeeper
 from pykvd.cluster.node.local_member import LocalMember
 from pykvd.cluster.node.write.proposals import Proposals
-from pykvd.common.errors import Failure, RpcError
+from pykvd.common.etcd.errors import Failure, RpcError
 from pykvd.common.logs import get_logger
 from pykvd.store.apply.commands import Command
 

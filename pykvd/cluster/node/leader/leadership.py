@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 from pykvd.cluster.autopilot.leadership import PAUSE, Move, Reason, Report, Succession, Voter
 from pykvd.cluster.node.disks import DiskWatch, WatchedFile
-from pykvd.common.errors import Code, RpcError
+from pykvd.common.etcd.errors import Code, RpcError
 from pykvd.common.logs import get_logger
 from pykvd.raft import Role
 

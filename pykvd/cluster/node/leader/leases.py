@@ -8,7 +8,7 @@ from typing import Protocol
 from google.protobuf.message import Message
 
 from pykvd.cluster.node.responder import IGNORED, IgnoredOutcome, Responder
-from pykvd.common.errors import Code
+from pykvd.common.etcd.errors import Code
 from pykvd.common.steps import STEP
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.store.apply.commands import Command

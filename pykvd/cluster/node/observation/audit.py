@@ -11,7 +11,7 @@ import asyncio
 import logging
 from collections.abc import Callable
 
-from pykvd.common.errors import Code, Failure, RpcError
+from pykvd.common.etcd.errors import Code, Failure, RpcError
 from pykvd.common.logs import background, get_logger
 from pykvd.common.status import AUDIT_STALLED
 from pykvd.store.auth.identity import Identity, name_of

@@ -15,7 +15,7 @@ from typing import NamedTuple
 from pykvd.cluster.node.observation.audit import STALLED_S, Audit, when_logged
 from pykvd.cluster.node.responder import IGNORED, Responder, refuse
 from pykvd.cluster.node.write.proposal import Proposal
-from pykvd.common.errors import Failure
+from pykvd.common.etcd.errors import Failure
 from pykvd.common.logs import background
 from pykvd.store.apply.commands import Command
 from pykvd.store.auth.identity import Identity, name_of

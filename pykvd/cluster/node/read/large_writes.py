@@ -17,7 +17,7 @@ from pykvd.cluster.node.peers import Peers
 from pykvd.cluster.node.read.reads import ReadQueue
 from pykvd.cluster.node.write.apply_queue import ApplyQueue
 from pykvd.common import memory
-from pykvd.common.errors import RpcError
+from pykvd.common.etcd.errors import RpcError
 from pykvd.raft import RawNode, Role
 from pykvd.store.apply.applier import Applier
 

@@ -7,7 +7,7 @@ from pykvd.cluster.node.local_member import LocalMember
 from pykvd.cluster.node.read.reads import ReadQueue, run_read
 from pykvd.cluster.node.responder import FutureResponder, Responder
 from pykvd.cluster.node.write.apply_queue import ApplyQueue
-from pykvd.common.errors import Failure
+from pykvd.common.etcd.errors import Failure
 from pykvd.store.datadir.committer import Committer
 from pykvd.store.mvcc.store import Store
 

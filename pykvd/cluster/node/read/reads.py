@@ -7,7 +7,7 @@ from typing import NamedTuple, cast
 
 from pykvd.cluster.node.responder import Responder, refuse
 from pykvd.common import memory
-from pykvd.common.errors import Code, Failure, RpcError
+from pykvd.common.etcd.errors import Code, Failure, RpcError
 from pykvd.common.logs import get_logger
 from pykvd.common.steps import REQUESTS_SLICE_S
 from pykvd.net.transport.scheduler import Scheduler, Sender

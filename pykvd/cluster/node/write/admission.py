@@ -3,7 +3,7 @@
 from typing import Final
 
 from pykvd.cluster.node.observation.audit import check_log
-from pykvd.common.errors import Failure
+from pykvd.common.etcd.errors import Failure
 from pykvd.store.auth.identity import Identity
 from pykvd.store.mvcc.backend.backend import Backend
 

@@ -20,7 +20,7 @@ from pykvd.cluster.node.write.proposal import InFlightBatch, Proposal
 from pykvd.cluster.node.write.proposals import Proposals
 from pykvd.common import memory
 from pykvd.common.clocks import perf_counter
-from pykvd.common.errors import Code, RpcError
+from pykvd.common.etcd.errors import Code, RpcError
 from pykvd.common.logs import get_logger
 from pykvd.common.steps import APPLY_SLICE_S, Budget, T, Work
 from pykvd.pb.rpc_pb2 import TxnRequest

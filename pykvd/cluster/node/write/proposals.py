@@ -17,7 +17,7 @@ from pykvd.cluster.node.write.admission import Admission
 from pykvd.cluster.node.write.backlog import Backlog
 from pykvd.cluster.node.write.entry_limit import ENTRY_COST_MIN, SMALL_COST, EntryLimit
 from pykvd.cluster.node.write.proposal import COMMAND_COST, InFlightBatch, Proposal
-from pykvd.common.errors import Code, Failure
+from pykvd.common.etcd.errors import Code, Failure
 from pykvd.pb.writes_pb2 import WriteRequest
 from pykvd.raft import NONE, ProposalDropped
 from pykvd.store.apply.commands import ENVELOPED, BatchId, Command, Request, encode_batch, sign

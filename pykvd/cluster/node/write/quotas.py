@@ -5,7 +5,7 @@ from collections.abc import Callable
 from contextlib import suppress
 
 from pykvd.cluster.node.leader.leases import Propose
-from pykvd.common.errors import RpcError
+from pykvd.common.etcd.errors import RpcError
 from pykvd.common.logs import get_logger
 from pykvd.pb.quota_pb2 import QuotaCountRequest
 from pykvd.store.apply.commands import Command

@@ -5,9 +5,9 @@ from typing import Protocol
 
 from pykvd.cluster.node.responder import IGNORED
 from pykvd.cluster.node.write.proposals import Proposals
-from pykvd.common.errors import Failure
+from pykvd.common.etcd.errors import Failure
+from pykvd.common.etcd.quota import DEFAULT_BYTES
 from pykvd.common.logs import get_logger
-from pykvd.common.quota import DEFAULT_BYTES
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.store.apply.applier import Applier
 from pykvd.store.apply.commands import Command

@@ -19,7 +19,7 @@ from typing import Any, BinaryIO
 
 import lmdb
 
-from pykvd.common import durable, held
+from pykvd.common.files import durable, held
 from pykvd.common.system import check_machine
 from pykvd.store.mvcc.backend.contents import BAD_PAGES, Contents, Records
 from pykvd.store.mvcc.backend.export import SYNC_BYTES, Export, corrupt, measure

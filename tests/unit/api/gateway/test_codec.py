@@ -11,7 +11,7 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 from pykvd.api.gateway.codec import JsonError, codec, load, unique_fields
-from pykvd.common.nesting import MAX_MESSAGE_DEPTH
+from pykvd.common.etcd.nesting import MAX_MESSAGE_DEPTH
 from pykvd.pb import rpc_pb2 as rpc
 from tests.harness.models import model_settings
 from tests.unit.api.gateway.messages import DESCRIPTORS, REQUESTS, json_near, messages

@@ -7,7 +7,7 @@ from importlib import import_module
 from pkgutil import iter_modules
 
 from pykvd import pb
-from pykvd.common.errors import Failure, RpcError
+from pykvd.common.etcd.errors import Failure, RpcError
 from pykvd.config import Config
 from pykvd.pb import auth_pb2
 from pykvd.pb import rpc_pb2 as rpc

@@ -2,7 +2,7 @@
 
 import pytest
 
-from pykvd.common.errors import Code, Failure
+from pykvd.common.etcd.errors import Code, Failure
 from pykvd.common.levels import Level
 from pykvd.pb import auth_pb2
 from pykvd.pb import rpc_pb2 as rpc

@@ -6,7 +6,7 @@ import asyncio
 from typing import TYPE_CHECKING, Any
 
 from pykvd.api.v3.services import make_services
-from pykvd.common.errors import Code
+from pykvd.common.etcd.errors import Code
 from pykvd.config import Config
 from pykvd.pb import auth_pb2, health_pb2, quota_pb2, reflection_pb2, v3election_pb2, v3lock_pb2
 from pykvd.pb import pykvd_pb2 as pb

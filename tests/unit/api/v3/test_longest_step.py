@@ -16,7 +16,7 @@ from pykvd.api.v2.keys import Keys
 from pykvd.api.v2.records import node_key
 from pykvd.cluster.node.machine import THIS_MACHINE
 from pykvd.cluster.node.observation.loop_steps import LoopSteps
-from pykvd.common.errors import Failure, RpcError
+from pykvd.common.etcd.errors import Failure, RpcError
 from pykvd.common.steps import READ_SLICE_S
 from pykvd.common.version import build
 from pykvd.net.transport.grpc import unframed

@@ -6,8 +6,8 @@ from unittest.mock import AsyncMock
 import pytest
 
 from pykvd.api.v3 import auth, lease, passwords, read_scheduler
-from pykvd.common.errors import Failure
-from pykvd.common.methods import WATCH
+from pykvd.common.etcd.errors import Failure
+from pykvd.common.etcd.methods import WATCH
 from pykvd.common.status import NOT_A_NUMBER
 from pykvd.pb import rpc_pb2 as rpc
 from tests.unit.api.v3.secured import (

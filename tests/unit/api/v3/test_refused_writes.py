@@ -11,8 +11,8 @@ import pytest
 
 from pykvd import Config, Server
 from pykvd.cluster.maintenance import room
-from pykvd.common import methods
-from pykvd.common.errors import Code, Failure
+from pykvd.common.etcd import methods
+from pykvd.common.etcd.errors import Code, Failure
 from pykvd.common.logs import background
 from pykvd.common.status import AUDIT_STALLED
 from pykvd.pb import rpc_pb2 as rpc

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from pykvd.api.v3 import cluster
-from pykvd.common.errors import Failure
+from pykvd.common.etcd.errors import Failure
 from pykvd.store.membership import Member
 from tests.unit.api.v3.secured import DENIED, OK, secured, verdict
 

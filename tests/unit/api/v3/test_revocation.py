@@ -5,8 +5,8 @@ import asyncio
 import pytest
 
 from pykvd.api.v3 import maintenance, read_scheduler, watch
-from pykvd.common import methods
-from pykvd.common.errors import Code, Failure
+from pykvd.common.etcd import methods
+from pykvd.common.etcd.errors import Code, Failure
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.store.apply.commands import REQUEST_TYPES, Command
 from pykvd.store.auth.identity import ITSELF

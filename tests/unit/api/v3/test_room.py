@@ -5,7 +5,7 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 
 from pykvd.api.v3.room import write_with_room
-from pykvd.common.errors import RpcError
+from pykvd.common.etcd.errors import RpcError
 
 
 async def test_it_is_not_made_if_its_client_has_left_meanwhile():

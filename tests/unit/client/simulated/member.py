@@ -10,7 +10,7 @@ from pykvd.api.v3.in_process import InProcessServices
 from pykvd.api.v3.services import make_services
 from pykvd.cluster.node.machine import Machine
 from pykvd.cluster.node.node import Node
-from pykvd.common import methods
+from pykvd.common.etcd import methods
 from pykvd.common.levels import HIGHEST, Level
 from pykvd.common.status import Code, RpcError
 from pykvd.pb import rpc_pb2 as rpc

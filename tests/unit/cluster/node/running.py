@@ -11,7 +11,7 @@ from pykvd.cluster.node.driver import LogWriter
 from pykvd.cluster.node.machine import THIS_MACHINE, Machine
 from pykvd.cluster.node.node import Node
 from pykvd.cluster.node.responder import FutureResponder
-from pykvd.common.errors import RpcError
+from pykvd.common.etcd.errors import RpcError
 from pykvd.common.histogram import Histogram
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.store.apply.commands import REQUEST_TYPES

@@ -9,7 +9,7 @@ from google.protobuf.message import Message
 
 from pykvd.cluster.node.node import Node
 from pykvd.cluster.node.responder import FutureResponder
-from pykvd.common.errors import RpcError
+from pykvd.common.etcd.errors import RpcError
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.store.apply.applier import Handler
 from pykvd.store.apply.commands import Command

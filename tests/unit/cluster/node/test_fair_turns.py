@@ -13,7 +13,7 @@ from pykvd.cluster.node.observation import request_timings
 from pykvd.cluster.node.write import admission, backlog
 from pykvd.cluster.node.write.backlog import DEBT_MAX, HOLD_ABOVE
 from pykvd.cluster.node.write.entry_limit import ENTRY_COST_MAX, ENTRY_COST_MIN, EntryLimit
-from pykvd.common.errors import Failure
+from pykvd.common.etcd.errors import Failure
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.store.apply.commands import Command
 from pykvd.store.auth.identity import Identity

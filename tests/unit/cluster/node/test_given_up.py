@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from pykvd.cluster.node.node import Node
-from pykvd.common.errors import RpcError
+from pykvd.common.etcd.errors import RpcError
 from tests.unit.cluster.node.running import HeldLog, put, start_node, turn
 
 

@@ -6,7 +6,7 @@ from unittest.mock import patch
 import pytest
 
 from pykvd.cluster.node.leader.leases import CHECKPOINT_BATCH, EXPIRY_BATCH, LeaseKeeper
-from pykvd.common.errors import Code
+from pykvd.common.etcd.errors import Code
 from pykvd.common.steps import STEP
 from pykvd.store.apply.commands import Command
 from pykvd.store.auth.identity import ITSELF

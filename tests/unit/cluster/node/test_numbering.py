@@ -8,7 +8,7 @@ from pykvd.api.v3.in_process import InProcessServices
 from pykvd.api.v3.services import make_services
 from pykvd.cluster.node.machine import Machine
 from pykvd.cluster.node.responder import FutureResponder
-from pykvd.common.methods import LEASE_GRANT
+from pykvd.common.etcd.methods import LEASE_GRANT
 from pykvd.config import Config
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.raft import ConfChange, EntryKind

@@ -6,7 +6,7 @@ from unittest.mock import AsyncMock
 import pytest
 
 from pykvd.cluster.node.peers import Peers
-from pykvd.common.errors import Code, Failure, RpcError
+from pykvd.common.etcd.errors import Code, Failure, RpcError
 from tests.unit.cluster.node.running import CONFIG
 
 

@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from pykvd.common.errors import Failure, RpcError
+from pykvd.common.etcd.errors import Failure, RpcError
 from pykvd.pb import rpc_pb2 as rpc
 from tests.unit.cluster.node.running import CONFIG, HeldLog, propose, put, start_node
 

@@ -8,7 +8,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from pykvd.cluster.peer import wire
-from pykvd.common.errors import Code, RpcError
+from pykvd.common.etcd.errors import Code, RpcError
 from pykvd.raft import ConfState, Entry, EntryKind, Message, MessageKind, Snapshot
 
 if TYPE_CHECKING:

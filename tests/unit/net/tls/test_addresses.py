@@ -28,7 +28,7 @@ def dns(monkeypatch):
     made = Dns()
     monkeypatch.setattr(socket, "getaddrinfo", made.forward)
     monkeypatch.setattr(socket, "gethostbyaddr", lambda at: ("pod.other.test", [], [at]))
-    monkeypatch.setattr("pykvd.common.resolving.FRESH_WAIT_S", 60)
+    monkeypatch.setattr("pykvd.common.sockets.resolving.FRESH_WAIT_S", 60)
     return made
 
 

@@ -12,7 +12,7 @@ from pykvctl.errors import CommandError
 from pykvctl.provisioning.folder import ClusterFolder
 from pykvctl.provisioning.release import read_release
 from pykvctl.provisioning.settings import differing, parse
-from pykvd.common import durable
+from pykvd.common.files import durable
 from tests.harness.releases import released
 from tests.harness.server import memory_directory
 from tests.integration.pykvctl.runner import run_cli

@@ -5,7 +5,7 @@ from typing import TYPE_CHECKING
 from google.protobuf.message import Message
 from hypothesis import strategies as st
 
-from pykvd.common.errors import RpcError
+from pykvd.common.etcd.errors import RpcError
 from pykvd.pb import auth_pb2 as auth
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.store.apply.commands import Command

@@ -2,7 +2,7 @@
 
 from google.protobuf.message import Message
 
-from pykvd.common.errors import RpcError
+from pykvd.common.etcd.errors import RpcError
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.store.apply.applier import Applier
 from pykvd.store.apply.commands import Command

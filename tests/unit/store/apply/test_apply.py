@@ -3,7 +3,7 @@
 import pytest
 from google.protobuf.message import Message
 
-from pykvd.common.errors import RpcError
+from pykvd.common.etcd.errors import RpcError
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.store.apply.commands import Command
 from pykvd.store.lessor import MAX_TTL

@@ -8,7 +8,7 @@ from google.protobuf.message import DecodeError
 from hypothesis import given
 from hypothesis import strategies as st
 
-from pykvd.common.protowire import delimited, varint
+from pykvd.common.etcd.protowire import delimited, varint
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.store.apply.commands import Command
 from pykvd.store.auth.identity import Identity

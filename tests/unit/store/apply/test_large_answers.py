@@ -4,7 +4,7 @@ from contextlib import closing
 
 import pytest
 
-from pykvd.common.errors import RpcError
+from pykvd.common.etcd.errors import RpcError
 from pykvd.common.status import ANSWER_DROPPED
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.pb.pykvd_pb2 import LevelRequest

@@ -7,7 +7,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from pykvd.common.errors import Failure, RpcError
+from pykvd.common.etcd.errors import Failure, RpcError
 from pykvd.common.steps import ITEM_BYTES
 from pykvd.common.version import build
 from pykvd.pb import quota_pb2 as pb

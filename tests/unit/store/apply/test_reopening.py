@@ -17,7 +17,7 @@ from unittest.mock import patch
 import pytest
 from google.protobuf.message import Message
 
-from pykvd.common.errors import RpcError
+from pykvd.common.etcd.errors import RpcError
 from pykvd.common.steps import finish
 from pykvd.store.apply import picking
 from pykvd.store.apply.commands import BatchId, decode_commands, encode_batch

@@ -2,7 +2,7 @@
 
 import pytest
 
-from pykvd.common.errors import Failure, RpcError
+from pykvd.common.etcd.errors import Failure, RpcError
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.pb.writes_pb2 import WriteRequest
 from pykvd.store.apply.commands import Command

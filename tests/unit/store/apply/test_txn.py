@@ -2,8 +2,8 @@
 
 import pytest
 
-from pykvd.common.errors import Failure, RpcError
-from pykvd.common.methods import STORE_REVISION
+from pykvd.common.etcd.errors import Failure, RpcError
+from pykvd.common.etcd.methods import STORE_REVISION
 from pykvd.pb.rpc_pb2 import (
     NOSPACE,
     AlarmRequest,

@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from pykvd.common.errors import Failure, RpcError
+from pykvd.common.etcd.errors import Failure, RpcError
 from pykvd.pb.rpc_pb2 import Compare, PutRequest, RangeRequest, RequestOp, TxnRequest
 from pykvd.store.apply.validate import (
     check_put,

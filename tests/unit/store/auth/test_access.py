@@ -8,7 +8,7 @@ import pytest
 
 from pykvd.api.v3.access import Access
 from pykvd.cluster.node.node import Node
-from pykvd.common.errors import RpcError
+from pykvd.common.etcd.errors import RpcError
 from pykvd.config import Config
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.server.member import Server

@@ -5,7 +5,7 @@ from collections.abc import Iterator
 import pytest
 from google.protobuf.message import Message
 
-from pykvd.common.errors import Failure
+from pykvd.common.etcd.errors import Failure
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.store.apply.commands import Command
 from pykvd.store.auth.identity import Identity

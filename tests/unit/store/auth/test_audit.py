@@ -5,7 +5,7 @@ import logging
 import pytest
 
 from pykvd.cluster.node.observation.audit import DENIALS_PER_SECOND, GAVE_UP, MAX_SHOWN, Audit
-from pykvd.common.errors import Code, Failure, RpcError
+from pykvd.common.etcd.errors import Code, Failure, RpcError
 from pykvd.store.auth.identity import Identity
 
 ANN = Identity("ann", 3)

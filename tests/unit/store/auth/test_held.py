@@ -3,7 +3,7 @@
 import asyncio
 
 from pykvd.api.v3.deferred import MAX_HELD, DeferredStream
-from pykvd.common.errors import Failure
+from pykvd.common.etcd.errors import Failure
 from pykvd.net.transport import Stream, StreamReceiver
 
 

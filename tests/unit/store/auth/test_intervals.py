@@ -7,7 +7,7 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 from sortedcontainers import SortedList
 
-from pykvd.common.keyrange import FROM_KEY
+from pykvd.common.etcd.keyrange import FROM_KEY
 from pykvd.store.auth.intervals import EVERYTHING, IntervalSet, is_valid
 
 LETTERS = (b"\x00", b"a", b"b", b"\xff")

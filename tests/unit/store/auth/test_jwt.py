@@ -11,7 +11,7 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from pykvd.common.errors import RpcError
+from pykvd.common.etcd.errors import RpcError
 from pykvd.store.auth.identity import Identity
 from pykvd.store.auth.jwt import METHODS, REMEMBERED, JwtTokens, UnusableKeyError
 from tests.harness.models import model_settings

@@ -16,7 +16,7 @@ from pykvd.api.v3.passwords import (
     unknown_user_hash,
 )
 from pykvd.cluster.node.observation.audit import GAVE_UP
-from pykvd.common.errors import RpcError
+from pykvd.common.etcd.errors import RpcError
 
 COST = 4
 

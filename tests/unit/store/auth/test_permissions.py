@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from pykvd.common.errors import RpcError
+from pykvd.common.etcd.errors import RpcError
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.pb.auth_pb2 import Permission
 from pykvd.store.apply.permissions import Permissions

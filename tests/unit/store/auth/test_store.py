@@ -2,7 +2,7 @@
 
 import pytest
 
-from pykvd.common.errors import Failure, RpcError
+from pykvd.common.etcd.errors import Failure, RpcError
 from pykvd.pb.auth_pb2 import Permission
 from pykvd.store.auth.identity import ITSELF, Identity
 from pykvd.store.auth.store import NO_PASSWORD, AuthStore

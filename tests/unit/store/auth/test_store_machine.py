@@ -8,8 +8,8 @@ import pytest
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, rule
 
-from pykvd.common.errors import Failure, RpcError
-from pykvd.common.keyrange import FROM_KEY
+from pykvd.common.etcd.errors import Failure, RpcError
+from pykvd.common.etcd.keyrange import FROM_KEY
 from pykvd.common.steps import finish
 from pykvd.pb.auth_pb2 import Permission
 from pykvd.store.auth.identity import Identity

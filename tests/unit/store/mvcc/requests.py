@@ -4,7 +4,7 @@ from collections.abc import Callable
 
 from hypothesis import strategies as st
 
-from pykvd.common.keyrange import FROM_KEY
+from pykvd.common.etcd.keyrange import FROM_KEY
 from pykvd.pb.rpc_pb2 import RangeRequest, RangeResponse
 from pykvd.store.mvcc.ranges import Steps
 from pykvd.store.mvcc.store import RangeResult

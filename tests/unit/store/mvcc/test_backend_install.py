@@ -13,7 +13,7 @@ from unittest.mock import ANY
 
 import pytest
 
-from pykvd.common.held import Holder, LostError
+from pykvd.common.files.held import Holder, LostError
 from pykvd.store.mvcc.backend.environment import Environment
 from pykvd.store.mvcc.errors import StoreDamagedError
 from tests.harness.files import contents, swap_for_copy

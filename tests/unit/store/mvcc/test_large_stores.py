@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from pykvd.common.held import Holder
+from pykvd.common.files.held import Holder
 from pykvd.store.datadir import compaction_hashes, sweeper
 from pykvd.store.datadir.committer import Committer
 from pykvd.store.mvcc.backend import environment, export, read_ahead

@@ -4,7 +4,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from pykvd.common.methods import STORE_REVISION
+from pykvd.common.etcd.methods import STORE_REVISION
 from pykvd.pb.rpc_pb2 import Compare, RangeRequest, TxnRequest, TxnResponse
 from pykvd.store.mvcc.decoding import decode_range
 from pykvd.store.mvcc.errors import CompactedError

@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from pykvd.common.protowire import read_varint, varint
+from pykvd.common.etcd.protowire import read_varint, varint
 from pykvd.pb.kv_pb2 import Event, KeyValue
 from pykvd.pb.rpc_pb2 import RangeResponse
 from pykvd.store.mvcc import record

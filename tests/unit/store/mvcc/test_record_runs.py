@@ -7,7 +7,7 @@ from google_crc32c import extend
 from hypothesis import given
 from hypothesis import strategies as st
 
-from pykvd.common.protowire import KEY_VALUE, delimited
+from pykvd.common.etcd.protowire import KEY_VALUE, delimited
 from pykvd.store.mvcc.backend.environment import Environment, data_file
 from pykvd.store.mvcc.errors import CorruptStoreError
 from pykvd.store.mvcc.hash import record_key

@@ -12,7 +12,7 @@ import pytest
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
 
-from pykvd.common.keyrange import FROM_KEY
+from pykvd.common.etcd.keyrange import FROM_KEY
 from pykvd.pb.rpc_pb2 import RangeRequest
 from pykvd.store.mvcc.errors import CompactedError, FutureRevisionError
 from pykvd.store.mvcc.record import MAIN_SHIFT, SUB_SHIFT, TOMBSTONE, parse

@@ -4,7 +4,7 @@ from contextlib import closing
 
 import pytest
 
-from pykvd.common.held import Holder, LostError
+from pykvd.common.files.held import Holder, LostError
 from pykvd.store.wal.filesystem import OsFileSystem
 from tests.harness.files import contents, swap_for_copy
 

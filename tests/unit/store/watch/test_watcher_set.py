@@ -6,7 +6,7 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from pykvd.common.keyrange import prefix_end
+from pykvd.common.etcd.keyrange import prefix_end
 from pykvd.store.mvcc.record import TOMBSTONE
 from pykvd.store.watch.watcher import Selector, Session, Watcher, WatcherSet
 from tests.harness.ranges import in_range

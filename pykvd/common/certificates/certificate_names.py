@@ -9,7 +9,7 @@ import ssl
 from collections.abc import Iterable
 from typing import Any, Final
 
-from pykvd.common.tls_checks import Connection, add_check, refusal
+from pykvd.common.certificates.tls_checks import Connection, add_check, refusal
 
 #: From OpenSSL's x509_vfy.h.
 _HOSTNAME_MISMATCH, _IP_ADDRESS_MISMATCH = 62, 64

@@ -13,8 +13,8 @@ from itertools import chain, zip_longest
 
 from pykvd.common import clocks
 from pykvd.common.platforms import POLLOUT, new_poll, socket_error
-from pykvd.common.resolving import forward
-from pykvd.common.tcp import set_tcp_options
+from pykvd.common.sockets.resolving import forward
+from pykvd.common.sockets.tcp import set_tcp_options
 
 #: Seconds that an address has to itself before the next one is tried too (RFC 8305, section 5).
 HEAD_START_S = 0.25

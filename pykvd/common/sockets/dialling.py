@@ -10,9 +10,9 @@ from typing import Any
 
 from pykvd.common.forks import close_in_forks
 from pykvd.common.platforms import WINDOWS
-from pykvd.common.racing import Race, connect_tcp
-from pykvd.common.resolving import LOOKUP_S, Name, forward
-from pykvd.common.unix_sockets import connect_unix, short_path
+from pykvd.common.sockets.racing import Race, connect_tcp
+from pykvd.common.sockets.resolving import LOOKUP_S, Name, forward
+from pykvd.common.sockets.unix_sockets import connect_unix, short_path
 
 _LOOK_S = 0.005
 

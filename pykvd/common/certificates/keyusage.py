@@ -15,7 +15,7 @@ import sys
 from functools import cache, lru_cache
 from typing import Any, Final
 
-from pykvd.common.tls_checks import Connection, add_check, refusal
+from pykvd.common.certificates.tls_checks import Connection, add_check, refusal
 
 try:
     from ctypes import CDLL, POINTER, byref, c_char_p, c_int, c_long, c_uint32, c_ulong, c_void_p

@@ -1,0 +1,1 @@
+"""Loads certificates, and judges them as Go does. Read `pem` first."""

@@ -1,0 +1,1 @@
+"""Files and directories that survive a power cut or a rename. Read `durable` first."""
