@@ -17,8 +17,8 @@ from pykvd.common.platforms import NEEDS_UNIX, WINDOWS
 if WINDOWS:  # before the imports that fail there
     sys.exit(f"pykvd's server {NEEDS_UNIX}")
 
-from pykvd.common.files.held import Holder
 from pykvd.common.files.oserrors import opening, reason
+from pykvd.common.files.pinned_paths import Pins
 from pykvd.common.flags.commands import HELP, Group, Line
 from pykvd.common.hints import hint_field, hint_for
 from pykvd.common.interpreter import GC_THRESHOLDS
@@ -34,7 +34,7 @@ from pykvd.config import (
 )
 from pykvd.config.commandline import ServerCommand
 from pykvd.config.config import configure
-from pykvd.config.paths import held_log_outputs
+from pykvd.config.paths import pinned_log_outputs
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -148,9 +148,9 @@ def _serve(config: Config) -> int:
         from pykvd.common.logs.rotation import RotationConfig  # noqa: PLC0415 - few ask for it
 
         rotation = RotationConfig.parse(config.log_rotation_config_json)
-    holder = Holder()
+    pins = Pins()
     try:
-        outputs = held_log_outputs(config, holder)
+        outputs = pinned_log_outputs(config, pins)
         log = open_log(config.log_level, config.log_format, outputs, rotation, background=True)
     except OSError as error:
         sys.stderr.write(f"{opening(error)}\n")
@@ -166,7 +166,7 @@ def _serve(config: Config) -> int:
         # Import only now: --help and errors should not wait for the server's modules.
         from pykvd.server import process  # noqa: PLC0415
 
-        return process.run(config, on_hangup=log.reopen if to_files else None, holder=holder)
+        return process.run(config, on_hangup=log.reopen if to_files else None, pins=pins)
 
 
 def _report(error: ConfigError) -> None:

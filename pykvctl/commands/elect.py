@@ -47,7 +47,7 @@ def elect(session: Session, args: list[str], listen: bool) -> None:
         raise CommandError(EXPIRED)
 
     if session.attachment:
-        client.engine.on_hold = session.attachment.holdings.add
+        client.engine.on_owned = session.attachment.owned_locks.add
     hold(client, name, TTL_S, os.fsencode(args[1]), lead, lost=EXPIRED, tell=session.tell_people)
 
 

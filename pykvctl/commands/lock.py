@@ -46,7 +46,7 @@ def lock(session: Session, args: list[str], ttl: int) -> None:
         raise CommandError(EXPIRED)
 
     if session.attachment and len(args) == 1:  # a command may outlive this process
-        client.engine.on_hold = session.attachment.holdings.add
+        client.engine.on_owned = session.attachment.owned_locks.add
     hold(
         client,
         os.fsencode(args[0]),

@@ -1,4 +1,4 @@
-"""The paths of a `Config`: checked, made absolute, held."""
+"""The paths of a `Config`: checked, made absolute, pinned."""
 
 import os
 import re
@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Any
 
 from pykvd.common.files.directories import MEMBER_FOLDER, is_member_folder
-from pykvd.common.files.held import Holder
+from pykvd.common.files.pinned_paths import Pins
 from pykvd.common.logs import STREAMS
 from pykvd.config.catalog import OPTIONS
 from pykvd.config.config import Config
@@ -39,13 +39,13 @@ def check_data_dir(config: Config) -> None:
         raise ConfigError(f"{named}: {MEMBER_FOLDER}")
 
 
-def held_log_outputs(config: Config, holder: Holder) -> list[str | Path]:
+def pinned_log_outputs(config: Config, pins: Pins) -> list[str | Path]:
     """The log's outputs; files in the data directory stay with it."""
 
     def place(output: str) -> str | Path:
         path, top = Path(os.path.realpath(output)), os.path.realpath(config.data_dir)
         inside = path.is_relative_to(top)
-        return holder.hold(config.data_dir) / path.relative_to(top) if inside else output
+        return pins.pin(config.data_dir) / path.relative_to(top) if inside else output
 
     return [each if each in STREAMS else place(each) for each in config.log_outputs]
 

@@ -9,7 +9,7 @@ docs/adr/0017-a-daemon-for-a-directory.md has the design. Read in this order:
   as `callers` and `changes` decide, and `handover` passes them to the next daemon.
 - `settings`: from the caller's `Config` to the server's.
 - For rarer cases: `joining`, `preloading`, `legacy`.
-- `holdings` lists the locks of a process, and `reaper` frees them when it has ended.
+- `owned_locks` lists the locks of a process, and `reaper` frees them when it has ended.
 """
 
 from pykvd.common.platforms import require_unix

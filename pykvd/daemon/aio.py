@@ -34,7 +34,7 @@ class AsyncDatabase(AsyncClient):
         self._attachment = attachment
         self._read_cache = attachment.cache
         attachment.cache.is_async = True
-        self._engine.on_hold = attachment.holdings.add
+        self._engine.on_owned = attachment.owned_locks.add
         self._runner.dial = lambda _: _Transport(attachment)
 
     async def close(self) -> None:

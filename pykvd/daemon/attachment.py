@@ -18,14 +18,14 @@ from pykvd.client.runtime.log import logger
 from pykvd.client.runtime.threads import make_thread
 from pykvd.client.services.read_cache import ReadCache
 from pykvd.common import clocks
-from pykvd.common.files.held import Holder
+from pykvd.common.files.pinned_paths import Pins
 from pykvd.common.hints import with_hint
 from pykvd.common.sockets.unix_sockets import connect_unix
 from pykvd.common.version import VERSION
 from pykvd.daemon import spawning
 from pykvd.daemon.changes import in_cluster
-from pykvd.daemon.holdings import Holdings
 from pykvd.daemon.location import check_owner, directory_named, make_home
+from pykvd.daemon.owned_locks import OwnedLocks
 from pykvd.daemon.protocol import (
     LEGACY_RELEASE,
     LINGER_S,
@@ -94,10 +94,10 @@ class Attachment:
         self._backoff = (-math.inf, "")
         self._supervisor_pid = 0
         weakref.finalize(self, _close_all, self._connections).atexit = False
-        self._holder, self._store = Holder(), Holder()
-        for holder in (self._holder, self._store):
-            weakref.finalize(self, holder.close).atexit = False
-        self.holdings = Holdings(self._holder.path(self.files.home))
+        self._pins, self._store = Pins(), Pins()
+        for pins in (self._pins, self._store):
+            weakref.finalize(self, pins.close).atexit = False
+        self.owned_locks = OwnedLocks(self._pins.path(self.files.home))
         self.cache = ReadCache()
 
     @classmethod
@@ -117,15 +117,15 @@ class Attachment:
         try:
             make_home(self.files)
             self._attach(self._hello._replace(step="open"), deadline)
-            self._hold_store()
+            self._pin_store()
         except OSError as error:
             kind = TimeoutError if isinstance(error, TimeoutError) else OpenError
             reason = "it is no directory" if isinstance(error, FileExistsError) else error
             raise kind(with_hint(f"cannot open {self.files.directory}: {reason}")) from None
 
-    def _hold_store(self) -> None:
-        self._holder.hold(self.files.directory)
-        self._store.hold(Path(self.files.directory, "member", "db"))
+    def _pin_store(self) -> None:
+        self._pins.pin(self.files.directory)
+        self._store.pin(Path(self.files.directory, "member", "db"))
         self._was_alone = not in_cluster(stored_settings(self.files))
 
     def _check_store(self) -> None:
@@ -134,7 +134,7 @@ class Attachment:
             settings = stored_settings(self.files)
             if settings.get("join") or (self._was_alone and in_cluster(settings)):
                 self._store.close()  # a member's new store gets the keys from its cluster
-        if loss := self._holder.loss() or self._store.loss():
+        if loss := self._pins.loss() or self._store.loss():
             raise OpenError(f"{loss}: open the directory again")
 
     def ensure(self, deadline: float) -> None:
@@ -193,10 +193,10 @@ class Attachment:
     def close(self) -> None:
         """Detach; forks of this process stay attached."""
         self._closed = True
-        self.holdings.close()
+        self.owned_locks.close()
         self.cache.follow(None)
         _close_all(self._connections)
-        self._holder.close()
+        self._pins.close()
         self._store.close()
 
     def wait_stopped(self, timeout: float) -> None:

@@ -12,7 +12,7 @@ from contextlib import suppress
 from typing import cast
 
 from pykvd.common import clocks
-from pykvd.common.files import held
+from pykvd.common.files import pinned_paths
 from pykvd.common.logs import get_logger
 from pykvd.common.version import VERSION
 from pykvd.daemon import handover, legacy
@@ -43,17 +43,17 @@ class Control:
     def __init__(
         self,
         files: Files,
-        holder: held.Holder,
+        pins: pinned_paths.Pins,
         seat: handover.Seat,
         settings: Settings,
         proposer: socket.socket | None,
     ) -> None:
         """`proposer` is the caller whose settings or release have not run here yet."""
         self._directory = files.directory
-        self._holder = holder
-        self._path = holder.hold(files.control)
-        self._code = held.Holder()
-        self._code.hold(__file__)
+        self._pins = pins
+        self._path = pins.pin(files.control)
+        self._code = pinned_paths.Pins()
+        self._code.pin(__file__)
         self._seat = seat
         self._lock = threading.Lock()
         self._callers: Callers[socket.socket] = Callers(VERSION, settings, clocks.monotonic())
@@ -99,7 +99,7 @@ class Control:
         with self._lock, suppress(OSError):
             self._callers.ending = True
             if not self._callers.successor:
-                held.release(self._path)
+                pinned_paths.release(self._path)
                 self._path.unlink()
 
     def _register(self, connection: socket.socket) -> None:
@@ -159,7 +159,7 @@ class Control:
         caller.close()
 
     def _greet(self, caller: socket.socket, hello: Hello) -> None:
-        if isinstance(self._state, Failed) or self._holder.loss():
+        if isinstance(self._state, Failed) or self._pins.loss():
             return  # the cause may be gone: the caller sees this daemon end, and starts another
         callers, hello = self._callers, self._completed(caller, hello)
         callers.has_lost_code = bool(self._code.loss())

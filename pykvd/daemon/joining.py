@@ -20,7 +20,7 @@ from pykvd.store.mvcc import tables
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from pykvd.common.files.held import Holder
+    from pykvd.common.files.pinned_paths import Pins
     from pykvd.config import Config
     from pykvd.server.running import RunningMember
 
@@ -29,9 +29,9 @@ _WRITTEN = (tables.LEASE_TABLE, tables.USER_TABLE, tables.ROLE_TABLE, tables.REM
 _log = get_logger("daemon")
 
 
-def drop_unwritten(config: Config, holder: Holder) -> None:
+def drop_unwritten(config: Config, pins: Pins) -> None:
     """Remove a lone store that never had a write, so that the member starts as a new one."""
-    directory = directory_of(config).held_by(holder)
+    directory = directory_of(config).pinned_by(pins)
     has_others = config.join or config.discovers or len(config.initial_members) > 1
     if not has_others or directory.examine().state is not State.WHOLE:
         return

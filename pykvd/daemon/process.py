@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from pykvd.common.files import durable
-from pykvd.common.files.held import Holder
+from pykvd.common.files.pinned_paths import Pins
 from pykvd.common.formats import NewerFormatError
 from pykvd.common.interpreter import GC_THRESHOLDS
 from pykvd.common.logs import get_logger, open_log
@@ -23,7 +23,7 @@ from pykvd.common.logs.rotation import RotationConfig
 from pykvd.common.timer_coalescing import sleep_on_beat
 from pykvd.common.version import VERSION
 from pykvd.config.checks import check
-from pykvd.config.paths import held_log_outputs
+from pykvd.config.paths import pinned_log_outputs
 from pykvd.daemon import handover
 from pykvd.daemon.changes import in_cluster, is_older
 from pykvd.daemon.control import Control
@@ -60,7 +60,7 @@ def run(files: Files, seat: handover.Seat | None, starter: socket.socket, hello:
         raise OpenError(
             f"pykvd {VERSION} is installed, and this process has {hello.release}: restart it"
         )
-    holder = _hold(files)
+    pins = _pin(files)
     last, settings = _last_and_next(files, hello)
     config = server_config(files, settings)
     check(config)
@@ -71,18 +71,18 @@ def run(files: Files, seat: handover.Seat | None, starter: socket.socket, hello:
     if not (seat := seat or _take_over(files, hello)):
         send(starter, Launched(0))
         return 0
-    outputs = held_log_outputs(config, holder)
+    outputs = pinned_log_outputs(config, pins)
     with open_log(config.log_level, config.log_format, outputs, rotation, background=True):
         if in_cluster(settings) and not in_cluster(last or {}):
             from pykvd.daemon.joining import drop_unwritten  # noqa: PLC0415 - imports the server
 
-            drop_unwritten(config, holder)
+            drop_unwritten(config, pins)
         if config.listen_peer_urls and not Path(files.directory, "member").exists():
             # Save the settings now, or a later caller without a Config would start a lone store.
-            remember(files, settings, holder)
+            remember(files, settings, pins)
         seat = seat._replace(callers={**seat.callers, starter: hello})
-        control = Control(files, holder, seat, settings, starter if is_new else None)
-        return _Daemon(files, holder, settings, config, control, hello).serve()
+        control = Control(files, pins, seat, settings, starter if is_new else None)
+        return _Daemon(files, pins, settings, config, control, hello).serve()
 
 
 def _last_and_next(files: Files, hello: Hello) -> tuple[Settings | None, Settings]:
@@ -108,14 +108,14 @@ def _take_over(files: Files, hello: Hello) -> handover.Seat | None:
     return seat
 
 
-def _hold(files: Files) -> Holder:
+def _pin(files: Files) -> Pins:
     """Hold the directory that the launcher has locked, until the process ends."""
-    holder = Holder()
-    holder.hold(files.directory)
-    home = holder.hold(files.home)
-    if not (holder.hold(files.lock).exists() and home.samefile(os.curdir)):
+    pins = Pins()
+    pins.pin(files.directory)
+    home = pins.pin(files.home)
+    if not (pins.pin(files.lock).exists() and home.samefile(os.curdir)):
         raise OpenError("the directory was removed or renamed")
-    return holder
+    return pins
 
 
 def _make_table(config: Config) -> TableWriter | None:
@@ -132,7 +132,7 @@ class _Daemon:
     def __init__(
         self,
         files: Files,
-        holder: Holder,
+        pins: Pins,
         settings: Settings,
         config: Config,
         control: Control,
@@ -141,13 +141,13 @@ class _Daemon:
         #: Whether it follows a server whose clients are still open.
         self._has_old_clients = starter.step in {"return", "take over"}
         self._files = files
-        self._holder = holder
+        self._pins = pins
         self._settings = settings
         self._config = config
         self._control = control
         self._has_port = len(config.listen_urls) > 1
         #: The file with the Raft term and time of the last idle stop, for `_downtime` and 0.5.
-        self._stopped = holder.path(files.stopped)
+        self._stopped = pins.path(files.stopped)
         self._term = 0
         self._table = _make_table(config)
         self._ready = asyncio.Event()
@@ -162,9 +162,9 @@ class _Daemon:
                 replace(self._config, hold_level=True) if holds else self._config,
                 beside=self._follow,
                 on_failure=lambda reason: self._control.announce(Failed(reason)),
-                holder=self._holder,
+                pins=self._pins,
                 unattended=Unattended(
-                    self._holder.path(self._files.leases),
+                    self._pins.path(self._files.leases),
                     self._downtime,
                     drops_history="auto_compaction_retention" not in self._settings,
                     table=self._table,
@@ -224,7 +224,7 @@ class _Daemon:
             if not self._has_old_clients:  # their watches need the history to resume
                 await running.maintenance.catch_up()
             self._term = running.node.applier.header.term
-            home = self._holder.path(self._files.home)
+            home = self._pins.path(self._files.home)
             await reaper.reap(server, home)
             self._finish_start()
             await reaper.keep_reaping(server, home)
@@ -232,7 +232,7 @@ class _Daemon:
     def _finish_start(self) -> None:
         try:
             # Only now, so that a Config that fails does not fail the callers without one.
-            remember(self._files, self._settings, self._holder)
+            remember(self._files, self._settings, self._pins)
         except OSError as error:
             # A full disk need not stop reads, as long as the stored settings are still right.
             is_full = error.errno in {errno.ENOSPC, errno.EDQUOT}

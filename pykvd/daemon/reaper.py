@@ -1,4 +1,4 @@
-"""Frees the locks, claims and registrations of processes that have ended; see `holdings`."""
+"""Frees the locks, claims and registrations of processes that have ended; see `owned_locks`."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from pykvd.common.etcd.errors import RpcError
 from pykvd.common.etcd.lock_txns import leaving
 from pykvd.common.logs import get_logger
 from pykvd.common.timer_coalescing import sleep_on_beat
-from pykvd.daemon.holdings import PREFIX, RECORD
+from pykvd.daemon.owned_locks import PREFIX, RECORD
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.store.apply.commands import Command
 from pykvd.store.auth.identity import ITSELF

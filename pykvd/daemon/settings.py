@@ -26,7 +26,7 @@ from pykvd.daemon.changes import CLUSTER
 from pykvd.daemon.protocol import OpenError, compatible
 
 if TYPE_CHECKING:
-    from pykvd.common.files.held import Holder
+    from pykvd.common.files.pinned_paths import Pins
     from pykvd.daemon.protocol import Files, Hello, Settings
 
 RETENTIONS = {"periodic": "1h", "revision": "10000"}
@@ -63,16 +63,16 @@ def _to_json(value: object) -> object:
     return sorted(map(str, value)) if isinstance(value, tuple) else value
 
 
-def remember(files: Files, settings: Settings, holder: Holder) -> None:
+def remember(files: Files, settings: Settings, pins: Pins) -> None:
     """Store the settings for callers that bring none."""
     record = {
         "format": formats.DAEMON_SETTINGS,
         "release": VERSION,
         "directory": files.directory,
-        "inode": _inode(holder.path(files.home)),
+        "inode": _inode(pins.path(files.home)),
         "settings": settings,
     }
-    path, data = holder.path(files.settings), json.dumps(record, indent=2).encode() + b"\n"
+    path, data = pins.path(files.settings), json.dumps(record, indent=2).encode() + b"\n"
     if not (path.exists() and path.read_bytes() == data):
         durable.write_file(path, data, 0o600)
 

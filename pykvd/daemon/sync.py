@@ -49,7 +49,7 @@ class Database(Client):
         super().__init__([attachment.endpoint], proxy="never", **options)
         self._attachment = attachment
         self._read_cache = attachment.cache
-        self._engine.on_hold = attachment.holdings.add
+        self._engine.on_owned = attachment.owned_locks.add
         self._runner.dial = lambda _: _Transport(attachment)
 
     def close(self) -> None:

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, TypeAlias
 
 from pykvd.common.corruption import DamagedError
 from pykvd.common.etcd.errors import RpcError
-from pykvd.common.files import durable, held
+from pykvd.common.files import durable, pinned_paths
 from pykvd.common.files.oserrors import opening
 from pykvd.common.logs import get_logger
 from pykvd.common.logs.repeats import Repeats
@@ -49,7 +49,7 @@ class Lifecycle:
     """Starts a member on the running loop, and replaces it if it may rejoin. `end` closes it.
 
     `on_failure` gets the error that ends the member, unless its first start raised that. The member
-    fails when something that `holder` has is lost; by default that is only its own directory.
+    fails when something that `pins` has is lost; by default that is only its own directory.
     """
 
     def __init__(
@@ -57,7 +57,7 @@ class Lifecycle:
         config: Config,
         make: Callable[[Config, Directory, OnFailure], RunningMember],
         on_failure: OnFailure,
-        holder: held.Holder | None = None,
+        pins: pinned_paths.Pins | None = None,
     ) -> None:
         self._has_force_flag = config.force_new_cluster
         if (forces := _forces_new_cluster(config)) != config.force_new_cluster:
@@ -71,9 +71,9 @@ class Lifecycle:
         #: Whether the data directory was removed, moved or replaced; the member is then killed.
         self._is_lost = False
         self._ending: asyncio.Task[None] | None = None
-        self._holder, self._holding = holder or held.Holder(), ExitStack()
-        if not holder:
-            self._holding.callback(self._holder.close)
+        self._pins, self._pinning = pins or pinned_paths.Pins(), ExitStack()
+        if not pins:
+            self._pinning.callback(self._pins.close)
         self._renew()
         self._watch()
         #: Done when the member listens for the first time.
@@ -87,18 +87,18 @@ class Lifecycle:
         self.serving = self._is_leaving = False
         self.member = self._make(
             self._config,
-            directory_of(self._config).held_by(self._holder),
+            directory_of(self._config).pinned_by(self._pins),
             lambda error: None if failed.done() else failed.set_result(error),
         )
 
     def _watch(self) -> None:
         loop = asyncio.get_running_loop()
 
-        def report(error: held.LostError) -> None:
+        def report(error: pinned_paths.LostError) -> None:
             with suppress(RuntimeError):  # the loop was closed without a stop
                 loop.call_soon_threadsafe(lambda: self.member.fail(error))
 
-        self._holding.enter_context(self._holder.watching(report))
+        self._pinning.enter_context(self._pins.watching(report))
 
     @property
     def damage(self) -> DamagedError | None:
@@ -117,7 +117,7 @@ class Lifecycle:
             error.filename = format(error.filename)  # the name of a held path
         if isinstance(error, RemovedWhileConnectedError) and not self._is_leaving:
             _record_removal(self.member.directory.member)
-        self.serving, self._is_lost = False, isinstance(error, held.LostError)
+        self.serving, self._is_lost = False, isinstance(error, pinned_paths.LostError)
         if self.up.done() or self._failed.done():
             self._on_failure(error)
         return error
@@ -126,7 +126,7 @@ class Lifecycle:
         """Start the member and wait until it fails; returns why."""
         error = await self._unless_failed(self._serve())
         # A loss may first show as another error, even as corruption.
-        error = self._holder.loss() or error
+        error = self._pins.loss() or error
         if isinstance(error, InvariantError):
             error = DamagedError(f"the log does not fit what the other members have: {error}")
         if isinstance(error, DamagedError):
@@ -158,7 +158,7 @@ class Lifecycle:
         is_leftover = self._has_force_flag and not config.force_new_cluster
         await self.member.start(has_leftover_force=is_leftover)
         member = self.member.directory.member
-        held.verify(member.parent)
+        pinned_paths.verify(member.parent)
         self._record_forcing()
         (member / LEFT).unlink(missing_ok=True)  # still a member, so a request to leave failed
         self.serving = True
@@ -233,7 +233,7 @@ class Lifecycle:
                 await asyncio.wait([self._failed], timeout=self._config.election_timeout / 1000)
                 if not (self._failed.done() and isinstance(self._failed.result(), RemovedError)):
                     _log.warn("stopping without leaving the cluster", error=error.message)
-        with self._holding:
+        with self._pinning:
             await (self.member.kill() if kill or self._is_lost else self.member.stop(grace))
 
 

@@ -31,7 +31,7 @@ if TYPE_CHECKING:
     from pykvd.cluster.node.node import Node
     from pykvd.cluster.peer import PeerNetwork
     from pykvd.common.corruption import DamagedError
-    from pykvd.common.files.held import Holder
+    from pykvd.common.files.pinned_paths import Pins
     from pykvd.config import Config
     from pykvd.server.unattended import Unattended
     from pykvd.server.workers.processes import Workers
@@ -53,7 +53,7 @@ class Server:
     """
 
     _embedded = True
-    _holder: Holder | None = None
+    _pins: Pins | None = None
     _unattended: Unattended | None = None
 
     def __init__(
@@ -209,7 +209,7 @@ class Server:
         embedding.warn_of_frozen_loop()
         self.config.validate()
         self.failure = None
-        self._life = life = Lifecycle(self.config, self._make_member, self._failed, self._holder)
+        self._life = life = Lifecycle(self.config, self._make_member, self._failed, self._pins)
         limit, allowed = asyncio.timeout(self.timeout), self.timeout or 0.0
         try:
             async with limit:

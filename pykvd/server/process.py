@@ -13,8 +13,8 @@ from pathlib import Path
 from pykvd.common import memory
 from pykvd.common.corruption import DamagedError
 from pykvd.common.etcd.errors import RpcError
-from pykvd.common.files.held import Holder
 from pykvd.common.files.oserrors import opening
+from pykvd.common.files.pinned_paths import Pins
 from pykvd.common.formats import NewerFormatError
 from pykvd.common.hints import hint_field
 from pykvd.common.levels import HIGHEST
@@ -62,11 +62,9 @@ _log = get_logger()
 class _ProcessServer(Server):
     _embedded = False
 
-    def __init__(
-        self, config: Config, holder: Holder | None, unattended: Unattended | None
-    ) -> None:
+    def __init__(self, config: Config, pins: Pins | None, unattended: Unattended | None) -> None:
         super().__init__(config)
-        self._holder = holder
+        self._pins = pins
         self._unattended = unattended
 
 
@@ -76,13 +74,13 @@ def run(
     *,
     beside: Beside | None = None,
     on_failure: Callable[[str], object] = lambda _: None,
-    holder: Holder | None = None,
+    pins: Pins | None = None,
     unattended: Unattended | None = None,
 ) -> int:
     """Serve until SIGTERM or SIGINT; returns the exit code.
 
     These run on the loop: `on_hangup` at SIGHUP; `beside` from the server's start on; `on_failure`
-    with the reason that ends the member or keeps it from starting. `holder` has what the process
+    with the reason that ends the member or keeps it from starting. `pins` has what the process
     already uses of the data directory. `unattended` is for a member without an operator.
     """
     if sys.__stderr__:
@@ -100,7 +98,7 @@ def run(
     with asyncio.Runner(loop_factory=new_event_loop) as runner:
         if on_hangup:
             runner.get_loop().add_signal_handler(signal.SIGHUP, on_hangup)
-        return runner.run(_serve(_ProcessServer(config, holder, unattended), beside, on_failure))
+        return runner.run(_serve(_ProcessServer(config, pins, unattended), beside, on_failure))
 
 
 async def _serve(server: Server, beside: Beside | None, on_failure: Callable[[str], object]) -> int:

@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from pykvd.common.corruption import DamagedError
-from pykvd.common.files import durable, held
+from pykvd.common.files import durable, pinned_paths
 from pykvd.common.logs import get_logger
 from pykvd.store.datadir.directory import ASIDE, LEFT, Directory
 from pykvd.store.wal import DataDirLock
@@ -44,23 +44,23 @@ async def stay_out(directory: Directory) -> None:
             file=path,
         )
     while path.exists():
-        held.verify(directory.member)
+        pinned_paths.verify(directory.member)
         await asyncio.sleep(LOOK_INTERVAL)
 
 
 def move_aside(directory: Directory) -> tuple[Path, Path]:
     """Rename the member's directory, and its log if that is elsewhere, to the returned paths."""
-    held.verify(directory.member.parent)
-    held.verify(directory.wal)
+    pinned_paths.verify(directory.member.parent)
+    pinned_paths.verify(directory.wal)
     kept, kept_log = directory.paths_aside()
     with DataDirLock(directory.member):
         segments = segment_paths(directory.wal) if directory.has_own_log_directory else ()
         for segment in segments:
             durable.make_directory(kept_log, 0o700)
-            held.release(segment)
+            pinned_paths.release(segment)
             durable.rename(segment, kept_log / segment.name)
-        held.release(directory.wal)
-        held.release(directory.member)
+        pinned_paths.release(directory.wal)
+        pinned_paths.release(directory.member)
         durable.rename(directory.member, kept)
     return kept, kept_log
 

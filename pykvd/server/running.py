@@ -14,7 +14,7 @@ from pykvd.cluster.node.force_new_cluster import RemovedMemberError, expel_other
 from pykvd.cluster.node.machine import THIS_MACHINE
 from pykvd.cluster.node.node import Node
 from pykvd.common.corruption import DamagedError
-from pykvd.common.files import held
+from pykvd.common.files import pinned_paths
 from pykvd.common.logs import get_logger
 from pykvd.common.optional import warn_of_fallbacks
 from pykvd.common.version import API_VERSION
@@ -101,7 +101,7 @@ class RunningMember:
         unattended: Unattended | None = None,
     ) -> None:
         self._config = config
-        #: Held paths (`common.files.held`): the member reaches its files only through these.
+        #: Pinned paths: the member reaches its files only through these.
         self.directory = directory
         self._on_failure = on_failure
         #: Stops serving at once, also during a stop, and reports the error.
@@ -215,7 +215,7 @@ class RunningMember:
         bootstrap = await bootstrap_member(
             config, dialler, self._answering, self._note_wait, member
         )
-        held.verify(member.parent)
+        pinned_paths.verify(member.parent)
 
         def failed(error: BaseException) -> None:
             loop.call_soon_threadsafe(self._on_failure, error)
@@ -411,7 +411,7 @@ class RunningMember:
     async def _listen_for_clients(
         self, listener: Listener, urls: list[URL]
     ) -> list[tuple[str, int]]:
-        held.verify(self.directory.member.parent)  # a unix socket in it is bound by name
+        pinned_paths.verify(self.directory.member.parent)  # a unix socket in it is bound by name
         return await listen(self._config, listener, urls, self._tls and self._tls.clients)
 
 

@@ -14,7 +14,7 @@ from tempfile import TemporaryDirectory
 from types import FunctionType, SimpleNamespace
 from typing import Any
 
-from pykvd.common.files.held import HeldPath
+from pykvd.common.files.pinned_paths import PinnedPath
 from pykvd.daemon import preloading
 
 _COPIED = ("asyncio", "fcntl", "io", "os", "pathlib", "shutil", "tempfile", "time")
@@ -37,8 +37,8 @@ def shield_servers() -> None:
     for name, module in sys.modules.copy().items():
         if name.startswith(prefixes) and name not in _EXPOSED:
             _fill(vars(module), vars(module))
-    for name, method in _methods(HeldPath).items():
-        setattr(HeldPath, name, method)
+    for name, method in _methods(PinnedPath).items():
+        setattr(PinnedPath, name, method)
 
 
 def _fill(target: dict[str, Any], source: dict[str, Any]) -> None:

@@ -16,7 +16,7 @@ from pykvd.client.recipes.turns import BaseTurn, R
 if TYPE_CHECKING:
     from pykvd.client.aio.runner import Runner
     from pykvd.client.core.steps import Plan
-    from pykvd.client.recipes.holding import Hold
+    from pykvd.client.recipes.key_watch import KeyWatch
     from pykvd.client.runtime.statements import F
 
 T = TypeVar("T")
@@ -95,9 +95,9 @@ class Turn(BaseTurn[R]):
             await self.abandon()
             raise
 
-    def watch(self, hold: Hold[Any]) -> None:
+    def watch(self, key_watch: KeyWatch[Any]) -> None:
         """Watch the holder's key in the background; called by a plan. Raises ClientClosed."""
-        self._runner.spawn(hold.watch(), hold.stop)
+        self._runner.spawn(key_watch.watch(), key_watch.stop)
 
     async def abandon(self) -> None:
         """Give up what it holds: at once if servers answer, else in the background."""

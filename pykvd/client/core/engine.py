@@ -53,7 +53,7 @@ class Engine(PerProcess):
     #: Set by `pykvd.open`, and called for each lease or key that must end when this process does.
     #: Its arguments: the lease's id; the key's create revision, or 0 for the whole lease; and a
     #: function that says whether the key or lease has ended already.
-    on_hold: Callable[[int, int, Callable[[], bool]], None] | None = None
+    on_owned: Callable[[int, int, Callable[[], bool]], None] | None = None
 
     def __init__(
         self,

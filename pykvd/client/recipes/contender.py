@@ -81,9 +81,9 @@ class ContenderKey:
         key is deleted.
         """
         done = yield from finished(self._engine, self._create(deadline, reads), self.leave)
-        if self.revision and self._shared and self._engine.on_hold:
+        if self.revision and self._shared and self._engine.on_owned:
             left = self._left  # not `self`, which would keep the client from being collected
-            self._engine.on_hold(self._lease_id, self.revision, lambda: bool(left))
+            self._engine.on_owned(self._lease_id, self.revision, lambda: bool(left))
         return done
 
     def enter_after_others(

@@ -9,7 +9,7 @@ from pykvd.client.core.watching import Watcher
 from pykvd.client.inputs.requests import watch_request
 from pykvd.client.recipes import line
 from pykvd.client.recipes.contender import ContenderKey
-from pykvd.client.recipes.holding import Hold
+from pykvd.client.recipes.key_watch import KeyWatch
 from pykvd.client.recipes.line import Line, find
 from pykvd.client.recipes.session import L
 from pykvd.client.recipes.waiting import only
@@ -35,7 +35,7 @@ class Candidacy(Generic[L]):
         self.line = Line(self._engine, name, warns=False)
         self._entry: ContenderKey | None = None
         """The key of this candidate, once there is one."""
-        self.hold: Hold[L] | None = None
+        self.key_watch: KeyWatch[L] | None = None
         """Its lead, from being elected until it resigns."""
         self.revision = 0
         """The revision at which our key was created."""
@@ -45,7 +45,7 @@ class Candidacy(Generic[L]):
     @property
     def acquired(self) -> bool:
         """Whether this candidate was elected and has not resigned since."""
-        return self.hold is not None
+        return self.key_watch is not None
 
     @property
     def key(self) -> bytes:
@@ -55,7 +55,7 @@ class Candidacy(Generic[L]):
     def campaign(self, value: bytes, deadline: float | None) -> Plan[bool]:
         """Be a candidate until elected; withdraws and returns False at the deadline."""
         try:
-            self.hold = Hold(self.session, (yield from self._stand(value, deadline)))
+            self.key_watch = KeyWatch(self.session, (yield from self._stand(value, deadline)))
         except GeneratorExit:
             raise
         except BaseException as failure:
@@ -90,10 +90,10 @@ class Candidacy(Generic[L]):
 
     def resign(self, *, check: bool = False) -> Plan[bool]:
         """Withdraw the candidate; the result and `check` are those of `Mutex.release`."""
-        entry, hold = self._entry, self.hold
+        entry, key_watch = self._entry, self.key_watch
         self._step_down()
         if not self.session.given:
-            return (yield from hold.revoke() if hold and check else self.session.end())
+            return (yield from key_watch.revoke() if key_watch and check else self.session.end())
         if entry is None or self.session.inherited:
             return True
         yield from finished(self._engine, entry.leave(None), entry.leave)
@@ -112,9 +112,9 @@ class Candidacy(Generic[L]):
         return found
 
     def _step_down(self) -> None:
-        hold, self.hold, self._entry, self.deposed = self.hold, None, None, False
-        if hold:
-            hold.stop()
+        key_watch, self.key_watch, self._entry, self.deposed = self.key_watch, None, None, False
+        if key_watch:
+            key_watch.stop()
 
     def _stand(self, value: bytes, deadline: float | None) -> Plan[ContenderKey]:
         lease = yield from self.session.begin(deadline)

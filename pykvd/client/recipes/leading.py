@@ -106,8 +106,8 @@ class Leadership(Generic[L]):
 
     def watch_key(self) -> Plan[None]:
         """End the term when its key is deleted; `stop` ends this plan."""
-        assert self._candidacy.hold
-        return self._candidacy.hold.watch(0)
+        assert self._candidacy.key_watch
+        return self._candidacy.key_watch.watch(0)
 
     @property
     def acquired(self) -> bool:
@@ -121,5 +121,5 @@ class Leadership(Generic[L]):
     def stop(self, lease: L) -> None:
         """End the term and its plans."""
         lease.let_go()
-        if hold := self._candidacy.hold:
-            hold.stop()
+        if key_watch := self._candidacy.key_watch:
+            key_watch.stop()

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Generic
 
 from pykvd.client import errors
 from pykvd.client.recipes.contender import ContenderKey, new_token
-from pykvd.client.recipes.holding import Hold
+from pykvd.client.recipes.key_watch import KeyWatch
 from pykvd.client.recipes.line import Line, find
 from pykvd.client.recipes.session import L
 from pykvd.client.recipes.waiting import only
@@ -46,7 +46,7 @@ class Mutex(Generic[L]):
         self.line = Line(self._engine, name, warns=True)
         self._entry: ContenderKey | None = None
         """The key of this contender while it has the lock."""
-        self.hold: Hold[L] | None = None
+        self.key_watch: KeyWatch[L] | None = None
         """Watches its key while it has the lock."""
         self.revision = 0
         """The revision at which our key was created: a fencing token, higher for each holder."""
@@ -87,7 +87,7 @@ class Mutex(Generic[L]):
                 return False
             raise
         self._entry, self.revision = entry, entry.revision
-        self.hold = Hold(self.session, entry)
+        self.key_watch = KeyWatch(self.session, entry)
         return True
 
     def release(self, *, check: bool = False) -> Plan[bool]:
@@ -96,21 +96,21 @@ class Mutex(Generic[L]):
         With its own lease, a deleted key is only noticed with `check`, which may cost a read.
         """
         entry, self._entry = self._entry, None
-        if entry is None or self.hold is None:
+        if entry is None or self.key_watch is None:
             raise RuntimeError("the lock is not held")
-        self.hold.stop()
+        self.key_watch.stop()
         if self.session.inherited:
             return True
         if not self.session.given:
-            return (yield from self.hold.revoke() if check else self.session.end())
+            return (yield from self.key_watch.revoke() if check else self.session.end())
         yield from finished(self._engine, entry.leave(None), entry.leave)
         return not entry.vanished
 
     def abandon(self) -> Plan[None]:
         """Give up whatever it has."""
         entry, self._entry = self._entry, None
-        if self.hold:
-            self.hold.stop()
+        if self.key_watch:
+            self.key_watch.stop()
         yield from self._give_up(entry, None, None)
 
     def held(self) -> Condition:

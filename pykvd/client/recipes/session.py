@@ -104,10 +104,10 @@ class Session(Generic[L]):
         engine, self.granted_at = self.engine, self.engine.clock()
         fields.leases.add(ID=lease_id, TTL=arguments.integer("ttl", self.ttl, 1, MAX_TTL))
         lease = self._make(lease_id, self.ttl, self.granted_at)
-        if engine.on_hold:  # first, since the process may die before the answer
-            engine.on_hold(lease_id, 0, lease.lost.is_set)
+        if engine.on_owned:  # first, since the process may die before the answer
+            engine.on_owned(lease_id, 0, lease.lost.is_set)
         try:
-            answer = yield from expiring.hold(engine, request, fields, deadline)
+            answer = yield from expiring.write_with_leases(engine, request, fields, deadline)
             if not answer.responses:
                 return None
             self.lease, self.ends_with_key = lease, True
@@ -136,8 +136,8 @@ class Session(Generic[L]):
     def adopt(self, lease: L) -> None:
         """Keep a new lease alive as our own."""
         self.lease = lease
-        if self.engine.on_hold:
-            self.engine.on_hold(lease.id, 0, lease.lost.is_set)
+        if self.engine.on_owned:
+            self.engine.on_owned(lease.id, 0, lease.lost.is_set)
         lease.keep_alive()
 
     def end(self, deadline: float | None = None) -> Plan[bool]:

@@ -84,7 +84,7 @@ def _revoke(engine: Engine, lease_ids: Iterable[int], error: Exception | None) -
         yield from undo(engine, partial(leases.revoke_once, engine, lease_id), error)
 
 
-def hold(
+def write_with_leases(
     engine: Engine, request: rpc.TxnRequest, fields: WriteRequest, deadline: float | None
 ) -> Plan[rpc.TxnResponse]:
     """Make a Txn with the leases of `fields`, for a caller that renews them: a lock, a claim.

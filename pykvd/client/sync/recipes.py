@@ -81,9 +81,9 @@ class _Contest(Generic[C]):
     def _winning(self, turn: Turn[C], plan: Plan[bool]) -> Plan[bool]:
         """Once the plan has won, watch the contender's key."""
         won = yield from plan
-        if hold := turn.recipe.hold:
+        if key_watch := turn.recipe.key_watch:
             try:
-                turn.watch(hold)
+                turn.watch(key_watch)
             except errors.ClientClosed:
                 yield from turn.recipe.abandon()
                 raise
@@ -142,7 +142,7 @@ class Lock(_Contest["mutex.Mutex[Lease]"]):
         return self._is_kept(self._mutex)
 
     def _is_kept(self, recipe: mutex.Mutex[Lease]) -> bool:
-        return recipe.acquired and recipe.hold is not None and recipe.hold.lasts
+        return recipe.acquired and recipe.key_watch is not None and recipe.key_watch.lasts
 
     @property
     def key(self) -> bytes:
@@ -229,8 +229,8 @@ class Election(_Contest["election.Candidacy[Lease]"]):
     @property
     def leading(self) -> bool:
         """Whether this candidate leads, as far as the client knows."""
-        hold = self._candidacy.hold
-        return hold is not None and hold.lasts
+        key_watch = self._candidacy.key_watch
+        return key_watch is not None and key_watch.lasts
 
     @property
     def key(self) -> bytes:
@@ -266,7 +266,7 @@ class Election(_Contest["election.Candidacy[Lease]"]):
     def _inherit_lead(self) -> Turn[election.Candidacy[Lease]] | None:
         """The leading turn of a thread or thread that has ended, for this campaign to continue."""
         orphan = self._turns.orphan()
-        if orphan and orphan.recipe.hold and orphan.recipe.hold.lasts:
+        if orphan and orphan.recipe.key_watch and orphan.recipe.key_watch.lasts:
             text = f"the thread or task that won {self._name!r} has ended"
             if self._turns.competed:
                 raise RuntimeError(f"{text}, and several compete; {ADVICE}")
@@ -288,7 +288,7 @@ class Election(_Contest["election.Candidacy[Lease]"]):
 
     def _is_kept(self, recipe: election.Candidacy[Lease]) -> bool:
         # Resigning inside the block is no loss.
-        return recipe.hold.lasts if recipe.hold else not recipe.deposed
+        return recipe.key_watch.lasts if recipe.key_watch else not recipe.deposed
 
     def _end(self, turn: Turn[election.Candidacy[Lease]], *, check: bool = False) -> bool:
         return turn.run(turn.recipe.resign(check=check))

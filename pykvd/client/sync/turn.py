@@ -21,7 +21,7 @@ from pykvd.common import clocks
 
 if TYPE_CHECKING:
     from pykvd.client.core.steps import Plan, Step
-    from pykvd.client.recipes.holding import Hold
+    from pykvd.client.recipes.key_watch import KeyWatch
     from pykvd.client.runtime.statements import Statement
     from pykvd.client.sync.runner import Runner
 
@@ -41,7 +41,7 @@ class Turn(BaseTurn[R]):
         self._steps: dict[Plan[Any], Step | None] = {}
         """The plans that run, each with its present step."""
         self._guard: object = None
-        self._unwatched: Hold[Any] | None = None
+        self._unwatched: KeyWatch[Any] | None = None
 
     @staticmethod
     def caller() -> object:
@@ -79,16 +79,16 @@ class Turn(BaseTurn[R]):
 
         return Job(work, self._watch).run(undo=undo)
 
-    def watch(self, hold: Hold[Any]) -> None:
+    def watch(self, key_watch: KeyWatch[Any]) -> None:
         """Have the running plan's thread watch the holder's key afterwards. Raises ClientClosed."""
         self._runner.check()
-        self._unwatched = hold
+        self._unwatched = key_watch
 
     def _watch(self) -> None:
-        hold, self._unwatched = self._unwatched, None
-        if hold:
+        key_watch, self._unwatched = self._unwatched, None
+        if key_watch:
             with contextlib.suppress(EtcdError):
-                self._runner.run(hold.watch())
+                self._runner.run(key_watch.watch())
 
     def abandon(self) -> None:
         """Give up what it holds or waits for: at once if servers answer, else in the background."""

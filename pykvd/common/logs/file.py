@@ -5,7 +5,7 @@ import os
 from contextlib import suppress
 from pathlib import Path
 
-from pykvd.common.files.held import HeldPath
+from pykvd.common.files.pinned_paths import PinnedPath
 
 
 class LogFile:
@@ -16,7 +16,7 @@ class LogFile:
 
     def __init__(self, path: str | Path) -> None:
         """Open the file. Raises OSError."""
-        self._path = path if isinstance(path, HeldPath) else Path(path).absolute()
+        self._path = path if isinstance(path, PinnedPath) else Path(path).absolute()
         self._open()
 
     def _open(self) -> None:

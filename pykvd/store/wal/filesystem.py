@@ -11,7 +11,7 @@ import os
 from pathlib import Path
 from typing import TYPE_CHECKING, Protocol
 
-from pykvd.common.files import held
+from pykvd.common.files import pinned_paths
 from pykvd.common.files.durable import make_directory
 from pykvd.common.system import sync_data, sync_path
 
@@ -87,7 +87,7 @@ def kind_of_file_system(path: Path) -> str:
 
 
 class OsFileSystem:
-    """The real disk. In a held directory (`common.files.held`) the segments are held too."""
+    """The real disk. In a pinned directory the segments are pinned too."""
 
     def __init__(self) -> None:
         self._heeds_flag = bool(_RWF_DSYNC)
@@ -107,9 +107,9 @@ class OsFileSystem:
             self._kind = kind_of_file_system(path.parent)
             self._heeds_flag = self._heeds_flag and self._kind in HEEDING
         flags = os.O_RDWR | os.O_CLOEXEC | ((os.O_CREAT | os.O_TRUNC) if create else 0)
-        held.verify(path.parent)  # another log may have been put into this very directory
+        pinned_paths.verify(path.parent)  # another log may have been put into this very directory
         descriptor = os.open(path, flags, 0o600)
-        held.hold(path)
+        pinned_paths.pin(path)
         return descriptor
 
     def read(self, fd: int) -> bytes:
@@ -148,14 +148,14 @@ class OsFileSystem:
 
     def rename(self, source: Path, target: Path) -> None:
         """See `FileSystem`."""
-        held.verify(source.parent)
-        held.release(source)
+        pinned_paths.verify(source.parent)
+        pinned_paths.release(source)
         os.rename(source, target)
-        held.hold(target)
+        pinned_paths.pin(target)
 
     def unlink(self, path: Path) -> None:
         """See `FileSystem`."""
-        held.release(path)
+        pinned_paths.release(path)
         os.unlink(path)
 
     def fsync_dir(self, path: Path) -> None:

@@ -6,7 +6,7 @@ import fcntl
 import os
 from typing import TYPE_CHECKING, Self
 
-from pykvd.common.files import durable, held
+from pykvd.common.files import durable, pinned_paths
 from pykvd.common.forks import close_in_forks
 from pykvd.store.wal.errors import DataDirLocked
 
@@ -36,7 +36,7 @@ class DataDirLock:
         except BlockingIOError:
             self.release()
             raise DataDirLocked(self.path) from None
-        held.hold(self.path)
+        pinned_paths.pin(self.path)
 
     def fileno(self) -> int:
         """The descriptor that holds the lock; -1 after `release`."""

@@ -34,15 +34,15 @@ PARTS = [
 def _quickly(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     monkeypatch.setitem(open_storage.__kwdefaults__, "segment_bytes", 4096)
-    monkeypatch.setattr("pykvd.common.files.held.CHECK_S", 0.01)
+    monkeypatch.setattr("pykvd.common.files.pinned_paths.CHECK_S", 0.01)
 
 
 @pytest.fixture(params=["with /proc", "without"])
 def _unnoticed(request, monkeypatch):
     """The time between two checks lasts for the whole test."""
-    monkeypatch.setattr("pykvd.common.files.held.CHECK_S", 1000)
+    monkeypatch.setattr("pykvd.common.files.pinned_paths.CHECK_S", 1000)
     if request.param == "without":
-        monkeypatch.setattr("pykvd.common.files.held.DESCRIPTORS", "/nowhere")
+        monkeypatch.setattr("pykvd.common.files.pinned_paths.DESCRIPTORS", "/nowhere")
 
 
 def member(part="", **options):
@@ -156,7 +156,7 @@ def test_a_start_leaves_a_successor_alone_after_each_wait(tmp_path, monkeypatch,
         return result
 
     original, url = getattr(owner, step), f"unix://{tmp_path}/data/socket"
-    monkeypatch.setattr("pykvd.common.files.held.CHECK_S", 1000)
+    monkeypatch.setattr("pykvd.common.files.pinned_paths.CHECK_S", 1000)
     monkeypatch.setattr(owner, step, then_swap)
     os.mkdir("data")
     with pytest.raises(OSError, match="data was replaced"):
@@ -179,7 +179,7 @@ def test_a_member_that_waits_for_others_stops_too():
 
 
 def test_a_received_snapshot_does_not_go_to_the_successor(monkeypatch):
-    monkeypatch.setattr("pykvd.common.files.held.CHECK_S", 1000)
+    monkeypatch.setattr("pykvd.common.files.pinned_paths.CHECK_S", 1000)
     own, other = (f"http://127.0.0.1:{free_port()}" for _ in range(2))
 
     def open_and_move(*arguments, **options):
@@ -191,9 +191,8 @@ def test_a_received_snapshot_does_not_go_to_the_successor(monkeypatch):
     first = pykvd.Config(listen_peer_urls=other, initial_advertise_peer_urls=other, name="first")
     with pykvd.serve(first, port=None):
         monkeypatch.setattr("pykvd.server.running.open_storage", open_and_move)
-        monkeypatch.setattr(
-            "pykvd.common.files.held.verify", lambda _: None
-        )  # each check comes too soon
+        # Each check comes too soon.
+        monkeypatch.setattr("pykvd.common.files.pinned_paths.verify", lambda _: None)
         server = member(join=[other], listen_peer_urls=own, initial_advertise_peer_urls=own)
         server.begin()
         with closing(server):

@@ -140,12 +140,12 @@ def test_gevent_after_the_start_gets_no_hub_in_the_servers_threads():
     program = """
         import gc
         from gevent import hub, monkey
-        from pykvd.common.files.held import Holder
+        from pykvd.common.files.pinned_paths import Pins
         server = pykvd.serve()
         server.start()
         sleep, checks = time.sleep, []
         monkey.patch_all(ssl=False)
-        Holder.loss = lambda *_: checks.append(1)
+        Pins.loss = lambda *_: checks.append(1)
         while len(checks) < 2:
             sleep(0.05)
         hubs = (each for each in gc.get_objects() if type(each) is hub.Hub)
@@ -217,9 +217,9 @@ def test_faked_files_are_no_loss_of_the_directory(patch):
     program = f"""
         from unittest import mock
         from pyfakefs.fake_filesystem_unittest import Patcher
-        from pykvd.common.files import held
-        held.CHECK_S, checks, loss = 0.01, threading.Semaphore(0), held.Holder.loss
-        held.Holder.loss = lambda *arguments: (loss(*arguments), checks.release())[0]
+        from pykvd.common.files import pinned_paths
+        pinned_paths.CHECK_S, checks, loss = 0.01, threading.Semaphore(0), pinned_paths.Pins.loss
+        pinned_paths.Pins.loss = lambda *arguments: (loss(*arguments), checks.release())[0]
         with pykvd.serve() as server, pykvd.Client(server.endpoint) as client:
             with {patch}:
                 while checks.acquire(blocking=False):

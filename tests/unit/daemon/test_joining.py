@@ -7,7 +7,7 @@ from contextlib import closing
 import pytest
 
 import pykvd
-from pykvd.common.files.held import Holder
+from pykvd.common.files.pinned_paths import Pins
 from pykvd.daemon.joining import drop_unwritten
 
 CALLS = {
@@ -28,8 +28,8 @@ def test_any_write_keeps_it_even_if_only_the_log_has_that(tmp_path, name):
         shutil.copytree(tmp_path / "stopped", tmp_path / "crashed")
     for path in tmp_path.iterdir():
         joins = pykvd.Config(data_dir=path, join="a,b", listen_peer_urls=(), listen_client_urls=())
-        with closing(Holder()) as holder:
-            drop_unwritten(joins, holder)
+        with closing(Pins()) as pins:
+            drop_unwritten(joins, pins)
         assert [each.name for each in path.iterdir()] == ([] if name == "read" else ["member"])
 
 
@@ -38,12 +38,12 @@ def test_a_config_that_cannot_start_drops_nothing(tmp_path, mistake):
     with pykvd.serve(pykvd.Config(listen_peer_urls=()), data_dir=tmp_path, port=None):
         pass
     missing = str(tmp_path / "missing")
-    with socket.create_server(("127.0.0.1", 0)) as taken, closing(Holder()) as holder:
+    with socket.create_server(("127.0.0.1", 0)) as taken, closing(Pins()) as pins:
         options = {"listen_peer_urls": (), "listen_client_urls": ()} | {
             "listen_client_urls": {mistake: f"http://127.0.0.1:{taken.getsockname()[1]}"},
             "backup_key_file": {mistake: missing, "backup_to": missing},
             "peer_cert_file": {mistake: missing, "peer_key_file": missing},
         }[mistake]
         with pytest.raises(Exception, match=r"already in use|missing"):
-            drop_unwritten(pykvd.Config(data_dir=tmp_path, join="a,b", **options), holder)
+            drop_unwritten(pykvd.Config(data_dir=tmp_path, join="a,b", **options), pins)
     assert [each.name for each in tmp_path.iterdir()] == ["member"]

@@ -14,8 +14,8 @@ import pytest
 import pykvd
 from pykvd import Config, OpenError
 from pykvd.common import clocks
-from pykvd.common.files.held import Holder
-from pykvd.daemon import handover, holdings, process, protocol
+from pykvd.common.files.pinned_paths import Pins
+from pykvd.daemon import handover, owned_locks, process, protocol
 from pykvd.daemon.attachment import Attachment
 from pykvd.daemon.protocol import Files, Hello
 from pykvd.daemon.settings import remember, remembered
@@ -92,8 +92,8 @@ def test_pykvctl_makes_no_store_in_another_directory(tmp_path):
 
 def with_settings(path, **settings):
     (path / "daemon").mkdir(parents=True)
-    with closing(Holder()) as holder:
-        remember(Files(str(path)), settings, holder)
+    with closing(Pins()) as pins:
+        remember(Files(str(path)), settings, pins)
 
 
 @pytest.mark.parametrize(
@@ -215,10 +215,10 @@ def test_a_daemon_serves_only_the_directory_that_its_launcher_has_locked(path, m
     Path(files.lock).touch()
     monkeypatch.chdir(path / "daemon")
     swap_for_copy(path)
-    with closing(Holder()) as holder:
-        monkeypatch.setattr(process, "Holder", lambda: holder)
+    with closing(Pins()) as pins:
+        monkeypatch.setattr(process, "Pins", lambda: pins)
         with pytest.raises(OpenError, match="removed or renamed"):
-            process._hold(files)
+            process._pin(files)
 
 
 def test_holdings_go_to_no_file_that_the_daemon_has_removed_as_unlocked(tmp_path, monkeypatch):
@@ -231,6 +231,6 @@ def test_holdings_go_to_no_file_that_the_daemon_has_removed_as_unlocked(tmp_path
         flock(*arguments)
 
     monkeypatch.setattr(fcntl, "flock", remove_first)
-    with closing(holdings.Holdings(tmp_path)) as held:
+    with closing(owned_locks.OwnedLocks(tmp_path)) as held:
         held.add(7, 8, lambda: True)
-        assert [each.read_bytes() for each in tmp_path.iterdir()] == [holdings.RECORD.pack(7, 8)]
+        assert [each.read_bytes() for each in tmp_path.iterdir()] == [owned_locks.RECORD.pack(7, 8)]

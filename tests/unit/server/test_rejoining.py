@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from pykvd.common.files.held import Holder, LostError
+from pykvd.common.files.pinned_paths import LostError, Pins
 from pykvd.config import Config
 from pykvd.server.bootstrap import directory_of
 from pykvd.server.rejoining import set_aside, stay_out, was_set_aside
@@ -45,8 +45,8 @@ def test_directories_stay_and_nothing_is_lost(tmp_path: Path, wal: str) -> None:
 async def test_a_successor_is_neither_marked_nor_set_aside(tmp_path: Path) -> None:
     named = directory_of(Config(data_dir=str(tmp_path)))
     fill(named, BOOTSTRAP, sync=False)
-    with closing(Holder()) as holder:
-        directory = named.held_by(holder)
+    with closing(Pins()) as pins:
+        directory = named.pinned_by(pins)
         swap_for_copy(named.member)
         successor = contents(named.member)
         record_leaving(directory.member)
@@ -62,8 +62,8 @@ def test_nor_if_the_log_has_a_directory_of_its_own(tmp_path: Path, part: str) ->
     named = directory_of(Config(data_dir=str(tmp_path / "data"), wal_dir=str(tmp_path / "log")))
     named.member.parent.mkdir()
     fill(named, BOOTSTRAP, sync=False)
-    with closing(Holder()) as holder:
-        directory = named.held_by(holder)
+    with closing(Pins()) as pins:
+        directory = named.pinned_by(pins)
         swap_for_copy(getattr(named, part))
         before = sorted(tmp_path.rglob("*"))
         with pytest.raises(LostError):

@@ -19,7 +19,7 @@ from typing import Any, BinaryIO
 
 import lmdb
 
-from pykvd.common.files import durable, held
+from pykvd.common.files import durable, pinned_paths
 from pykvd.common.system import check_machine
 from pykvd.store.mvcc.backend.contents import BAD_PAGES, Contents, Records
 from pykvd.store.mvcc.backend.export import SYNC_BYTES, Export, corrupt, measure
@@ -198,7 +198,7 @@ class Environment:
         for path in leftovers(newest):
             shutil.rmtree(path)
         environment = cls(newest, sync=sync)
-        held.hold(newest, data_file(newest))
+        pinned_paths.pin(newest, data_file(newest))
         if sync:
             durable.sync(directory)
         return environment
@@ -337,7 +337,8 @@ class Environment:
             Thread(target=self._remove_late, name="pykvd-remove", daemon=True).start()
 
     def _remove_late(self) -> None:
-        with suppress(held.LostError, FileNotFoundError):  # the next start removes leftovers
+        # The next start removes leftovers.
+        with suppress(pinned_paths.LostError, FileNotFoundError):
             self._remove()
 
     def copy_to(self, path: Path) -> None:
@@ -392,7 +393,7 @@ class Environment:
         parent = self.path.parent
         target = parent / str(int(self.path.name) + 1)
         temporary = parent / f"{target.name}.tmp"
-        held.verify(parent)
+        pinned_paths.verify(parent)
         shutil.rmtree(temporary, ignore_errors=True)
         try:
             fill(temporary)
@@ -404,16 +405,17 @@ class Environment:
             shutil.rmtree(temporary, ignore_errors=True)
             raise
         try:
-            held.verify(parent)  # or it would supersede a store that was put there meanwhile
+            # The rename must not supersede a store that was put there meanwhile.
+            pinned_paths.verify(parent)
             durable.publish(temporary, target)
         except OSError as error:
             # The next start would use it as the newest one, without later changes.
             successor.close()
-            if not isinstance(error, held.LostError) and target.exists():
+            if not isinstance(error, pinned_paths.LostError) and target.exists():
                 durable.rename(target, temporary)
             shutil.rmtree(temporary, ignore_errors=True)
             raise
-        held.hold(target, data_file(target))
+        pinned_paths.pin(target, data_file(target))
         successor.path = target
         successor.scanning.file = successor.contents.file = data_file(target)
         return successor
@@ -435,7 +437,7 @@ class Environment:
         self.close()
         # Renamed first: an unused successor is the newest, and a start must not find a part of it.
         leftover = self.path.with_suffix(".tmp")
-        held.release(self.path)
+        pinned_paths.release(self.path)
         durable.rename(self.path, leftover)
         file = data_file(leftover).open("r+b")
         size = os.fstat(file.fileno()).st_size

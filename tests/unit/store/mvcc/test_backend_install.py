@@ -13,7 +13,7 @@ from unittest.mock import ANY
 
 import pytest
 
-from pykvd.common.files.held import Holder, LostError
+from pykvd.common.files.pinned_paths import LostError, Pins
 from pykvd.store.mvcc.backend.environment import Environment
 from pykvd.store.mvcc.errors import StoreDamagedError
 from tests.harness.files import contents, swap_for_copy
@@ -48,8 +48,8 @@ def test_a_store_that_is_restored_during_a_copy_stays_the_newest(tmp_path: Path,
         restored.update(contents(tmp_path / part))
 
     restored = {}
-    with closing(Holder()) as holder:
-        environment = Environment.open_latest(holder.hold(tmp_path), sync=False)
+    with closing(Pins()) as pins:
+        environment = Environment.open_latest(pins.pin(tmp_path), sync=False)
         for work in (lambda: environment.successor(fill), environment.remove):
             with pytest.raises(LostError):
                 work()

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from pykvd.common.files.held import Holder
+from pykvd.common.files.pinned_paths import Pins
 from pykvd.store.datadir import compaction_hashes, sweeper
 from pykvd.store.datadir.committer import Committer
 from pykvd.store.mvcc.backend import environment, export, read_ahead
@@ -71,8 +71,8 @@ def test_the_file_is_read_ahead_only_during_scans(disk, monkeypatch, work, owner
     monkeypatch.setattr(read_ahead, "LARGE_BYTES", 0)
     monkeypatch.setattr(owner, name, lambda *a: seen.append(reads_ahead(disk)) or original(*a))
     scanning = disk.backend.environment.scanning
-    with closing(Holder()) as holder:
-        scanning.file = holder.hold(scanning.file)  # as in a running member
+    with closing(Pins()) as pins:
+        scanning.file = pins.pin(scanning.file)  # as in a running member
         disk.run(work(disk))
     assert seen[0]
     assert not reads_ahead(disk)

@@ -4,7 +4,7 @@ from contextlib import closing
 
 import pytest
 
-from pykvd.common.files.held import Holder, LostError
+from pykvd.common.files.pinned_paths import LostError, Pins
 from pykvd.store.wal.filesystem import OsFileSystem
 from tests.harness.files import contents, swap_for_copy
 
@@ -19,9 +19,9 @@ from tests.harness.files import contents, swap_for_copy
 def test_the_next_segment(tmp_path, change):
     for name in ("1.wal", "next.tmp"):
         (tmp_path / name).touch()
-    with closing(Holder()) as holder:
-        log = holder.hold(tmp_path)
-        holder.hold(tmp_path / "1.wal")
+    with closing(Pins()) as pins:
+        log = pins.pin(tmp_path)
+        pins.pin(tmp_path / "1.wal")
         swap_for_copy(tmp_path / "1.wal")
         before = contents(tmp_path)
         with pytest.raises(LostError, match=r"1\.wal was replaced"):

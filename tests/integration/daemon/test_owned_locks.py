@@ -10,7 +10,7 @@ import pytest
 
 import pykvd
 from pykvd.daemon import reaper
-from pykvd.daemon.holdings import PREFIX, RECORD, RECORDS
+from pykvd.daemon.owned_locks import PREFIX, RECORD, RECORDS
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.store.apply.commands import Command
 from tests.harness import wait_until
@@ -74,12 +74,12 @@ def test_a_kill_frees_what_is_held_and_nothing_else(path):
 DIES_BEFORE_THE_ANSWER = """
 from pykvd.client.services import expiring
 
-def hold(*arguments, write=expiring.hold):
+def hold(*arguments, write=expiring.write_with_leases):
     yield from write(*arguments)
     print(flush=True)
     input()
 
-expiring.hold = hold
+expiring.write_with_leases = hold
 """
 
 

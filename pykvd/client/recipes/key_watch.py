@@ -23,7 +23,7 @@ SHORT_HOLD: Final = 0.1
 """Seconds before a lock's key is watched: most locks are released sooner, and cost no watch."""
 
 
-class Hold(Generic[L]):
+class KeyWatch(Generic[L]):
     """The time from winning to releasing. A deletion ends the recipe's own lease too."""
 
     def __init__(self, session: Session[L], entry: ContenderKey) -> None:

@@ -10,19 +10,19 @@ from pathlib import Path
 
 import pytest
 
-from pykvd.common.files import durable, held
+from pykvd.common.files import durable, pinned_paths
 from pykvd.common.files.oserrors import opening
 from pykvd.common.logs import get_logger, open_log
 from tests.harness.files import contents, swap_for_copy
 
 
 @pytest.fixture
-def holder(tmp_path, monkeypatch):
+def pins(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     os.makedirs("data/sub")
     Path("data/file").touch()
-    with closing(held.Holder()) as holder:
-        yield holder
+    with closing(pinned_paths.Pins()) as pins:
+        yield pins
 
 
 CHANGES = [
@@ -38,8 +38,8 @@ CHANGES = [
 
 
 @pytest.mark.parametrize("change", CHANGES)
-def test_changes_follow_a_moved_directory(holder, change):
-    top = holder.hold("data")
+def test_changes_follow_a_moved_directory(pins, change):
+    top = pins.pin("data")
     moved = Path("data").rename("moved")
     before = contents(moved)
     change(top)
@@ -48,52 +48,52 @@ def test_changes_follow_a_moved_directory(holder, change):
 
 
 @pytest.mark.parametrize("change", CHANGES)
-def test_without_proc_they_are_refused(holder, change, monkeypatch):
-    monkeypatch.setattr(held, "DESCRIPTORS", "/nowhere")
-    top = holder.hold("data")
+def test_without_proc_they_are_refused(pins, change, monkeypatch):
+    monkeypatch.setattr(pinned_paths, "DESCRIPTORS", "/nowhere")
+    top = pins.pin("data")
     swap_for_copy(Path("data"))
-    with pytest.raises(held.LostError, match="data was replaced"):
+    with pytest.raises(pinned_paths.LostError, match="data was replaced"):
         change(top)
 
 
-def test_a_new_directory_is_held_from_its_first_use_and_never_made_again(holder):
-    top = holder.hold("new")
-    assert holder.loss() is None
+def test_a_new_directory_is_pinned_from_its_first_use_and_never_made_again(pins):
+    top = pins.pin("new")
+    assert pins.loss() is None
     durable.make_directory(top / "sub")
     shutil.rmtree("new")
     with pytest.raises(FileNotFoundError):
         durable.make_directory(top / "sub")
     os.mkdir("new")
-    assert "new was replaced" in str(holder.loss())
+    assert "new was replaced" in str(pins.loss())
 
 
-def test_errors_show_the_name(holder):
+def test_errors_show_the_name(pins):
     with pytest.raises(FileNotFoundError, match=r": 'data/none'$") as caught:
-        (holder.hold("data") / "none").read_bytes()
+        (pins.pin("data") / "none").read_bytes()
     assert opening(caught.value) == "open data/none: no such file or directory"
 
 
-def test_a_failing_check_is_no_loss(holder, monkeypatch):
+def test_a_failing_check_is_no_loss(pins, monkeypatch):
     def refuse(_):
         raise OSError(errno.EACCES, "")
 
-    holder.hold("data")
+    pins.pin("data")
     with monkeypatch.context() as patch:
         patch.setattr(posix, "stat", refuse)
-        assert holder.loss() is None
+        assert pins.loss() is None
 
 
-def test_closing_frees_the_descriptors_and_ends_the_paths(holder):
-    file = holder.hold("data") / "file"
+def test_closing_frees_the_descriptors_and_ends_the_paths(pins):
+    file = pins.pin("data") / "file"
     alias = os.fspath(file)
-    holder.close()
+    pins.close()
     assert not os.path.exists(alias)
-    with pytest.raises(held.LostError):
+    with pytest.raises(pinned_paths.LostError):
         file.unlink()
 
 
-def test_a_log_outlives_its_directory(holder):
-    with open_log(outputs=[holder.hold("data") / "log"]), open("data/log") as file:
+def test_a_log_outlives_its_directory(pins):
+    with open_log(outputs=[pins.pin("data") / "log"]), open("data/log") as file:
         shutil.rmtree("data")
         os.mkdir("data")
         get_logger().warn("last words")

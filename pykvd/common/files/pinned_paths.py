@@ -1,7 +1,7 @@
 """Paths that stay with their files, whatever gets their names later.
 
-A `Holder` keeps descriptors of some directories and files. Its paths print as their names, but the
-system gets them as `/proc/self/fd/N/rest`, from the nearest held one. Unlike `dir_fd`, that also
+`Pins` keeps descriptors of some directories and files. Its paths print as their names, but the
+system gets them as `/proc/self/fd/N/rest`, from the nearest pinned one. Unlike `dir_fd`, that also
 works for LMDB. Without /proc the system gets the name, right after a check that it still fits.
 
 Derive paths with `/`, `parent` or `with_name`: `str(path)` and `Path(path)` are only the name.
@@ -23,7 +23,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, NamedTuple, Self
 if TYPE_CHECKING:
     from collections.abc import Callable, Generator, Iterator
 
-#: Seconds between two checks of `Holder.watching`.
+#: Seconds between two checks of `Pins.watching`.
 CHECK_S = 0.25
 DESCRIPTORS = "/proc/self/fd"
 #: Other errors, such as a missing permission, do not show that a file is gone.
@@ -31,13 +31,13 @@ _GONE = {errno.ENOENT, errno.ENOTDIR, errno.ELOOP, errno.ESTALE}
 
 
 class LostError(OSError):
-    """A name no longer leads to the file or directory that is held."""
+    """A name no longer leads to the file or directory that is pinned."""
 
     def __str__(self) -> str:
         return str(self.args[0])  # also after `shutil` has set a `filename`
 
 
-class _Held(NamedTuple):
+class _Pin(NamedTuple):
     status: os.stat_result
     descriptor: int
     """Keeps the inode's number from being used again; -1 if the file cannot be opened."""
@@ -75,27 +75,27 @@ class _Held(NamedTuple):
         return self.status
 
 
-class Holder:
-    """Holds files and directories until `close`. Any thread may use its paths."""
+class Pins:
+    """Pins files and directories until `close`. Any thread may use its paths."""
 
     def __init__(self) -> None:
         #: None for what does not exist yet.
-        self._held: dict[Path, _Held | None] = {}
+        self._pinned: dict[Path, _Pin | None] = {}
         self._closed = False
-        #: Makes paths in what is held. A class, as derived paths keep nothing else in Python 3.11.
-        self.path: type[Path] = type("HeldPath", (HeldPath,), {"holder": self})
+        #: Makes pinned paths. A class, as derived paths keep nothing else in Python 3.11.
+        self.path: type[Path] = type("PinnedPath", (PinnedPath,), {"pins": self})
 
-    def hold(self, path: Path | str) -> Path:
-        """Hold what has this name, now or at its first use; returns a path that stays with it."""
-        self._held.setdefault(name := Path(path), None)
+    def pin(self, path: Path | str) -> Path:
+        """Pin what has this name, now or at its first use; returns a path that stays with it."""
+        self._pinned.setdefault(name := Path(path), None)
         self._locate(name)
         return self.path(name)
 
     def loss(self, top: Path | None = None) -> LostError | None:
         """The error for the outermost thing that has lost its name, of all or from `top` down."""
-        for name, held in self._below(top):
+        for name, pinned in self._below(top):
             # Another thread may release and delete it meanwhile.
-            if held and (error := held.loss(name)) and self._held.get(name) is held:
+            if pinned and (error := pinned.loss(name)) and self._pinned.get(name) is pinned:
                 return error
         return None
 
@@ -129,30 +129,30 @@ class Holder:
         self._closed = True
         self._release(None)
 
-    def _below(self, top: Path | None) -> list[tuple[Path, _Held | None]]:
-        items = self._held.copy().items()
+    def _below(self, top: Path | None) -> list[tuple[Path, _Pin | None]]:
+        items = self._pinned.copy().items()
         return sorted(each for each in items if not top or each[0].is_relative_to(top))
 
     def _release(self, top: Path | None) -> None:
         for name, _ in self._below(top):
-            if (held := self._held.pop(name, None)) and held.descriptor >= 0:
-                os.close(held.descriptor)
+            if (pinned := self._pinned.pop(name, None)) and pinned.descriptor >= 0:
+                os.close(pinned.descriptor)
 
     def _locate(self, name: Path) -> str:
         """The path for the system. Raises LostError."""
-        if not (held := self._held.get(name)):
+        if not (pinned := self._pinned.get(name)):
             if self._closed:
                 raise LostError(f"{name} is no longer in use")
             path = str(Path(self._locate(name.parent), name.name) if name.name else name)
-            if name not in self._held:
+            if name not in self._pinned:
                 return path
             try:
-                held = self._held[name] = _Held.open(path)
+                pinned = self._pinned[name] = _Pin.open(path)
             except OSError:
                 return path
-        if not held.alias and (error := held.loss(name)):
+        if not pinned.alias and (error := pinned.loss(name)):
             raise error
-        return held.alias or str(name)
+        return pinned.alias or str(name)
 
 
 class _SystemPath(str):  # noqa: SLOT000
@@ -167,13 +167,13 @@ class _SystemPath(str):  # noqa: SLOT000
         return format(self.name, spec)
 
 
-class HeldPath(PosixPath):
-    """A path of a `Holder`."""
+class PinnedPath(PosixPath):
+    """A path that `Pins` has made."""
 
-    holder: ClassVar[Holder]
+    pins: ClassVar[Pins]
 
     def __fspath__(self) -> str:
-        path = _SystemPath(self.holder._locate(Path(self)))
+        path = _SystemPath(self.pins._locate(Path(self)))
         path.name = str(self)
         return path
 
@@ -187,21 +187,21 @@ class HeldPath(PosixPath):
         return (self / each.relative_to(top) for each in top.glob(pattern, **options))
 
 
-def hold(*paths: Path) -> None:
-    """Have the holder of these paths hold them too. Raises LostError."""
+def pin(*paths: Path) -> None:
+    """Pin these paths too, with the `Pins` that made them. Raises LostError."""
     for path in paths:
-        if isinstance(path, HeldPath):
-            path.holder.hold(path)
+        if isinstance(path, PinnedPath):
+            path.pins.pin(path)
 
 
 def verify(top: Path) -> None:
-    """Raise LostError unless all that is held from `top` down still has its name."""
-    if isinstance(top, HeldPath) and (error := top.holder.loss(top)):
+    """Raise LostError unless all that is pinned from `top` down still has its name."""
+    if isinstance(top, PinnedPath) and (error := top.pins.loss(top)):
         raise error
 
 
 def release(top: Path) -> None:
-    """`verify`, and stop holding from `top` down; needed before it is renamed or deleted."""
+    """`verify`, and unpin from `top` down; needed before it is renamed or deleted."""
     verify(top)
-    if isinstance(top, HeldPath):
-        top.holder._release(top)
+    if isinstance(top, PinnedPath):
+        top.pins._release(top)

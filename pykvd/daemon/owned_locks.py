@@ -36,7 +36,7 @@ RECORDS = 64
 _files: set[_File] = set()
 
 
-class Holdings(PerProcess):
+class OwnedLocks(PerProcess):
     """What one client holds. Each process makes its file when it first holds something."""
 
     def __init__(self, home: Path) -> None:
@@ -50,7 +50,7 @@ class Holdings(PerProcess):
         self._has_warned = False
 
     def add(self, lease_id: int, revision: int, has_ended: Callable[[], bool]) -> None:
-        """See `Engine.on_hold`."""
+        """See `Engine.on_owned`."""
         self._check_process()
         try:
             with self._lock:
