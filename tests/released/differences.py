@@ -2,7 +2,26 @@
 
 #: Private names that have changed, such as {"pykvd.daemon.users": "pykvd.daemon.callers"}. The
 #: words are replaced in the old tests, which then run as before.
-RENAMED: dict[str, str] = {}
+RENAMED: dict[str, str] = {
+    "pykvd.common.dialling": "pykvd.common.sockets.dialling",
+    "pykvd.common.racing": "pykvd.common.sockets.racing",
+    "pykvd.common.resolving": "pykvd.common.sockets.resolving",
+    "pykvd.common.unix_sockets": "pykvd.common.sockets.unix_sockets",
+    "pykvd.common.hostport": "pykvd.common.sockets.hostport",
+    "pykvd.common.errors": "pykvd.common.etcd.errors",
+    "pykvd.common.methods": "pykvd.common.etcd.methods",
+    "pykvd.common.keyrange": "pykvd.common.etcd.keyrange",
+    "pykvd.common.protowire": "pykvd.common.etcd.protowire",
+    "pykvd.common.nesting": "pykvd.common.etcd.nesting",
+    "pykvd.common.durable": "pykvd.common.files.durable",
+    "pykvd.common.oserrors": "pykvd.common.files.oserrors",
+    "pykvd.common.held": "pykvd.common.files.pinned_paths",
+    "pykvd.client.services.watch_multiplexer": "pykvd.client.core.watch_multiplexer",
+    "pykvd.client.services.watching": "pykvd.client.core.watching",
+    "pykvd.daemon.holdings": "pykvd.daemon.owned_locks",
+    "expiring.hold": "expiring.write_with_leases",
+    "from pykvd.common import methods": "from pykvd.common.etcd import methods",
+}
 
 #: Tests that must fail, each with its reason: `FILE::TEST`, `FILE::TEST[CASE]`, or a `FILE` that
 #: cannot be imported. No program that was right may notice the difference.
