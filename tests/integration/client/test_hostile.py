@@ -167,8 +167,10 @@ def test_servers_that_talk_nonsense(make: Making, reply: bytes) -> None:
                 assert reply != b"\xff\xff\xff", name
             else:
                 assert isinstance(failure, (EtcdError, TimeoutError)), name
-                if name == "put" and isinstance(failure, EtcdError):
-                    assert failure.maybe_applied
+        # Alone and with time to connect: a write that was never sent is not in doubt.
+        failure = at_once({"put": partial(CALLS["put"], make(endpoint, timeout=PROMPT))})["put"]
+        if reply == b"\xff\xff\xff" or failure:
+            assert failure.maybe_applied
 
 
 def test_a_server_that_hangs(make: Making, own_server: Server) -> None:
