@@ -31,9 +31,12 @@ _BYTES: Final = _WORD.size * (1 + SLOTS)
 _CLOEXEC_AND_SEALABLE: Final = 3
 _ADD_SEALS: Final = 1033
 _SEAL_SIZE: Final = 7
-#: Linux's `struct flock` for a whole file, and how it begins if another process has that locked.
+#: Linux's `struct flock` for a whole file, and how it begins if another process has locked a table.
 _WHOLE_FILE: Final = struct.pack("hhqqi4x", fcntl.F_RDLCK, os.SEEK_SET, 0, 0, 0)
-_LOCKED: Final = struct.pack("h", fcntl.F_WRLCK)
+_LOCKED: Final = struct.pack("hhqq", fcntl.F_WRLCK, os.SEEK_SET, 0, _BYTES)
+
+#: Kept open: a fork may have closed their descriptors, and given the numbers to other files.
+_inherited: list[mmap.mmap] = []
 
 
 class ChangeTable:
@@ -42,10 +45,15 @@ class ChangeTable:
     def __init__(self, descriptor: int, access: int = mmap.ACCESS_READ) -> None:
         """Takes the descriptor over. Raises OSError, or ValueError for another format."""
         self.descriptor = descriptor
-        weakref.finalize(self, _close, descriptor).atexit = False
-        if os.pread(descriptor, _WORD.size, 0) != _WORD.pack(formats.DAEMON_TABLE):
-            raise ValueError("the change table has another format")
-        self.slots = memoryview(mmap.mmap(descriptor, _BYTES, access=access)).cast("q")[1:]
+        try:
+            if os.pread(descriptor, _WORD.size, 0) != _WORD.pack(formats.DAEMON_TABLE):
+                raise ValueError("the change table has another format")  # noqa: TRY301
+            memory = mmap.mmap(descriptor, _BYTES, access=access)
+        except (OSError, ValueError):
+            os.close(descriptor)
+            raise
+        weakref.finalize(self, _release, descriptor, memory, os.getpid()).atexit = False
+        self.slots = memoryview(memory).cast("q")[1:]
 
     def slot_of(self, key: bytes) -> int:
         """The index of a key in `slots`."""
@@ -71,7 +79,7 @@ class TableWriter(ChangeTable):
         super().__init__(descriptor, mmap.ACCESS_WRITE)
         fcntl.fcntl(descriptor, _ADD_SEALS, _SEAL_SIZE)
         # Not `flock`: at a death this lock must end before that of the data directory.
-        fcntl.lockf(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        fcntl.lockf(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB, _BYTES)
         #: Whether it is closed for good.
         self.is_retired = False
 
@@ -98,9 +106,11 @@ def receive(connection: socket.socket, size: int) -> tuple[bytes, ChangeTable | 
     return data, None
 
 
-def _close(descriptor: int) -> None:
-    with suppress(OSError):  # a fork may have closed all that it inherited
+def _release(descriptor: int, memory: mmap.mmap, owner: int) -> None:
+    if os.getpid() == owner:
         os.close(descriptor)
+    else:
+        _inherited.append(memory)
 
 
 def _create_memory() -> int:

@@ -280,6 +280,22 @@ print(db.get_text("forked"), db.get_text("forked"), db.put("forked", "3") and db
     assert output(*python(code, shared[0])) == "2 2 3\n"
 
 
+def test_a_fork_may_reuse_the_descriptors_of_its_table(shared):
+    code = """
+db = pykvd.open(path, timeout=60)
+if os.fork():
+    sys.exit(os.waitstatus_to_exitcode(os.wait()[1]))
+links = {n: f"/proc/self/fd/{n}" for n in range(99)}
+numbers = [n for n in links if "pykvd-changes" in os.path.realpath(links[n])]
+for number in numbers:
+    os.dup2(1, number)
+db.close()
+print({os.path.exists(links[number]) for number in numbers}, flush=True)
+os._exit(0)
+"""
+    assert output(*python(code, shared[0])) == "{True}\n"
+
+
 def test_nobody_can_cut_the_table(shared, db):
     found = remember(db, "k")
     links = list(Path(f"/proc/{daemon(shared[0]).pid}/fd").iterdir())
