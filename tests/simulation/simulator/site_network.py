@@ -133,7 +133,7 @@ class SiteNetwork:
 
         self._machine.site.send(self._machine, target._machine, lambda: target._loop.run(check))
 
-    def send(self, messages: Sequence[Message], *, at_once: bool = False) -> None:
+    def send(self, messages: Sequence[Message], *, at_once: bool = False, partner: int = 0) -> None:
         for message in messages:
             data = encode_message(message)
             self._deliver(
