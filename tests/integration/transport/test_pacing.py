@@ -104,7 +104,9 @@ async def test_interleaved_requests_beyond_the_buffer_are_all_answered():
 
 
 @pytest.mark.parametrize(("count", "calls", "size"), [(6, 50, 100_000), (20, 1, 1_500_000)])
-async def test_connections_beyond_the_memory_budget_are_all_answered(count, calls, size, monkeypatch):
+async def test_connections_beyond_the_memory_budget_are_all_answered(
+    count, calls, size, monkeypatch
+):
     # On a busy machine a tick would take these clients for stalled ones.
     monkeypatch.setattr(pacing.Pacing, "tick", lambda _: True)
     budget = MemoryBudget(12 << 20)

@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 from pykvd import Config
 from pykvd.daemon.callers import Arrival, Callers
 from pykvd.daemon.changes import CLUSTER, PROTECTIONS
-from pykvd.daemon.protocol import LEGACY_RELEASE, LINGER_S, Hello, Refused, encode, parse_answer
+from pykvd.daemon.protocol import LINGER_S, Hello, Refused, encode
 from tests.harness.models import model_settings
 
 SETTINGS = {"discovery_password": "secret"}
@@ -163,7 +163,6 @@ def test_a_caller_of_0_5_is_handed_to_a_daemon_of_0_6_without_a_step():
     hello = Hello.parse(b'{"role": "application", "release": "0.5.0", "settings": null}')
     assert (hello.step, json.loads(encode(hello))["step"]) == ("legacy", "")
     assert Hello.parse(encode(hello)) == hello
-    assert parse_answer(b'{"refused": "no"}') == Refused("no", LEGACY_RELEASE)
 
 
 def test_the_named_options_exist():

@@ -22,7 +22,7 @@ def test_both_directions(line):
 
 
 def test_other_releases_and_other_programs():
-    assert protocol.parse_answer(b'{"refused": "why"}').release == ""
+    assert protocol.parse_answer(b'{"refused": "why"}').release == protocol.LEGACY_RELEASE
     assert protocol.parse_answer(b'{"later": 1}') is None
     with pytest.raises(ValueError, match="malformed"):
         protocol.parse_answer(b"3.11")
