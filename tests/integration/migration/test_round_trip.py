@@ -37,7 +37,8 @@ def etcd(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Path, dict[
 def test_there_and_back(etcd: tuple[Path, dict[str, object], int], tmp_path: Path) -> None:
     file, expected, newest = etcd
     revisions = range(COMPACTED, newest + 1)
-    ours = Server(PYKVD, tmp_path / "ours")
+    # It would lift the alarm of the unknown member after a second.
+    ours = Server(PYKVD, tmp_path / "ours", ["--auto-disarm=false"])
     ours.home.mkdir()
     ctl("snapshot", "restore", file, "--data-dir", ours.data)
     back = tmp_path / "back.db"
