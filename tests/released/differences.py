@@ -16,6 +16,7 @@ RENAMED: dict[str, str] = {
     "pykvd.common.durable": "pykvd.common.files.durable",
     "pykvd.common.oserrors": "pykvd.common.files.oserrors",
     "pykvd.common.held": "pykvd.common.files.pinned_paths",
+    "Holder": "Pins",
     "pykvd.client.services.watch_multiplexer": "pykvd.client.core.watch_multiplexer",
     "pykvd.client.services.watching": "pykvd.client.core.watching",
     "pykvd.daemon.holdings": "pykvd.daemon.owned_locks",
