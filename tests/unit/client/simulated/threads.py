@@ -9,9 +9,12 @@ import importlib
 import pkgutil
 import sys
 import threading
+import traceback
 from functools import cache, partial
 
 import pykvd.client
+from pykvd.client.runtime import threads
+from tests.harness.wait import wait_until
 
 JITTER = 1e-4
 """The most seconds that a thread takes to wake or start, so that seeds differ in their order."""
@@ -124,6 +127,8 @@ class Threads:
 
     def install(self, patch):
         """Make the client's threads and their waits ours."""
+        # Those of an earlier test linger, and would meet our locks and our list of spare threads.
+        wait_until(lambda: not _has_job_threads(), "the client's real threads to end")
         lock = partial(Lock, self)
         ours = {
             "_thread": _Overlay(_thread, allocate_lock=lock, start_new_thread=self.start),
@@ -139,6 +144,11 @@ class Threads:
         for module in _modules_that_wait():
             for name in ours.keys() & vars(module).keys():
                 patch.setattr(module, name, ours[name])
+
+
+def _has_job_threads():
+    stacks = map(traceback.walk_stack, sys._current_frames().values())
+    return any(frame.f_code is threads._serve.__code__ for stack in stacks for frame, _ in stack)
 
 
 @cache
