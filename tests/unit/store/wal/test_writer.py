@@ -232,3 +232,28 @@ def test_a_sync_that_holds_up_its_caller_is_logged(
     assert writer.commit_now(entries(1, 1))
     assert not writer.commit_now(entries(2, 2))
     writer.stop()
+
+
+@pytest.mark.slowness
+def test_a_stall_is_logged_after_the_thread_has_slept(monkeypatch, caplog) -> None:
+    now = 100
+
+    class HangingFileSystem(MemoryFileSystem):
+        def pwritev(self, *arguments, **options) -> int:
+            nonlocal now
+            if is_open and threading.current_thread() is caller:
+                now += 5
+                wait_until(lambda: "waited=5.0s" in caplog.text, "the warning")
+            return super().pwritev(*arguments, **options)
+
+    monkeypatch.setattr("pykvd.store.wal.writer.BURST_S", 1)
+    monkeypatch.setattr("pykvd.store.wal.writer.STALL_S", 0.01)
+    monkeypatch.setattr("pykvd.store.wal.writer.perf_counter", lambda: now)
+    caller, is_open = threading.current_thread(), False
+    writer = WalWriter(create(HangingFileSystem()), no_failure)
+    is_open = True
+    assert not writer.commit_now(entries(1, 1))
+    writer.submit(entries(1, 1), lambda: None)
+    wait_until(lambda: writer.commit_now(entries(2, 2)), "the thread to be done")
+    writer.stop()
+    assert "slow disk" in caplog.text
