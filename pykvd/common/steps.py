@@ -156,6 +156,9 @@ def in_order(keys: Iterable[bytes], step: int) -> Iterator[list[bytes]]:
             yield []
         run.sort()
         runs.append(run)
+    if len(runs) == 1:
+        yield from portions(runs[0], step)
+        return
     starts = [0] * len(runs)
     share = max(1, _SORTED_STEPS * step // max(1, len(runs)))
     while left := [position for position, run in enumerate(runs) if starts[position] < len(run)]:

@@ -67,6 +67,8 @@ class LeaseFile:
         #: The time in the first line; None while there is no file of this start.
         self._saved: Time | None = None
         self._has_failed = False
+        #: Open for appends while there is a thread, since each lock and claim is a grant.
+        self._descriptor = -1
         self._renewed = self._appended = 0
 
     def read(self) -> dict[int, float]:
@@ -203,15 +205,22 @@ class LeaseFile:
 
     def _append(self, record: bytes) -> None:
         with suppress(OSError):
-            descriptor = os.open(self._path, os.O_WRONLY | os.O_APPEND)
-            try:
-                if os.write(descriptor, record) == len(record):
-                    return
-            finally:
-                os.close(descriptor)
+            if self._descriptor < 0:
+                self._descriptor = os.open(self._path, os.O_WRONLY | os.O_APPEND)
+            is_whole = os.write(self._descriptor, record) == len(record)
+            if is_whole and os.fstat(self._descriptor).st_nlink:
+                if not self._thread:
+                    self._close()
+                return
         self._remove()
 
+    def _close(self) -> None:
+        descriptor, self._descriptor = self._descriptor, -1
+        if descriptor >= 0:
+            os.close(descriptor)
+
     def _rewrite(self, data: bytes) -> None:
+        self._close()
         for _ in range(2):  # on a full disk the second attempt has the room of the old file
             with suppress(OSError):
                 durable.write_file(self._path, data, 0o600)
@@ -221,6 +230,7 @@ class LeaseFile:
 
     def _remove(self) -> None:
         self._has_failed = True
+        self._close()
         with suppress(OSError):
             self._path.unlink()
             durable.sync(self._path.parent)

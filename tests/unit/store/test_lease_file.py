@@ -2,6 +2,7 @@
 
 import threading
 
+import psutil
 import pytest
 
 from pykvd.store.datadir import lease_file
@@ -149,3 +150,24 @@ def test_the_file_is_bounded(host, monkeypatch):
         host.lessor.grant(number, 60, 0)
         host.lessor.revoke(number)
     assert host.path.stat().st_size < 2000
+
+
+def test_a_file_that_was_deleted_is_written_again(host):
+    host.path.unlink()
+    host.lessor.grant(3, 30, 0)
+    host.file.check()
+    assert host.start() == {TOKEN: DAY, LOCK: 60, 3: 30}
+
+
+def test_a_grant_after_a_rewrite_is_in_the_new_file(host):
+    host.wait(1, DAY)
+    host.file.check()
+    host.lessor.grant(3, 30, 0)
+    assert host.start() == {TOKEN: DAY - 1, LOCK: 59, 3: 30}
+
+
+def test_the_file_is_closed_after_a_stop(host):
+    host.file.stop()
+    host.lessor.grant(3, 30, 0)
+    assert str(host.path) not in [each.path for each in psutil.Process().open_files()]
+    assert host.start()[3] == 30
