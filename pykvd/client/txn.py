@@ -145,6 +145,10 @@ def get(
     count_only: bool = False,
 ) -> Operation:
     """Read a key, a range or a prefix; its response is a RangeResult."""
+    is_plain = prefix is descending is keys_only is count_only is False and type(limit) is int
+    if is_plain and end is sort_by is None and not limit:
+        one = requests.key_request(key, revision, serializable=serializable)
+        return rpc.RequestOp(request_range=one)
     request = requests.range_request(
         key,
         end,

@@ -46,6 +46,8 @@ class Claim(Generic[L]):
         self._delay = whole_seconds("retry_delay", retry_delay)
         self._counts_ahead = bool(self._attempts)
         """Whether the write that claims an item counts the attempt."""
+        self._has_counts = False
+        """Whether the item has count keys; only the holder of its claim adds any."""
         self._item: KeyValue | None = None
         self._claim_key = self._count_key = self._returns_key = self.key = b""
         self._lease_id = self.attempt = 0
@@ -166,6 +168,7 @@ class Claim(Generic[L]):
         self._returns_key = queue.returns + name
         earlier = (count.version if count else 0) - (returns.version if returns else 0)
         self.attempt = max(earlier, 0) + 1
+        self._has_counts = bool(self._counts_ahead or count or returns)
         if any(each and each.create_revision < item.mod_revision for each in (count, returns)):
             # These counts belong to an earlier item with the same key, which `get` or another
             # client has taken. Delete them and try again.
@@ -181,12 +184,12 @@ class Claim(Generic[L]):
         return [delete(self._count_key), delete(self._returns_key)]
 
     def _finish(self, item: KeyValue) -> Plan[None]:
-        removal = delete(item.key), *self._uncounting()
-        if not (yield from self._release(item, None, *removal)):
+        removal, uncounting = delete(item.key), self._uncounting() if self._has_counts else []
+        if not (yield from self._release(item, None, removal, *uncounting)):
             # The claim has expired, or the block has deleted the item, but the work is done.
             draft = Draft().when(mod_revision(item.key) == item.mod_revision)
             draft.otherwise(nested(Draft().when(version(item.key) == 0).then(*self._uncounting())))
-            yield from commit(self._engine, draft.then(*removal), guarded=True)
+            yield from commit(self._engine, draft.then(removal, *self._uncounting()), guarded=True)
 
     def _fail(self, item: KeyValue) -> Plan[None]:
         if self.attempt == self._attempts:

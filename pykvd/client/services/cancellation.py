@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from pykvd.client.core.engine import Engine
-    from pykvd.client.core.steps import Plan
+    from pykvd.client.core.steps import Plan, Signal
 
 T = TypeVar("T")
 
@@ -84,17 +84,17 @@ def finished(
     and the write may continue until its own timeout, so that its outcome becomes known and can be
     undone even if servers are slow. Without one the caller waits for the write.
     """
-    pending = _PendingWrite(engine, write, attempt)
+    pending = _PendingWrite(write, attempt)
     try:
         until = None if deadline is None else deadline + GRACE
         result: T = yield Finish(pending.run(), until)  # None only if it was abandoned
     except GeneratorExit:
         raise
     except BaseException as failure:
-        if pending.abandon():
+        if pending.abandon(over := engine.watches.signal()):
             if type(failure) is not TimeoutError:
                 with contextlib.suppress(TimeoutError):
-                    yield Await(pending.over, engine.clock() + GRACE)
+                    yield Await(over, engine.clock() + GRACE)
         elif not _refused(failure):
             yield from undo(engine, attempt, failure, deadline)
         raise
@@ -109,21 +109,17 @@ def _refused(failure: BaseException) -> bool:
 class _PendingWrite(Generic[T]):
     """A write that outlives its caller."""
 
-    def __init__(
-        self, engine: Engine, write: Plan[T], attempt: Callable[[float], Plan[None]]
-    ) -> None:
+    def __init__(self, write: Plan[T], attempt: Callable[[float], Plan[None]]) -> None:
         self._write = write
         self._attempt = attempt
-        self.over = engine.watches.signal()
-        """Set when everything is done."""
         self._lock = threading.Lock()
         self._running = True
-        self._abandoned = False
+        self._over: Signal | None = None
 
-    def abandon(self) -> bool:
-        """Mark the write to be undone when it finishes; False if it has finished already."""
+    def abandon(self, over: Signal) -> bool:
+        """Have the write undone when it finishes, and `over` set then; False if it has finished."""
         with self._lock:
-            self._abandoned = self._running
+            self._over = over
             return self._running
 
     def run(self) -> Plan[T | None]:
@@ -133,21 +129,21 @@ class _PendingWrite(Generic[T]):
         except GeneratorExit:
             raise
         except BaseException as failure:
-            if not (self._end() and isinstance(failure, errors.EtcdError)):
+            if not ((over := self._end()) and isinstance(failure, errors.EtcdError)):
                 raise
             result = None
         else:
-            if not self._end():
+            if not (over := self._end()):
                 return result
         try:
             with contextlib.suppress(errors.EtcdError):
                 yield from self._attempt(UNDO_TIMEOUT)
         finally:
-            self.over.set()
+            over.set()
         return result
 
-    def _end(self) -> bool:
-        """Record that the write has finished; returns whether it was abandoned."""
+    def _end(self) -> Signal | None:
+        """Record that the write has finished; returns the signal of an earlier `abandon`."""
         with self._lock:
             self._running = False
-            return self._abandoned
+            return self._over

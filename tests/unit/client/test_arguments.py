@@ -1,9 +1,12 @@
 """Wrong arguments raise before anything is sent, and say which one it was."""
 
+import inspect
+import re
+
 import pytest
 
 from pykvd.client import Client, create_revision, get, nested, put, value, version
-from pykvd.client.inputs.requests import span
+from pykvd.client.inputs.requests import range_request, span
 
 
 @pytest.fixture
@@ -130,3 +133,16 @@ def test_transactions_nest() -> None:
     first, second = outer.request.success
     assert first.request_txn == inner.request
     assert second.request_put.value == b"c"
+
+
+@pytest.mark.parametrize("given", [None, False, True, 0, 1, "", "key"])
+@pytest.mark.parametrize("name", inspect.signature(get).parameters)
+def test_a_get_in_a_transaction_takes_what_a_range_takes(name, given) -> None:
+    arguments = {"key": "k", name: given}
+    try:
+        expected = range_request(**arguments)
+    except (TypeError, ValueError) as error:
+        with pytest.raises(type(error), match=re.escape(str(error))):
+            get(**arguments)
+    else:
+        assert get(**arguments).request_range == expected
