@@ -131,7 +131,8 @@ def command(compiled: str, results: Path, rounds: int, again: tuple[str, ...], t
             file.with_suffix(".new").write_text(json.dumps(saved, indent=1))
             file.with_suffix(".new").replace(file)
     if failures:
-        raise BenchmarkError(f"no page was written; call again to complete {', '.join(failures)}")
+        parts = ", ".join(dict.fromkeys(failures))
+        raise BenchmarkError(f"no page was written; call again to complete {parts}")
     root = results if trial else REPOSITORY
     if trial:
         shutil.copytree(REPOSITORY / "docs", root / "docs", dirs_exist_ok=True)
