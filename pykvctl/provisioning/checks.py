@@ -11,7 +11,7 @@ _VARIABLES = frozenset(map(variable_of, FLAGS))
 
 
 def fault(name: str, value: str) -> str:
-    """Why a line does not do what it seems to; empty if it does."""
+    """Why a variable will not have the intended effect; empty if it is fine."""
     upper = name.upper()
     if name != upper and upper.startswith(("ETCD_", "PYKVD_", "AWS_", "AZURE_", "GOOGLE_")):
         return f"{name} has no effect in lower case: write {upper}"

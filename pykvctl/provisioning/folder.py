@@ -193,7 +193,7 @@ class ClusterFolder:
         return lines[name][1]
 
     def warnings(self) -> list[str]:
-        """The lines that do not do what they seem to, each with its cause."""
+        """A warning for each line that will not have the intended effect."""
         shared = _typed(self.shared)
         own = [_typed(each / "pykvd.conf") for each in self._folders("hosts")]
         found = [

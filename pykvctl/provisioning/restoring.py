@@ -139,7 +139,7 @@ def _begun(rollout: Rollout, backup: Backup) -> tuple[str, str] | None:
 
 
 def _unfinished(folder: ClusterFolder) -> tuple[str, str, str] | None:
-    """The name of the backup, the first host and the label."""
+    """The backup, the first host and the label of an unfinished restore, if there is one."""
     with suppress(FileNotFoundError, ValueError, TypeError):
         name, first, label = json.loads(folder.restoring.read_bytes())
         return name, first, label

@@ -64,7 +64,7 @@ def _with_plain_blanks(line: str) -> str:
 
 
 def typed(text: str, source: object) -> dict[str, tuple[str, str]]:
-    """The value and the place of each variable in a decoded file, but for the generated copy."""
+    """The value and the place of each variable; the generated copy of shared.conf is skipped."""
     own = _COPY.sub(lambda copy: "\n" * copy[0].count("\n"), text)
     if "\0" in own:
         number = own.partition("\0")[0].count("\n") + 1
@@ -136,7 +136,7 @@ def with_shared(data: bytes, shared: str, source: object) -> bytes:
 
 
 def shared_of(text: str) -> str:
-    """The shared.conf of which a host's file has a copy; empty for a file of 0.4.0."""
+    """The copy of shared.conf inside a host's file; empty for a file of 0.4.0."""
     found = _COPY.search(text)
     return found[1].partition("\n")[2] if found else ""
 

@@ -30,7 +30,7 @@ class Trials:
     def begin(self, host: str, health: Health) -> None:
         """Have a host save its present settings and release. Raises HostError."""
         if host not in self._alarms_before:
-            # A cluster that does not answer may have any alarm.
+            # If the cluster does not answer, assume that it had every alarm already.
             kinds = (
                 {kind for kind, _ in health.alarms} if health.healthy else {"NOSPACE", "CORRUPT"}
             )
@@ -56,7 +56,7 @@ class Trials:
         failed = [host for host in started if host not in health.healthy]
         alarmed = [host for host in named or started[-1:] if alarms and host not in failed]
         try:
-            # The failed ones together, because they may need each other to start.
+            # The failed hosts are put back together, because they may need each other to start.
             for group in filter(None, (failed, *([host] for host in alarmed))):
                 for host in group:
                     if host in alarmed and not health.can_spare(host):

@@ -144,11 +144,11 @@ class Callers(Generic[T]):
             self._idle_since = now
 
     def tick(self, now: float) -> None:
-        """Begin to end if nobody has used it for long enough, or someone waits for that."""
+        """End a daemon without callers: after a while, or at once if someone waits for its end."""
         if not self.admitted:
             self.ending |= bool(self.hellos) or now >= self._idle_since + LINGER_S
         elif self.proposers is not None and self.proposers.isdisjoint(self.admitted):
-            self.ending = True  # the others get the old settings back
+            self.ending = True  # whoever proposed the new settings has left; the old ones return
 
 
 def listed(processes: Iterable[str]) -> str:

@@ -6,7 +6,7 @@ from pykvd.daemon.protocol import Settings
 
 #: Each of these makes the server a member of a cluster.
 CLUSTER = ("join", "initial_cluster", "discovery", "discovery_srv", "discovery_endpoints")
-#: Options that keep others out, or the data safe.
+#: Options that restrict access or protect the data.
 PROTECTIONS = (
     *("cert_file", "auto_tls", "trusted_ca_file", "client_cert_auth", "client_crl_file"),
     *("peer_cert_file", "peer_auto_tls", "peer_trusted_ca_file", "peer_client_cert_auth"),

@@ -109,7 +109,7 @@ def _take_over(files: Files, hello: Hello) -> handover.Seat | None:
 
 
 def _pin(files: Files) -> Pins:
-    """Hold the directory that the launcher has locked, until the process ends."""
+    """Pin the directory that the launcher has locked, until the process ends."""
     pins = Pins()
     pins.pin(files.directory)
     home = pins.pin(files.home)

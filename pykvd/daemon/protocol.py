@@ -101,7 +101,7 @@ class Restart(NamedTuple):
     """Tells the caller to launch a successor; no other caller may while this connection lasts."""
 
     optional: bool
-    """Whether a caller that cannot do so may use this daemon."""
+    """Whether a caller that cannot launch one may use this daemon instead."""
 
 
 class Refused(NamedTuple):

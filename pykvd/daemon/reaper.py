@@ -71,7 +71,7 @@ def _of_the_dead(home: Path) -> dict[Path, bytes]:
 
 
 def _ends(applier: Applier, records: bytes) -> Iterator[tuple[Command, Message]]:
-    """The commands that end what is left of these records."""
+    """The commands that remove those leases and keys of the records that still exist."""
     for lease_id, revision in RECORD.iter_unpack(records):
         lease = applier.lessor.leases.get(lease_id)
         if lease and not revision:

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from pykvd.client.transport import Metadata
 
 TICKET_S: Final = 10.0
-"""Seconds that an endpoint's ticket, or its lack of the service, is relied on."""
+"""Seconds until an endpoint is asked for a ticket again, also if it has none to give."""
 RISING_S: Final = 0.5
 """Seconds that a cluster below level 4 is not asked again; short, as its level may soon rise."""
 IDLE_WRITERS: Final = 1024

@@ -33,7 +33,7 @@ class Signal(Protocol):
         """Make later waiters sleep."""
 
     def is_set(self) -> bool:
-        """Whether waiters pass."""
+        """Whether a wait returns at once."""
 
 
 class Send(NamedTuple):

@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 
 #: Seconds after which a waiter logs the key that blocks it.
 LONG_WAIT_S = 10.0
-#: Seconds between looks at a contender's key without a lease, whose end causes no event.
+#: Seconds between checks of a contender's key that has no lease: no event reports its end.
 LOOK_S = 1.0
 #: Keys that are read at once to skip those that are no contenders.
 PAGE = 256

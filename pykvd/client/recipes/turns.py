@@ -103,7 +103,7 @@ class Turns(Generic[U]):
         self._caller = self._latest.caller
         self._last: weakref.WeakKeyDictionary[object, U] = weakref.WeakKeyDictionary()
         self._entered: dict[U, None] = {}
-        """All active turns; those that hold are in the order in which they won."""
+        """All active turns; the holders among them are in the order in which they won."""
         self.competed = False
         """Whether two turns have ever overlapped. Until then the callers count as one."""
 

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 WAKE = 0.25
-"""Seconds that a caller sleeps at most: an exception from another thread does not wake it."""
+"""A waiting caller wakes after so many seconds, to notice exceptions set by other threads."""
 SPARE = 0.02
 """Seconds that a job's thread waits for more work, so that a loop of locks starts few."""
 
@@ -133,16 +133,17 @@ def _as_real(run: Callable[[], None]) -> None:
         run()
     finally:
         _real_threads.discard(threading.get_native_id())
-        vars(threading).get("_active", {}).pop(ident, None)  # logging lists it for ever
+        # If the work has logged, `threading` has a dummy for this thread, and would keep it.
+        vars(threading).get("_active", {}).pop(ident, None)
 
 
 class _Spare:
-    """One wait of a real thread for work. Wherever `offer` is interrupted, it works or ends."""
+    """An idle real thread's wait for work. An interrupted `offer` cannot leave it hanging."""
 
     def __init__(self) -> None:
         self._pid = os.getpid()
         self._offers: list[Callable[[], None] | None] = []
-        """The first one counts; None is that of the thread as it ends."""
+        """Only the first offer counts. The thread itself adds None when it stops waiting."""
         self._wake = _thread.allocate_lock()
         self._wake.acquire()
 
@@ -163,7 +164,7 @@ class _Spare:
 
 
 def _serve(works: list[Callable[[], None] | None]) -> None:
-    # In a list, so that nothing refers to work that is done.
+    # The work comes in a list, so that no argument keeps it alive once it is done.
     while works[0]:
         works[0]()
         works[0] = None

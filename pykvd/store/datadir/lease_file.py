@@ -1,4 +1,4 @@
-"""When the leases of a lone member end, so that its next start can count the time between.
+"""Records when each lease of a lone member ends, so that its next start can deduct the downtime.
 
 The file has a line of JSON, and then a record for each grant and renewal, which is written before
 the answer. A kill loses none of them. They are not synced, so a power cut may: the first line
@@ -30,17 +30,18 @@ if TYPE_CHECKING:
 
 #: A lease, and the uptime at which it ends. Records are aligned, so none spans two sectors.
 RECORD = Struct(">qd")
-#: The file is rewritten when this many records more than there are leases were appended.
+#: The file is rewritten once the appended records outnumber the leases by this many.
 SPARE_RECORDS = 1 << 16
 #: Seconds by which the wall clock may move against the uptime before that is recorded.
 DRIFT_S = 0.1
-#: Seconds that a renewed lease may live longer after a kill, and of a stall that it outlasts.
+#: A renewal is recorded this many seconds too late, so later renewals need not wait for the disk.
+#: After a kill, the lease may live that much longer.
 AHEAD_S = 30.0
-#: Least seconds between two records of a lease, and the longest wait of `covers`.
+#: A lease gets at most one record in this many seconds; `covers` waits as long for the record.
 STEP_S = 0.5
 
 Job = Callable[[], None]
-"""Writes bytes that were made on the loop."""
+"""A blocking write of bytes that the event loop has prepared."""
 
 
 class LeaseFile:
@@ -62,17 +63,17 @@ class LeaseFile:
         self._written: dict[int, float] = {}
         self._thread: ThreadPool | None = ThreadPool(1, "pykvd-leases")
         self._last_job: Future[None] | None = None
-        #: The ends by a right wall clock, of leases that were not renewed since a reboot.
+        #: After a reboot: the wall times at which leases end, for use once the clock is right.
         self._wall_ends: dict[int, float] = {}
         #: The time in the first line; None while there is no file of this start.
         self._saved: Time | None = None
         self._has_failed = False
-        #: Open for appends while there is a thread, since each lock and claim is a grant.
+        #: Stays open until `stop`, because each lock and each claim appends a record.
         self._descriptor = -1
         self._renewed = self._appended = 0
 
     def read(self) -> dict[int, float]:
-        """The seconds that leases have left, for those of which that is known."""
+        """The seconds that each lease has left; a lease is left out if that is in doubt."""
         try:
             line, _, records = self._path.read_bytes().partition(b"\n")
             head = json.loads(line)
@@ -112,7 +113,7 @@ class LeaseFile:
         self._in_thread(self._rewriting(self._renewed))
 
     def follow(self, left: Mapping[int, float]) -> None:
-        """Record the present leases, of which some have `left` seconds, and all later changes."""
+        """Record the present leases and all later changes; `left` is the result of `read`."""
         uptime = self._now().uptime
         for lease in () if self._lessor.frozen else self._lessor.leases.values():
             self._ends[lease.id] = uptime + left.get(lease.id, lease.remaining or lease.ttl)
@@ -201,7 +202,7 @@ class LeaseFile:
         self._saved, self._renewed, self._appended = now, renewed, 0
         return partial(self._rewrite, line + records)
 
-    # These block. After a failure there is no file, so none that is out of date.
+    # These block. A failure removes the file, so that no outdated one is left.
 
     def _append(self, record: bytes) -> None:
         with suppress(OSError):
