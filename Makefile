@@ -117,10 +117,12 @@ full-size: $(VENV)/.dev
 windows: .platforms/windows/ready
 	PATH="$(abspath $(BIN)):$$PATH" unshare --net bash tests/platforms/wine.sh $(FLAGS)
 
+# qemu ignores `madvise` and limits of the address space.
 arm64: .platforms/arm64/ready
 	$(BIN)/python -m pytest tests/platforms/test_moving.py
 	timeout 2h .platforms/arm64/python/bin/emulated -m pytest -n auto $(BY_FILE) --timeout 1200 \
-	  -m "not long" $(or $(filter-out tests,$(TESTS)),tests/unit/store tests/conformance) $(FLAGS)
+	  -m "not long" -k "not read_ahead_only and not address_space" \
+	  $(or $(filter-out tests,$(TESTS)),tests/unit/store tests/conformance) $(FLAGS)
 
 .platforms/%/ready: tests/platforms/setup.sh pyproject.toml constraints.txt | $(VENV)/.dev
 	PATH="$(abspath $(BIN)):$$PATH" bash $< $*

@@ -43,12 +43,14 @@ arm64)
   site=$home/python/lib/python$version/site-packages
   python -m pip install "${wheels[@]}" --target "$site" --no-compile \
     --platform=manylinux{2014,_2_24,_2_28}_aarch64 \
-    --requirement <(requirements linux) hypothesis obstore psutil
+    --requirement <(requirements linux) h2 hypothesis obstore prometheus-client psutil websockets
   echo "$PWD" >"$site/checkout.pth"
   # With -0 this script is sys.executable, so child processes run in qemu without binfmt_misc.
+  # With -R qemu uses addresses again; else it keeps 24 MB for each store that was ever mapped.
   cat >"$home/python/bin/emulated" <<SH
 #!/bin/sh
-exec qemu-aarch64-static -L /usr/aarch64-linux-gnu -0 "\$0" "$home/python/bin/python$version" "\$@"
+exec qemu-aarch64-static -L /usr/aarch64-linux-gnu -R 128G -0 "\$0" \\
+  "$home/python/bin/python$version" "\$@"
 SH
   chmod +x "$home/python/bin/emulated"
   # The first start compiles the modules, which takes longer than a test waits for a server.
