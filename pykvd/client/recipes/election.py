@@ -124,8 +124,8 @@ class Candidacy(Generic[L]):
         )
         yield from entry.enter_after_others(self.line, deadline)
         self._entry, self.revision = entry, entry.revision
-        if (yield from self.line.wait(entry.revision, deadline)):
-            yield from entry.check(deadline)
+        yield from self.line.wait(entry.revision, deadline)
+        yield from entry.check(deadline)
         return entry
 
 

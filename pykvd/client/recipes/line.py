@@ -95,16 +95,16 @@ class Line:
         """Whether another contender was ahead."""
         return bool(self._ahead)
 
-    def wait(self, revision: int, deadline: float | None) -> Plan[bool]:
+    def wait(self, revision: int, deadline: float | None) -> Plan[None]:
         """Wait until no contender from before this revision is left; raises TimeoutError.
 
-        Each waits for the one just before it only, so that a release wakes one waiter. Returns
-        whether there was anything to wait for; then the caller's own key may be gone as well.
+        Each waits for the one just before it only, so that a release wakes one waiter. The
+        caller's own key may be gone afterwards, even if nobody was ahead: the read may be late.
         """
         while True:
             found = yield from find(self._engine, self._name, deadline, before=revision)
             if (ahead := only(found)) is None:
-                return self.has_waited
+                return
             look = None if ahead.lease else self._engine.clock() + LOOK_S
             yield from self.behind(ahead.key, found.revision, deadline, look)
 

@@ -6,7 +6,7 @@ from functools import partial
 
 import pytest
 
-from pykvd.client import AsyncClient, Unavailable
+from pykvd.client import AsyncClient, SessionExpired, Unavailable
 from pykvd.client.transport import CallError
 from pykvd.common.status import Code
 from tests.unit.client.simulated.actors import Interrupt
@@ -139,3 +139,32 @@ def test_a_claim_without_an_answer_lets_no_later_item_pass(world, kind):
                     taken.append(item)
         assert taken == [b"a", b"b", b"c"]
         assert not world.store.leases
+
+
+@pytest.mark.parametrize("gives_lease", [False, True])
+@pytest.mark.parametrize("recipe", ["lock", "election"])
+def test_a_contender_whose_key_is_deleted_before_its_first_look_does_not_win(
+    world, recipe, gives_lease
+):
+    """The holder before it has left by then, so it finds nobody ahead."""
+
+    @running(world)
+    async def _(client):
+        def take(**options):
+            contender = getattr(client, recipe)("x", **options)
+            return contender.acquire() if recipe == "lock" else contender.campaign()
+
+        def delay_the_look():
+            return "request_lost" if len(world.store.keys(b"x/")) == 2 else ""
+
+        lease = await client.lease(600) if gives_lease else None
+        assert await take()
+        await asyncio.sleep(1)
+        world.network.fate = delay_the_look
+        taking = asyncio.ensure_future(take(lease=lease))
+        await asyncio.sleep(1)
+        async with AsyncClient(MEMBERS[1]) as operator:
+            meet_fates(world)
+            await operator.delete("x/", prefix=True)
+        with pytest.raises(SessionExpired):
+            await taking
