@@ -2,7 +2,7 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from typing import TYPE_CHECKING
 
 from pykvd.cluster.node.local_member import LocalMember
@@ -24,6 +24,9 @@ NO_ANSWER = frozenset(
         Code.RESOURCE_EXHAUSTED,
     }
 )
+#: Repeatable calls that a follower makes at a time; half of what a leader answers. Without a limit,
+#: the renewals that gather during an election keep both so busy that the next election follows.
+CALLS_AT_ONCE = 512
 
 
 class NoAnswerError(RpcError):
@@ -45,6 +48,7 @@ class Peers:
         self._loop = asyncio.get_running_loop()
         #: Waits that a change of leader ends, in the order of their start.
         self._attempts: dict[asyncio.Timeout, None] = {}
+        self._turns = asyncio.Semaphore(CALLS_AT_ONCE)
 
     def serve(self, kind: str, answer: Answer) -> None:
         """Answer the calls of a kind from now on."""
@@ -85,12 +89,13 @@ class Peers:
         """
         local = self._local
         deadline = self._loop.time() + (seconds or local.config.request_timeout)
-        while not local.stopping:
-            if self._loop.time() >= deadline:
-                raise (Failure.TIMEOUT if local.leader else Failure.NO_LEADER).error()
-            if (answer := await self._attempt(kind, payload, deadline)) is not None:
-                return answer
-        raise Failure.STOPPED.error()
+        while True:
+            # The leader's own calls take no turn, so that all of them can share a sync of the log.
+            leads = local.is_leader
+            async with nullcontext() if leads else self._turns:
+                while local.is_leader == leads:
+                    if (answer := await self._attempt(kind, payload, deadline)) is not None:
+                        return answer
 
     async def ask_leader(self, kind: str, payload: bytes) -> bytes:
         """Call the leader once, as soon as there is one; not for clients. Raises RpcError."""
@@ -109,6 +114,10 @@ class Peers:
 
     async def _attempt(self, kind: str, payload: bytes, deadline: float) -> bytes | None:
         """Return the leader's answer, or None when it is time for another attempt."""
+        if self._local.stopping:
+            raise Failure.STOPPED.error()
+        if self._loop.time() >= deadline:
+            raise (Failure.TIMEOUT if self._local.leader else Failure.NO_LEADER).error()
         attempt = asyncio.timeout(None)
         try:
             async with attempt:

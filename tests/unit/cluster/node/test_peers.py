@@ -1,18 +1,29 @@
 """Calls to the leader: which errors are repeated, whatever their text, and what callers get."""
 
+import asyncio
 from types import SimpleNamespace
 from unittest.mock import AsyncMock
 
 import pytest
 
 from pykvd.cluster.node.peers import Peers
+from pykvd.cluster.peer.limits import PeerLimits
 from pykvd.common.etcd.errors import Code, Failure, RpcError
 from tests.unit.cluster.node.running import CONFIG
 
 
+#: Two followers together must not exceed what their leader answers.
+AT_ONCE = PeerLimits().max_calls // 2
+PAYLOADS = [b"%d" % number for number in range(3 * AT_ONCE)]
+
+
+class Local(SimpleNamespace):
+    member_id, stopping, config = 1, False, CONFIG._replace(heartbeat_interval=0.0)
+    is_leader = property(lambda self: self.leader == self.member_id)
+
+
 def follower(outcomes, leader=2):
-    config = CONFIG._replace(heartbeat_interval=0.0)
-    peers = Peers(SimpleNamespace(member_id=1, leader=leader, stopping=False, config=config), str)
+    peers = Peers(Local(leader=leader), str)
     peers.network = SimpleNamespace(call=AsyncMock(side_effect=outcomes))
     return peers
 
@@ -38,3 +49,79 @@ async def test_the_last_error_is_one_of_the_api(leader, failure):
     peers = follower(RpcError(Code.UNAVAILABLE, "peer 2 is unreachable"), leader)
     with pytest.raises(RpcError, match=failure.text):
         await peers.repeat_at_leader("kind", b"", 0.01)
+
+
+class Backlog:
+    """Member 1 with a call for each of PAYLOADS. Nobody answers until `answers` is set."""
+
+    def __init__(self, leader, seconds=0.0):
+        self.local = Local(leader=leader)
+        self.peers = Peers(self.local, str)
+        self.peers.network = self
+        self.peers.serve("kind", lambda payload: self.call(1, "kind", payload, 0))
+        self.answers = asyncio.Event()
+        self.called = {1: [], 2: [], 3: []}
+        self.tasks = [
+            asyncio.create_task(self.peers.repeat_at_leader("kind", each, seconds))
+            for each in PAYLOADS
+        ]
+
+    async def call(self, member, _kind, payload, _seconds):
+        self.called[member].append(payload)
+        await self.answers.wait()
+        return payload
+
+    async def elect(self, leader):
+        self.local.leader = leader
+        self.peers.leader_changed()
+        await settle()
+
+
+async def settle():
+    for _ in range(20):
+        await asyncio.sleep(0)
+
+
+@pytest.mark.parametrize("before", [0, 2])
+async def test_a_backlog_does_not_flood_the_next_leader(before):
+    backlog = Backlog(before)
+    await settle()
+    await backlog.elect(3)
+    assert len(backlog.called[2]) <= AT_ONCE
+    assert sorted(backlog.called[3]) == sorted(PAYLOADS[:AT_ONCE])
+    backlog.answers.set()
+    assert await asyncio.gather(*backlog.tasks) == PAYLOADS
+    assert backlog.called[3][AT_ONCE:] == PAYLOADS[AT_ONCE:]
+
+
+@pytest.mark.parametrize("before", [0, 1, 2])
+async def test_the_leader_does_not_limit_its_own_calls(before):
+    backlog = Backlog(before)
+    await settle()
+    backlog.called[1].clear()
+    await backlog.elect(1)
+    assert sorted(backlog.called[1]) == sorted(PAYLOADS)
+    await backlog.elect(3)
+    assert len(backlog.called[3]) == AT_ONCE
+    backlog.answers.set()
+    assert await asyncio.gather(*backlog.tasks) == PAYLOADS
+
+
+async def test_cancelled_calls_make_room():
+    backlog = Backlog(2)
+    await settle()
+    for task in backlog.tasks[: 2 * AT_ONCE]:
+        task.cancel()
+    await settle()
+    assert backlog.called[2][AT_ONCE:] == PAYLOADS[2 * AT_ONCE :]
+    backlog.answers.set()
+    assert await asyncio.gather(*backlog.tasks[2 * AT_ONCE :]) == PAYLOADS[2 * AT_ONCE :]
+
+
+@pytest.mark.parametrize(("seconds", "failure"), [(0.01, Failure.NO_LEADER), (0, Failure.STOPPED)])
+async def test_calls_that_wait_end_like_the_others(seconds, failure):
+    backlog = Backlog(0, seconds)
+    await asyncio.sleep(0)
+    backlog.local.stopping = failure is Failure.STOPPED
+    errors = await asyncio.gather(*backlog.tasks, return_exceptions=True)
+    assert {error.message for error in errors} == {failure.text}
