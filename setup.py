@@ -18,6 +18,7 @@ from setuptools.command.build_ext import build_ext
 COMPILED = [
     "pykvd/api/v3/access.py",
     "pykvd/api/v3/guard.py",
+    "pykvd/api/v3/keep_alive.py",
     "pykvd/api/v3/kv.py",
     "pykvd/api/v3/lease.py",
     "pykvd/api/v3/observer.py",

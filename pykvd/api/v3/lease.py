@@ -1,13 +1,13 @@
 """The Lease service."""
 
 import asyncio
-from collections import deque
 from collections.abc import Generator, Iterator, Sequence
 from functools import partial
 from itertools import chain
 
 from pykvd.api.v3.access import Access, Caller
 from pykvd.api.v3.decode import decode
+from pykvd.api.v3.keep_alive import KEEP_ALIVE, KeepAliveStream
 from pykvd.api.v3.read_scheduler import ReadScheduler, ResponseBuilder, check_still_wanted
 from pykvd.api.v3.room import write_with_room
 from pykvd.api.v3.tasks import CallTasks
@@ -17,18 +17,14 @@ from pykvd.cluster.node.read.local_reads import LocalReads
 from pykvd.cluster.node.responder import FutureResponder
 from pykvd.cluster.node.write.proposals import Proposals
 from pykvd.cluster.node.write.space_quota import SpaceQuota
-from pykvd.common import memory
 from pykvd.common.etcd import methods
-from pykvd.common.etcd.errors import Code, Failure, RpcError
+from pykvd.common.etcd.errors import Failure, RpcError
 from pykvd.common.etcd.protowire import (
-    LEASE_ID_FIELD,
     LEASE_STATUS_ID,
-    LEASE_TTL_FIELD,
     LEASES_LEASE,
     delimited,
     varint,
 )
-from pykvd.common.logs import get_logger
 from pykvd.common.steps import STEP, Budget, Work, in_order, joined
 from pykvd.net.transport import Call, Stream, StreamHandler, StreamReceiver, UnaryHandler
 from pykvd.pb import rpc_pb2 as rpc
@@ -36,13 +32,10 @@ from pykvd.pb.writes_pb2 import WriteRequest
 from pykvd.store.apply.applier import Applier
 from pykvd.store.apply.commands import Command
 
-#: The peer calls that members make to the leader.
+#: The peer call that asks the leader for a lease's remaining time.
 TIME_TO_LIVE = "lease-time-to-live"
-KEEP_ALIVE = "lease-keep-alive"
 #: etcd's bookkeeping cost of a lease against the quota, in bytes.
 LEASE_COST = 64
-
-_log = get_logger("lease")
 
 
 class LeaseIds:
@@ -275,7 +268,7 @@ class LeaseService:
 
     def keep_alive(self, stream: Stream) -> StreamReceiver:
         """Renew leases on a stream; each request gets one answer."""
-        return _KeepAlive(
+        return KeepAliveStream(
             self._local, self._applier, self._peers, self._reads, self._access, stream
         )
 
@@ -292,115 +285,3 @@ def _with_keys(fields: bytes, keys: list[bytes]) -> Work[bytes]:
 def _status(lease_id: int) -> bytes:
     """A LeaseStatus in its response."""
     return delimited(LEASES_LEASE, LEASE_STATUS_ID + varint(lease_id))
-
-
-class _KeepAlive:
-    """One keep-alive stream. Answers leave in the order of the requests."""
-
-    def __init__(
-        self,
-        local: LocalMember,
-        applier: Applier,
-        peers: Peers,
-        reads: LocalReads,
-        access: Access,
-        stream: Stream,
-    ) -> None:
-        self._local = local
-        self._applier = applier
-        self._peers = peers
-        self._reads = reads
-        self._access = access
-        self._stream = stream
-        self._renewals: deque[_Renewal] = deque()
-        self._half_closed = False
-        self._tasks: set[asyncio.Task[None]] = set()
-        self._now = asyncio.get_running_loop().time
-        # The last request, its lease id, and the id encoded for an answer: clients repeat requests.
-        self._request: bytes | None = None
-        self._lease_id = 0
-        self._identity = b""
-
-    def message_received(self, message: bytes) -> None:
-        """Renew here if this member leads, else call the leader."""
-        if message != self._request:
-            self._lease_id = lease_id = decode(rpc.LeaseKeepAliveRequest, message).ID
-            self._identity = LEASE_ID_FIELD + varint(lease_id) if lease_id else b""
-            self._request = message
-        lessor, lease_id = self._applier.lessor, self._lease_id
-        start = self._applier.present_header() + self._identity
-        if self._applier.auth.enabled:
-            self._permit(lease_id)
-        now = self._now()
-        lease = lessor.leases.get(lease_id) if self._local.renews_leases(now) else None
-        if lease is not None and not (
-            lease.recorded or lessor.frozen or self._local.covers_renewal
-        ):
-            answer = start + _lasting(lessor.renew(lease_id, now))
-            if self._renewals:
-                self._renewals.append(_Renewal(answer, is_whole=True))
-            else:
-                self._stream.send(answer)
-            return
-        renewal = _Renewal(start, is_whole=False)
-        self._renewals.append(renewal)
-        work = self._ask_leader(lease_id, message, renewal)
-        task = asyncio.get_running_loop().create_task(work)
-        self._tasks.add(task)
-        task.add_done_callback(self._tasks.discard)
-
-    def _permit(self, lease_id: int) -> Caller:
-        """Check that the caller may write the lease's keys, which a renewal keeps alive."""
-        self._access.require_user(self._stream, "lease_keep_alive")
-        check = self._applier.permissions.check_lease_writes
-        return self._access.permit(self._stream, "lease_keep_alive", check, lease_id)
-
-    async def _ask_leader(self, lease_id: int, message: bytes, renewal: "_Renewal") -> None:
-        try:
-            auth = self._applier.auth
-            if auth.enabled and not auth.is_admin(self._permit(lease_id)):
-                # The leader does not learn who renews, so this member must know the lease's keys.
-                await self._reads.read_barrier()
-                self._permit(lease_id)
-            ttl = await self._peers.repeat_at_leader(KEEP_ALIVE, message)
-            renewal.answer += _lasting(int(ttl))
-            renewal.is_whole = True
-            self._send_answers()
-        except RpcError as error:
-            self._stream.finish(error.code, error.message)
-        except Exception:  # noqa: BLE001 - the client must not wait for an answer for ever
-            text = memory.explain(_log, "could not renew a lease", "pykvd: internal error")
-            self._stream.finish(Code.UNKNOWN, text)
-
-    def _send_answers(self) -> None:
-        """Send the answers that no earlier request is still waiting for."""
-        while self._renewals and self._renewals[0].is_whole:
-            self._stream.send(self._renewals.popleft().answer)
-        if self._half_closed and not self._renewals:
-            self._stream.finish()
-
-    def half_closed(self) -> None:
-        """End the stream once the client's last request is answered."""
-        self._half_closed = True
-        self._send_answers()
-
-    def closed(self) -> None:
-        """Handle the client's disconnect."""
-        for task in self._tasks:
-            task.cancel()
-
-    def writable(self) -> None:
-        """Nothing to do: there is only one answer per request, so none are held back."""
-
-
-def _lasting(ttl: int) -> bytes:
-    """The TTL in a LeaseKeepAliveResponse; 0, which is left out, says that the lease is gone."""
-    return LEASE_TTL_FIELD + varint(ttl) if ttl else b""
-
-
-class _Renewal:
-    """The answer to a keep-alive request; until it `is_whole`, it lacks the TTL."""
-
-    def __init__(self, answer: bytes, *, is_whole: bool) -> None:
-        self.answer = answer
-        self.is_whole = is_whole
