@@ -6,7 +6,7 @@ from collections import deque
 from pykvd.api.v3.access import Access, Caller
 from pykvd.api.v3.decode import decode
 from pykvd.cluster.node.local_member import LocalMember
-from pykvd.cluster.node.peers import Peers
+from pykvd.cluster.node.peers import CALLS_AT_ONCE, Peers
 from pykvd.cluster.node.read.local_reads import LocalReads
 from pykvd.common import memory
 from pykvd.common.etcd.errors import Code, RpcError
@@ -23,7 +23,11 @@ _log = get_logger("lease")
 
 
 class KeepAliveStream:
-    """One keep-alive stream. Answers leave in the order of the requests."""
+    """One keep-alive stream. Answers leave in the order of the requests.
+
+    At most CALLS_AT_ONCE renewals wait for the leader; then the client has to wait. So a renewal of
+    another stream is never behind more than that many of this one.
+    """
 
     def __init__(
         self,
@@ -41,6 +45,8 @@ class KeepAliveStream:
         self._access = access
         self._stream = stream
         self._renewals: deque[_Renewal] = deque()
+        #: The renewals that have no task yet, each with its lease id and request.
+        self._unasked: deque[tuple[int, bytes, _Renewal]] = deque()
         self._half_closed = False
         self._tasks: set[asyncio.Task[None]] = set()
         self._now = asyncio.get_running_loop().time
@@ -72,10 +78,25 @@ class KeepAliveStream:
             return
         renewal = _Renewal(start, is_whole=False)
         self._renewals.append(renewal)
+        if len(self._tasks) < CALLS_AT_ONCE:
+            self._ask(lease_id, message, renewal)
+            return
+        if not self._unasked:
+            self._stream.pause_reading()
+        self._unasked.append((lease_id, message, renewal))
+
+    def _ask(self, lease_id: int, message: bytes, renewal: "_Renewal") -> None:
         work = self._ask_leader(lease_id, message, renewal)
         task = asyncio.get_running_loop().create_task(work)
         self._tasks.add(task)
-        task.add_done_callback(self._tasks.discard)
+        task.add_done_callback(self._ask_next)
+
+    def _ask_next(self, ended: asyncio.Task[None]) -> None:
+        self._tasks.discard(ended)
+        if self._unasked and not self._stream.done:
+            self._ask(*self._unasked.popleft())
+            if not self._unasked:
+                self._stream.resume_reading()
 
     def _permit(self, lease_id: int) -> Caller:
         """Check that the caller may write the lease's keys, which a renewal keeps alive."""
@@ -114,6 +135,7 @@ class KeepAliveStream:
 
     def closed(self) -> None:
         """Handle the client's disconnect."""
+        self._unasked.clear()
         for task in self._tasks:
             task.cancel()
 

@@ -2,16 +2,25 @@
 
 from __future__ import annotations
 
+import json
 import time
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
 from typing import TYPE_CHECKING
+from urllib.request import urlopen
 
 import pytest
 
+from pykvd.cluster.node.peers import CALLS_AT_ONCE
+from pykvd.common.etcd.protowire import delimited
+from pykvd.doctor.samples import Samples
 from pykvd.pb import rpc_pb2
 from tests.harness import Client, wait_until
-from tests.integration.cluster.cluster import clustered
+from tests.harness.socket_channel import open_socket
+from tests.integration.cluster.cluster import QUICK, clustered
 from tests.integration.cluster.requests import get, grant, move_leader, put, remaining
 from tests.integration.crash.campaign import on_slow_disk
+from tests.integration.http.test_gateway import Watching
 
 if TYPE_CHECKING:
     from tests.integration.cluster.cluster import Cluster, Member
@@ -97,3 +106,47 @@ def test_a_graceful_end_keeps_the_remaining_time(three: Cluster) -> None:
     assert leader.stop() == 0
     three.leader()
     assert 50 <= remaining(follower, lease) <= 58
+
+
+def renew_by_grpc(member: Member, leases: list[int]) -> list[int]:
+    # An unknown field makes the requests exceed the stream's window, so the client has to wait.
+    padded = rpc_pb2.LeaseKeepAliveRequest.FromString(delimited(b"\x7a", bytes(4000)))
+    requests = [rpc_pb2.LeaseKeepAliveRequest(ID=lease) for lease in leases]
+    for request in requests:
+        request.MergeFrom(padded)
+    with Client(member.endpoint) as client:
+        return [each.TTL for each in client.keep_alive(requests)]
+
+
+def renew_by_http(member: Member, leases: list[int]) -> list[int]:
+    with closing(Watching(member, "/v3/lease/keepalive", *({"ID": each} for each in leases))) as it:
+        return [int(each["result"]["TTL"]) for each in iter(it.next, None)]
+
+
+def renew_by_websocket(member: Member, leases: list[int]) -> list[int]:
+    with open_socket(member.endpoint, "/v3/lease/keepalive") as socket:
+        for lease in leases:
+            socket.send(json.dumps({"ID": lease}))
+        return [int(json.loads(socket.recv(60))["result"]["TTL"]) for _ in leases]
+
+
+def renewals_received(member: Member) -> float:
+    with urlopen(f"{member.url}/metrics", timeout=60) as page:
+        counts = Samples(page.read().decode()).each("grpc_server_msg_received_total")
+    return sum(count for labels, count in counts if labels["grpc_method"] == "LeaseKeepAlive")
+
+
+@pytest.mark.parametrize("workers", [0, 1])
+@pytest.mark.parametrize("renew_all", [renew_by_grpc, renew_by_http, renew_by_websocket])
+def test_a_backlog_of_renewals_is_answered_in_order(renew_all, workers):
+    with ThreadPoolExecutor() as pool, clustered(flags=(*QUICK, f"--workers={workers}")) as cluster:
+        cluster.start()
+        leader, (follower, other) = cluster.leader(), cluster.followers()
+        ttls = [600, 700, 800]
+        leases = [grant(follower, ttl) for ttl in ttls]
+        leader.pause()
+        other.pause()
+        answers = pool.submit(renew_all, follower, leases * CALLS_AT_ONCE)
+        wait_until(lambda: renewals_received(follower) > CALLS_AT_ONCE, "a backlog")
+        other.resume()
+        assert answers.result() == ttls * CALLS_AT_ONCE

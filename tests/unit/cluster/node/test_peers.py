@@ -11,7 +11,6 @@ from pykvd.cluster.peer.limits import PeerLimits
 from pykvd.common.etcd.errors import Code, Failure, RpcError
 from tests.unit.cluster.node.running import CONFIG
 
-
 #: Two followers together must not exceed what their leader answers.
 AT_ONCE = PeerLimits().max_calls // 2
 PAYLOADS = [b"%d" % number for number in range(3 * AT_ONCE)]

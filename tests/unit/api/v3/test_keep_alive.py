@@ -1,0 +1,64 @@
+"""A stream of renewals while the leader does not answer: its backlog is bounded."""
+
+import asyncio
+from types import SimpleNamespace
+from unittest.mock import Mock
+
+import pytest
+
+from pykvd.api.v3.keep_alive import KeepAliveStream
+from pykvd.cluster.node.peers import CALLS_AT_ONCE
+from pykvd.common.etcd.errors import Code, RpcError
+from pykvd.pb import rpc_pb2 as rpc
+from tests.unit.cluster.node.test_peers import settle
+
+LEASES = list(range(1, 3 * CALLS_AT_ONCE))
+
+
+class Follower:
+    """Has got a renewal for each of LEASES. The leader answers with the id as the TTL."""
+
+    def __init__(self):
+        self.asked, self.answers, self.error = [], asyncio.Event(), None
+        self.stream = Mock(done=False)
+        self.stream.finish.side_effect = lambda *_: setattr(self.stream, "done", True)
+        local = SimpleNamespace(renews_leases=lambda _: False)
+        auth = SimpleNamespace(enabled=False)
+        applier = SimpleNamespace(lessor=None, present_header=bytes, auth=auth)
+        self.receiver = KeepAliveStream(local, applier, self, None, None, self.stream)
+        for lease in LEASES:
+            self.receiver.message_received(rpc.LeaseKeepAliveRequest(ID=lease).SerializeToString())
+
+    async def repeat_at_leader(self, _kind, payload):
+        self.asked.append(lease := rpc.LeaseKeepAliveRequest.FromString(payload).ID)
+        await self.answers.wait()
+        if self.error:
+            raise self.error
+        return b"%d" % lease
+
+
+async def test_the_client_waits_until_the_backlog_is_asked_for():
+    follower = Follower()
+    follower.receiver.half_closed()
+    await settle()
+    assert follower.asked == LEASES[:CALLS_AT_ONCE]
+    assert [name for name, *_ in follower.stream.mock_calls] == ["pause_reading"]
+    follower.answers.set()
+    await settle()
+    sent = [call.args[0] for call in follower.stream.send.call_args_list]
+    answers = map(rpc.LeaseKeepAliveResponse.FromString, sent)
+    assert [(each.ID, each.TTL) for each in answers] == [(lease, lease) for lease in LEASES]
+    follower.stream.resume_reading.assert_called_once_with()
+    follower.stream.finish.assert_called_once_with()
+
+
+@pytest.mark.parametrize("end", ["the client leaves", "a renewal fails"])
+async def test_an_ended_stream_asks_for_no_more(end):
+    follower = Follower()
+    await settle()
+    if end == "the client leaves":
+        follower.receiver.closed()
+    follower.error = RpcError(Code.UNAVAILABLE, "etcdserver: no leader")
+    follower.answers.set()
+    await settle()
+    assert follower.asked == LEASES[:CALLS_AT_ONCE]
