@@ -8,7 +8,7 @@ import re
 from enum import IntEnum
 
 from pykvd.common.gotext.quoting import visible
-from pykvd.common.platforms import NEEDS_UNIX, WINDOWS
+from pykvd.common.platforms import server_refusal
 
 
 class ExitCode(IntEnum):
@@ -98,8 +98,9 @@ def needs_package(error: ImportError) -> str:
         return remedy(error) or str(error)
     if not (error.name or "").startswith("pykvd"):
         return f"{error}: install pykvd-client with its extra `pykvctl`"
-    if WINDOWS and error.name != "pykvd.cluster":  # installing pykvd helps only --discovery-srv
-        return f"this command {NEEDS_UNIX}"
+    # Where no server runs, installing pykvd helps only --discovery-srv.
+    if (refusal := server_refusal("this command")) and error.name != "pykvd.cluster":
+        return refusal
     return f"this needs {error.name}, which pykvd-client lacks: install pykvd in its place"
 
 

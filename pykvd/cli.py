@@ -12,10 +12,10 @@ from typing import TYPE_CHECKING, Any, NoReturn
 
 import click
 
-from pykvd.common.platforms import NEEDS_UNIX, WINDOWS
+from pykvd.common.platforms import server_refusal
 
-if WINDOWS:  # before the imports that fail there
-    sys.exit(f"pykvd's server {NEEDS_UNIX}")
+if server_refusal("pykvd's server"):  # before the imports that fail on Windows
+    sys.exit(server_refusal("pykvd's server"))
 
 from pykvd.common.files.oserrors import opening, reason
 from pykvd.common.files.pinned_paths import Pins

@@ -1,7 +1,6 @@
 """export and import: keys as files that people can read and keep in git."""
 
 import os
-import stat
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import closing, contextmanager, nullcontext, suppress
@@ -30,7 +29,7 @@ from pykvd.common.files import durable
 from pykvd.common.files.oserrors import reason
 from pykvd.common.flags.values import BOOL, INT, STRING
 from pykvd.common.gotext.quoting import quote
-from pykvd.common.platforms import WINDOWS
+from pykvd.common.platforms import copy_mode
 
 _V2_FLAGS = {"--snap", "-snap", "--hidden", "-c"}
 
@@ -108,8 +107,7 @@ def _output(session: Session, name: str) -> Iterator[BinaryIO]:
         with durable.atomic_write(path, 0o600) as new:
             yield new
             with suppress(FileNotFoundError):
-                if not WINDOWS:  # its files have no such modes
-                    os.fchmod(new.fileno(), stat.S_IMODE(path.stat().st_mode))
+                copy_mode(path, new.fileno())
 
 
 @contextmanager

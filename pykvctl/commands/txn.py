@@ -1,15 +1,14 @@
 """txn: a transaction read from standard input."""
 
-import os
-import sys
 from collections.abc import Callable
-from typing import BinaryIO, NoReturn, TypeVar
+from typing import NoReturn, TypeVar
 
 from pykvctl.errors import BadArgumentsError, CommandError, ExitCode
 from pykvctl.options.command import command, flag
 from pykvctl.session import Session
 from pykvctl.tasks.txntext import parse_compare, parse_operation
 from pykvctl.terminal.hints import hint
+from pykvctl.terminal.platforms import available
 from pykvd.common.etcd.methods import TXN
 from pykvd.common.flags.values import BOOL
 from pykvd.common.gotext.quoting import quote
@@ -46,7 +45,8 @@ def txn(session: Session, args: list[str], interactive: bool) -> None:
         if ended:
             break
     else:
-        if not interactive and (more := _available(session.streams.stdin).strip()):
+        stdin = session.streams.stdin
+        if not (interactive or stdin.isatty()) and (more := available(stdin).strip()):
             text = f"unexpected text after the failure requests: {quote(more.splitlines()[0])}"
             raise CommandError(text, ExitCode.INVALID_INPUT)
     session.printer.txn(client.unary(TXN, request, session.timeout_s))
@@ -72,21 +72,3 @@ def _read_part(
 def _refuse_end(session: Session, part: str) -> NoReturn:
     hint(session.streams, f"the input ends too early: an empty line must follow {part}")
     raise CommandError("EOF", ExitCode.INVALID_INPUT)
-
-
-def _available(stdin: BinaryIO) -> bytes:
-    """The rest of the input, without waiting for a writer that keeps its pipe open."""
-    if stdin.isatty():
-        return b""
-    if sys.platform == "win32":
-        from pykvctl.terminal.windows import available  # noqa: PLC0415
-
-        return available(stdin)
-    if stdin.seekable():
-        return stdin.read()
-    blocking = os.get_blocking(stdin.fileno())
-    os.set_blocking(stdin.fileno(), False)
-    try:
-        return stdin.read(1 << 16) or b""
-    finally:
-        os.set_blocking(stdin.fileno(), blocking)

@@ -10,13 +10,11 @@ from statistics import pstdev
 
 from pykvctl.connection.client import Client
 from pykvctl.errors import RequestError
+from pykvctl.terminal.platforms import fastest_loop
 from pykvd.client import AsyncClient, EtcdError
-from pykvd.common.platforms import WINDOWS
 from pykvd.common.status import Code
 
-if not WINDOWS:
-    import uvloop
-
+NEW_LOOP = fastest_loop()
 REQUEST_TIMEOUT_S = 30.0
 # Clients that share a connection.
 SHARING = 10
@@ -96,7 +94,7 @@ class Load:
         clients = [client.asynchronous() for _ in range(-(-self.clients // SHARING))]
         with (
             ThreadPoolExecutor(1) as thread,
-            asyncio.Runner(loop_factory=None if WINDOWS else uvloop.new_event_loop) as runner,
+            asyncio.Runner(loop_factory=NEW_LOOP) as runner,
         ):
             running = thread.submit(runner.run, self._put_all(clients, pace, results))
 

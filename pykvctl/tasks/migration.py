@@ -11,8 +11,8 @@ from pykvctl.errors import CommandError
 from pykvctl.tasks.clusters import call, revision_of
 from pykvctl.tasks.destinations import FILL, FilledDestination, PlainDestination
 from pykvctl.tasks.replication import Destination, Replicator, Tell
+from pykvctl.terminal.platforms import on_signal
 from pykvd.client import AsyncClient, errors
-from pykvd.common.platforms import WINDOWS
 from pykvd.common.status import Code
 from pykvd.pb.migration_pb2 import FillRequest
 
@@ -72,10 +72,7 @@ class Migration:
 
         loop = asyncio.get_running_loop()
         for number in (signal.SIGINT, signal.SIGTERM):
-            if WINDOWS:
-                signal.signal(number, lambda *_: loop.call_soon_threadsafe(interrupt))
-            else:
-                loop.add_signal_handler(number, interrupt)
+            on_signal(loop, number, interrupt)
         with suppress(asyncio.CancelledError):
             await work
         return stop.is_set()

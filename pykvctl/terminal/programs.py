@@ -3,13 +3,13 @@
 import os
 import signal
 import subprocess
-import sys
 import threading
 import time
 from collections.abc import Mapping
 from contextlib import suppress
 from pathlib import Path
 
+from pykvctl.terminal.platforms import end_without_signals
 from pykvd.common.gotext.quoting import quote
 
 #: Go names the signals up to SIGTERM as the C library does, in lower case, and numbers the others.
@@ -48,11 +48,7 @@ def _wait(process: "subprocess.Popen[bytes]", stop: threading.Event | None) -> i
 
 def _terminate(process: "subprocess.Popen[bytes]") -> None:
     """End the whole tree. A process group of its own would take the command off the terminal."""
-    if sys.platform == "win32":
-        from pykvctl.terminal.windows import end_tree  # noqa: PLC0415
-
-        end_tree(process.pid)
-        process.kill()
+    if end_without_signals(process):
         return
     family = _family([process.pid])
     _signal(family, signal.SIGTERM)

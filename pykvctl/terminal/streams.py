@@ -4,14 +4,13 @@ Keys and values are bytes and need not be UTF-8, so nothing here is text. Each `
 the process may be ended by a signal at any time, and a reader of a pipe wants events at once.
 """
 
-import errno
 import os
 import sys
 import threading
 from collections import deque
 from typing import BinaryIO, TextIO, cast
 
-from pykvd.common.platforms import WINDOWS
+from pykvd.common.platforms import means_broken_pipe
 
 #: The exit status that a shell shows after SIGPIPE.
 NO_READER = 128 + 13
@@ -35,7 +34,7 @@ class Streams:
                 self.stdout.write(data)
                 self.stdout.flush()
             except OSError as error:
-                if WINDOWS and error.errno == errno.EINVAL:  # its word for a pipe without a reader
+                if means_broken_pipe(error):
                     raise BrokenPipeError from None
                 raise
 

@@ -1,6 +1,6 @@
 """What the client does differently on Windows, and the refusal of everything else there.
 
-`system` has the differences between Linux and macOS, `pykvctl.terminal.windows` the console's.
+`pykvctl.terminal.platforms` has the differences of the commands. No other module asks for Windows.
 """
 
 from __future__ import annotations
@@ -8,21 +8,32 @@ from __future__ import annotations
 import errno
 import os
 import select
+import stat
 import sys
+from contextlib import contextmanager
+from math import inf
 from typing import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from asyncio import AbstractEventLoop
+    from collections.abc import Callable, Collection, Iterator
 
 WINDOWS: Final = sys.platform == "win32"
+if not WINDOWS:
+    import fcntl
+
 POLLIN: Final = 1
 POLLOUT: Final = 4
 #: On Windows Ctrl-C does not wake a thread that waits for a lock, so it must wake by itself.
 LONGEST_WAIT_S: Final = 0.5 if WINDOWS else 86400.0
 #: How early a timer may ring: by two ticks of Windows' clock, or of uvloop's.
 TIMER_SLACK_S: Final = 0.032 if WINDOWS else 0.002
-NEEDS_UNIX: Final = "needs Linux or macOS: on Windows, run it in WSL or in pykvd's container image"
 
+_NEEDS_UNIX: Final = "needs Linux or macOS: on Windows, run it in WSL or in pykvd's container image"
+#: Seconds between two checks of a socket that connects, where the loop cannot watch it.
+_CONNECT_POLL_S: Final = 0.005
+#: Errors of file systems that have no F_FULLFSYNC, such as SMB.
+_NO_FULL_SYNC: Final = {errno.ENOTSUP, errno.EINVAL, errno.ENOTTY}
 #: The words of Linux, which hints and scripts know; `strerror` has none for Windows' sockets.
 _SOCKET_ERRORS: Final = {
     errno.ECONNREFUSED: "Connection refused",
@@ -32,10 +43,22 @@ _SOCKET_ERRORS: Final = {
 }
 
 
+def server_refusal(what: str) -> str:
+    """Why `what`, which needs the server's code, cannot run here; empty if it can."""
+    return f"{what} {_NEEDS_UNIX}" if WINDOWS else ""
+
+
 def require_unix(what: str) -> None:
     """Raise ImportError on Windows."""
+    if refusal := server_refusal(what):
+        raise ImportError(refusal)
+
+
+def require_unix_sockets() -> None:
+    """Raise OSError on Windows."""
     if WINDOWS:
-        raise ImportError(f"{what} {NEEDS_UNIX}")
+        text = "Python has no unix sockets on Windows: give a host and a port"
+        raise OSError(errno.ENOENT, text)
 
 
 def after_fork(in_child: Callable[[], object]) -> None:
@@ -75,3 +98,74 @@ class _Select:
 def new_poll() -> select.poll | _Select:
     """An object that waits for sockets, by their numbers."""
     return _Select() if WINDOWS else select.poll()
+
+
+@contextmanager
+def watching_writable(
+    loop: AbstractEventLoop, numbers: Collection[int], writable: Callable[[], None]
+) -> Iterator[float]:
+    """Call `writable` when one of the sockets is; yields how long the caller may wait for that."""
+    if WINDOWS:  # its default loop cannot watch a socket
+        yield _CONNECT_POLL_S
+        return
+    try:
+        for number in numbers:
+            loop.add_writer(number, writable)
+        yield inf
+    finally:
+        for number in numbers:
+            loop.remove_writer(number)
+
+
+def means_broken_pipe(error: OSError) -> bool:
+    """Whether a write's error is what Windows raises in place of BrokenPipeError."""
+    return WINDOWS and error.errno == errno.EINVAL
+
+
+def host_name() -> str:
+    """The name of this machine."""
+    return os.environ.get("COMPUTERNAME", "") if WINDOWS else os.uname().nodename
+
+
+def has_ended(pid: int) -> bool:
+    """Whether a process is known to have ended."""
+    if WINDOWS:  # signal 0 is Ctrl-C there
+        return False
+    try:
+        os.kill(pid, 0)
+    except OSError as error:
+        return error.errno == errno.ESRCH
+    return False
+
+
+def copy_mode(path: os.PathLike[str], descriptor: int) -> None:
+    """Give an open file the permissions of `path`. Windows has no such modes."""
+    if not WINDOWS:
+        os.fchmod(descriptor, stat.S_IMODE(os.stat(path).st_mode))
+
+
+def open_for_sync(path: os.PathLike[str] | str) -> int | None:
+    """A descriptor by which a file or a directory can be synced; None if there is no such way."""
+    if WINDOWS:  # it opens no directory, and syncs only what is open for writing
+        return None if os.path.isdir(path) else os.open(path, os.O_RDWR)
+    return os.open(path, os.O_RDONLY)
+
+
+def sync_drive(descriptor: int) -> bool:
+    """Sync a file on macOS, whose fsync(2) leaves it in the drive's cache; False if it cannot."""
+    if WINDOWS or not (full := getattr(fcntl, "F_FULLFSYNC", 0)):
+        return False
+    try:
+        fcntl.fcntl(descriptor, full)
+    except OSError as error:
+        if error.errno not in _NO_FULL_SYNC:
+            raise
+        return False
+    return True
+
+
+def sync_everything() -> bool:
+    """Sync all file systems; returns False on Windows, which cannot."""
+    if not WINDOWS:
+        os.sync()
+    return not WINDOWS

@@ -1,18 +1,11 @@
-"""Differences between Linux and macOS, and a check that the machine fits the file layout."""
+"""Syncs of files, and a check that the machine fits the file layout."""
 
-import errno
 import os
 import struct
 import sys
 from contextlib import suppress
 
-from pykvd.common.platforms import WINDOWS
-
-if not WINDOWS:
-    import fcntl
-
-#: Errors of file systems that have no F_FULLFSYNC, such as SMB.
-_UNSUPPORTED = {errno.ENOTSUP, errno.EINVAL, errno.ENOTTY}
+from pykvd.common.platforms import open_for_sync, sync_drive
 
 
 class UnsupportedMachineError(OSError):
@@ -31,23 +24,15 @@ def check_machine() -> None:
 
 def sync_file(descriptor: int) -> None:
     """Make a file or a directory durable. Raises OSError."""
-    # On macOS fsync(2) leaves the data in the drive's cache.
-    if not WINDOWS and (full := getattr(fcntl, "F_FULLFSYNC", 0)):
-        try:
-            fcntl.fcntl(descriptor, full)
-        except OSError as error:
-            if error.errno not in _UNSUPPORTED:
-                raise
-        else:
-            return
-    os.fsync(descriptor)  # noqa: TID251 - the one place
+    if not sync_drive(descriptor):
+        os.fsync(descriptor)  # noqa: TID251 - the one place
 
 
 def sync_path(path: os.PathLike[str] | str) -> None:
     """As `sync_file`, by name."""
-    if WINDOWS and os.path.isdir(path):
-        return  # Windows opens no directory, and syncs only what is open for writing
-    descriptor = os.open(path, os.O_RDWR if WINDOWS else os.O_RDONLY)
+    descriptor = open_for_sync(path)
+    if descriptor is None:
+        return
     try:
         sync_file(descriptor)
     finally:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ast
+import re
 from graphlib import TopologicalSorter
 from pathlib import Path
 
@@ -148,3 +149,10 @@ def test_type_checkers_find_misspelt_imports() -> None:
 @pytest.mark.parametrize("part", PURE)
 def test_pure_packages_have_no_clock_files_or_threads(part: str) -> None:
     assert {name.split(".")[0] for name in imports_of(ROOT / part)} & IMPURE_MODULES == set()
+
+
+def test_only_two_modules_ask_for_windows():
+    files = [path for name in ("pykvd", "pykvctl") for path in (ROOT.parent / name).rglob("*.py")]
+    asking = re.compile(r"\bWINDOWS\b|[\"']win32[\"']|\bos\.name\b|\bmsvcrt\b")
+    found = {path.relative_to(ROOT.parent) for path in files if asking.search(path.read_text())}
+    assert found == {Path("pykvd/common/platforms.py"), Path("pykvctl/terminal/platforms.py")}

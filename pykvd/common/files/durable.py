@@ -16,7 +16,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import BinaryIO
 
-from pykvd.common.platforms import WINDOWS
+from pykvd.common.platforms import has_ended, host_name, sync_everything
 from pykvd.common.system import sync_path
 
 #: Errors of file systems that cannot sync a directory, such as some shared folders.
@@ -32,9 +32,10 @@ def sync(path: Path | str) -> None:
     try:
         sync_path(path)
     except OSError as error:
-        if error.errno == errno.EACCES and error.filename and not WINDOWS:
-            os.sync()  # what may be written but not read cannot be opened for a sync
-        elif error.errno not in _UNSUPPORTED or not os.path.isdir(path):
+        # What may be written but not read cannot be opened for a sync.
+        if error.errno == errno.EACCES and error.filename and sync_everything():
+            return
+        if error.errno not in _UNSUPPORTED or not os.path.isdir(path):
             raise
 
 
@@ -85,26 +86,16 @@ def sweep(directory: Path) -> None:
         for found in filter(None, map(_PART.search, os.listdir(directory))):
             part = directory / found.string
             with suppress(OSError):
-                if (found[1] == _machine() and _has_ended(int(found[2]))) or _is_idle(part):
+                if (found[1] == _machine() and has_ended(int(found[2]))) or _is_idle(part):
                     (shutil.rmtree if part.is_dir() else os.unlink)(part)
 
 
 def _machine() -> str:
     """Equal for processes that see the same process IDs, unlike two hosts or containers."""
-    name = os.environ.get("COMPUTERNAME", "") if WINDOWS else os.uname().nodename
+    name = host_name()
     with suppress(OSError), open("/proc/sys/kernel/random/boot_id") as boot:
         name += boot.read() + os.readlink("/proc/self/ns/pid")
     return f"{crc32(os.fsencode(name)):08x}"
-
-
-def _has_ended(pid: int) -> bool:
-    if WINDOWS:  # signal 0 is Ctrl-C there
-        return False
-    try:
-        os.kill(pid, 0)
-    except OSError as error:
-        return error.errno == errno.ESRCH
-    return False
 
 
 def _is_idle(part: Path) -> bool:

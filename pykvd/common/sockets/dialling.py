@@ -9,12 +9,10 @@ from math import inf
 from typing import Any
 
 from pykvd.common.forks import close_in_forks
-from pykvd.common.platforms import WINDOWS
+from pykvd.common.platforms import watching_writable
 from pykvd.common.sockets.racing import Race, connect_tcp
 from pykvd.common.sockets.resolving import LOOKUP_S, Name, forward
 from pykvd.common.sockets.unix_sockets import connect_unix, short_path
-
-_LOOK_S = 0.005
 
 
 async def resolve(name: Name, limit_s: float = LOOKUP_S) -> list[str]:
@@ -79,16 +77,8 @@ async def _race(race: Race) -> socket.socket:
     with closing(race):
         while (sock := race.step()) is None:
             writable = asyncio.Event()
-            if WINDOWS:  # its default loop cannot watch a socket
-                await _wait(writable, min(race.pause, _LOOK_S))
-                continue
-            try:
-                for number in race.pending:
-                    loop.add_writer(number, writable.set)
-                await _wait(writable, race.pause)
-            finally:
-                for number in race.pending:
-                    loop.remove_writer(number)
+            with watching_writable(loop, race.pending, writable.set) as longest_s:
+                await _wait(writable, min(race.pause, longest_s))
         return sock
 
 

@@ -4,9 +4,8 @@ import os
 import socket
 from collections.abc import Iterator
 from contextlib import contextmanager
-from errno import ENOENT
 
-from pykvd.common.platforms import WINDOWS
+from pykvd.common.platforms import require_unix_sockets
 
 #: The longest address on macOS; Linux takes four bytes more.
 MAX_ADDRESS_BYTES = 103
@@ -15,8 +14,7 @@ MAX_ADDRESS_BYTES = 103
 @contextmanager
 def short_path(path: str) -> Iterator[str]:
     """Another name of `path` to bind or connect to within the block. Raises OSError."""
-    if WINDOWS:
-        raise OSError(ENOENT, "Python has no unix sockets on Windows: give a host and a port")
+    require_unix_sockets()
     directory, name = os.path.split(path)
     if len(os.fsencode(path)) <= MAX_ADDRESS_BYTES or not os.path.isdir(directory):
         yield path

@@ -58,11 +58,11 @@ def test_workers_do_not_repeat_a_warning(tmp_path, monkeypatch):
         assert sum("crc32c" in line for line in member.log_text().splitlines()) == 1
 
 
-def test_all_modules_but_those_of_salvage_and_windows_can_be_imported():
+def test_all_modules_but_that_of_salvage_can_be_imported():
     code = """import pkgutil, pykvd, pykvctl
 for package in (pykvd, pykvctl):
     for each in pkgutil.walk_packages(package.__path__, package.__name__ + "."):
-        if not each.name.endswith(("__main__", "offline.salvage", "terminal.windows")):
+        if not each.name.endswith(("__main__", "offline.salvage")):
             __import__(each.name)
 pykvd.client.TLS().context"""
     ended = subprocess.run(python(code), capture_output=True, text=True, check=False)

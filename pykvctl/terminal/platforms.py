@@ -1,0 +1,105 @@
+"""What the commands do differently on Windows: the console, pipes, signals and processes."""
+
+from __future__ import annotations
+
+import os
+import select
+import signal
+import subprocess
+import sys
+import threading
+from contextlib import contextmanager, suppress
+from typing import TYPE_CHECKING, BinaryIO
+
+from pykvctl.terminal.interrupts import LOOK_UP_S
+
+if TYPE_CHECKING:
+    from asyncio import AbstractEventLoop
+    from collections.abc import Callable, Iterator
+
+if sys.platform == "win32":
+    import ctypes
+    import msvcrt
+    from ctypes import wintypes
+else:
+    import termios
+
+_ENABLE_ECHO_INPUT = 0x4
+_READ_S = 0.1
+
+
+@contextmanager
+def without_echo(terminal: int) -> Iterator[None]:
+    """Hide what is typed inside the block."""
+    if sys.platform == "win32":  # `NUL` counts as a terminal too, and has no mode
+        kernel = ctypes.WinDLL("kernel32")
+        handle, mode = wintypes.HANDLE(msvcrt.get_osfhandle(terminal)), wintypes.DWORD()
+        kernel.GetConsoleMode(handle, ctypes.byref(mode))
+        try:
+            kernel.SetConsoleMode(handle, mode.value & ~_ENABLE_ECHO_INPUT)
+            yield
+        finally:
+            kernel.SetConsoleMode(handle, mode)
+    else:
+        before = termios.tcgetattr(terminal)
+        silent = list(before)
+        silent[3] &= ~termios.ECHO
+        try:
+            termios.tcsetattr(terminal, termios.TCSAFLUSH, silent)
+            yield
+        finally:
+            termios.tcsetattr(terminal, termios.TCSADRAIN, before)
+
+
+def wait_for_line(terminal: BinaryIO) -> None:
+    """Wait until a line is typed: a blocking read would miss a Ctrl-C that came just before it."""
+    if sys.platform != "win32":  # Windows can select only sockets
+        while not select.select([terminal], [], [], LOOK_UP_S)[0]:
+            pass
+
+
+def available(stream: BinaryIO) -> bytes:
+    """What a file or a pipe has now, without waiting for its writer to end."""
+    if sys.platform == "win32":
+        # Before Python 3.12 a pipe cannot be read without blocking, so a thread tries it.
+        found: list[bytes] = []
+        reader = threading.Thread(target=lambda: found.extend(stream), daemon=True)
+        reader.start()
+        reader.join(_READ_S)
+        return b"".join(found)
+    if stream.seekable():
+        return stream.read()
+    blocking = os.get_blocking(stream.fileno())
+    os.set_blocking(stream.fileno(), False)
+    try:
+        return stream.read(1 << 16) or b""
+    finally:
+        os.set_blocking(stream.fileno(), blocking)
+
+
+def end_without_signals(process: subprocess.Popen[bytes]) -> bool:
+    """End a process and its descendants where there is no SIGTERM; returns False elsewhere."""
+    if sys.platform != "win32":
+        return False
+    with suppress(OSError):
+        words = ["taskkill", "/T", "/F", "/PID", str(process.pid)]
+        subprocess.run(words, capture_output=True, check=False)
+    process.kill()
+    return True
+
+
+def on_signal(loop: AbstractEventLoop, number: int, handler: Callable[[], None]) -> None:
+    """Have the loop call `handler` at a signal."""
+    if sys.platform == "win32":
+        signal.signal(number, lambda *_: loop.call_soon_threadsafe(handler))
+    else:
+        loop.add_signal_handler(number, handler)
+
+
+def fastest_loop() -> Callable[[], AbstractEventLoop] | None:
+    """A `loop_factory` for `asyncio.Runner`. Raises ImportError."""
+    if sys.platform == "win32":
+        return None
+    import uvloop  # noqa: PLC0415 - only the load tests need it
+
+    return uvloop.new_event_loop
