@@ -146,7 +146,7 @@ def test_a_claim_without_an_answer_lets_no_later_item_pass(world, kind):
 def test_a_contender_whose_key_is_deleted_before_its_first_look_does_not_win(
     world, recipe, gives_lease
 ):
-    """The holder before it has left by then, so it finds nobody ahead."""
+    """Both keys are deleted while the contender's first read is delayed, so it reads no rival."""
 
     @running(world)
     async def _(client):

@@ -127,7 +127,7 @@ class Threads:
 
     def install(self, patch):
         """Make the client's threads and their waits ours."""
-        # Those of an earlier test linger, and would meet our locks and our list of spare threads.
+        # Real threads of an earlier test may still run, and must not use the simulated locks.
         wait_until(lambda: not _has_job_threads(), "the client's real threads to end")
         lock = partial(Lock, self)
         ours = {
