@@ -9,7 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from pykvctl.terminal import prompt
+from pykvctl.terminal import platforms, prompt
 from pykvctl.terminal.streams import Streams
 from tests.harness import wait_until
 
@@ -18,10 +18,11 @@ def test_a_signal_just_before_the_read_ends_it_without_input() -> None:
     """Such a signal is only recorded and interrupts no system call, as with `interrupt_main`."""
     master, slave = pty.openpty()
     out, ended = io.BytesIO(), threading.Event()
+    waits = (platforms.wait_for_line.__code__, prompt.read_line.__code__)
 
     def is_reading() -> bool:
         frame = sys._current_frames()[threading.main_thread().ident]
-        return bool(out.getvalue()) and frame.f_code.co_filename == prompt.__file__
+        return bool(out.getvalue()) and frame.f_code in waits
 
     def interrupt(keyboard: io.FileIO) -> bool:
         try:
