@@ -97,8 +97,10 @@ test integration interop long full-size released dist compiled bench windows arm
 test: $(VENV)/.test
 	$(BIN)/python -m pytest -n 3 $(BY_FILE) -m "not long and quick" $(QUICK)
 
+# The slow unit tests run first and alone, so that they take no CPU from tests that wait for elections.
 integration: $(VENV)/.dev
-	$(BIN)/python -m pytest $(WORKERS) -m "not long and not quick"
+	$(BIN)/python -m pytest -n 3 $(BY_FILE) -m "not long and slow" tests/unit
+	$(BIN)/python -m pytest $(WORKERS) -m "not long and not quick and not slow"
 
 interop: $(VENV)/.dev
 	$(BIN)/python -m pytest $(WORKERS) -m "not long and interop"

@@ -59,12 +59,12 @@ def pytest_runtest_teardown() -> Generator[None]:
 
 
 def pytest_itemcollected(item: pytest.Item) -> None:
-    """Mark tests with a real etcd or a browser as `interop`, and other unit tests as `quick`."""
+    """Tests with a real etcd or a browser are `interop`; other unit tests `quick` unless `slow`."""
     params = item.callspec.params.values() if hasattr(item, "callspec") else ()
     with_etcd = item.get_closest_marker("etcd") or any(param is ETCD for param in params)
     if with_etcd or "browser" in item.fixturenames:
         item.add_marker(pytest.mark.interop)
-    elif item.path.is_relative_to(_UNIT):
+    elif item.path.is_relative_to(_UNIT) and not item.get_closest_marker("slow"):
         item.add_marker(pytest.mark.quick)
 
 

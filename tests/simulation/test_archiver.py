@@ -36,7 +36,6 @@ if TYPE_CHECKING:
 
 
 @pytest.mark.parametrize("seed", seeds(160, short=3))
-@pytest.mark.quick
 def test_every_restore_equals_the_model_or_is_refused(seed: int) -> None:
     assert run_archive(seed).counts["restored"]
 

@@ -77,7 +77,6 @@ def test_a_cluster_is_started_by_hand_one_member_at_a_time() -> None:
         assert ctl(everyone, "endpoint", "health").count("is healthy") == 3
 
 
-@pytest.mark.quick
 def test_one_member_may_stop_but_not_two(three: Cluster) -> None:
     put(three.leader(), b"story", b"all")
     survivor = three.followers()[0]
@@ -198,7 +197,6 @@ def test_streams_that_demand_a_leader_end_without_one(three: Cluster) -> None:
         assert patient.failure is None
 
 
-@pytest.mark.quick
 def test_a_member_is_removed_wiped_and_added_again(three: Cluster) -> None:
     put(three.leader(), b"kept", b"through it all")
     victim, helper = three.followers()

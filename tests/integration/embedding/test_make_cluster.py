@@ -8,8 +8,6 @@ import sys
 from pathlib import Path
 from urllib.request import ProxyHandler, build_opener
 
-import pytest
-
 from pykvd import Client
 from tests.harness.ports import free_port
 from tests.harness.wait import wait_until
@@ -21,7 +19,6 @@ def command(ports: list[int]) -> list[str]:
     return [sys.executable, "-m", module, "--ports", *map(str, ports)]
 
 
-@pytest.mark.quick
 def test_three_members_with_one_log_until_ctrl_c(tmp_path: Path) -> None:
     ports, log = [free_port() for _ in range(6)], tmp_path / "log"
     for run, ending in enumerate((signal.SIGINT, signal.SIGTERM)):
@@ -57,7 +54,6 @@ def test_a_port_in_use_is_named(tmp_path: Path) -> None:
     assert "Traceback" not in done.stderr
 
 
-@pytest.mark.quick
 def test_the_loop_with_join_can_be_pasted(tmp_path: Path) -> None:
     (script,) = (each.text for each in samples(ROOT / "README.md") if "--join" in each.text)
     (tmp_path / ".venv").mkdir()

@@ -12,6 +12,8 @@ from tests.unit.client.simulated.member import ETCD
 from tests.unit.client.simulated.model import Run
 from tests.unit.client.simulated.recipes.scenario import Violation
 
+pytestmark = pytest.mark.slow
+
 TRIES = 40
 
 

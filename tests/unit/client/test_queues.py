@@ -14,6 +14,8 @@ from tests.unit.client.simulated.network import Faults
 from tests.unit.client.simulated.world import World
 from tests.unit.client.test_tasks import running
 
+pytestmark = pytest.mark.slow
+
 
 def at_level(level):
     return World(1, level=ETCD if level == "etcd" else level)

@@ -20,6 +20,8 @@ from tests.unit.client.simulated.world import MEMBERS, Interrupted, World
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
+pytestmark = pytest.mark.slow
+
 SEEDS = (*seeds(12, short=2), 1836839508)  # the last: a timeout while the double barrier was left
 NEW_RUNS = 50
 BAD = Faults(late=0.1, answer_lost=0.1, silent=0.05, request_lost=0.05)

@@ -13,6 +13,8 @@ from pykvd.client.recipes import items
 from tests.unit.client.simulated.network import Faults
 from tests.unit.client.simulated.world import MEMBERS, World
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def world(make_world):

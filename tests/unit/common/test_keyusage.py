@@ -67,6 +67,7 @@ def delivered(ca, pair, *, shake=True, interrupt_at=None):
 
 
 @pytest.mark.parametrize("wrong", [{"hosts": ["other.example"]}, {"usages": [CLIENT]}], ids=str)
+@pytest.mark.slow
 def test_an_interrupt_at_any_line_lets_no_data_reach_a_wrong_server(ca, wrong):
     assert b"secret" in delivered(ca, ca.issue("right"), interrupt_at=0)
     pair = ca.issue("wrong", **wrong)

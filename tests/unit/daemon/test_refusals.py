@@ -25,6 +25,8 @@ from tests.integration.daemon import conftest
 from tests.integration.daemon.processes import daemon, kill
 from tests.integration.pykvctl.runner import run_cli
 
+pytestmark = pytest.mark.slow
+
 path = conftest.path
 HELLO = Hello("application", pykvd.__version__)
 

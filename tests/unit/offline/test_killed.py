@@ -16,6 +16,8 @@ from tests.unit.offline.test_restore import closed, opened, tables, target
 if TYPE_CHECKING:
     from tests.unit.offline.conftest import Old
 
+pytestmark = pytest.mark.slow
+
 ROOT = Path(__file__).parents[3]
 #: Restores into directories 1, 2, 3 and so on, each time killed one file operation later, until one
 #: is not killed any more. The children are forked before anything has a thread.

@@ -30,7 +30,10 @@ from tests.unit.api.v3.test_growth import AUTH, KV, LEASE, QUIET, TIMELINE, Aske
 from tests.unit.cluster.node.running import HeldLog, start_node
 from tests.unit.store.mvcc.disk import put_alone
 
-pytestmark = pytest.mark.skipif(build() == "compiled", reason="counts lines of Python")
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.skipif(build() == "compiled", reason="counts lines of Python"),
+]
 
 #: A slice of 5 ms is 2000 lines, or 200 kB.
 LINE_S, BYTE_S = 2.5e-6, 2.5e-8

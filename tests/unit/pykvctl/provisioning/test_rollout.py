@@ -9,6 +9,8 @@ from pykvctl.provisioning.release import Release
 from pykvctl.provisioning.restoring import Backup, restore
 from tests.unit.pykvctl.provisioning.model import Host, Killed, Model
 
+pytestmark = pytest.mark.slow
+
 KEEP = "ETCD_BACKUP_KEEP"
 
 

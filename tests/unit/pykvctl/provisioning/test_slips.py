@@ -23,6 +23,8 @@ from tests.unit.pykvctl.provisioning.test_rollout import (
     restore_latest,
 )
 
+pytestmark = pytest.mark.slow
+
 KEY = "ab" * 32
 
 

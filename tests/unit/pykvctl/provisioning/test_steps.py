@@ -18,7 +18,10 @@ from tests.harness.server import memory_directory
 from tests.integration.pykvctl.runner import run_cli
 from tests.unit.pykvctl.provisioning.model import Killed, Model
 
-pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="hosts have GNU's tools")
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.skipif(sys.platform != "linux", reason="hosts have GNU's tools"),
+]
 
 ARCHIVE = Path(__file__).parents[3] / "data" / "archive_1"
 #: That of a cluster that was restored before.

@@ -5,6 +5,7 @@ entries behind that index must lead to where the member would be without the cra
 answers, the same tables, the same bytes.
 """
 
+import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
@@ -14,6 +15,8 @@ from pykvd.store.membership import Action, Member, MemberChange
 from tests.harness.models import model_settings
 from tests.unit.store.apply.histories import Entry, auth_entries, entries
 from tests.unit.store.apply.machine import Machine
+
+pytestmark = pytest.mark.slow
 
 #: What happens to a member before an entry is applied.
 QUIET, COMMIT, CRASH, SWEEP_SOME = range(4)

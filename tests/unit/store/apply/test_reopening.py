@@ -30,6 +30,8 @@ from tests.harness.models import new_seeds
 from tests.unit.store.apply.drawing import KINDS, Drawer
 from tests.unit.store.apply.machine import Machine
 
+pytestmark = pytest.mark.slow
+
 SEEDS, COMMANDS = range(4), 400
 SECOND = 10**9
 

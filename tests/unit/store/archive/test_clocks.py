@@ -33,6 +33,8 @@ from pykvd.store.mvcc.tables import LEASE_ID
 from tests.harness import eventually
 from tests.unit.store.archive.cluster import LAG_S, START_NS, Member, MemoryStore, no_majority
 
+pytestmark = pytest.mark.slow
+
 SECOND = 10**9
 HOUR, DAY = 3600 * SECOND, 86400 * SECOND
 WRITTEN = Path(__file__).parents[3] / "data" / "archives_0.3"

@@ -22,6 +22,8 @@ from tests.harness.damage import bookkeeping, change_in_place
 from tests.harness.models import model_settings, seeds
 from tests.harness.server import memory_directory
 
+pytestmark = pytest.mark.slow
+
 RIGHT, WRONG = b"the right value", b"the wrong"
 LAST = 1 << 90
 

@@ -19,6 +19,8 @@ from pykvd.store.mvcc.record import FRESH, MAIN_SHIFT, encode_key_value
 from tests.harness.damage import bookkeeping, change_in_place
 from tests.unit.store.mvcc.disk import Disk, put_alone
 
+pytestmark = pytest.mark.slow
+
 REMOVED = b"a removed secret"
 
 

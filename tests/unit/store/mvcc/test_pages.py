@@ -18,6 +18,8 @@ from pykvd.store.mvcc.integrity.verify import check_file, read_records
 if TYPE_CHECKING:
     from pathlib import Path
 
+pytestmark = pytest.mark.slow
+
 PAGE = 4096
 #: Reads each file to its end; the last line names the one it is at.
 READ = """

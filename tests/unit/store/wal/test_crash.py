@@ -20,6 +20,8 @@ from pykvd.store.wal import (
 from tests.harness.memory_filesystem import MemoryFileSystem
 from tests.unit.store.wal.support import DIRECTORY, SALT
 
+pytestmark = pytest.mark.slow
+
 SEGMENT_BYTES = 2000
 
 
