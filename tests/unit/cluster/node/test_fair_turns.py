@@ -5,6 +5,7 @@ from functools import partial
 from itertools import chain, repeat
 from math import inf
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 
@@ -180,6 +181,21 @@ async def test_commands_that_take_long_to_apply_count_by_their_time(node):
     await turn()
     assert await sync_until(node, put(node, QUIET)) <= 3
     assert sum(each.done for each in deletes) <= 3
+
+
+async def test_a_lone_command_skips_the_backlog_but_a_trickle_of_long_ones_does_not(node):
+    proposals, request = node.proposals, rpc.DeleteRangeRequest(key=b"a", range_end=b"b")
+    proposals.backlog.add = add = Mock(wraps=proposals.backlog.add)
+    lone = send(node, GREEDY, Command.DELETE_RANGE, request)
+    proposals.backlog.charge(proposals._batch[0], 1000.0, 1)
+    await sync_until(node, lone)
+    add.assert_not_called()
+    deletes = []
+    for _ in range(30):
+        deletes.append(send(node, GREEDY, Command.DELETE_RANGE, request))
+        await turn()
+    assert await sync_until(node, put(node, QUIET)) <= 4
+    assert sum(each.done for each in deletes) <= 4
 
 
 async def test_writes_slow_down_while_the_store_lags(node, monkeypatch):
