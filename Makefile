@@ -116,8 +116,9 @@ hosts: $(VENV)/.dev
 full-size: $(VENV)/.dev
 	$(BIN)/python -m pytest -s -x --timeout 3600 tests/integration/full_size/trial.py $(FLAGS)
 
+# With random addresses one start in 10 000 of Debian's Wine fails to map its shared user data.
 windows: .platforms/windows/ready
-	PATH="$(abspath $(BIN)):$$PATH" unshare --net bash tests/platforms/wine.sh $(FLAGS)
+	PATH="$(abspath $(BIN)):$$PATH" unshare --net setarch -R bash tests/platforms/wine.sh $(FLAGS)
 
 # qemu ignores `madvise` and limits of the address space.
 arm64: .platforms/arm64/ready
