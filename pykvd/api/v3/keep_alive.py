@@ -25,8 +25,8 @@ _log = get_logger("lease")
 class KeepAliveStream:
     """One keep-alive stream. Answers leave in the order of the requests.
 
-    At most CALLS_AT_ONCE renewals wait for the leader; then the client has to wait. So a renewal of
-    another stream is never behind more than that many of this one.
+    At a follower at most CALLS_AT_ONCE renewals wait for the leader; then the client has to wait.
+    So a renewal of another stream is never behind more than that many of this one.
     """
 
     def __init__(
@@ -78,7 +78,8 @@ class KeepAliveStream:
             return
         renewal = _Renewal(start, is_whole=False)
         self._renewals.append(renewal)
-        if len(self._tasks) < CALLS_AT_ONCE:
+        # A leader holds none back: a renewal must keep its lease even while the disk stalls.
+        if len(self._tasks) < CALLS_AT_ONCE or self._local.is_leader:
             self._ask(lease_id, message, renewal)
             return
         if not self._unasked:

@@ -15,14 +15,14 @@ from tests.unit.cluster.node.test_peers import settle
 LEASES = list(range(1, 3 * CALLS_AT_ONCE))
 
 
-class Follower:
+class Member:
     """Has got a renewal for each of LEASES. The leader answers with the id as the TTL."""
 
-    def __init__(self):
+    def __init__(self, *, leads=False):
         self.asked, self.answers, self.error = [], asyncio.Event(), None
         self.stream = Mock(done=False)
         self.stream.finish.side_effect = lambda *_: setattr(self.stream, "done", True)
-        local = SimpleNamespace(renews_leases=lambda _: False)
+        local = SimpleNamespace(is_leader=leads, renews_leases=lambda _: False)
         auth = SimpleNamespace(enabled=False)
         applier = SimpleNamespace(lessor=None, present_header=bytes, auth=auth)
         self.receiver = KeepAliveStream(local, applier, self, None, None, self.stream)
@@ -38,27 +38,38 @@ class Follower:
 
 
 async def test_the_client_waits_until_the_backlog_is_asked_for():
-    follower = Follower()
-    follower.receiver.half_closed()
+    member = Member()
+    member.receiver.half_closed()
     await settle()
-    assert follower.asked == LEASES[:CALLS_AT_ONCE]
-    assert [name for name, *_ in follower.stream.mock_calls] == ["pause_reading"]
-    follower.answers.set()
+    assert member.asked == LEASES[:CALLS_AT_ONCE]
+    assert [name for name, *_ in member.stream.mock_calls] == ["pause_reading"]
+    member.answers.set()
     await settle()
-    sent = [call.args[0] for call in follower.stream.send.call_args_list]
+    sent = [call.args[0] for call in member.stream.send.call_args_list]
     answers = map(rpc.LeaseKeepAliveResponse.FromString, sent)
     assert [(each.ID, each.TTL) for each in answers] == [(lease, lease) for lease in LEASES]
-    follower.stream.resume_reading.assert_called_once_with()
-    follower.stream.finish.assert_called_once_with()
+    member.stream.resume_reading.assert_called_once_with()
+    member.stream.finish.assert_called_once_with()
 
 
 @pytest.mark.parametrize("end", ["the client leaves", "a renewal fails"])
 async def test_an_ended_stream_asks_for_no_more(end):
-    follower = Follower()
+    member = Member()
     await settle()
     if end == "the client leaves":
-        follower.receiver.closed()
-    follower.error = RpcError(Code.UNAVAILABLE, "etcdserver: no leader")
-    follower.answers.set()
+        member.receiver.closed()
+    member.error = RpcError(Code.UNAVAILABLE, "etcdserver: no leader")
+    member.answers.set()
     await settle()
-    assert follower.asked == LEASES[:CALLS_AT_ONCE]
+    assert member.asked == LEASES[:CALLS_AT_ONCE]
+
+
+async def test_a_leader_holds_no_renewal_back():
+    """While its disk stalls no renewal is answered, but each must keep its lease."""
+    member = Member(leads=True)
+    await settle()
+    assert member.asked == LEASES
+    member.stream.pause_reading.assert_not_called()
+    member.answers.set()
+    await settle()
+    assert member.stream.send.call_count == len(LEASES)
