@@ -6,26 +6,34 @@ from unittest.mock import Mock
 
 import pytest
 
+from pykvd.api.v3.access import Access
 from pykvd.api.v3.keep_alive import KeepAliveStream
 from pykvd.cluster.node.peers import CALLS_AT_ONCE
 from pykvd.common.etcd.errors import Code, RpcError
 from pykvd.pb import rpc_pb2 as rpc
+from tests.unit.cluster.node.running import HeldLog, start_node
 from tests.unit.cluster.node.test_peers import settle
 
 LEASES = list(range(1, 3 * CALLS_AT_ONCE))
 
 
+@pytest.fixture
+async def node(tmp_path):
+    node, _ = await start_node(tmp_path, HeldLog)
+    yield node
+    node.close()
+
+
 class Member:
     """Has got a renewal for each of LEASES. The leader answers with the id as the TTL."""
 
-    def __init__(self, *, leads=False):
+    def __init__(self, node, *, leads=False):
         self.asked, self.answers, self.error = [], asyncio.Event(), None
         self.stream = Mock(done=False)
         self.stream.finish.side_effect = lambda *_: setattr(self.stream, "done", True)
         local = SimpleNamespace(is_leader=leads, renews_leases=lambda _: False)
-        auth = SimpleNamespace(enabled=False)
-        applier = SimpleNamespace(lessor=None, present_header=bytes, auth=auth)
-        self.receiver = KeepAliveStream(local, applier, self, None, None, self.stream)
+        access = Access(node.applier, node.committer, node.audit)
+        self.receiver = KeepAliveStream(local, node.applier, self, None, access, self.stream)
         for lease in LEASES:
             self.receiver.message_received(rpc.LeaseKeepAliveRequest(ID=lease).SerializeToString())
 
@@ -37,8 +45,8 @@ class Member:
         return b"%d" % lease
 
 
-async def test_the_client_waits_until_the_backlog_is_asked_for():
-    member = Member()
+async def test_the_client_waits_until_the_backlog_is_asked_for(node):
+    member = Member(node)
     member.receiver.half_closed()
     await settle()
     assert member.asked == LEASES[:CALLS_AT_ONCE]
@@ -53,8 +61,8 @@ async def test_the_client_waits_until_the_backlog_is_asked_for():
 
 
 @pytest.mark.parametrize("end", ["the client leaves", "a renewal fails"])
-async def test_an_ended_stream_asks_for_no_more(end):
-    member = Member()
+async def test_an_ended_stream_asks_for_no_more(node, end):
+    member = Member(node)
     await settle()
     if end == "the client leaves":
         member.receiver.closed()
@@ -64,9 +72,9 @@ async def test_an_ended_stream_asks_for_no_more(end):
     assert member.asked == LEASES[:CALLS_AT_ONCE]
 
 
-async def test_a_leader_holds_no_renewal_back():
+async def test_a_leader_holds_no_renewal_back(node):
     """While its disk stalls no renewal is answered, but each must keep its lease."""
-    member = Member(leads=True)
+    member = Member(node, leads=True)
     await settle()
     assert member.asked == LEASES
     member.stream.pause_reading.assert_not_called()

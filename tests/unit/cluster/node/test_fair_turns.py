@@ -5,7 +5,6 @@ from functools import partial
 from itertools import chain, repeat
 from math import inf
 from types import SimpleNamespace
-from unittest.mock import Mock
 
 import pytest
 
@@ -185,15 +184,15 @@ async def test_commands_that_take_long_to_apply_count_by_their_time(node):
 
 async def test_a_lone_command_skips_the_backlog_but_a_trickle_of_long_ones_does_not(node):
     proposals, request = node.proposals, rpc.DeleteRangeRequest(key=b"a", range_end=b"b")
-    proposals.backlog.add = add = Mock(wraps=proposals.backlog.add)
     lone = send(node, GREEDY, Command.DELETE_RANGE, request)
     proposals.backlog.charge(proposals._batch[0], 1000.0, 1)
     await sync_until(node, lone)
-    add.assert_not_called()
-    deletes = []
+    deletes, waiting = [], []
     for _ in range(30):
         deletes.append(send(node, GREEDY, Command.DELETE_RANGE, request))
         await turn()
+        waiting.append(len(proposals.backlog))
+    assert next(filter(None, waiting), 0) == 2  # the first that had to wait entered with the next
     assert await sync_until(node, put(node, QUIET)) <= 4
     assert sum(each.done for each in deletes) <= 4
 
