@@ -14,8 +14,8 @@ import click
 
 from pykvd.common.platforms import server_refusal
 
-if server_refusal("pykvd's server"):  # before the imports that fail on Windows
-    sys.exit(server_refusal("pykvd's server"))
+if _refusal := server_refusal("pykvd's server"):  # before the imports that fail on Windows
+    sys.exit(_refusal)
 
 from pykvd.common.files.oserrors import opening, reason
 from pykvd.common.files.pinned_paths import Pins

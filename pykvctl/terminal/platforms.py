@@ -100,6 +100,6 @@ def fastest_loop() -> Callable[[], AbstractEventLoop] | None:
     """A `loop_factory` for `asyncio.Runner`. Raises ImportError."""
     if sys.platform == "win32":
         return None
-    import uvloop  # noqa: PLC0415 - only the load tests need it
+    import uvloop  # noqa: PLC0415 - only `pykvctl check` needs it
 
     return uvloop.new_event_loop

@@ -1,6 +1,6 @@
 """What the client does differently on Windows, and the refusal of everything else there.
 
-`pykvctl.terminal.platforms` has the differences of the commands. No other module asks for Windows.
+`pykvctl.terminal.platforms` has those of the commands. No other module checks for Windows.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ _SOCKET_ERRORS: Final = {
 
 
 def server_refusal(what: str) -> str:
-    """Why `what`, which needs the server's code, cannot run here; empty if it can."""
+    """On Windows, the message that `what` needs Linux or macOS; elsewhere an empty string."""
     return f"{what} {_NEEDS_UNIX}" if WINDOWS else ""
 
 
@@ -104,7 +104,7 @@ def new_poll() -> select.poll | _Select:
 def watching_writable(
     loop: AbstractEventLoop, numbers: Collection[int], writable: Callable[[], None]
 ) -> Iterator[float]:
-    """Call `writable` when one of the sockets is; yields how long the caller may wait for that."""
+    """Have the loop call `writable` when a socket can be written; yields the longest wait."""
     if WINDOWS:  # its default loop cannot watch a socket
         yield _CONNECT_POLL_S
         return

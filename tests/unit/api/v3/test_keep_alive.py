@@ -11,8 +11,7 @@ from pykvd.api.v3.keep_alive import KeepAliveStream
 from pykvd.cluster.node.peers import CALLS_AT_ONCE
 from pykvd.common.etcd.errors import Code, RpcError
 from pykvd.pb import rpc_pb2 as rpc
-from tests.unit.cluster.node.running import HeldLog, start_node
-from tests.unit.cluster.node.test_peers import settle
+from tests.unit.cluster.node.running import HeldLog, start_node, turn
 
 LEASES = list(range(1, 3 * CALLS_AT_ONCE))
 
@@ -48,11 +47,12 @@ class Member:
 async def test_the_client_waits_until_the_backlog_is_asked_for(node):
     member = Member(node)
     member.receiver.half_closed()
-    await settle()
+    await turn()
     assert member.asked == LEASES[:CALLS_AT_ONCE]
     assert [name for name, *_ in member.stream.mock_calls] == ["pause_reading"]
     member.answers.set()
-    await settle()
+    while not member.stream.done:
+        await turn()
     sent = [call.args[0] for call in member.stream.send.call_args_list]
     answers = map(rpc.LeaseKeepAliveResponse.FromString, sent)
     assert [(each.ID, each.TTL) for each in answers] == [(lease, lease) for lease in LEASES]
@@ -63,21 +63,21 @@ async def test_the_client_waits_until_the_backlog_is_asked_for(node):
 @pytest.mark.parametrize("end", ["the client leaves", "a renewal fails"])
 async def test_an_ended_stream_asks_for_no_more(node, end):
     member = Member(node)
-    await settle()
+    await turn()
     if end == "the client leaves":
         member.receiver.closed()
     member.error = RpcError(Code.UNAVAILABLE, "etcdserver: no leader")
     member.answers.set()
-    await settle()
+    await turn()
     assert member.asked == LEASES[:CALLS_AT_ONCE]
 
 
 async def test_a_leader_holds_no_renewal_back(node):
     """While its disk stalls no renewal is answered, but each must keep its lease."""
     member = Member(node, leads=True)
-    await settle()
+    await turn()
     assert member.asked == LEASES
     member.stream.pause_reading.assert_not_called()
     member.answers.set()
-    await settle()
+    await turn()
     assert member.stream.send.call_count == len(LEASES)

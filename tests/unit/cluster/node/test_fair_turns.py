@@ -192,7 +192,8 @@ async def test_a_lone_command_skips_the_backlog_but_a_trickle_of_long_ones_does_
         deletes.append(send(node, GREEDY, Command.DELETE_RANGE, request))
         await turn()
         waiting.append(len(proposals.backlog))
-    assert next(filter(None, waiting), 0) == 2  # the first that had to wait entered with the next
+    # One waiting command stays out of the backlog; both enter it when a second one arrives.
+    assert next(filter(None, waiting), 0) == 2
     assert await sync_until(node, put(node, QUIET)) <= 4
     assert sum(each.done for each in deletes) <= 4
 

@@ -9,7 +9,7 @@ import pytest
 from pykvd.cluster.node.peers import Peers
 from pykvd.cluster.peer.limits import PeerLimits
 from pykvd.common.etcd.errors import Code, Failure, RpcError
-from tests.unit.cluster.node.running import CONFIG
+from tests.unit.cluster.node.running import CONFIG, turn
 
 #: Two followers together must not exceed what their leader answers.
 AT_ONCE = PeerLimits().max_calls // 2
@@ -73,18 +73,13 @@ class Backlog:
     async def elect(self, leader):
         self.local.leader = leader
         self.peers.leader_changed()
-        await settle()
-
-
-async def settle():
-    for _ in range(20):
-        await asyncio.sleep(0)
+        await turn()
 
 
 @pytest.mark.parametrize("before", [0, 2])
 async def test_a_backlog_does_not_flood_the_next_leader(before):
     backlog = Backlog(before)
-    await settle()
+    await turn()
     await backlog.elect(3)
     assert len(backlog.called[2]) <= AT_ONCE
     assert sorted(backlog.called[3]) == sorted(PAYLOADS[:AT_ONCE])
@@ -96,7 +91,7 @@ async def test_a_backlog_does_not_flood_the_next_leader(before):
 @pytest.mark.parametrize("before", [0, 1, 2])
 async def test_the_leader_does_not_limit_its_own_calls(before):
     backlog = Backlog(before)
-    await settle()
+    await turn()
     backlog.called[1].clear()
     await backlog.elect(1)
     assert sorted(backlog.called[1]) == sorted(PAYLOADS)
@@ -108,10 +103,10 @@ async def test_the_leader_does_not_limit_its_own_calls(before):
 
 async def test_cancelled_calls_make_room():
     backlog = Backlog(2)
-    await settle()
+    await turn()
     for task in backlog.tasks[: 2 * AT_ONCE]:
         task.cancel()
-    await settle()
+    await turn()
     assert backlog.called[2][AT_ONCE:] == PAYLOADS[2 * AT_ONCE :]
     backlog.answers.set()
     assert await asyncio.gather(*backlog.tasks[2 * AT_ONCE :]) == PAYLOADS[2 * AT_ONCE :]
@@ -120,7 +115,7 @@ async def test_cancelled_calls_make_room():
 @pytest.mark.parametrize(("seconds", "failure"), [(0.01, Failure.NO_LEADER), (0, Failure.STOPPED)])
 async def test_calls_that_wait_end_like_the_others(seconds, failure):
     backlog = Backlog(0, seconds)
-    await asyncio.sleep(0)
+    await turn()
     backlog.local.stopping = failure is Failure.STOPPED
     errors = await asyncio.gather(*backlog.tasks, return_exceptions=True)
     assert {error.message for error in errors} == {failure.text}

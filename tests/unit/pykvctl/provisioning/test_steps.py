@@ -20,7 +20,9 @@ from tests.unit.pykvctl.provisioning.model import Killed, Model
 
 pytestmark = [
     pytest.mark.slow,
-    pytest.mark.skipif(sys.platform != "linux", reason="hosts have GNU's tools"),
+    pytest.mark.skipif(
+        sys.platform != "linux", reason="the hosts' scripts need Linux and GNU's tools"
+    ),
 ]
 
 ARCHIVE = Path(__file__).parents[3] / "data" / "archive_1"
