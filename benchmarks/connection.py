@@ -143,7 +143,7 @@ class Connection(asyncio.Protocol):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Send the preface and open the receive window."""
-        self._transport = cast(asyncio.Transport, transport)
+        self._transport = cast("asyncio.Transport", transport)
         self._out += [
             frames.PREFACE,
             frames.settings({frames.SETTINGS_INITIAL_WINDOW_SIZE: _RECEIVE_WINDOW}),

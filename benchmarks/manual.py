@@ -108,7 +108,7 @@ def _resume(file: Path, servers: list[str]) -> Any:
 @click.option("--again", multiple=True, type=click.Choice(list(PARTS)), help="Repeat this part.")
 @click.option("--trial", is_flag=True, help="One tiny round, and copies of the pages in RESULTS.")
 def command(compiled: str, results: Path, rounds: int, again: tuple[str, ...], trial: bool) -> None:
-    group = cast(click.Group, click.get_current_context().find_root().command)
+    group = cast("click.Group", click.get_current_context().find_root().command)
     servers = {"pykvd": "pure", compiled: "compiled", "etcd": "etcd"}
     file = results / ("trial.json" if trial else "rounds.json")
     saved, failures = _resume(file, ["pykvd", compiled, "etcd"]), []
@@ -116,7 +116,7 @@ def command(compiled: str, results: Path, rounds: int, again: tuple[str, ...], t
     results.mkdir(parents=True, exist_ok=True)
     for name, part in PARTS.items():
         sub, *words = shlex.split(f"{part.call} {part.trial if trial else ''}")
-        measurement, done = cast(Measurement, group.commands[sub]), saved["rounds"].get(name, [])
+        measurement, done = cast("Measurement", group.commands[sub]), saved["rounds"].get(name, [])
         params, names = measurement.make_context(sub, words).params, measurement.columns or servers
         for turn in range(len(done), 1 if trial else rounds):
             require(measurement.needs)

@@ -27,7 +27,7 @@ class _JsonCaller(asyncio.Protocol):
         self._transport: asyncio.Transport
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        self._transport = cast(asyncio.Transport, transport)
+        self._transport = cast("asyncio.Transport", transport)
         self._send(time.monotonic_ns())
 
     def _send(self, now_ns: int) -> None:

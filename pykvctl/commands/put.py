@@ -7,7 +7,8 @@ from pykvctl.errors import BadArgumentsError
 from pykvctl.options.command import command, flag
 from pykvctl.session import Session
 from pykvctl.terminal.hints import hint
-from pykvd.client.inputs.requests import MAX_TTL, set_ttl
+from pykvd.client.inputs.arguments import MAX_TTL
+from pykvd.client.inputs.requests import set_ttl
 from pykvd.common.etcd.methods import PUT
 from pykvd.common.flags.values import BOOL, INT, STRING
 from pykvd.common.gotext.numbers import parse_int

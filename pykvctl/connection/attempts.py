@@ -92,7 +92,7 @@ class Attempts:
             try:
                 step = advance()
             except StopIteration as done:
-                return cast(T, done.value)
+                return cast("T", done.value)
             self._begin(step)
             try:
                 result = yield step

@@ -71,5 +71,5 @@ def _open(stream: TextIO | None, mode: str) -> BinaryIO:
     Unlike `stream.buffer` it writes all it is given also with PYTHONUNBUFFERED.
     """
     if stream is None:
-        return cast(BinaryIO, open(os.devnull, mode))
-    return cast(BinaryIO, open(stream.fileno(), mode, closefd=False))
+        return cast("BinaryIO", open(os.devnull, mode))
+    return cast("BinaryIO", open(stream.fileno(), mode, closefd=False))

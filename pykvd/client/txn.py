@@ -28,6 +28,7 @@ if TYPE_CHECKING:
     from pykvd.client.core.steps import Plan
     from pykvd.client.inputs.arguments import Data, HasId
     from pykvd.client.inputs.requests import SortBy
+    from pykvd.common.clocks import Duration
 
 Condition = rpc.Compare
 """A comparison, as `version(key) == 0` makes it."""
@@ -169,7 +170,7 @@ def put(
     value: Data,
     *,
     lease: HasId | int | None = None,
-    ttl: int | None = None,
+    ttl: Duration | None = None,
     prev_kv: bool = False,
     ignore_value: bool = False,
     ignore_lease: bool = False,
@@ -249,7 +250,7 @@ def reads_only(request: rpc.TxnRequest) -> bool:
     return all(operation.HasField("request_range") for operation in operations)
 
 
-def commit(engine: Engine, request: rpc.TxnRequest, timeout: float | None) -> Plan[TxnResult]:
+def commit(engine: Engine, request: rpc.TxnRequest, timeout: Duration | None) -> Plan[TxnResult]:
     """Commit a transaction."""
     method = methods.REPEATABLE_TXN if reads_only(request) else methods.TXN
     if any(map(requests.ttl_of, requests.puts_of(request))):

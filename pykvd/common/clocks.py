@@ -5,6 +5,7 @@ Sockets and threads wait in real time, so deadlines must not stand still or jump
 
 import time
 from collections.abc import Callable
+from datetime import timedelta
 from importlib.util import module_from_spec
 
 # A second instance of the module: freezegun also replaces references to the first one's functions.
@@ -16,3 +17,11 @@ _time = module_from_spec(time.__spec__)
 monotonic: Callable[[], float] = _time.perf_counter
 monotonic_ns: Callable[[], int] = _time.perf_counter_ns
 perf_counter: Callable[[], float] = _time.perf_counter
+
+Duration = float | timedelta
+"""A length of time: seconds, or a `timedelta`."""
+
+
+def in_seconds(duration: Duration) -> float:
+    """The seconds of a duration."""
+    return duration.total_seconds() if isinstance(duration, timedelta) else duration

@@ -2,6 +2,7 @@
 
 from collections.abc import Sequence
 from collections.abc import Set as AbstractSet
+from datetime import timedelta
 from os import PathLike
 from typing import TYPE_CHECKING, Annotated, Generic, Literal, TypeAlias, TypeVar
 
@@ -23,7 +24,7 @@ else:
 Bool: TypeAlias = Converted[bool, Literal[0, 1] | str]
 AutoBool: TypeAlias = Converted[bool | None, Literal[0, 1] | str]
 Int: TypeAlias = Converted[int, float | str]
-Seconds: TypeAlias = Converted[float, str]
+Seconds: TypeAlias = Converted[float, timedelta | str]
 FilePath: TypeAlias = Converted[str, PathLike[str] | PathLike[bytes] | None]
 Strings: TypeAlias = Converted[tuple[str, ...], Sequence[str] | AbstractSet[str]]
 Urls: TypeAlias = Converted[tuple[URL, ...], URL | Sequence[URL | str] | AbstractSet[URL | str]]

@@ -9,6 +9,7 @@ from __future__ import annotations
 import math
 import os
 from dataclasses import FrozenInstanceError, dataclass, field, fields
+from datetime import timedelta
 from functools import partial
 from inspect import Parameter, Signature
 from typing import TYPE_CHECKING, Any, Generic, NamedTuple, NoReturn, TypeVar, dataclass_transform
@@ -298,7 +299,8 @@ def _typed(kind: Kind[Any], default: object, given: object) -> object:
                 raise ValueError(f"expected a whole number from {kind.low} to {kind.high}")
             return int(number)
         case "duration":
-            return _number(given, 'seconds, or text such as "1m30s"')
+            seconds = given.total_seconds() if isinstance(given, timedelta) else given
+            return _number(seconds, 'seconds, a timedelta, or text such as "1m30s"')
         case "urls":
             urls = _items([given] if isinstance(given, URL) else given, (URL, str), "URLs")
             return tuple(URL.parse(url) if isinstance(url, str) else url for url in urls)

@@ -22,6 +22,7 @@ from pykvd.daemon.sync import ClientOptions, adopt_limit, client_options
 if TYPE_CHECKING:
     import os
 
+    from pykvd.common.clocks import Duration
     from pykvd.config import Config
     from pykvd.net.transport.client_driver import ClientDriver
 
@@ -45,7 +46,7 @@ class AsyncDatabase(AsyncClient):
             if not self._is_view:
                 self._attachment.close()
 
-    async def wait_stopped(self, timeout: float = START_TIMEOUT_S) -> None:  # noqa: ASYNC109
+    async def wait_stopped(self, timeout: Duration = START_TIMEOUT_S) -> None:  # noqa: ASYNC109
         """As `Database.wait_stopped`."""
         await self.close()
         await in_thread(lambda: self._attachment.wait_stopped(timeout))
@@ -67,7 +68,7 @@ def open_async(
     path: str | os.PathLike[str],
     config: Config | None = None,
     *,
-    start_timeout: float = START_TIMEOUT_S,
+    start_timeout: Duration = START_TIMEOUT_S,
     **options: Unpack[ClientOptions],
 ) -> AwaitableContext[AsyncDatabase]:
     """`pykvd.open` for asyncio: await the result, or enter it with `async with`."""

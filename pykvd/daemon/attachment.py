@@ -49,6 +49,7 @@ if TYPE_CHECKING:
     import threading
     from collections.abc import Iterator
 
+    from pykvd.common.clocks import Duration
     from pykvd.config import Config
 
 START_TIMEOUT_S = 60.0
@@ -199,9 +200,10 @@ class Attachment:
         self._pins.close()
         self._store.close()
 
-    def wait_stopped(self, timeout: float) -> None:
+    def wait_stopped(self, timeout: Duration) -> None:
         """Wait until no daemon runs; raises TimeoutError."""
-        deadline = clocks.monotonic() + arguments.seconds("timeout", timeout)
+        timeout = arguments.seconds("timeout", timeout)
+        deadline = clocks.monotonic() + timeout
         self._wait_for_start(deadline)  # its daemon may not listen yet
         with (
             suppress(FileNotFoundError, ConnectionError),

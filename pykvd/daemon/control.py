@@ -115,7 +115,7 @@ class Control:
                     if key.fileobj is self._seat.listener:
                         self._accept()
                     else:
-                        self._read(cast(socket.socket, key.fileobj), key.data)
+                        self._read(cast("socket.socket", key.fileobj), key.data)
                 self._callers.tick(clocks.monotonic())
                 if self._callers.ending and not was_ending:
                     self._end()

@@ -16,6 +16,7 @@ if TYPE_CHECKING:
 
     from pykvd.client.core.engine import Engine
     from pykvd.client.wire.shared import Connection
+    from pykvd.common.clocks import Duration
     from pykvd.config import Config
 
 
@@ -24,7 +25,7 @@ class ClientOptions(TypedDict, total=False):
 
     user: str | None
     password: str | None
-    timeout: float
+    timeout: Duration
     max_request_bytes: int
 
 
@@ -60,7 +61,7 @@ class Database(Client):
             if not self._is_view:
                 self._attachment.close()
 
-    def wait_stopped(self, timeout: float = START_TIMEOUT_S) -> None:
+    def wait_stopped(self, timeout: Duration = START_TIMEOUT_S) -> None:
         """Close the client and wait for the server, which then stops as soon as it has no user.
 
         Raises TimeoutError after `timeout` seconds.
@@ -91,7 +92,7 @@ def open(  # noqa: A001 - as in shelve and dbm
     path: str | os.PathLike[str],
     config: Config | None = None,
     *,
-    start_timeout: float = START_TIMEOUT_S,
+    start_timeout: Duration = START_TIMEOUT_S,
     **options: Unpack[ClientOptions],
 ) -> Database:
     """A client of the store in a directory, which any number of processes may open at once.

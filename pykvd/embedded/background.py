@@ -12,6 +12,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Self, TypeAlias
 
 from pykvd.api.v3.in_process import ForkedError
+from pykvd.common.clocks import Duration, in_seconds
 from pykvd.common.logs import get_logger
 from pykvd.common.logs.unhandled import new_event_loop
 from pykvd.common.threads import ThreadPool
@@ -46,10 +47,10 @@ class BackgroundServer:
     logging; the only trace in the process is the thread, which ends with `stop`.
     """
 
-    def __init__(self, server: Server, timeout: float | None = None) -> None:
+    def __init__(self, server: Server, timeout: Duration | None = None) -> None:
         self._server = server
         if timeout is not None:
-            server.timeout = timeout
+            server.timeout = in_seconds(timeout)
         self._owner = os.getpid()
         self._life: _Life | None = None
         # Reentrant, because a signal handler may call `close`.
@@ -124,10 +125,12 @@ class BackgroundServer:
         """Why it stopped by itself: a disk that failed, or it was removed from its cluster."""
         return self._life.failure if self._life else None
 
-    def wait_failed(self, timeout: float | None = None) -> BaseException | None:
+    def wait_failed(self, timeout: Duration | None = None) -> BaseException | None:
         """Wait until the server has stopped, at most `timeout` seconds; returns `failure`."""
         self._check_process()
-        if (life := self._life) and life.ended.wait(timeout):
+        if (life := self._life) and life.ended.wait(
+            None if timeout is None else in_seconds(timeout)
+        ):
             life.thread.join()
         return life.failure if life else None
 
@@ -176,7 +179,7 @@ class BackgroundServer:
                 self._life = _Life(self._server)
             return self._life
 
-    def stop(self, grace: float = GRACE) -> None:
+    def stop(self, grace: Duration = GRACE) -> None:
         """Stop, and return when its thread has ended; does nothing if it is not running.
 
         `grace` is how many seconds calls through the socket may take to end. In a fork of the
@@ -273,7 +276,7 @@ def serve(
     *,
     data_dir: PathLike | None = None,
     port: int | EllipsisType | None = ...,
-    timeout: float | None = None,
+    timeout: Duration | None = None,
 ) -> BackgroundServer:
     """A server in a thread of this process; use it with `with`, or call `start` and `close`.
 

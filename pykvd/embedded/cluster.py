@@ -38,6 +38,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Sequence
 
     from pykvd.client import Client
+    from pykvd.common.clocks import Duration
 
 #: Milliseconds; shorter than the defaults, because tests spend most time waiting for elections.
 HEARTBEAT_INTERVAL = 50
@@ -108,7 +109,7 @@ class ClusterMember(BackgroundServer):
         if gate:
             gate.set()
 
-    def stop(self, grace: float = 0) -> None:
+    def stop(self, grace: Duration = 0) -> None:
         """As `BackgroundServer.stop`."""
         self.resume()
         super().stop(grace)
@@ -220,13 +221,14 @@ class BackgroundCluster:
             self._remove()
 
     def leader(
-        self, *, other_than: ClusterMember | None = None, timeout: float = LEADER_TIMEOUT
+        self, *, other_than: ClusterMember | None = None, timeout: Duration = LEADER_TIMEOUT
     ) -> ClusterMember:
         """Wait for a leader that a majority of all members follows, and return it.
 
         After a partition members follow the old leader for a moment; `other_than` skips it. Raises
         TimeoutError.
         """
+        timeout = clocks.in_seconds(timeout)
         deadline = clocks.monotonic() + timeout
         while True:
             followed = [member.leader_id for member in self.members]

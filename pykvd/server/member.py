@@ -10,6 +10,7 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Self
 
 from pykvd.cluster.autopilot.changes import PAIRING_WAIT_PERIODS
+from pykvd.common.clocks import Duration, in_seconds
 from pykvd.common.files.directories import directory_meant
 from pykvd.common.hints import note_hint, with_hint
 from pykvd.common.shield import shield
@@ -62,12 +63,12 @@ class Server:
         *,
         data_dir: PathLike | None = None,
         port: int | EllipsisType | None = ...,
-        timeout: float | None = None,
+        timeout: Duration | None = None,
     ) -> None:
         if timeout is not None:
             from pykvd.client.inputs.arguments import seconds  # noqa: PLC0415 - servers run without it
 
-            seconds("timeout", timeout)
+            timeout = seconds("timeout", timeout)
         self.timeout = timeout
         self._settings = EmbeddedSettings(config, data_dir, port)
         self.config: Config = self._settings.config
@@ -275,13 +276,13 @@ class Server:
         if self._life:
             await self._life.leave()
 
-    async def stop(self, grace: float | None = None) -> None:
+    async def stop(self, grace: Duration | None = None) -> None:
         """Hand leadership over, drain the listeners, finish what was proposed, close.
 
         `grace` is how many seconds the calls of clients may take to end, by default as long as a
         request may take. `start` may follow.
         """
-        await self._end(grace, kill=False)
+        await self._end(None if grace is None else in_seconds(grace), kill=False)
 
     async def kill(self) -> None:
         """Stop as in a crash: nothing is announced or finished, the directory stays as it is."""

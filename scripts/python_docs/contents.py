@@ -24,8 +24,8 @@ _CALLS = """\
 | `serializable` | read the member's local state, which needs no leader but may be outdated |
 | `keys_only` | leave the values out |
 | `prev_kv` | also return the previous keys and values |
-| `ttl` | the seconds of a lease |
-| `timeout` | seconds. `None` is the client's timeout, or no limit for a lock, item or event |
+| `ttl` | the time to live of a lease. It is rounded up to whole seconds, and the least is 2 s |
+| `timeout` | a duration. `None` is the client's timeout, or no limit for a lock, item or event |
 
 Besides the [errors](errors.md) that its entry names, a call to a server can raise these:
 

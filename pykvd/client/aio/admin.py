@@ -28,6 +28,7 @@ if TYPE_CHECKING:
         Quota,
         Status,
     )
+    from pykvd.common.clocks import Duration
 
 
 class Cluster:
@@ -38,7 +39,7 @@ class Cluster:
         self._engine = engine
 
     async def members(
-        self, *, linearizable: bool = True, timeout: float | None = None
+        self, *, linearizable: bool = True, timeout: Duration | None = None
     ) -> list[Member]:
         """All members; `linearizable=False` asks a single member, also without a leader."""
         return await self._runner.run(
@@ -46,26 +47,26 @@ class Cluster:
         )
 
     async def add(
-        self, peer_urls: Iterable[str], *, learner: bool = False, timeout: float | None = None
+        self, peer_urls: Iterable[str], *, learner: bool = False, timeout: Duration | None = None
     ) -> Member:
         """Add a member; start it afterwards. Raises PeerURLExists, TooManyLearners or Unhealthy."""
         return await self._runner.run(
             calls.add_member(self._engine, peer_urls, timeout, learner=learner)
         )
 
-    async def remove(self, member_id: int, *, timeout: float | None = None) -> list[Member]:
+    async def remove(self, member_id: int, *, timeout: Duration | None = None) -> list[Member]:
         """Remove a member; returns the remaining ones. Raises MemberNotFound or Unhealthy."""
         return await self._runner.run(calls.remove_member(self._engine, member_id, timeout))
 
     async def update(
-        self, member_id: int, peer_urls: Iterable[str], *, timeout: float | None = None
+        self, member_id: int, peer_urls: Iterable[str], *, timeout: Duration | None = None
     ) -> list[Member]:
         """Change the peer URLs of a member; raises MemberNotFound or PeerURLExists."""
         return await self._runner.run(
             calls.update_member(self._engine, member_id, peer_urls, timeout)
         )
 
-    async def promote(self, member_id: int, *, timeout: float | None = None) -> list[Member]:
+    async def promote(self, member_id: int, *, timeout: Duration | None = None) -> list[Member]:
         """Make a learner a voter; raises LearnerNotReady, MemberNotLearner or MemberNotFound."""
         return await self._runner.run(calls.promote_member(self._engine, member_id, timeout))
 
@@ -77,28 +78,30 @@ class Maintenance:
         self._runner = runner
         self._engine = engine
 
-    async def status(self, endpoint: str | None = None, *, timeout: float | None = None) -> Status:
+    async def status(
+        self, endpoint: str | None = None, *, timeout: Duration | None = None
+    ) -> Status:
         """The status of a member."""
         return await self._runner.run(calls.status(self._engine, endpoint, timeout))
 
     async def defragment(
-        self, endpoint: str | None = None, *, timeout: float | None = None
+        self, endpoint: str | None = None, *, timeout: Duration | None = None
     ) -> None:
         """Defragment a member's store, which releases disk space."""
         await self._runner.run(calls.defragment(self._engine, endpoint, timeout))
 
     async def hash_kv(
-        self, revision: int = 0, endpoint: str | None = None, *, timeout: float | None = None
+        self, revision: int = 0, endpoint: str | None = None, *, timeout: Duration | None = None
     ) -> HashResult:
         """The hash of a member's history up to a revision (0: the current one)."""
         return await self._runner.run(calls.hash_kv(self._engine, revision, endpoint, timeout))
 
-    async def hash(self, endpoint: str | None = None, *, timeout: float | None = None) -> int:
+    async def hash(self, endpoint: str | None = None, *, timeout: Duration | None = None) -> int:
         """The hash of a member's whole store."""
         return await self._runner.run(calls.hash_(self._engine, endpoint, timeout))
 
     async def move_leader(
-        self, target: int, endpoint: str | None = None, *, timeout: float | None = None
+        self, target: int, endpoint: str | None = None, *, timeout: Duration | None = None
     ) -> None:
         """Transfer leadership to a member; `endpoint` must be the leader's.
 
@@ -106,24 +109,24 @@ class Maintenance:
         """
         await self._runner.run(calls.move_leader(self._engine, target, endpoint, timeout))
 
-    async def alarms(self, *, timeout: float | None = None) -> list[Alarm]:
+    async def alarms(self, *, timeout: Duration | None = None) -> list[Alarm]:
         """The active alarms."""
         return await self._runner.run(calls.alarms(self._engine, timeout))
 
     async def arm(
-        self, member_id: int, kind: AlarmKind = "NOSPACE", *, timeout: float | None = None
+        self, member_id: int, kind: AlarmKind = "NOSPACE", *, timeout: Duration | None = None
     ) -> list[Alarm]:
         """Raise an alarm."""
         return await self._runner.run(calls.arm(self._engine, member_id, kind, timeout))
 
     async def disarm(
-        self, member_id: int, kind: AlarmKind = "NOSPACE", *, timeout: float | None = None
+        self, member_id: int, kind: AlarmKind = "NOSPACE", *, timeout: Duration | None = None
     ) -> list[Alarm]:
         """Disarm an alarm; returns the disarmed ones."""
         return await self._runner.run(calls.disarm(self._engine, member_id, kind, timeout))
 
     def snapshot(
-        self, endpoint: str | None = None, *, timeout: float | None = None
+        self, endpoint: str | None = None, *, timeout: Duration | None = None
     ) -> SnapshotReader:
         """Download a snapshot of a member's store in chunks; `timeout` applies to each chunk.
 
@@ -176,7 +179,7 @@ class Quotas:
         max_bytes: int | None = None,
         max_keys: int | None = None,
         warn: bool = False,
-        timeout: float | None = None,
+        timeout: Duration | None = None,
     ) -> Quota:
         """Create the quota of a prefix, or replace its limits; writes beyond it raise NoSpace.
 
@@ -185,11 +188,11 @@ class Quotas:
         request = quotas.set_request(prefix, max_bytes, max_keys, warn=warn)
         return await self._runner.run(quotas.set_(self._engine, request, timeout))
 
-    async def delete(self, prefix: Data, *, timeout: float | None = None) -> None:
+    async def delete(self, prefix: Data, *, timeout: Duration | None = None) -> None:
         """Remove the quota of a prefix; raises NotFound if it has none."""
         await self._runner.run(quotas.delete(self._engine, prefix, timeout))
 
-    async def list(self, *, timeout: float | None = None) -> list[Quota]:
+    async def list(self, *, timeout: Duration | None = None) -> list[Quota]:
         """The quotas over keys that the user may read or write, with their usage."""
         return await self._runner.run(quotas.list_(self._engine, timeout))
 
@@ -201,23 +204,23 @@ class Auth:
         self._runner = runner
         self._engine = engine
 
-    async def status(self, *, timeout: float | None = None) -> AuthStatus:
+    async def status(self, *, timeout: Duration | None = None) -> AuthStatus:
         """Whether auth is on."""
         return await self._runner.run(calls.auth_status(self._engine, timeout))
 
-    async def enable(self, *, timeout: float | None = None) -> None:
+    async def enable(self, *, timeout: Duration | None = None) -> None:
         """Turn auth on; needs a user `root` with the role `root`.
 
         Raises RootUserNotExist or RootRoleNotExist.
         """
         await self._runner.run(calls.enable_auth(self._engine, timeout))
 
-    async def disable(self, *, timeout: float | None = None) -> None:
+    async def disable(self, *, timeout: Duration | None = None) -> None:
         """Turn auth off."""
         await self._runner.run(calls.disable_auth(self._engine, timeout))
 
     async def add_user(
-        self, name: str, password: str | None = None, *, timeout: float | None = None
+        self, name: str, password: str | None = None, *, timeout: Duration | None = None
     ) -> None:
         """Add a user; without a password it can log in only by a TLS certificate with its name.
 
@@ -225,45 +228,45 @@ class Auth:
         """
         await self._runner.run(calls.add_user(self._engine, name, password, timeout))
 
-    async def delete_user(self, name: str, *, timeout: float | None = None) -> None:
+    async def delete_user(self, name: str, *, timeout: Duration | None = None) -> None:
         """Delete a user; raises UserNotFound."""
         await self._runner.run(calls.delete_user(self._engine, name, timeout))
 
-    async def users(self, *, timeout: float | None = None) -> list[str]:
+    async def users(self, *, timeout: Duration | None = None) -> list[str]:
         """The names of all users."""
         return await self._runner.run(calls.users(self._engine, timeout))
 
-    async def user_roles(self, name: str, *, timeout: float | None = None) -> list[str]:
+    async def user_roles(self, name: str, *, timeout: Duration | None = None) -> list[str]:
         """The roles of a user; raises UserNotFound."""
         return await self._runner.run(calls.user_roles(self._engine, name, timeout))
 
     async def change_password(
-        self, name: str, password: str, *, timeout: float | None = None
+        self, name: str, password: str, *, timeout: Duration | None = None
     ) -> None:
         """Change a user's password; raises UserNotFound."""
         await self._runner.run(calls.change_password(self._engine, name, password, timeout))
 
-    async def grant_role(self, name: str, role: str, *, timeout: float | None = None) -> None:
+    async def grant_role(self, name: str, role: str, *, timeout: Duration | None = None) -> None:
         """Grant a user a role; raises UserNotFound or RoleNotFound."""
         await self._runner.run(calls.grant_role(self._engine, name, role, timeout))
 
-    async def revoke_role(self, name: str, role: str, *, timeout: float | None = None) -> None:
+    async def revoke_role(self, name: str, role: str, *, timeout: Duration | None = None) -> None:
         """Revoke a role from a user; raises UserNotFound or RoleNotGranted."""
         await self._runner.run(calls.revoke_role(self._engine, name, role, timeout))
 
-    async def add_role(self, role: str, *, timeout: float | None = None) -> None:
+    async def add_role(self, role: str, *, timeout: Duration | None = None) -> None:
         """Add a role without permissions; raises RoleExists."""
         await self._runner.run(calls.add_role(self._engine, role, timeout))
 
-    async def delete_role(self, role: str, *, timeout: float | None = None) -> None:
+    async def delete_role(self, role: str, *, timeout: Duration | None = None) -> None:
         """Delete a role; raises RoleNotFound."""
         await self._runner.run(calls.delete_role(self._engine, role, timeout))
 
-    async def roles(self, *, timeout: float | None = None) -> list[str]:
+    async def roles(self, *, timeout: Duration | None = None) -> list[str]:
         """The names of all roles."""
         return await self._runner.run(calls.roles(self._engine, timeout))
 
-    async def permissions(self, role: str, *, timeout: float | None = None) -> list[Permission]:
+    async def permissions(self, role: str, *, timeout: Duration | None = None) -> list[Permission]:
         """The permissions of a role; raises RoleNotFound."""
         return await self._runner.run(calls.permissions(self._engine, role, timeout))
 
@@ -275,7 +278,7 @@ class Auth:
         end: Data | None = None,
         *,
         prefix: bool = False,
-        timeout: float | None = None,
+        timeout: Duration | None = None,
     ) -> None:
         """Grant a role to `read`, `write` or `readwrite` a key, a range or a prefix.
 
@@ -291,7 +294,7 @@ class Auth:
         end: Data | None = None,
         *,
         prefix: bool = False,
-        timeout: float | None = None,
+        timeout: Duration | None = None,
     ) -> None:
         """Revoke the permission for exactly this key, range or prefix.
 

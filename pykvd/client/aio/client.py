@@ -40,6 +40,7 @@ if TYPE_CHECKING:
     from pykvd.client.values import DeleteResult, KeyValue, PutResult, RangeResult, TxnResult
     from pykvd.client.wire.limits import Times
     from pykvd.client.wire.tls import TLS
+    from pykvd.common.clocks import Duration
 
 T = TypeVar("T")
 
@@ -62,9 +63,9 @@ class AsyncClient:
         user: str | None = None,
         password: str | None = None,
         tls: TLS | None = None,
-        timeout: float = DEFAULT_TIMEOUT,
+        timeout: Duration = DEFAULT_TIMEOUT,
         max_request_bytes: int = arguments.MAX_REQUEST_BYTES,
-        sync_interval: float | None = None,
+        sync_interval: Duration | None = None,
         wait_for_server: bool = False,
         times: Times | None = None,
         transport: AsyncTransport | None = None,
@@ -162,7 +163,7 @@ class AsyncClient:
         """The endpoints in use."""
         return self._engine.pool.endpoints
 
-    async def sync_endpoints(self, *, timeout: float | None = None) -> list[str]:
+    async def sync_endpoints(self, *, timeout: Duration | None = None) -> list[str]:
         """Switch to the client URLs of all voting members, and return them."""
         return await self._runner.run(self._engine.sync(timeout))
 
@@ -174,7 +175,7 @@ class AsyncClient:
         *,
         revision: int = 0,
         serializable: bool = False,
-        timeout: float | None = None,
+        timeout: Duration | None = None,
     ) -> KeyValue | None:
         """Read a key; None if there is no such key.
 
@@ -194,17 +195,19 @@ class AsyncClient:
         return await self._runner.run(read(self._engine, request, timeout))
 
     @overload
-    async def get_text(self, key: Data, *, timeout: float | None = None) -> str | None: ...
+    async def get_text(self, key: Data, *, timeout: Duration | None = None) -> str | None: ...
     @overload
-    async def get_text(self, key: Data, default: T, *, timeout: float | None = None) -> str | T: ...
     async def get_text(
-        self, key: Data, default: object = None, *, timeout: float | None = None
+        self, key: Data, default: T, *, timeout: Duration | None = None
+    ) -> str | T: ...
+    async def get_text(
+        self, key: Data, default: object = None, *, timeout: Duration | None = None
     ) -> object:
         """The value of a key as text, or `default`; raises ValueError if it is not UTF-8."""
         return formats.text_of(await self.get(key, timeout=timeout), default)
 
     async def get_json(
-        self, key: Data, default: Any = None, *, timeout: float | None = None
+        self, key: Data, default: Any = None, *, timeout: Duration | None = None
     ) -> Any:
         """The value of a key, parsed, or `default`; raises ValueError if it is not JSON."""
         return formats.json_of(await self.get(key, timeout=timeout), default)
@@ -214,7 +217,7 @@ class AsyncClient:
         key: Data,
         end: Data | None = None,
         *,
-        timeout: float | None = None,
+        timeout: Duration | None = None,
         **options: Unpack[RangeOptions],
     ) -> RangeResult:
         """The keys from `key` up to `end`, or with a prefix, in one answer (see `scan`).
@@ -239,7 +242,7 @@ class AsyncClient:
         prefix: bool = False,
         revision: int = 0,
         serializable: bool = False,
-        timeout: float | None = None,
+        timeout: Duration | None = None,
     ) -> int:
         """How many keys there are in a range."""
         request = requests.range_request(
@@ -263,7 +266,7 @@ class AsyncClient:
         serializable: bool = False,
         keys_only: bool = False,
         page_size: int = settings.PAGE_SIZE,
-        timeout: float | None = None,
+        timeout: Duration | None = None,
     ) -> AsyncIterator[KeyValue]:
         """The keys of a range one by one, read in pages, all as of one revision.
 
@@ -291,11 +294,11 @@ class AsyncClient:
         value: Data,
         *,
         lease: HasId | int | None = None,
-        ttl: int | None = None,
+        ttl: Duration | None = None,
         prev_kv: bool = False,
         ignore_value: bool = False,
         ignore_lease: bool = False,
-        timeout: float | None = None,
+        timeout: Duration | None = None,
     ) -> PutResult:
         """Write a key.
 
@@ -328,7 +331,12 @@ class AsyncClient:
         return await self._runner.run(calls.put(self._engine, request, timeout))
 
     async def increment(
-        self, key: Data, by: int = 1, ttl: int | None = None, *, timeout: float | None = None
+        self,
+        key: Data,
+        by: int = 1,
+        ttl: Duration | None = None,
+        *,
+        timeout: Duration | None = None,
     ) -> int:
         """Add to the number in a key, and return the new number.
 
@@ -355,8 +363,8 @@ class AsyncClient:
         value: object,
         *,
         lease: HasId | int | None = None,
-        ttl: int | None = None,
-        timeout: float | None = None,
+        ttl: Duration | None = None,
+        timeout: Duration | None = None,
     ) -> PutResult:
         """Write a value as JSON; the rest is as for `put`."""
         return await self.put(key, formats.as_json(value), lease=lease, ttl=ttl, timeout=timeout)
@@ -368,7 +376,7 @@ class AsyncClient:
         *,
         prefix: bool = False,
         prev_kv: bool = False,
-        timeout: float | None = None,
+        timeout: Duration | None = None,
     ) -> DeleteResult:
         """Delete a key, a range or a prefix."""
         request = requests.delete_request(key, end, prefix=prefix, prev_kv=prev_kv)
@@ -379,7 +387,7 @@ class AsyncClient:
         return Txn(self._runner, self._engine)
 
     async def compact(
-        self, revision: int, *, physical: bool = False, timeout: float | None = None
+        self, revision: int, *, physical: bool = False, timeout: Duration | None = None
     ) -> None:
         """Compact the history before a revision; `physical` waits until the records are removed."""
         await self._runner.run(calls.compact(self._engine, revision, timeout, physical=physical))
@@ -396,8 +404,8 @@ class AsyncClient:
         prev_kv: bool = False,
         progress: bool = False,
         skip: Skip | Iterable[Skip] = (),
-        patience: float | None = settings.RECONNECT_TIMEOUT_S,
-        timeout: float | None = None,
+        patience: Duration | None = settings.RECONNECT_TIMEOUT_S,
+        timeout: Duration | None = None,
     ) -> AwaitableContext[Watch]:
         """Changes of a key, a range or a prefix, from when it is awaited or entered.
 
@@ -434,10 +442,10 @@ class AsyncClient:
 
     def lease(
         self,
-        ttl: int,
+        ttl: Duration,
         *,
         id: int = 0,  # noqa: A002
-        timeout: float | None = None,
+        timeout: Duration | None = None,
     ) -> AwaitableContext[Lease]:
         """Grant a lease of `ttl` seconds (or the server's minimum), with an id if given.
 
@@ -450,7 +458,7 @@ class AsyncClient:
         asked = self._engine.clock()
         return self._lease(*await self._runner.run(plan), asked)
 
-    async def existing_lease(self, id: int, *, timeout: float | None = None) -> Lease:  # noqa: A002
+    async def existing_lease(self, id: int, *, timeout: Duration | None = None) -> Lease:  # noqa: A002
         """A lease that another client granted; raises LeaseNotFound."""
         number, asked = arguments.lease(id, "id"), self._engine.clock()
         info = await self._runner.run(
@@ -460,14 +468,14 @@ class AsyncClient:
             raise LeaseNotFound
         return self._lease(number, info.granted_ttl, asked + min(info.ttl - info.granted_ttl, 0))
 
-    async def leases(self, *, timeout: float | None = None) -> list[int]:
+    async def leases(self, *, timeout: Duration | None = None) -> list[int]:
         """The ids of all leases."""
         return await self._runner.run(leases.all_leases(self._engine, timeout))
 
     def _lease(self, lease_id: int, ttl: int, since: float) -> Lease:
         return Lease(self._runner, self._engine, self._leases, lease_id, ttl, since)
 
-    def _session(self, ttl: int, lease: Lease | None = None) -> Session[Lease]:
+    def _session(self, ttl: Duration, lease: Lease | None = None) -> Session[Lease]:
         return Session(self._engine, ttl, lease, self._lease)
 
     # Recipes, compatible with those of etcd's Go client.
@@ -476,9 +484,9 @@ class AsyncClient:
         self,
         name: Data,
         *,
-        ttl: int = 60,
+        ttl: Duration = 60,
         lease: Lease | None = None,
-        timeout: float | None = None,
+        timeout: Duration | None = None,
         on_lost: OnLost = "warn",
         thread_local: bool = True,
     ) -> recipes.Lock:
@@ -502,10 +510,10 @@ class AsyncClient:
         self,
         name: Data,
         *,
-        ttl: int = 60,
+        ttl: Duration = 60,
         lease: Lease | None = None,
         value: Data = b"",
-        timeout: float | None = None,
+        timeout: Duration | None = None,
         on_lost: OnLost = "warn",
         thread_local: bool = True,
     ) -> recipes.Election:
@@ -522,8 +530,8 @@ class AsyncClient:
         work: Callable[[Term], Awaitable[T]],
         *,
         value: Data = b"",
-        ttl: int = 10,
-        grace: float | None = None,
+        ttl: Duration = 10,
+        grace: Duration | None = None,
     ) -> T:
         """Run `work` while this program leads the election `name`, and campaign again after a loss.
 
@@ -548,7 +556,7 @@ class AsyncClient:
         return await lead(self._runner, leadership, work)
 
     def register(
-        self, key: Data, value: Data = b"", *, ttl: int = 10, timeout: float | None = None
+        self, key: Data, value: Data = b"", *, ttl: Duration = 10, timeout: Duration | None = None
     ) -> AwaitableContext[Registration]:
         """Put a key that exists while this program lives, and is put again whenever it is gone.
 
@@ -566,7 +574,7 @@ class AsyncClient:
         *,
         on_change: OnChange | None = None,
         max_bytes: int = ...,
-        timeout: float | None = None,
+        timeout: Duration | None = None,
     ) -> AwaitableContext[Mirror[bytes]]: ...
     @overload
     def mirror(
@@ -576,7 +584,7 @@ class AsyncClient:
         decode: Callable[[bytes], T],
         on_change: OnChange | None = None,
         max_bytes: int = ...,
-        timeout: float | None = None,
+        timeout: Duration | None = None,
     ) -> AwaitableContext[Mirror[T]]: ...
     def mirror(
         self,
@@ -585,7 +593,7 @@ class AsyncClient:
         decode: Callable[[bytes], Any] = bytes,
         on_change: OnChange | None = None,
         max_bytes: int = settings.MIRROR_BYTES,
-        timeout: float | None = None,
+        timeout: Duration | None = None,
     ) -> AwaitableContext[Mirror[Any]]:
         """A local copy of the keys below `prefix`: a read-only mapping that follows their changes.
 
@@ -613,7 +621,7 @@ class AsyncClient:
         name: Data,
         count: int,
         *,
-        ttl: int = 60,
+        ttl: Duration = 60,
         lease: Lease | None = None,
         thread_local: bool = True,
     ) -> recipes.DoubleBarrier:
@@ -635,7 +643,7 @@ class AsyncClient:
         *,
         isolation: Isolation = "serializable_snapshot",
         prefetch: Iterable[Data] = (),
-        timeout: float | None = None,
+        timeout: Duration | None = None,
     ) -> T:
         """Await a function whose reads and writes become one transaction, and return its result.
 
@@ -662,6 +670,6 @@ class Txn(Draft):
         self._runner = runner
         self._engine = engine
 
-    async def commit(self, *, timeout: float | None = None) -> TxnResult:
+    async def commit(self, *, timeout: Duration | None = None) -> TxnResult:
         """Commit the transaction; as with `put`, it may be repeated but is applied at most once."""
         return await self._runner.run(commit(self._engine, self.request, timeout))

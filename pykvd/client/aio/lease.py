@@ -17,6 +17,7 @@ if TYPE_CHECKING:
     from pykvd.client.core.engine import Engine
     from pykvd.client.core.steps import Plan
     from pykvd.client.values import LeaseInfo
+    from pykvd.common.clocks import Duration
 
 
 class Lease:
@@ -67,7 +68,7 @@ class Lease:
         self._runner.check()
         self._renewer.keep(self, self._since)
 
-    async def refresh(self, *, timeout: float | None = None) -> int:
+    async def refresh(self, *, timeout: Duration | None = None) -> int:
         """Renew it once; returns its new time to live. Raises LeaseNotFound."""
         self._owner.check("lease")
         try:
@@ -76,7 +77,7 @@ class Lease:
             self.let_go()
             raise
 
-    async def info(self, *, keys: bool = False, timeout: float | None = None) -> LeaseInfo:
+    async def info(self, *, keys: bool = False, timeout: Duration | None = None) -> LeaseInfo:
         """The remaining time, and the attached keys."""
         plan = leases.time_to_live(self._engine, self.id, timeout, keys=keys)
         return await self._runner.run(plan)
@@ -87,7 +88,7 @@ class Lease:
             self._renewer.forget(self)
             self.lost.set()
 
-    async def revoke(self, *, timeout: float | None = None) -> None:
+    async def revoke(self, *, timeout: Duration | None = None) -> None:
         """Revoke it, which deletes its keys; raises LeaseNotFound."""
         self._owner.check("lease")
         plan = leases.revoke(self._engine, self.id, timeout)

@@ -17,6 +17,7 @@ if TYPE_CHECKING:
     from pykvd.client.inputs.arguments import Data
     from pykvd.client.recipes.mirror import Replica
     from pykvd.client.recipes.session import Session
+    from pykvd.common.clocks import Duration
 
 V = TypeVar("V")
 
@@ -36,7 +37,7 @@ class Mirror(MirrorView[V]):
         super().__init__(replica)
         self._runner = runner
 
-    async def start(self, timeout: float | None) -> Self:
+    async def start(self, timeout: Duration | None) -> Self:
         """Read the prefix and start following it; called by the client."""
         replica, runner = self._replica, self._runner
         await runner.run(replica.start(timeout))
@@ -45,7 +46,7 @@ class Mirror(MirrorView[V]):
         return self
 
     async def wait(
-        self, revision: int | HasRevision | None = None, *, timeout: float | None = None
+        self, revision: int | HasRevision | None = None, *, timeout: Duration | None = None
     ) -> None:
         """Wait until the mirror includes a revision, a write, or by default all writes so far.
 
@@ -75,7 +76,7 @@ class Registration:
         )
         self._turn = Turn(runner, self._registrar)
 
-    async def start(self, timeout: float | None) -> Self:
+    async def start(self, timeout: Duration | None) -> Self:
         """Put the key and start maintaining it; called by the client."""
         return await self._turn.run(self._start(self._engine.deadline(timeout)))
 
@@ -90,7 +91,7 @@ class Registration:
         """Whether the key is there, as far as the client knows."""
         return self._registrar.registered
 
-    async def update(self, value: Data, *, timeout: float | None = None) -> None:
+    async def update(self, value: Data, *, timeout: Duration | None = None) -> None:
         """Register another value. After an EtcdError it is still written as soon as possible."""
         self._turn.check("registration")
         data, deadline = arguments.data("value", value), self._engine.deadline(timeout)

@@ -24,8 +24,9 @@ if TYPE_CHECKING:
     from pykvd.client.recipes.session import Session
     from pykvd.client.txn import Condition
     from pykvd.client.values import KeyValue
+    from pykvd.common.clocks import Duration
 
-    MakeSession = Callable[[int], Session[Lease]]
+    MakeSession = Callable[[Duration], Session[Lease]]
 
 
 class Claim:
@@ -40,7 +41,7 @@ class Claim:
         runner: Runner,
         items: queue.BaseQueue,
         session: Session[Lease],
-        timeout: float | None,
+        timeout: Duration | None,
         attempts: int | None = None,
         retry_delay: float = 0,
         *,
@@ -113,7 +114,7 @@ class _Taking:
     _session: MakeSession
     _queue: queue.Queue | queue.PriorityQueue
 
-    async def get(self, timeout: float | None = None, *, blocking: bool = True) -> bytes:
+    async def get(self, timeout: Duration | None = None, *, blocking: bool = True) -> bytes:
         """Remove the first item and return it, waiting for one if there is none.
 
         It is delivered at most once: an item is lost if the process, or the connection, dies at
@@ -126,8 +127,8 @@ class _Taking:
     def claim(
         self,
         *,
-        timeout: float | None = None,
-        ttl: int = 60,
+        timeout: Duration | None = None,
+        ttl: Duration = 60,
         attempts: int | None = None,
         retry_delay: float = 0,
         blocking: bool = True,

@@ -31,6 +31,7 @@ if TYPE_CHECKING:
     from pykvd.client.recipes.session import Session
     from pykvd.client.txn import Condition
     from pykvd.client.values import KeyValue
+    from pykvd.common.clocks import Duration
 
 
 T = TypeVar("T")
@@ -119,7 +120,7 @@ class Lock(_Contest["mutex.Mutex[Lease]"]):
         runner: Runner,
         name: Data,
         session: Session[Lease],
-        timeout: float | None,
+        timeout: Duration | None,
         on_lost: OnLost,
         thread_local: bool = True,
     ) -> None:
@@ -162,7 +163,7 @@ class Lock(_Contest["mutex.Mutex[Lease]"]):
         return self._mutex.held()
 
     @by_caller
-    async def acquire(self, *, blocking: bool = True, timeout: float | None = None) -> bool:
+    async def acquire(self, *, blocking: bool = True, timeout: Duration | None = None) -> bool:
         """Take the lock; False if it was not free (in time).
 
         Raises:
@@ -208,7 +209,7 @@ class Election(_Contest["election.Candidacy[Lease]"]):
         name: Data,
         session: Session[Lease],
         value: Data,
-        timeout: float | None,
+        timeout: Duration | None,
         on_lost: OnLost,
         thread_local: bool = True,
     ) -> None:
@@ -252,7 +253,7 @@ class Election(_Contest["election.Candidacy[Lease]"]):
         return self._candidacy.held()
 
     @by_caller
-    async def campaign(self, value: Data = b"", *, timeout: float | None = None) -> bool:
+    async def campaign(self, value: Data = b"", *, timeout: Duration | None = None) -> bool:
         """Wait until elected; returns False, after withdrawing, if that takes too long."""
         data = arguments.data("value", value)
         deadline = arguments.deadline(timeout)
@@ -365,7 +366,7 @@ class Barrier:
         turn = self._new_turn()
         await turn.run(turn.recipe.release())
 
-    async def wait(self, timeout: float | None = None) -> None:
+    async def wait(self, timeout: Duration | None = None) -> None:
         """Wait until the barrier is open; raises TimeoutError."""
         turn = self._new_turn()
         await turn.run(turn.recipe.wait(arguments.deadline(timeout)))
@@ -390,13 +391,13 @@ class DoubleBarrier:
         )
 
     @by_caller
-    async def enter(self, timeout: float | None = None) -> None:
+    async def enter(self, timeout: Duration | None = None) -> None:
         """Wait until all have entered; raises TimeoutError or TooManyClients."""
         turn = self._turns.new()
         await turn.run(self._turns.entering(turn, turn.recipe.enter(arguments.deadline(timeout))))
 
     @by_caller
-    async def leave(self, timeout: float | None = None) -> None:
+    async def leave(self, timeout: Duration | None = None) -> None:
         """Wait until all have left; raises TimeoutError, after which it may be called again."""
         turn = self._turns.ending()
         await turn.run(turn.recipe.leave(arguments.deadline(timeout)))

@@ -84,7 +84,7 @@ class Runner(PerProcess):
                 else:
                     step = plan.send(result)
         except StopIteration as done:
-            return cast(T, done.value)
+            return cast("T", done.value)
         except BaseException:
             plan.close()  # end it now: a stored traceback would delay its clean-up
             raise
@@ -127,14 +127,14 @@ class Runner(PerProcess):
             transport = self._transport(step.endpoint)
             return await transport.unary(step.path, step.request, step.deadline, step.metadata)
         if isinstance(step, Receive):
-            return await cast(AsyncStream, step.stream).receive(step.deadline)
+            return await cast("AsyncStream", step.stream).receive(step.deadline)
         if isinstance(step, Open):
             transport = self._transport(step.endpoint)
             return await transport.stream(step.path, step.deadline, step.metadata)
         if isinstance(step, Await):
             left = None if step.deadline is None else max(0.0, step.deadline - clocks.monotonic())
             async with asyncio.timeout(left):
-                await cast(asyncio.Event, step.signal).wait()
+                await cast("asyncio.Event", step.signal).wait()
             return None
         if isinstance(step, Finish):
             task = self._start(self._drive(step.plan))

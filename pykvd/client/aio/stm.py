@@ -10,6 +10,7 @@ if TYPE_CHECKING:
     from pykvd.client.aio.runner import Runner
     from pykvd.client.inputs.arguments import Data, HasId
     from pykvd.client.recipes.stm import Memory
+    from pykvd.common.clocks import Duration
 
 T = TypeVar("T")
 
@@ -30,7 +31,12 @@ class STM:
         return await self._runner.run(self._memory.revision(key))
 
     def put(
-        self, key: Data, value: Data, *, lease: HasId | int | None = None, ttl: int | None = None
+        self,
+        key: Data,
+        value: Data,
+        *,
+        lease: HasId | int | None = None,
+        ttl: Duration | None = None,
     ) -> None:
         """Put a key at the commit; `lease` and `ttl` are as for the client's `put`."""
         self._memory.put(key, value, lease, ttl)

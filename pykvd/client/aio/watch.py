@@ -13,6 +13,7 @@ if TYPE_CHECKING:
     from pykvd.client.aio.runner import Runner
     from pykvd.client.core.watching import Watcher
     from pykvd.client.values import Event
+    from pykvd.common.clocks import Duration
 
 
 class Watch:
@@ -44,7 +45,7 @@ class Watch:
         """Every change up to this revision has been received."""
         return self._watcher.revision
 
-    async def get(self, timeout: float | None = None) -> Event:
+    async def get(self, timeout: Duration | None = None) -> Event:
         """The next event.
 
         Raises:
@@ -61,7 +62,9 @@ class Watch:
             except errors.EtcdError:
                 raise
             except TimeoutError:
-                raise TimeoutError(f"no event within {timeout:g} s") from None
+                raise TimeoutError(
+                    f"no event within {arguments.seconds('timeout', timeout):g} s"
+                ) from None
         return self._events.popleft()
 
     def close(self) -> None:

@@ -34,6 +34,7 @@ if TYPE_CHECKING:
     from pykvd.client.core.pool import Pool
     from pykvd.client.core.steps import Plan, Signal
     from pykvd.client.transport import AsyncStream, Metadata, Stream
+    from pykvd.common.clocks import Duration
 
 DEFAULT_TIMEOUT: Final = 10.0
 """Seconds for a call; servers time out after seven."""
@@ -102,7 +103,7 @@ class Engine(PerProcess):
             side, Watches(self, self._signal)
         )
 
-    def deadline(self, timeout: float | None) -> float:
+    def deadline(self, timeout: Duration | None) -> float:
         """The deadline of a call with this timeout; None means the client's timeout."""
         if timeout is None:
             return self.clock() + self._timeout
@@ -122,7 +123,7 @@ class Engine(PerProcess):
         self,
         method: Method[Req, Resp],
         request: Req,
-        timeout: float | None = None,
+        timeout: Duration | None = None,
         endpoint: str | None = None,
         in_doubt: Callable[[], None] | None = None,
         extension: identity.Extension | None = None,
@@ -158,7 +159,7 @@ class Engine(PerProcess):
         self,
         method: Method[Req, Resp],
         request: Req,
-        timeout: float | None,
+        timeout: Duration | None,
         only: str | None,
         reach: float | None = None,
         patience: float = math.inf,
@@ -199,7 +200,7 @@ class Engine(PerProcess):
         self.pool.asked(endpoint, now)
         return endpoint
 
-    def sync(self, timeout: float | None = None) -> Plan[list[str]]:
+    def sync(self, timeout: Duration | None = None) -> Plan[list[str]]:
         """Switch to the client URLs that the members advertise, and return them."""
         request = rpc.MemberListRequest(linearizable=True)
         return mapped(self.call(methods.MEMBER_LIST, request, timeout), self._use_members)

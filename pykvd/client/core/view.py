@@ -17,6 +17,7 @@ if TYPE_CHECKING:
     from pykvd.client.core.identity import Extension
     from pykvd.client.core.methods import Method, Req, Resp
     from pykvd.client.core.steps import Plan
+    from pykvd.common.clocks import Duration
 
 
 def in_namespace(engine: Engine, prefix: arguments.Data) -> Engine:
@@ -41,7 +42,7 @@ class _View:
         self,
         method: Method[Req, Resp],
         request: Req,
-        timeout: float | None = None,
+        timeout: Duration | None = None,
         endpoint: str | None = None,
         in_doubt: Callable[[], None] | None = None,
         extension: Extension | None = None,

@@ -22,6 +22,7 @@ if TYPE_CHECKING:
     from pykvd.client.core.engine import Engine
     from pykvd.client.core.steps import Plan
     from pykvd.client.transport import CallError
+    from pykvd.common.clocks import Duration
     from pykvd.pb import kv_pb2
 
 T = TypeVar("T")
@@ -123,7 +124,7 @@ class BaseWatcher(Generic[T]):
     One caller at a time uses `start` and `fill`; `close` may come from anywhere.
     """
 
-    def __init__(self, engine: Engine, progress: Progress, patience: float | None) -> None:
+    def __init__(self, engine: Engine, progress: Progress, patience: Duration | None) -> None:
         self._watches = engine.watches
         self._owner = Owner()
         self._progress = progress
@@ -246,7 +247,7 @@ class Watcher(BaseWatcher[Event]):
     """A watch whose consumer gets its events."""
 
     def __init__(
-        self, engine: Engine, request: rpc.WatchCreateRequest, patience: float | None
+        self, engine: Engine, request: rpc.WatchCreateRequest, patience: Duration | None
     ) -> None:
         self._namespace = engine.namespace
         if self._namespace:

@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterable
+from datetime import timedelta
 from typing import TYPE_CHECKING, Final, Protocol, TypeVar
 
 from pykvd.common import clocks
 
 if TYPE_CHECKING:
     from google.protobuf.message import Message
+
+    from pykvd.common.clocks import Duration
 
 T = TypeVar("T")
 
@@ -23,6 +27,7 @@ MAX_REQUEST_BYTES: Final = 2 << 20
 
 MAX_SECONDS: Final = 1e9
 """The longest timeout: the system's clocks do not support infinite ones."""
+MAX_TTL: Final = 9_000_000_000
 
 
 class HasId(Protocol):
@@ -107,16 +112,23 @@ def lease(given: object, field: str = "lease") -> int:
     return integer(field, number, -INT64_MAX - 1)
 
 
-def seconds(field: str, given: object) -> float:
-    """A positive number of seconds; raises TypeError or ValueError."""
-    if not isinstance(given, int | float) or isinstance(given, bool):
-        raise TypeError(f"{field}: expected seconds, got {type(given).__name__}")
-    if not 0 < given <= MAX_SECONDS:
-        raise ValueError(f"{field}: {given} is not above 0 and up to {MAX_SECONDS:g}")
+def seconds(field: str, given: object, most: float = MAX_SECONDS) -> float:
+    """The seconds of a positive duration; raises TypeError or ValueError."""
+    if isinstance(given, timedelta):
+        given = given.total_seconds()
+    elif not isinstance(given, int | float) or isinstance(given, bool):
+        raise TypeError(f"{field}: expected seconds or a timedelta, got {type(given).__name__}")
+    if not 0 < given <= most:
+        raise ValueError(f"{field}: {given} is not above 0 and up to {most:g}")
     return given
 
 
-def deadline(timeout: float | None) -> float | None:
+def ttl(given: object, field: str = "ttl") -> int:
+    """A time to live, rounded up to whole seconds; raises TypeError or ValueError."""
+    return math.ceil(seconds(field, given, MAX_TTL))
+
+
+def deadline(timeout: Duration | None) -> float | None:
     """When a wait with this timeout ends, on the clock of `time.monotonic()`; None for never."""
     return None if timeout is None else clocks.monotonic() + seconds("timeout", timeout)
 

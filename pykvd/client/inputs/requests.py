@@ -12,8 +12,8 @@ if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
 
     from pykvd.client.inputs.arguments import Data, HasId
+    from pykvd.common.clocks import Duration
 
-MAX_TTL: Final = 9_000_000_000
 _TTL_MARK: Final = -(1 << 62)
 
 SortBy = Literal["key", "version", "create_revision", "mod_revision", "value"]
@@ -103,7 +103,7 @@ def put_request(
     value: Data,
     *,
     lease: HasId | int | None = None,
-    ttl: int | None = None,
+    ttl: Duration | None = None,
     prev_kv: bool = False,
     ignore_value: bool = False,
     ignore_lease: bool = False,
@@ -126,20 +126,20 @@ def put_request(
     return request
 
 
-def set_ttl(request: rpc.PutRequest, ttl: int) -> None:
+def set_ttl(request: rpc.PutRequest, ttl: Duration) -> None:
     """Encode `ttl` in the put's lease field, where `expiring.write` replaces it with a lease.
 
     `ignore_lease` is set too, so that a server refuses the put if it is sent unchanged.
     """
     if request.lease or request.ignore_lease:
         raise ValueError("ttl: must not be given with lease or ignore_lease")
-    request.lease = _TTL_MARK + arguments.integer("ttl", ttl, 1, MAX_TTL)
+    request.lease = _TTL_MARK + arguments.ttl(ttl)
     request.ignore_lease = True
 
 
 def ttl_of(request: rpc.PutRequest) -> int:
     """The seconds that `set_ttl` has given a put, or 0."""
-    if request.ignore_lease and 0 < request.lease - _TTL_MARK <= MAX_TTL:
+    if request.ignore_lease and 0 < request.lease - _TTL_MARK <= arguments.MAX_TTL:
         return request.lease - _TTL_MARK
     return 0
 

@@ -16,6 +16,7 @@ if TYPE_CHECKING:
 
     from pykvd.client.core.steps import Signal
     from pykvd.client.wire.tls import TLS
+    from pykvd.common.clocks import Duration
 
 DEFAULT_ENDPOINT = "127.0.0.1:2379"
 RECONNECT_TIMEOUT_S = 60.0
@@ -41,9 +42,9 @@ def make_engine(
     *,
     user: str | None,
     password: str | None,
-    timeout: float,
+    timeout: Duration,
     max_request_bytes: int,
-    sync_interval: float | None,
+    sync_interval: Duration | None,
     wait_for_server: bool,
     signal: Callable[[], Signal],
     transport: object = None,
@@ -55,7 +56,7 @@ def make_engine(
     if user is not None and password is not None:
         login = arguments.text("user", user), arguments.text("password", password)
     if sync_interval is not None:
-        arguments.seconds("sync_interval", sync_interval)
+        sync_interval = arguments.seconds("sync_interval", sync_interval)
     return Engine(
         Pool(endpoints, waits=wait_for_server, logs=True),
         login=login,

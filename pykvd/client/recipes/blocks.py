@@ -11,6 +11,7 @@ from pykvd.client.inputs import arguments
 if TYPE_CHECKING:
     from pykvd.client.core.steps import Plan
     from pykvd.client.recipes.line import Line
+    from pykvd.common.clocks import Duration
 
 OnLost = Literal["warn", "raise", "ignore"]
 
@@ -18,7 +19,7 @@ OnLost = Literal["warn", "raise", "ignore"]
 class Block:
     """The options of such blocks; `what` names the lock or the election in messages."""
 
-    def __init__(self, what: str, timeout: float | None, on_lost: OnLost) -> None:
+    def __init__(self, what: str, timeout: Duration | None, on_lost: OnLost) -> None:
         self._what = what
         self.timeout = None if timeout is None else arguments.seconds("timeout", timeout)
         self._on_lost = arguments.choice("on_lost", on_lost, ("warn", "raise", "ignore"))

@@ -22,16 +22,17 @@ if TYPE_CHECKING:
     from pykvd.client.core.steps import Plan
     from pykvd.client.recipes.session import Session
     from pykvd.client.txn import Condition
+    from pykvd.common.clocks import Duration
 
 
-def _checked_grace(grace: float | None, ttl: int) -> float:
+def _checked_grace(grace: Duration | None, ttl: int) -> float:
     """The seconds that work gets to stop; raises TypeError or ValueError."""
     if grace is None:
         return ttl / 4
     # Renewals leave two thirds of the time to live, and need some of it themselves.
-    if arguments.seconds("grace", grace) > ttl / 2:
+    if (seconds := arguments.seconds("grace", grace)) > ttl / 2:
         raise ValueError(f"grace: {grace} is more than half of the ttl")
-    return grace
+    return seconds
 
 
 class Term(Generic[L]):
@@ -62,7 +63,7 @@ class Leadership(Generic[L]):
         name: arguments.Data,
         value: arguments.Data,
         session: Session[L],
-        grace: float | None,
+        grace: Duration | None,
         renewed_until: Callable[[int], float],
     ) -> None:
         self._name = arguments.data("name", name)

@@ -35,6 +35,7 @@ if TYPE_CHECKING:
     from pykvd.client.core.steps import Plan, Signal
     from pykvd.client.transport import CallError
     from pykvd.client.values import Event, KeyValue
+    from pykvd.common.clocks import Duration
 
 V = TypeVar("V")
 
@@ -129,7 +130,7 @@ class Replica(Generic[V]):
 
     # Following
 
-    def start(self, timeout: float | None) -> Plan[None]:
+    def start(self, timeout: Duration | None) -> Plan[None]:
         """Read the prefix for the first time; raises EtcdError."""
         yield from self._load(timeout)
         yield from self._watch(timeout)
@@ -165,7 +166,7 @@ class Replica(Generic[V]):
         with contextlib.suppress(TimeoutError):
             yield Await(self._closing, self._engine.clock() + seconds)
 
-    def _load(self, timeout: float | None) -> Plan[list[Change]]:
+    def _load(self, timeout: Duration | None) -> Plan[list[Change]]:
         """Replace the copy with the present state; returns the differences."""
         request = range_request(self._prefix, prefix=True, limit=FIRST_PAGE)
         scan = calls.Scan(self._engine, request, LARGEST_PAGE, timeout)
@@ -186,7 +187,7 @@ class Replica(Generic[V]):
         self._wake()
         return _differences(before, dict.fromkeys(before, _ABSENT) | data)
 
-    def _watch(self, timeout: float | None) -> Plan[None]:
+    def _watch(self, timeout: Duration | None) -> Plan[None]:
         request = watch_request(self._prefix, prefix=True, start_revision=self.revision + 1)
         self._watcher = watcher = _Unresumed(self._engine, request, None)
         try:
@@ -257,7 +258,7 @@ class Replica(Generic[V]):
         """All keys as of one revision."""
         return {name: value for name, value in self.data.copy().items() if value is not _ABSENT}
 
-    def wait(self, revision: object, timeout: float | None) -> Plan[None]:
+    def wait(self, revision: object, timeout: Duration | None) -> Plan[None]:
         """Wait until the copy has a revision, or for None the cluster's; raises TimeoutError."""
         deadline = self._engine.deadline(timeout)
         if revision is None:

@@ -8,7 +8,6 @@ from typing import TYPE_CHECKING, Generic, Protocol, TypeVar
 
 from pykvd.client import errors
 from pykvd.client.inputs import arguments
-from pykvd.client.inputs.requests import MAX_TTL
 from pykvd.client.services import expiring, leases
 from pykvd.client.services.cancellation import bounded, undo
 
@@ -17,6 +16,7 @@ if TYPE_CHECKING:
 
     from pykvd.client.core.engine import Engine
     from pykvd.client.core.steps import Plan, Signal
+    from pykvd.common.clocks import Duration
     from pykvd.pb import rpc_pb2 as rpc
     from pykvd.pb.writes_pb2 import WriteRequest
 
@@ -58,14 +58,14 @@ class Session(Generic[L]):
     """Grants, renews and revokes the lease of one contender."""
 
     def __init__(
-        self, engine: Engine, ttl: int, given: L | None, make: Callable[[int, int, float], L]
+        self, engine: Engine, ttl: Duration, given: L | None, make: Callable[[int, int, float], L]
     ) -> None:
         """`make` turns the id, the time to live and `granted_at` of a lease into an object."""
         self.engine = engine
         self.given = given is not None
         """Whether the lease is the caller's, and stays when the recipe is over."""
         self.lease = given
-        self.ttl = arguments.integer("ttl", ttl, 1)
+        self.ttl = arguments.ttl(ttl)
         self._make = make
         #: When our own lease was requested; it lives at least its time to live from then.
         self.granted_at = 0.0
@@ -102,7 +102,7 @@ class Session(Generic[L]):
         Returns None if nothing is held: no operation ran, or the lease has ended already.
         """
         engine, self.granted_at = self.engine, self.engine.clock()
-        fields.leases.add(ID=lease_id, TTL=arguments.integer("ttl", self.ttl, 1, MAX_TTL))
+        fields.leases.add(ID=lease_id, TTL=self.ttl)
         lease = self._make(lease_id, self.ttl, self.granted_at)
         if engine.on_owned:  # first, since the process may die before the answer
             engine.on_owned(lease_id, 0, lease.lost.is_set)

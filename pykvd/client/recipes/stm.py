@@ -28,6 +28,7 @@ if TYPE_CHECKING:
     from pykvd.client.core.engine import Engine
     from pykvd.client.core.steps import Plan
     from pykvd.client.inputs.arguments import Data, HasId
+    from pykvd.common.clocks import Duration
 
 Isolation = Literal["serializable_snapshot", "serializable", "repeatable_reads", "read_committed"]
 """Which changes of other clients a run may see.
@@ -67,7 +68,7 @@ class Memory:
         engine: Engine,
         isolation: Isolation,
         prefetch: Iterable[Data],
-        timeout: float | None,
+        timeout: Duration | None,
     ) -> None:
         """Raises TypeError or ValueError that names the argument."""
         arguments.choice("isolation", isolation, get_args(Isolation))
@@ -105,7 +106,7 @@ class Memory:
         """The revision that changed the stored key last; 0 if there is no such key."""
         return (yield from self._read(arguments.key("key", key))).changed
 
-    def put(self, key: Data, value: Data, lease: HasId | int | None, ttl: int | None) -> None:
+    def put(self, key: Data, value: Data, lease: HasId | int | None, ttl: Duration | None) -> None:
         """Write a key, at the commit."""
         request = put_request(key, value, lease=lease, ttl=ttl)
         self._writes[request.key] = request.value, rpc.RequestOp(request_put=request)

@@ -68,4 +68,4 @@ class _Exit(partial[Any]):
 
 def with_statement(method: F) -> F:
     """Decorates an `__exit__` or `__aexit__`, which then gets the argument `_statement`."""
-    return cast(F, _Exit(method))
+    return cast("F", _Exit(method))

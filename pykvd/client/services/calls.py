@@ -33,6 +33,7 @@ if TYPE_CHECKING:
 
     from pykvd.client.core.engine import Engine
     from pykvd.client.core.steps import Plan
+    from pykvd.common.clocks import Duration
 
 AlarmKind = Literal["NOSPACE", "CORRUPT"]
 PermissionKind = Literal["read", "write", "readwrite"]
@@ -52,7 +53,9 @@ def _nothing(_: object) -> None:
 # KV.
 
 
-def get(engine: Engine, request: rpc.RangeRequest, timeout: float | None) -> Plan[KeyValue | None]:
+def get(
+    engine: Engine, request: rpc.RangeRequest, timeout: Duration | None
+) -> Plan[KeyValue | None]:
     """Read a single key."""
     return mapped(
         engine.call(methods.RANGE, request, timeout),
@@ -60,12 +63,14 @@ def get(engine: Engine, request: rpc.RangeRequest, timeout: float | None) -> Pla
     )
 
 
-def range_(engine: Engine, request: rpc.RangeRequest, timeout: float | None) -> Plan[RangeResult]:
+def range_(
+    engine: Engine, request: rpc.RangeRequest, timeout: Duration | None
+) -> Plan[RangeResult]:
     """Read a range."""
     return mapped(engine.call(methods.RANGE, request, timeout), RangeResult.of)
 
 
-def put(engine: Engine, request: rpc.PutRequest, timeout: float | None) -> Plan[PutResult]:
+def put(engine: Engine, request: rpc.PutRequest, timeout: Duration | None) -> Plan[PutResult]:
     """Write a key."""
     if requests.ttl_of(request):
         return mapped(expiring.write(engine, methods.PUT, request, timeout), PutResult.of)
@@ -73,13 +78,15 @@ def put(engine: Engine, request: rpc.PutRequest, timeout: float | None) -> Plan[
 
 
 def delete(
-    engine: Engine, request: rpc.DeleteRangeRequest, timeout: float | None
+    engine: Engine, request: rpc.DeleteRangeRequest, timeout: Duration | None
 ) -> Plan[DeleteResult]:
     """Delete a key or a range."""
     return mapped(engine.call(methods.DELETE, request, timeout), DeleteResult.of)
 
 
-def compact(engine: Engine, revision: int, timeout: float | None, *, physical: bool) -> Plan[None]:
+def compact(
+    engine: Engine, revision: int, timeout: Duration | None, *, physical: bool
+) -> Plan[None]:
     """Compact the history before a revision."""
     number = arguments.integer("revision", revision)
     request = rpc.CompactionRequest(revision=number, physical=arguments.flag("physical", physical))
@@ -90,7 +97,7 @@ class Scan:
     """A range in pages, all of the same revision; the request's limit is that of the first."""
 
     def __init__(
-        self, engine: Engine, request: rpc.RangeRequest, page_size: int, timeout: float | None
+        self, engine: Engine, request: rpc.RangeRequest, page_size: int, timeout: Duration | None
     ) -> None:
         self._engine = engine
         self._request = request
@@ -132,14 +139,14 @@ class Scan:
 # Cluster.
 
 
-def members(engine: Engine, timeout: float | None, *, linearizable: bool) -> Plan[list[Member]]:
+def members(engine: Engine, timeout: Duration | None, *, linearizable: bool) -> Plan[list[Member]]:
     """All members."""
     request = rpc.MemberListRequest(linearizable=arguments.flag("linearizable", linearizable))
     return mapped(engine.call(methods.MEMBER_LIST, request, timeout), _members)
 
 
 def add_member(
-    engine: Engine, peer_urls: Iterable[str], timeout: float | None, *, learner: bool
+    engine: Engine, peer_urls: Iterable[str], timeout: Duration | None, *, learner: bool
 ) -> Plan[Member]:
     """Add a member; it is started afterwards."""
     request = rpc.MemberAddRequest(
@@ -150,21 +157,21 @@ def add_member(
     )
 
 
-def remove_member(engine: Engine, member_id: int, timeout: float | None) -> Plan[list[Member]]:
+def remove_member(engine: Engine, member_id: int, timeout: Duration | None) -> Plan[list[Member]]:
     """Remove a member; returns the remaining ones."""
     request = rpc.MemberRemoveRequest(ID=_member_id(member_id))
     return mapped(engine.call(methods.MEMBER_REMOVE, request, timeout), _members)
 
 
 def update_member(
-    engine: Engine, member_id: int, peer_urls: Iterable[str], timeout: float | None
+    engine: Engine, member_id: int, peer_urls: Iterable[str], timeout: Duration | None
 ) -> Plan[list[Member]]:
     """Change a member's peer URLs; returns all members."""
     request = rpc.MemberUpdateRequest(ID=_member_id(member_id), peerURLs=_urls(peer_urls))
     return mapped(engine.call(methods.MEMBER_UPDATE, request, timeout), _members)
 
 
-def promote_member(engine: Engine, member_id: int, timeout: float | None) -> Plan[list[Member]]:
+def promote_member(engine: Engine, member_id: int, timeout: Duration | None) -> Plan[list[Member]]:
     """Make a learner a voter; returns all members."""
     request = rpc.MemberPromoteRequest(ID=_member_id(member_id))
     return mapped(engine.call(methods.MEMBER_PROMOTE, request, timeout), _members)
@@ -190,19 +197,19 @@ def _member_id(member_id: int) -> int:
 # Maintenance.
 
 
-def status(engine: Engine, endpoint: str | None, timeout: float | None) -> Plan[Status]:
+def status(engine: Engine, endpoint: str | None, timeout: Duration | None) -> Plan[Status]:
     """The status of one member."""
     return mapped(engine.call(methods.STATUS, rpc.StatusRequest(), timeout, endpoint), Status.of)
 
 
-def defragment(engine: Engine, endpoint: str | None, timeout: float | None) -> Plan[None]:
+def defragment(engine: Engine, endpoint: str | None, timeout: Duration | None) -> Plan[None]:
     """Defragment one member's store."""
     request = rpc.DefragmentRequest()
     return mapped(engine.call(methods.DEFRAGMENT, request, timeout, endpoint), _nothing)
 
 
 def hash_kv(
-    engine: Engine, revision: int, endpoint: str | None, timeout: float | None
+    engine: Engine, revision: int, endpoint: str | None, timeout: Duration | None
 ) -> Plan[HashResult]:
     """The hash of one member's history up to a revision."""
     request = rpc.HashKVRequest(revision=arguments.integer("revision", revision))
@@ -212,7 +219,7 @@ def hash_kv(
     )
 
 
-def hash_(engine: Engine, endpoint: str | None, timeout: float | None) -> Plan[int]:
+def hash_(engine: Engine, endpoint: str | None, timeout: Duration | None) -> Plan[int]:
     """The hash of one member's whole store."""
     return mapped(
         engine.call(methods.HASH, rpc.HashRequest(), timeout, endpoint), lambda done: done.hash
@@ -220,7 +227,7 @@ def hash_(engine: Engine, endpoint: str | None, timeout: float | None) -> Plan[i
 
 
 def move_leader(
-    engine: Engine, target: int, endpoint: str | None, timeout: float | None
+    engine: Engine, target: int, endpoint: str | None, timeout: Duration | None
 ) -> Plan[None]:
     """Transfer leadership; must be sent to the leader."""
     request = rpc.MoveLeaderRequest(
@@ -229,14 +236,14 @@ def move_leader(
     return mapped(engine.call(methods.MOVE_LEADER, request, timeout, endpoint), _nothing)
 
 
-def alarms(engine: Engine, timeout: float | None) -> Plan[list[Alarm]]:
+def alarms(engine: Engine, timeout: Duration | None) -> Plan[list[Alarm]]:
     """The active alarms."""
     request = rpc.AlarmRequest(action=rpc.AlarmRequest.GET)
     return mapped(engine.call(methods.ALARMS, request, timeout), _alarms)
 
 
 def arm(
-    engine: Engine, member_id: int, kind: AlarmKind, timeout: float | None
+    engine: Engine, member_id: int, kind: AlarmKind, timeout: Duration | None
 ) -> Plan[list[Alarm]]:
     """Raise an alarm."""
     request = rpc.AlarmRequest(
@@ -246,7 +253,7 @@ def arm(
 
 
 def disarm(
-    engine: Engine, member_id: int, kind: AlarmKind, timeout: float | None
+    engine: Engine, member_id: int, kind: AlarmKind, timeout: Duration | None
 ) -> Plan[list[Alarm]]:
     """Disarm an alarm; returns the disarmed ones."""
     request = rpc.AlarmRequest(
@@ -259,7 +266,9 @@ def _alarm_kind(kind: AlarmKind) -> rpc.AlarmType:
     return _ALARMS[arguments.choice("kind", kind, _ALARMS)]
 
 
-def _alarm(engine: Engine, request: rpc.AlarmRequest, timeout: float | None) -> Plan[list[Alarm]]:
+def _alarm(
+    engine: Engine, request: rpc.AlarmRequest, timeout: Duration | None
+) -> Plan[list[Alarm]]:
     return mapped(engine.call(methods.ALARM, request, timeout), _alarms)
 
 
@@ -270,7 +279,7 @@ def _alarms(found: rpc.AlarmResponse) -> list[Alarm]:
 # Auth.
 
 
-def auth_status(engine: Engine, timeout: float | None) -> Plan[AuthStatus]:
+def auth_status(engine: Engine, timeout: Duration | None) -> Plan[AuthStatus]:
     """Whether auth is enabled."""
     return mapped(
         engine.call(methods.AUTH_STATUS, rpc.AuthStatusRequest(), timeout),
@@ -278,17 +287,19 @@ def auth_status(engine: Engine, timeout: float | None) -> Plan[AuthStatus]:
     )
 
 
-def enable_auth(engine: Engine, timeout: float | None) -> Plan[None]:
+def enable_auth(engine: Engine, timeout: Duration | None) -> Plan[None]:
     """Enable auth."""
     return mapped(engine.call(methods.AUTH_ENABLE, rpc.AuthEnableRequest(), timeout), _nothing)
 
 
-def disable_auth(engine: Engine, timeout: float | None) -> Plan[None]:
+def disable_auth(engine: Engine, timeout: Duration | None) -> Plan[None]:
     """Disable auth."""
     return mapped(engine.call(methods.AUTH_DISABLE, rpc.AuthDisableRequest(), timeout), _nothing)
 
 
-def add_user(engine: Engine, name: str, password: str | None, timeout: float | None) -> Plan[None]:
+def add_user(
+    engine: Engine, name: str, password: str | None, timeout: Duration | None
+) -> Plan[None]:
     """Add a user; without a password it can log in only by a TLS certificate."""
     request = rpc.AuthUserAddRequest(name=arguments.text("name", name))
     if password is None:
@@ -298,19 +309,19 @@ def add_user(engine: Engine, name: str, password: str | None, timeout: float | N
     return mapped(engine.call(methods.USER_ADD, request, timeout), _nothing)
 
 
-def delete_user(engine: Engine, name: str, timeout: float | None) -> Plan[None]:
+def delete_user(engine: Engine, name: str, timeout: Duration | None) -> Plan[None]:
     """Delete a user."""
     request = rpc.AuthUserDeleteRequest(name=arguments.text("name", name))
     return mapped(engine.call(methods.USER_DELETE, request, timeout), _nothing)
 
 
-def user_roles(engine: Engine, name: str, timeout: float | None) -> Plan[list[str]]:
+def user_roles(engine: Engine, name: str, timeout: Duration | None) -> Plan[list[str]]:
     """The roles of a user."""
     request = rpc.AuthUserGetRequest(name=arguments.text("name", name))
     return mapped(engine.call(methods.USER_GET, request, timeout), lambda found: list(found.roles))
 
 
-def users(engine: Engine, timeout: float | None) -> Plan[list[str]]:
+def users(engine: Engine, timeout: Duration | None) -> Plan[list[str]]:
     """The names of all users."""
     return mapped(
         engine.call(methods.USER_LIST, rpc.AuthUserListRequest(), timeout),
@@ -318,7 +329,9 @@ def users(engine: Engine, timeout: float | None) -> Plan[list[str]]:
     )
 
 
-def change_password(engine: Engine, name: str, password: str, timeout: float | None) -> Plan[None]:
+def change_password(
+    engine: Engine, name: str, password: str, timeout: Duration | None
+) -> Plan[None]:
     """Give a user another password."""
     request = rpc.AuthUserChangePasswordRequest(
         name=arguments.text("name", name), password=arguments.text("password", password)
@@ -326,7 +339,7 @@ def change_password(engine: Engine, name: str, password: str, timeout: float | N
     return mapped(engine.call(methods.USER_CHANGE_PASSWORD, request, timeout), _nothing)
 
 
-def grant_role(engine: Engine, name: str, role: str, timeout: float | None) -> Plan[None]:
+def grant_role(engine: Engine, name: str, role: str, timeout: Duration | None) -> Plan[None]:
     """Give a user a role."""
     request = rpc.AuthUserGrantRoleRequest(
         user=arguments.text("name", name), role=arguments.text("role", role)
@@ -334,7 +347,7 @@ def grant_role(engine: Engine, name: str, role: str, timeout: float | None) -> P
     return mapped(engine.call(methods.USER_GRANT_ROLE, request, timeout), _nothing)
 
 
-def revoke_role(engine: Engine, name: str, role: str, timeout: float | None) -> Plan[None]:
+def revoke_role(engine: Engine, name: str, role: str, timeout: Duration | None) -> Plan[None]:
     """Take a role from a user."""
     request = rpc.AuthUserRevokeRoleRequest(
         name=arguments.text("name", name), role=arguments.text("role", role)
@@ -342,19 +355,19 @@ def revoke_role(engine: Engine, name: str, role: str, timeout: float | None) -> 
     return mapped(engine.call(methods.USER_REVOKE_ROLE, request, timeout), _nothing)
 
 
-def add_role(engine: Engine, role: str, timeout: float | None) -> Plan[None]:
+def add_role(engine: Engine, role: str, timeout: Duration | None) -> Plan[None]:
     """Add a role without permissions."""
     request = rpc.AuthRoleAddRequest(name=arguments.text("role", role))
     return mapped(engine.call(methods.ROLE_ADD, request, timeout), _nothing)
 
 
-def delete_role(engine: Engine, role: str, timeout: float | None) -> Plan[None]:
+def delete_role(engine: Engine, role: str, timeout: Duration | None) -> Plan[None]:
     """Delete a role."""
     request = rpc.AuthRoleDeleteRequest(role=arguments.text("role", role))
     return mapped(engine.call(methods.ROLE_DELETE, request, timeout), _nothing)
 
 
-def permissions(engine: Engine, role: str, timeout: float | None) -> Plan[list[Permission]]:
+def permissions(engine: Engine, role: str, timeout: Duration | None) -> Plan[list[Permission]]:
     """The permissions of a role."""
     request = rpc.AuthRoleGetRequest(role=arguments.text("role", role))
     return mapped(
@@ -363,7 +376,7 @@ def permissions(engine: Engine, role: str, timeout: float | None) -> Plan[list[P
     )
 
 
-def roles(engine: Engine, timeout: float | None) -> Plan[list[str]]:
+def roles(engine: Engine, timeout: Duration | None) -> Plan[list[str]]:
     """The names of all roles."""
     return mapped(
         engine.call(methods.ROLE_LIST, rpc.AuthRoleListRequest(), timeout),
@@ -376,7 +389,7 @@ def grant_permission(
     role: str,
     kind: PermissionKind,
     span: tuple[bytes, bytes],
-    timeout: float | None,
+    timeout: Duration | None,
 ) -> Plan[None]:
     """Let a role read or write a range."""
     allowed = _PERMISSIONS[arguments.choice("kind", kind, _PERMISSIONS)]
@@ -386,7 +399,7 @@ def grant_permission(
 
 
 def revoke_permission(
-    engine: Engine, role: str, span: tuple[bytes, bytes], timeout: float | None
+    engine: Engine, role: str, span: tuple[bytes, bytes], timeout: Duration | None
 ) -> Plan[None]:
     """Revoke the permission for exactly this range."""
     request = rpc.AuthRoleRevokePermissionRequest(

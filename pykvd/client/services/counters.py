@@ -10,7 +10,6 @@ from pykvd.client.core import methods, retry
 from pykvd.client.core.identity import Extension
 from pykvd.client.core.steps import Pause
 from pykvd.client.inputs import arguments
-from pykvd.client.inputs.requests import MAX_TTL
 from pykvd.client.services import expiring, leases
 from pykvd.client.txn import Draft, mod_revision, put
 from pykvd.common.etcd.counters import added
@@ -21,6 +20,7 @@ from pykvd.pb.writes_pb2 import WriteRequest
 if TYPE_CHECKING:
     from pykvd.client.core.engine import Engine
     from pykvd.client.core.steps import Plan
+    from pykvd.common.clocks import Duration
 
 
 class Count(NamedTuple):
@@ -31,7 +31,7 @@ class Count(NamedTuple):
 
 
 def increment(
-    engine: Engine, key: arguments.Data, by: int, ttl: int | None, timeout: float | None
+    engine: Engine, key: arguments.Data, by: int, ttl: Duration | None, timeout: Duration | None
 ) -> Plan[Count]:
     """Add `by` to a key's number; a key that it creates gets the `ttl`."""
     deadline = engine.deadline(timeout)
@@ -40,7 +40,7 @@ def increment(
     fields = WriteRequest(increment=True)
     if ttl is not None:
         request.lease = leases.new_id()
-        fields.leases.add(ID=request.lease, TTL=arguments.integer("ttl", ttl, 1, MAX_TTL))
+        fields.leases.add(ID=request.lease, TTL=arguments.ttl(ttl))
     try:
         done = yield from engine.call(methods.PUT, request, timeout, extension=Extension(fields))
         return Count(_added(done.prev_kv.value or b"0", amount), done.header)
@@ -50,7 +50,7 @@ def increment(
 
 
 def _compare_and_put(
-    engine: Engine, key: bytes, amount: bytes, ttl: int | None, deadline: float
+    engine: Engine, key: bytes, amount: bytes, ttl: Duration | None, deadline: float
 ) -> Plan[Count]:
     for conflicts in count(1):
         began = engine.clock()

@@ -21,13 +21,14 @@ if TYPE_CHECKING:
     from pykvd.client.core.identity import Writer
     from pykvd.client.core.methods import Method, Req, Resp
     from pykvd.client.core.steps import Plan
+    from pykvd.common.clocks import Duration
 
 
 def write(
     engine: Engine,
     method: Method[Req, Resp],
     request: Req,
-    timeout: float | None,
+    timeout: Duration | None,
     *,
     one_lease: bool = False,
     spare_room: bool = False,

@@ -12,7 +12,6 @@ from pykvd.client.core import methods, retry
 from pykvd.client.core.retry import translate
 from pykvd.client.core.steps import REQUIRE_LEADER, Detach, Open, Pause, Receive, mapped
 from pykvd.client.inputs import arguments
-from pykvd.client.inputs.requests import MAX_TTL
 from pykvd.client.runtime.log import logger
 from pykvd.client.services.cancellation import UNDO_TIMEOUT, finished
 from pykvd.client.transport import CallError, decode
@@ -26,6 +25,7 @@ if TYPE_CHECKING:
     from pykvd.client.core.engine import Engine
     from pykvd.client.core.steps import Plan
     from pykvd.client.transport import Metadata
+    from pykvd.common.clocks import Duration
 
 LATE_GRANTS: Final = (0.0, 0.1, 0.4, 1.5, 6.0)
 """Pauses in seconds between attempts to revoke a lease that an abandoned call may still grant."""
@@ -40,10 +40,12 @@ REFUSED_RENEWALS: Final = 10
 """How often a refused renewal is tried within the time to live: the permission may come back."""
 
 
-def grant(engine: Engine, ttl: int, lease_id: int, timeout: float | None) -> Plan[tuple[int, int]]:
+def grant(
+    engine: Engine, ttl: Duration, lease_id: int, timeout: Duration | None
+) -> Plan[tuple[int, int]]:
     """The id and the time to live (seconds) of a new lease."""
     request = rpc.LeaseGrantRequest(
-        TTL=arguments.integer("ttl", ttl, 1, MAX_TTL),
+        TTL=arguments.ttl(ttl),
         ID=arguments.integer("id", lease_id, -arguments.INT64_MAX - 1),
     )
     if lease_id:
@@ -53,7 +55,7 @@ def grant(engine: Engine, ttl: int, lease_id: int, timeout: float | None) -> Pla
 
 
 def _grant_new(
-    engine: Engine, request: rpc.LeaseGrantRequest, timeout: float | None
+    engine: Engine, request: rpc.LeaseGrantRequest, timeout: Duration | None
 ) -> Plan[tuple[int, int]]:
     """Grant a lease with any id, and revoke the leases of failed attempts.
 
@@ -110,14 +112,14 @@ def _revoke_late(engine: Engine, lease_ids: list[int]) -> Plan[None]:
             return
 
 
-def revoke(engine: Engine, lease_id: int, timeout: float | None) -> Plan[None]:
+def revoke(engine: Engine, lease_id: int, timeout: Duration | None) -> Plan[None]:
     """End a lease and delete its keys; raises LeaseNotFound.
 
     If that fails or the caller is cancelled, it is tried further in the background.
     """
     revoked: list[int] = []
 
-    def attempt(timeout: float | None) -> Plan[None]:
+    def attempt(timeout: Duration | None) -> Plan[None]:
         if not revoked:
             yield from revoke_once(engine, lease_id, timeout)
             revoked.append(lease_id)
@@ -125,7 +127,7 @@ def revoke(engine: Engine, lease_id: int, timeout: float | None) -> Plan[None]:
     return finished(engine, attempt(timeout), attempt)
 
 
-def revoke_once(engine: Engine, lease_id: int, timeout: float | None) -> Plan[None]:
+def revoke_once(engine: Engine, lease_id: int, timeout: Duration | None) -> Plan[None]:
     """Revoke it; succeeds if an earlier attempt, whose answer was lost, has revoked it."""
     try:
         yield from engine.call(methods.REVOKE, rpc.LeaseRevokeRequest(ID=lease_id), timeout)
@@ -135,7 +137,7 @@ def revoke_once(engine: Engine, lease_id: int, timeout: float | None) -> Plan[No
 
 
 def time_to_live(
-    engine: Engine, lease_id: int, timeout: float | None, *, keys: bool
+    engine: Engine, lease_id: int, timeout: Duration | None, *, keys: bool
 ) -> Plan[LeaseInfo]:
     """What the server knows about a lease."""
     request = rpc.LeaseTimeToLiveRequest(ID=lease_id, keys=arguments.flag("keys", keys))
@@ -145,7 +147,7 @@ def time_to_live(
     )
 
 
-def all_leases(engine: Engine, timeout: float | None) -> Plan[list[int]]:
+def all_leases(engine: Engine, timeout: Duration | None) -> Plan[list[int]]:
     """The ids of all leases."""
     return mapped(
         engine.call(methods.LEASES, rpc.LeaseLeasesRequest(), timeout),
@@ -153,7 +155,7 @@ def all_leases(engine: Engine, timeout: float | None) -> Plan[list[int]]:
     )
 
 
-def renew_once(engine: Engine, lease_id: int, timeout: float | None) -> Plan[int]:
+def renew_once(engine: Engine, lease_id: int, timeout: Duration | None) -> Plan[int]:
     """Renew a lease; its time to live from now on. Raises LeaseNotFound."""
 
     def time_left(answer: rpc.LeaseKeepAliveResponse) -> int:
@@ -165,7 +167,7 @@ def renew_once(engine: Engine, lease_id: int, timeout: float | None) -> Plan[int
 
 
 def keep_alive(
-    engine: Engine, lease_id: int, timeout: float | None, left: float = math.inf
+    engine: Engine, lease_id: int, timeout: Duration | None, left: float = math.inf
 ) -> Plan[rpc.LeaseKeepAliveResponse]:
     """Renew a lease and return the server's answer; its TTL is 0 if there is no such lease.
 

@@ -13,6 +13,7 @@ from pykvd.pb import quota_pb2 as pb
 if TYPE_CHECKING:
     from pykvd.client.core.engine import Engine
     from pykvd.client.core.steps import Plan
+    from pykvd.common.clocks import Duration
 
 
 def set_request(
@@ -29,18 +30,18 @@ def set_request(
     )
 
 
-def set_(engine: Engine, request: pb.QuotaSetRequest, timeout: float | None) -> Plan[Quota]:
+def set_(engine: Engine, request: pb.QuotaSetRequest, timeout: Duration | None) -> Plan[Quota]:
     """Create a quota, or replace its limits."""
     return mapped(engine.call(methods.QUOTA_SET, request, timeout), lambda done: _of(done.quota))
 
 
-def delete(engine: Engine, prefix: arguments.Data, timeout: float | None) -> Plan[None]:
+def delete(engine: Engine, prefix: arguments.Data, timeout: Duration | None) -> Plan[None]:
     """Remove a quota."""
     request = pb.QuotaDeleteRequest(prefix=arguments.data("prefix", prefix))
     return mapped(engine.call(methods.QUOTA_DELETE, request, timeout), lambda _: None)
 
 
-def list_(engine: Engine, timeout: float | None) -> Plan[list[Quota]]:
+def list_(engine: Engine, timeout: Duration | None) -> Plan[list[Quota]]:
     """The quotas that the user may see."""
     return mapped(
         engine.call(methods.QUOTA_LIST, pb.QuotaListRequest(), timeout),

@@ -18,6 +18,7 @@ from pykvd.client.values import KeyValue
 if TYPE_CHECKING:
     from pykvd.client.core.engine import Engine
     from pykvd.client.core.steps import Plan
+    from pykvd.common.clocks import Duration
     from pykvd.pb import rpc_pb2 as rpc
 
 #: The limit of one client's answers, with `ANSWER_OVERHEAD` for each.
@@ -80,7 +81,7 @@ class ReadCache:
         return None
 
     def get(
-        self, engine: Engine, request: rpc.RangeRequest, timeout: float | None
+        self, engine: Engine, request: rpc.RangeRequest, timeout: Duration | None
     ) -> Plan[KeyValue | None]:
         """As `calls.get`."""
         # Taken before the request, so that no answer of an earlier server gets this table.

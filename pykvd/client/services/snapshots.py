@@ -19,6 +19,7 @@ if TYPE_CHECKING:
     from pykvd.client.core.engine import Engine
     from pykvd.client.core.steps import Plan
     from pykvd.client.transport import AsyncStream, Metadata, Stream
+    from pykvd.common.clocks import Duration
 
 DIGEST_BYTES = 32
 #: Seconds in which a member must confirm that it is up to date.
@@ -53,7 +54,7 @@ class Freshness:
 class Snapshot:
     """The chunks of the file; the last one is the SHA-256 of the others."""
 
-    def __init__(self, engine: Engine, endpoint: str | None, timeout: float | None) -> None:
+    def __init__(self, engine: Engine, endpoint: str | None, timeout: Duration | None) -> None:
         self._engine = engine
         self._timeout = timeout
         self._freshness = Freshness(engine)

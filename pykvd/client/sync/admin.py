@@ -30,6 +30,7 @@ if TYPE_CHECKING:
         Quota,
         Status,
     )
+    from pykvd.common.clocks import Duration
 
 
 class Cluster:
@@ -39,27 +40,29 @@ class Cluster:
         self._runner = runner
         self._engine = engine
 
-    def members(self, *, linearizable: bool = True, timeout: float | None = None) -> list[Member]:
+    def members(
+        self, *, linearizable: bool = True, timeout: Duration | None = None
+    ) -> list[Member]:
         """All members; `linearizable=False` asks a single member, also without a leader."""
         return self._runner.run(calls.members(self._engine, timeout, linearizable=linearizable))
 
     def add(
-        self, peer_urls: Iterable[str], *, learner: bool = False, timeout: float | None = None
+        self, peer_urls: Iterable[str], *, learner: bool = False, timeout: Duration | None = None
     ) -> Member:
         """Add a member; start it afterwards. Raises PeerURLExists, TooManyLearners or Unhealthy."""
         return self._runner.run(calls.add_member(self._engine, peer_urls, timeout, learner=learner))
 
-    def remove(self, member_id: int, *, timeout: float | None = None) -> list[Member]:
+    def remove(self, member_id: int, *, timeout: Duration | None = None) -> list[Member]:
         """Remove a member; returns the remaining ones. Raises MemberNotFound or Unhealthy."""
         return self._runner.run(calls.remove_member(self._engine, member_id, timeout))
 
     def update(
-        self, member_id: int, peer_urls: Iterable[str], *, timeout: float | None = None
+        self, member_id: int, peer_urls: Iterable[str], *, timeout: Duration | None = None
     ) -> list[Member]:
         """Change the peer URLs of a member; raises MemberNotFound or PeerURLExists."""
         return self._runner.run(calls.update_member(self._engine, member_id, peer_urls, timeout))
 
-    def promote(self, member_id: int, *, timeout: float | None = None) -> list[Member]:
+    def promote(self, member_id: int, *, timeout: Duration | None = None) -> list[Member]:
         """Make a learner a voter; raises LearnerNotReady, MemberNotLearner or MemberNotFound."""
         return self._runner.run(calls.promote_member(self._engine, member_id, timeout))
 
@@ -71,26 +74,26 @@ class Maintenance:
         self._runner = runner
         self._engine = engine
 
-    def status(self, endpoint: str | None = None, *, timeout: float | None = None) -> Status:
+    def status(self, endpoint: str | None = None, *, timeout: Duration | None = None) -> Status:
         """The status of a member."""
         return self._runner.run(calls.status(self._engine, endpoint, timeout))
 
-    def defragment(self, endpoint: str | None = None, *, timeout: float | None = None) -> None:
+    def defragment(self, endpoint: str | None = None, *, timeout: Duration | None = None) -> None:
         """Defragment a member's store, which releases disk space."""
         self._runner.run(calls.defragment(self._engine, endpoint, timeout))
 
     def hash_kv(
-        self, revision: int = 0, endpoint: str | None = None, *, timeout: float | None = None
+        self, revision: int = 0, endpoint: str | None = None, *, timeout: Duration | None = None
     ) -> HashResult:
         """The hash of a member's history up to a revision (0: the current one)."""
         return self._runner.run(calls.hash_kv(self._engine, revision, endpoint, timeout))
 
-    def hash(self, endpoint: str | None = None, *, timeout: float | None = None) -> int:
+    def hash(self, endpoint: str | None = None, *, timeout: Duration | None = None) -> int:
         """The hash of a member's whole store."""
         return self._runner.run(calls.hash_(self._engine, endpoint, timeout))
 
     def move_leader(
-        self, target: int, endpoint: str | None = None, *, timeout: float | None = None
+        self, target: int, endpoint: str | None = None, *, timeout: Duration | None = None
     ) -> None:
         """Transfer leadership to a member; `endpoint` must be the leader's.
 
@@ -98,24 +101,24 @@ class Maintenance:
         """
         self._runner.run(calls.move_leader(self._engine, target, endpoint, timeout))
 
-    def alarms(self, *, timeout: float | None = None) -> list[Alarm]:
+    def alarms(self, *, timeout: Duration | None = None) -> list[Alarm]:
         """The active alarms."""
         return self._runner.run(calls.alarms(self._engine, timeout))
 
     def arm(
-        self, member_id: int, kind: AlarmKind = "NOSPACE", *, timeout: float | None = None
+        self, member_id: int, kind: AlarmKind = "NOSPACE", *, timeout: Duration | None = None
     ) -> list[Alarm]:
         """Raise an alarm."""
         return self._runner.run(calls.arm(self._engine, member_id, kind, timeout))
 
     def disarm(
-        self, member_id: int, kind: AlarmKind = "NOSPACE", *, timeout: float | None = None
+        self, member_id: int, kind: AlarmKind = "NOSPACE", *, timeout: Duration | None = None
     ) -> list[Alarm]:
         """Disarm an alarm; returns the disarmed ones."""
         return self._runner.run(calls.disarm(self._engine, member_id, kind, timeout))
 
     def snapshot(
-        self, endpoint: str | None = None, *, timeout: float | None = None
+        self, endpoint: str | None = None, *, timeout: Duration | None = None
     ) -> SnapshotReader:
         """Download a snapshot of a member's store in chunks; `timeout` applies to each chunk.
 
@@ -168,7 +171,7 @@ class Quotas:
         max_bytes: int | None = None,
         max_keys: int | None = None,
         warn: bool = False,
-        timeout: float | None = None,
+        timeout: Duration | None = None,
     ) -> Quota:
         """Create the quota of a prefix, or replace its limits; writes beyond it raise NoSpace.
 
@@ -177,11 +180,11 @@ class Quotas:
         request = quotas.set_request(prefix, max_bytes, max_keys, warn=warn)
         return self._runner.run(quotas.set_(self._engine, request, timeout))
 
-    def delete(self, prefix: Data, *, timeout: float | None = None) -> None:
+    def delete(self, prefix: Data, *, timeout: Duration | None = None) -> None:
         """Remove the quota of a prefix; raises NotFound if it has none."""
         self._runner.run(quotas.delete(self._engine, prefix, timeout))
 
-    def list(self, *, timeout: float | None = None) -> list[Quota]:
+    def list(self, *, timeout: Duration | None = None) -> list[Quota]:
         """The quotas over keys that the user may read or write, with their usage."""
         return self._runner.run(quotas.list_(self._engine, timeout))
 
@@ -193,23 +196,23 @@ class Auth:
         self._runner = runner
         self._engine = engine
 
-    def status(self, *, timeout: float | None = None) -> AuthStatus:
+    def status(self, *, timeout: Duration | None = None) -> AuthStatus:
         """Whether auth is on."""
         return self._runner.run(calls.auth_status(self._engine, timeout))
 
-    def enable(self, *, timeout: float | None = None) -> None:
+    def enable(self, *, timeout: Duration | None = None) -> None:
         """Turn auth on; needs a user `root` with the role `root`.
 
         Raises RootUserNotExist or RootRoleNotExist.
         """
         self._runner.run(calls.enable_auth(self._engine, timeout))
 
-    def disable(self, *, timeout: float | None = None) -> None:
+    def disable(self, *, timeout: Duration | None = None) -> None:
         """Turn auth off."""
         self._runner.run(calls.disable_auth(self._engine, timeout))
 
     def add_user(
-        self, name: str, password: str | None = None, *, timeout: float | None = None
+        self, name: str, password: str | None = None, *, timeout: Duration | None = None
     ) -> None:
         """Add a user; without a password it can log in only by a TLS certificate with its name.
 
@@ -217,43 +220,43 @@ class Auth:
         """
         self._runner.run(calls.add_user(self._engine, name, password, timeout))
 
-    def delete_user(self, name: str, *, timeout: float | None = None) -> None:
+    def delete_user(self, name: str, *, timeout: Duration | None = None) -> None:
         """Delete a user; raises UserNotFound."""
         self._runner.run(calls.delete_user(self._engine, name, timeout))
 
-    def users(self, *, timeout: float | None = None) -> list[str]:
+    def users(self, *, timeout: Duration | None = None) -> list[str]:
         """The names of all users."""
         return self._runner.run(calls.users(self._engine, timeout))
 
-    def user_roles(self, name: str, *, timeout: float | None = None) -> list[str]:
+    def user_roles(self, name: str, *, timeout: Duration | None = None) -> list[str]:
         """The roles of a user; raises UserNotFound."""
         return self._runner.run(calls.user_roles(self._engine, name, timeout))
 
-    def change_password(self, name: str, password: str, *, timeout: float | None = None) -> None:
+    def change_password(self, name: str, password: str, *, timeout: Duration | None = None) -> None:
         """Change a user's password; raises UserNotFound."""
         self._runner.run(calls.change_password(self._engine, name, password, timeout))
 
-    def grant_role(self, name: str, role: str, *, timeout: float | None = None) -> None:
+    def grant_role(self, name: str, role: str, *, timeout: Duration | None = None) -> None:
         """Grant a user a role; raises UserNotFound or RoleNotFound."""
         self._runner.run(calls.grant_role(self._engine, name, role, timeout))
 
-    def revoke_role(self, name: str, role: str, *, timeout: float | None = None) -> None:
+    def revoke_role(self, name: str, role: str, *, timeout: Duration | None = None) -> None:
         """Revoke a role from a user; raises UserNotFound or RoleNotGranted."""
         self._runner.run(calls.revoke_role(self._engine, name, role, timeout))
 
-    def add_role(self, role: str, *, timeout: float | None = None) -> None:
+    def add_role(self, role: str, *, timeout: Duration | None = None) -> None:
         """Add a role without permissions; raises RoleExists."""
         self._runner.run(calls.add_role(self._engine, role, timeout))
 
-    def delete_role(self, role: str, *, timeout: float | None = None) -> None:
+    def delete_role(self, role: str, *, timeout: Duration | None = None) -> None:
         """Delete a role; raises RoleNotFound."""
         self._runner.run(calls.delete_role(self._engine, role, timeout))
 
-    def roles(self, *, timeout: float | None = None) -> list[str]:
+    def roles(self, *, timeout: Duration | None = None) -> list[str]:
         """The names of all roles."""
         return self._runner.run(calls.roles(self._engine, timeout))
 
-    def permissions(self, role: str, *, timeout: float | None = None) -> list[Permission]:
+    def permissions(self, role: str, *, timeout: Duration | None = None) -> list[Permission]:
         """The permissions of a role; raises RoleNotFound."""
         return self._runner.run(calls.permissions(self._engine, role, timeout))
 
@@ -265,7 +268,7 @@ class Auth:
         end: Data | None = None,
         *,
         prefix: bool = False,
-        timeout: float | None = None,
+        timeout: Duration | None = None,
     ) -> None:
         """Grant a role to `read`, `write` or `readwrite` a key, a range or a prefix.
 
@@ -281,7 +284,7 @@ class Auth:
         end: Data | None = None,
         *,
         prefix: bool = False,
-        timeout: float | None = None,
+        timeout: Duration | None = None,
     ) -> None:
         """Revoke the permission for exactly this key, range or prefix.
 

@@ -42,6 +42,7 @@ if TYPE_CHECKING:
     from pykvd.client.values import DeleteResult, KeyValue, PutResult, RangeResult, TxnResult
     from pykvd.client.wire.limits import Times
     from pykvd.client.wire.tls import TLS
+    from pykvd.common.clocks import Duration
 
 T = TypeVar("T")
 
@@ -64,9 +65,9 @@ class Client:
         user: str | None = None,
         password: str | None = None,
         tls: TLS | None = None,
-        timeout: float = DEFAULT_TIMEOUT,
+        timeout: Duration = DEFAULT_TIMEOUT,
         max_request_bytes: int = arguments.MAX_REQUEST_BYTES,
-        sync_interval: float | None = None,
+        sync_interval: Duration | None = None,
         wait_for_server: bool = False,
         times: Times | None = None,
         proxy: Literal["auto", "always", "never"] = "auto",
@@ -167,7 +168,7 @@ class Client:
         """The endpoints in use."""
         return self._engine.pool.endpoints
 
-    def sync_endpoints(self, *, timeout: float | None = None) -> list[str]:
+    def sync_endpoints(self, *, timeout: Duration | None = None) -> list[str]:
         """Switch to the client URLs of all voting members, and return them."""
         return self._runner.run(self._engine.sync(timeout))
 
@@ -179,7 +180,7 @@ class Client:
         *,
         revision: int = 0,
         serializable: bool = False,
-        timeout: float | None = None,
+        timeout: Duration | None = None,
     ) -> KeyValue | None:
         """Read a key; None if there is no such key.
 
@@ -199,16 +200,16 @@ class Client:
         return self._runner.run(read(self._engine, request, timeout))
 
     @overload
-    def get_text(self, key: Data, *, timeout: float | None = None) -> str | None: ...
+    def get_text(self, key: Data, *, timeout: Duration | None = None) -> str | None: ...
     @overload
-    def get_text(self, key: Data, default: T, *, timeout: float | None = None) -> str | T: ...
+    def get_text(self, key: Data, default: T, *, timeout: Duration | None = None) -> str | T: ...
     def get_text(
-        self, key: Data, default: object = None, *, timeout: float | None = None
+        self, key: Data, default: object = None, *, timeout: Duration | None = None
     ) -> object:
         """The value of a key as text, or `default`; raises ValueError if it is not UTF-8."""
         return formats.text_of(self.get(key, timeout=timeout), default)
 
-    def get_json(self, key: Data, default: Any = None, *, timeout: float | None = None) -> Any:
+    def get_json(self, key: Data, default: Any = None, *, timeout: Duration | None = None) -> Any:
         """The value of a key, parsed, or `default`; raises ValueError if it is not JSON."""
         return formats.json_of(self.get(key, timeout=timeout), default)
 
@@ -217,7 +218,7 @@ class Client:
         key: Data,
         end: Data | None = None,
         *,
-        timeout: float | None = None,
+        timeout: Duration | None = None,
         **options: Unpack[RangeOptions],
     ) -> RangeResult:
         """The keys from `key` up to `end`, or with a prefix, in one answer (see `scan`).
@@ -242,7 +243,7 @@ class Client:
         prefix: bool = False,
         revision: int = 0,
         serializable: bool = False,
-        timeout: float | None = None,
+        timeout: Duration | None = None,
     ) -> int:
         """How many keys there are in a range."""
         request = requests.range_request(
@@ -266,7 +267,7 @@ class Client:
         serializable: bool = False,
         keys_only: bool = False,
         page_size: int = settings.PAGE_SIZE,
-        timeout: float | None = None,
+        timeout: Duration | None = None,
     ) -> Iterator[KeyValue]:
         """The keys of a range one by one, read in pages, all as of one revision.
 
@@ -293,11 +294,11 @@ class Client:
         value: Data,
         *,
         lease: HasId | int | None = None,
-        ttl: int | None = None,
+        ttl: Duration | None = None,
         prev_kv: bool = False,
         ignore_value: bool = False,
         ignore_lease: bool = False,
-        timeout: float | None = None,
+        timeout: Duration | None = None,
     ) -> PutResult:
         """Write a key.
 
@@ -330,7 +331,12 @@ class Client:
         return self._runner.run(calls.put(self._engine, request, timeout))
 
     def increment(
-        self, key: Data, by: int = 1, ttl: int | None = None, *, timeout: float | None = None
+        self,
+        key: Data,
+        by: int = 1,
+        ttl: Duration | None = None,
+        *,
+        timeout: Duration | None = None,
     ) -> int:
         """Add to the number in a key, and return the new number.
 
@@ -357,8 +363,8 @@ class Client:
         value: object,
         *,
         lease: HasId | int | None = None,
-        ttl: int | None = None,
-        timeout: float | None = None,
+        ttl: Duration | None = None,
+        timeout: Duration | None = None,
     ) -> PutResult:
         """Write a value as JSON; the rest is as for `put`."""
         return self.put(key, formats.as_json(value), lease=lease, ttl=ttl, timeout=timeout)
@@ -370,7 +376,7 @@ class Client:
         *,
         prefix: bool = False,
         prev_kv: bool = False,
-        timeout: float | None = None,
+        timeout: Duration | None = None,
     ) -> DeleteResult:
         """Delete a key, a range or a prefix."""
         request = requests.delete_request(key, end, prefix=prefix, prev_kv=prev_kv)
@@ -381,7 +387,7 @@ class Client:
         return Txn(self._runner, self._engine)
 
     def compact(
-        self, revision: int, *, physical: bool = False, timeout: float | None = None
+        self, revision: int, *, physical: bool = False, timeout: Duration | None = None
     ) -> None:
         """Compact the history before a revision; `physical` waits until the records are removed."""
         self._runner.run(calls.compact(self._engine, revision, timeout, physical=physical))
@@ -398,8 +404,8 @@ class Client:
         prev_kv: bool = False,
         progress: bool = False,
         skip: Skip | Iterable[Skip] = (),
-        patience: float | None = settings.RECONNECT_TIMEOUT_S,
-        timeout: float | None = None,
+        patience: Duration | None = settings.RECONNECT_TIMEOUT_S,
+        timeout: Duration | None = None,
     ) -> Watch:
         """Changes of a key, a range or a prefix; returns once the server has confirmed it.
 
@@ -430,10 +436,10 @@ class Client:
 
     def lease(
         self,
-        ttl: int,
+        ttl: Duration,
         *,
         id: int = 0,  # noqa: A002
-        timeout: float | None = None,
+        timeout: Duration | None = None,
     ) -> Lease:
         """Grant a lease of `ttl` seconds (or the server's minimum), with an id if given.
 
@@ -446,7 +452,7 @@ class Client:
         asked = self._engine.clock()
         return self._lease(*self._runner.run(plan), asked)
 
-    def existing_lease(self, id: int, *, timeout: float | None = None) -> Lease:  # noqa: A002
+    def existing_lease(self, id: int, *, timeout: Duration | None = None) -> Lease:  # noqa: A002
         """A lease that another client granted; raises LeaseNotFound."""
         number, asked = arguments.lease(id, "id"), self._engine.clock()
         info = self._runner.run(leases.time_to_live(self._engine, number, timeout, keys=False))
@@ -454,14 +460,14 @@ class Client:
             raise LeaseNotFound
         return self._lease(number, info.granted_ttl, asked + min(info.ttl - info.granted_ttl, 0))
 
-    def leases(self, *, timeout: float | None = None) -> list[int]:
+    def leases(self, *, timeout: Duration | None = None) -> list[int]:
         """The ids of all leases."""
         return self._runner.run(leases.all_leases(self._engine, timeout))
 
     def _lease(self, lease_id: int, ttl: int, since: float) -> Lease:
         return Lease(self._runner, self._engine, self._leases, lease_id, ttl, since)
 
-    def _session(self, ttl: int, lease: Lease | None = None) -> Session[Lease]:
+    def _session(self, ttl: Duration, lease: Lease | None = None) -> Session[Lease]:
         return Session(self._engine, ttl, lease, self._lease)
 
     # Recipes, compatible with those of etcd's Go client.
@@ -470,9 +476,9 @@ class Client:
         self,
         name: Data,
         *,
-        ttl: int = 60,
+        ttl: Duration = 60,
         lease: Lease | None = None,
-        timeout: float | None = None,
+        timeout: Duration | None = None,
         on_lost: OnLost = "warn",
         thread_local: bool = True,
     ) -> recipes.Lock:
@@ -496,10 +502,10 @@ class Client:
         self,
         name: Data,
         *,
-        ttl: int = 60,
+        ttl: Duration = 60,
         lease: Lease | None = None,
         value: Data = b"",
-        timeout: float | None = None,
+        timeout: Duration | None = None,
         on_lost: OnLost = "warn",
         thread_local: bool = True,
     ) -> recipes.Election:
@@ -516,8 +522,8 @@ class Client:
         work: Callable[[Term], T],
         *,
         value: Data = b"",
-        ttl: int = 10,
-        grace: float | None = None,
+        ttl: Duration = 10,
+        grace: Duration | None = None,
     ) -> T:
         """Run `work` while this program leads the election `name`, and campaign again after a loss.
 
@@ -542,7 +548,7 @@ class Client:
         return lead(self._runner, leadership, work)
 
     def register(
-        self, key: Data, value: Data = b"", *, ttl: int = 10, timeout: float | None = None
+        self, key: Data, value: Data = b"", *, ttl: Duration = 10, timeout: Duration | None = None
     ) -> Registration:
         """Put a key that exists while this program lives, and is put again whenever it is gone.
 
@@ -560,7 +566,7 @@ class Client:
         *,
         on_change: OnChange | None = None,
         max_bytes: int = ...,
-        timeout: float | None = None,
+        timeout: Duration | None = None,
     ) -> Mirror[bytes]: ...
     @overload
     def mirror(
@@ -570,7 +576,7 @@ class Client:
         decode: Callable[[bytes], T],
         on_change: OnChange | None = None,
         max_bytes: int = ...,
-        timeout: float | None = None,
+        timeout: Duration | None = None,
     ) -> Mirror[T]: ...
     def mirror(
         self,
@@ -579,7 +585,7 @@ class Client:
         decode: Callable[[bytes], Any] = bytes,
         on_change: OnChange | None = None,
         max_bytes: int = settings.MIRROR_BYTES,
-        timeout: float | None = None,
+        timeout: Duration | None = None,
     ) -> Mirror[Any]:
         """A local copy of the keys below `prefix`: a read-only mapping that follows their changes.
 
@@ -607,7 +613,7 @@ class Client:
         name: Data,
         count: int,
         *,
-        ttl: int = 60,
+        ttl: Duration = 60,
         lease: Lease | None = None,
         thread_local: bool = True,
     ) -> recipes.DoubleBarrier:
@@ -629,7 +635,7 @@ class Client:
         *,
         isolation: Isolation = "serializable_snapshot",
         prefetch: Iterable[Data] = (),
-        timeout: float | None = None,
+        timeout: Duration | None = None,
     ) -> T:
         """Call a function whose reads and writes become one transaction, and return its result.
 
@@ -656,6 +662,6 @@ class Txn(Draft):
         self._runner = runner
         self._engine = engine
 
-    def commit(self, *, timeout: float | None = None) -> TxnResult:
+    def commit(self, *, timeout: Duration | None = None) -> TxnResult:
         """Commit the transaction; as with `put`, it may be repeated but is applied at most once."""
         return self._runner.run(commit(self._engine, self.request, timeout))

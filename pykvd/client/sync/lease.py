@@ -19,6 +19,7 @@ if TYPE_CHECKING:
     from pykvd.client.sync.renewing import Renewer
     from pykvd.client.sync.runner import Runner
     from pykvd.client.values import LeaseInfo
+    from pykvd.common.clocks import Duration
 
 
 class Lease:
@@ -69,7 +70,7 @@ class Lease:
         self._runner.check()
         self._renewer.keep(self, self._since)
 
-    def refresh(self, *, timeout: float | None = None) -> int:
+    def refresh(self, *, timeout: Duration | None = None) -> int:
         """Renew it once; returns its new time to live. Raises LeaseNotFound."""
         self._owner.check("lease")
         try:
@@ -78,7 +79,7 @@ class Lease:
             self.let_go()
             raise
 
-    def info(self, *, keys: bool = False, timeout: float | None = None) -> LeaseInfo:
+    def info(self, *, keys: bool = False, timeout: Duration | None = None) -> LeaseInfo:
         """The remaining time, and the attached keys."""
         plan = leases.time_to_live(self._engine, self.id, timeout, keys=keys)
         return self._runner.run(plan)
@@ -89,7 +90,7 @@ class Lease:
             self._renewer.forget(self)
             self.lost.set()
 
-    def revoke(self, *, timeout: float | None = None) -> None:
+    def revoke(self, *, timeout: Duration | None = None) -> None:
         """Revoke it, which deletes its keys; raises LeaseNotFound."""
         self._owner.check("lease")
         plan = leases.revoke(self._engine, self.id, timeout)

@@ -19,6 +19,7 @@ if TYPE_CHECKING:
     from pykvd.client.recipes.session import Session
     from pykvd.client.sync.lease import Lease
     from pykvd.client.sync.runner import Runner
+    from pykvd.common.clocks import Duration
 
 V = TypeVar("V")
 
@@ -38,7 +39,7 @@ class Mirror(MirrorView[V]):
         super().__init__(replica)
         self._runner = runner
 
-    def start(self, timeout: float | None) -> Self:
+    def start(self, timeout: Duration | None) -> Self:
         """Read the prefix and start following it; called by the client."""
         replica, runner = self._replica, self._runner
         runner.run(replica.start(timeout))
@@ -47,7 +48,7 @@ class Mirror(MirrorView[V]):
         return self
 
     def wait(
-        self, revision: int | HasRevision | None = None, *, timeout: float | None = None
+        self, revision: int | HasRevision | None = None, *, timeout: Duration | None = None
     ) -> None:
         """Wait until the mirror includes a revision, a write, or by default all writes so far.
 
@@ -77,7 +78,7 @@ class Registration:
         )
         self._turn = Turn(runner, self._registrar)
 
-    def start(self, timeout: float | None) -> Self:
+    def start(self, timeout: Duration | None) -> Self:
         """Put the key and start maintaining it; called by the client."""
         return self._turn.run(self._start(self._engine.deadline(timeout)))
 
@@ -92,7 +93,7 @@ class Registration:
         """Whether the key is there, as far as the client knows."""
         return self._registrar.registered
 
-    def update(self, value: Data, *, timeout: float | None = None) -> None:
+    def update(self, value: Data, *, timeout: Duration | None = None) -> None:
         """Register another value. After an EtcdError it is still written as soon as possible."""
         self._turn.check("registration")
         data, deadline = arguments.data("value", value), self._engine.deadline(timeout)

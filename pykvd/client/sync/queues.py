@@ -26,8 +26,9 @@ if TYPE_CHECKING:
     from pykvd.client.sync.runner import Runner
     from pykvd.client.txn import Condition
     from pykvd.client.values import KeyValue
+    from pykvd.common.clocks import Duration
 
-    MakeSession = Callable[[int], Session[Lease]]
+    MakeSession = Callable[[Duration], Session[Lease]]
 
 
 class Claim:
@@ -42,7 +43,7 @@ class Claim:
         runner: Runner,
         items: queue.BaseQueue,
         session: Session[Lease],
-        timeout: float | None,
+        timeout: Duration | None,
         attempts: int | None = None,
         retry_delay: float = 0,
         *,
@@ -112,7 +113,7 @@ class _Taking:
     _session: MakeSession
     _queue: queue.Queue | queue.PriorityQueue
 
-    def get(self, timeout: float | None = None, *, blocking: bool = True) -> bytes:
+    def get(self, timeout: Duration | None = None, *, blocking: bool = True) -> bytes:
         """Remove the first item and return it, waiting for one if there is none.
 
         It is delivered at most once: an item is lost if the process, or the connection, dies at
@@ -125,8 +126,8 @@ class _Taking:
     def claim(
         self,
         *,
-        timeout: float | None = None,
-        ttl: int = 60,
+        timeout: Duration | None = None,
+        ttl: Duration = 60,
         attempts: int | None = None,
         retry_delay: float = 0,
         blocking: bool = True,

@@ -33,6 +33,7 @@ if TYPE_CHECKING:
     from pykvd.client.sync.runner import Runner
     from pykvd.client.txn import Condition
     from pykvd.client.values import KeyValue
+    from pykvd.common.clocks import Duration
 
 
 T = TypeVar("T")
@@ -121,7 +122,7 @@ class Lock(_Contest["mutex.Mutex[Lease]"]):
         runner: Runner,
         name: Data,
         session: Session[Lease],
-        timeout: float | None,
+        timeout: Duration | None,
         on_lost: OnLost,
         thread_local: bool = True,
     ) -> None:
@@ -163,7 +164,7 @@ class Lock(_Contest["mutex.Mutex[Lease]"]):
         """A condition for transactions that holds while the caller has the lock."""
         return self._mutex.held()
 
-    def acquire(self, *, blocking: bool = True, timeout: float | None = None) -> bool:
+    def acquire(self, *, blocking: bool = True, timeout: Duration | None = None) -> bool:
         """Take the lock; False if it was not free (in time).
 
         Raises:
@@ -208,7 +209,7 @@ class Election(_Contest["election.Candidacy[Lease]"]):
         name: Data,
         session: Session[Lease],
         value: Data,
-        timeout: float | None,
+        timeout: Duration | None,
         on_lost: OnLost,
         thread_local: bool = True,
     ) -> None:
@@ -251,7 +252,7 @@ class Election(_Contest["election.Candidacy[Lease]"]):
         """A condition for transactions that holds while this candidate leads."""
         return self._candidacy.held()
 
-    def campaign(self, value: Data = b"", *, timeout: float | None = None) -> bool:
+    def campaign(self, value: Data = b"", *, timeout: Duration | None = None) -> bool:
         """Wait until elected; returns False, after withdrawing, if that takes too long."""
         data = arguments.data("value", value)
         deadline = arguments.deadline(timeout)
@@ -362,7 +363,7 @@ class Barrier:
         turn = self._new_turn()
         turn.run(turn.recipe.release())
 
-    def wait(self, timeout: float | None = None) -> None:
+    def wait(self, timeout: Duration | None = None) -> None:
         """Wait until the barrier is open; raises TimeoutError."""
         turn = self._new_turn()
         turn.run(turn.recipe.wait(arguments.deadline(timeout)))
@@ -386,12 +387,12 @@ class DoubleBarrier:
             thread_local=thread_local,
         )
 
-    def enter(self, timeout: float | None = None) -> None:
+    def enter(self, timeout: Duration | None = None) -> None:
         """Wait until all have entered; raises TimeoutError or TooManyClients."""
         turn = self._turns.new()
         turn.run(self._turns.entering(turn, turn.recipe.enter(arguments.deadline(timeout))))
 
-    def leave(self, timeout: float | None = None) -> None:
+    def leave(self, timeout: Duration | None = None) -> None:
         """Wait until all have left; raises TimeoutError, after which it may be called again."""
         turn = self._turns.ending()
         turn.run(turn.recipe.leave(arguments.deadline(timeout)))

@@ -101,7 +101,7 @@ class Runner(PerProcess):
                     step = plan.send(result)
         except StopIteration as done:
             result = done.value
-            return cast(T, result)
+            return cast("T", result)
         except BaseException:
             plan.close()  # end it now: a stored traceback would delay its clean-up
             raise
@@ -146,12 +146,12 @@ class Runner(PerProcess):
             transport = self._transport(step.endpoint)
             return transport.unary(step.path, step.request, step.deadline, step.metadata)
         if isinstance(step, Receive):
-            return cast(Stream, step.stream).receive(step.deadline)
+            return cast("Stream", step.stream).receive(step.deadline)
         if isinstance(step, Open):
             transport = self._transport(step.endpoint)
             return transport.stream(step.path, step.deadline, step.metadata)
         if isinstance(step, Await):
-            signal = cast(threading.Event, step.signal)
+            signal = cast("threading.Event", step.signal)
             end = inf if step.deadline is None else step.deadline
             while not signal.wait(min(left := max(0.0, end - clocks.monotonic()), LONGEST_WAIT_S)):
                 if left <= LONGEST_WAIT_S:

@@ -131,4 +131,4 @@ class Turn(BaseTurn[R]):
                 else:
                     step = plan.send(result)
         except StopIteration as done:
-            return cast(T, done.value)
+            return cast("T", done.value)

@@ -214,9 +214,8 @@ async def dial(
         explain_loss=_explain_loss,
     )
     place = endpoint.path or (endpoint.host, endpoint.port)
-    async with dialling.dial(
-        connection, place, times.dial, times.dial, ssl=context, server_hostname=name
-    ):
+    dial_s = clocks.in_seconds(times.dial)
+    async with dialling.dial(connection, place, dial_s, dial_s, ssl=context, server_hostname=name):
         try:
             await shield(connection.handshake)
         except BaseException:

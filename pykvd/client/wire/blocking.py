@@ -157,10 +157,11 @@ class BlockingStream:
 
 def dial(endpoint: Endpoint, tls: TLS | None, times: Times, deadline: float) -> Connection:
     """Connect and await the handshake; raises OSError (also TimeoutError, ssl.SSLError)."""
-    lookup_s = min(times.dial, deadline - clocks.monotonic())
+    dial_s = clocks.in_seconds(times.dial)
+    lookup_s = min(dial_s, deadline - clocks.monotonic())
     addresses = [] if endpoint.path else forward(endpoint.host).resolve(lookup_s)
     now = clocks.monotonic()
-    until = min(deadline, now + times.dial)
+    until = min(deadline, now + dial_s)
     seconds = max(0.001, until - now)
     if endpoint.path:
         sock = connect_unix(endpoint.path, seconds)

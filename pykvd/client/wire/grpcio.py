@@ -149,8 +149,8 @@ def _options(times: Times, tls: TLS | None, proxy: str) -> list[tuple[str, int |
     return options
 
 
-def _ms(seconds: float) -> int:
-    return int(min(max(seconds * 1000, 1), 2**31 - 1))
+def _ms(duration: clocks.Duration) -> int:
+    return int(min(max(clocks.in_seconds(duration) * 1000, 1), 2**31 - 1))
 
 
 def _close(channel: grpc.Channel) -> None:

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING
 
 from pykvd.client.runtime.log import logger
 from pykvd.client.runtime.threads import in_greenlet
+from pykvd.common.clocks import in_seconds
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
@@ -64,7 +65,7 @@ class Router:
 
         unsafe = _inherits_grpcio(os.getpid()) or in_greenlet()
         objection = "grpcio is not safe after a fork or under gevent" if unsafe else ""
-        dial_s = (times or Times()).dial
+        dial_s = in_seconds((times or Times()).dial)
         return FallbackTransport(direct, proxied, dial_s, objection, self._warn_once)
 
     def _warn_once(self, reason: str) -> None:

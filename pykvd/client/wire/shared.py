@@ -51,7 +51,7 @@ def _whole(method: F) -> F:
             connection.tear()
             raise
 
-    return cast(F, guarded)
+    return cast("F", guarded)
 
 
 def over(call: Call) -> bool:

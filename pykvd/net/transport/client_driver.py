@@ -141,7 +141,7 @@ class ClientDriver(asyncio.Protocol):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Set socket options and send the HTTP/2 preface."""
-        self._transport = cast(asyncio.Transport, transport)
+        self._transport = cast("asyncio.Transport", transport)
         set_tcp_options(transport.get_extra_info("socket"))
         self.flush()
         self._tick()

@@ -294,10 +294,10 @@ def ids_of(entries: Iterable[LiveEntry]) -> list[int]:
 
 def _slice(keys: SortedKeys, key: bytes, end: bytes, *, reverse: bool = False) -> Iterator[bytes]:
     if end == FROM_KEY:
-        return cast(Iterator[bytes], keys.irange(key, None, reverse=reverse))
+        return cast("Iterator[bytes]", keys.irange(key, None, reverse=reverse))
     if key >= end:
         return iter(())
-    return cast(Iterator[bytes], keys.irange(key, end, (True, False), reverse=reverse))
+    return cast("Iterator[bytes]", keys.irange(key, end, (True, False), reverse=reverse))
 
 
 def _first(keys: SortedKeys, key: bytes, end: bytes, limit: int, *, reverse: bool) -> list[bytes]:

@@ -65,7 +65,7 @@ class Runner:
         if before:
             process = self._bash(before, stdin=subprocess.DEVNULL)
             assert process.stdout is not None
-            stdin: BinaryIO | bytes = cast(BinaryIO, process.stdout)
+            stdin: BinaryIO | bytes = cast("BinaryIO", process.stdout)
         else:
             stdin = b""
         out, err, status = run_cli(words, environ, stdin, enough)
@@ -91,14 +91,14 @@ class Runner:
         process = Forked(
             "pykvctl",
             words,
-            stdin=cast(BinaryIO, feeder.stdout).fileno() if feeder else subprocess.DEVNULL,
+            stdin=cast("BinaryIO", feeder.stdout).fileno() if feeder else subprocess.DEVNULL,
             stdout=subprocess.PIPE,
             stderr=subprocess.PIPE,
             env=environ,
             cwd=self.folder,
         )
-        out = _Collector(cast(BinaryIO, process.stdout))
-        err = _Collector(cast(BinaryIO, process.stderr))
+        out = _Collector(cast("BinaryIO", process.stdout))
+        err = _Collector(cast("BinaryIO", process.stderr))
 
         def is_over() -> bool:
             data = out.data + err.data

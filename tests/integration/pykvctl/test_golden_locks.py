@@ -53,7 +53,7 @@ class Live:
             thread.start()
 
     def _read(self, name: str) -> None:
-        pipe = cast(BinaryIO, self.process.stdout if name == "out" else self.process.stderr)
+        pipe = cast("BinaryIO", self.process.stdout if name == "out" else self.process.stderr)
         while chunk := os.read(pipe.fileno(), 65536):
             setattr(self, name, getattr(self, name) + chunk)
         pipe.close()

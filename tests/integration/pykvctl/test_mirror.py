@@ -236,14 +236,14 @@ def test_the_count_is_told_from_time_to_time(empty: tuple[Server, Server]) -> No
     source, destination = empty
     put(source, a="1", b="2")
     process = often_reporting(source, destination, subprocess.PIPE)
-    lines = cast(BinaryIO, process.stdout)
+    lines = cast("BinaryIO", process.stdout)
     while (line := lines.readline()) != b"2\n":
         assert line == b"0\n"
     assert lines.readline() == b"2\n"
     lines.close()
     assert process.wait(WAIT_S) == 128 + signal.SIGPIPE
-    assert cast(BinaryIO, process.stderr).read() == b""
-    cast(BinaryIO, process.stderr).close()
+    assert cast("BinaryIO", process.stderr).read() == b""
+    cast("BinaryIO", process.stderr).close()
 
 
 def test_a_full_disk_below_the_counts_is_no_harm(empty: tuple[Server, Server]) -> None:
@@ -272,7 +272,7 @@ def test_an_unreachable_side_is_waited_for(servers: tuple[Server, Server], side:
         stderr=subprocess.PIPE,
         env=environ,
     )
-    err = cast(BinaryIO, process.stderr)
+    err = cast("BinaryIO", process.stderr)
     while not err.readline().startswith(b"ETCDCTL_WRITE_OUT="):
         pass
     with pytest.raises(subprocess.TimeoutExpired):

@@ -40,7 +40,7 @@ def test_ctrl_c_kills_without_a_word() -> None:
     """A command without a deadline, waiting for a server, ends by the signal itself."""
     words = [*PROGRAM, "--endpoints=127.0.0.1:1", "--debug", "lease", "list"]
     process = subprocess.Popen(words, stdout=subprocess.PIPE, stderr=subprocess.PIPE)
-    first = cast(BinaryIO, process.stderr).readline()
+    first = cast("BinaryIO", process.stderr).readline()
     assert first.startswith(b"ETCDCTL_AUTH_JWT_TOKEN=")
     process.send_signal(signal.SIGINT)
     _, err = process.communicate()
@@ -75,7 +75,7 @@ def test_interactive_watches_run_side_by_side(server: Server) -> None:
         stderr=subprocess.PIPE,
         env=environ,
     )
-    stdin, stdout = cast(BinaryIO, process.stdin), cast(BinaryIO, process.stdout)
+    stdin, stdout = cast("BinaryIO", process.stdin), cast("BinaryIO", process.stdout)
     assert run_cli(["put", "slow", "1"], environ)[2] == 0
     stdin.write(b"watch slow --rev=1 -- sleep 3\n")
     stdin.flush()
@@ -87,5 +87,5 @@ def test_interactive_watches_run_side_by_side(server: Server) -> None:
     stdin.close()
     wait_until(lambda: process.poll() is not None, "the end of input to end it")
     assert process.returncode == 3
-    with stdout, cast(BinaryIO, process.stderr) as stderr:
+    with stdout, cast("BinaryIO", process.stderr) as stderr:
         assert stderr.readline() == b"Error: error reading watch request line: EOF\n"

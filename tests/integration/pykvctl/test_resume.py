@@ -27,7 +27,7 @@ class Live:
         self._thread.start()
 
     def _read(self) -> None:
-        for line in cast(BinaryIO, self.process.stdout):
+        for line in cast("BinaryIO", self.process.stdout):
             self.lines.append(line.decode().rstrip("\n"))
 
     def wait_for(self, count: int) -> None:
@@ -39,7 +39,7 @@ class Live:
         self.process.kill()
         self.process.wait()
         self._thread.join()
-        cast(BinaryIO, self.process.stdout).close()
+        cast("BinaryIO", self.process.stdout).close()
 
 
 @pytest.fixture
@@ -159,7 +159,7 @@ def test_closed_pipe_ends_quietly(server: Server) -> None:
         env=environment(server),
     )
     # The reader leaves after the first line; the next event finds the pipe closed.
-    line = os.read(cast(BinaryIO, process.stdout).fileno(), 4)
+    line = os.read(cast("BinaryIO", process.stdout).fileno(), 4)
     number = 1
     while process.poll() is None:
         put(server, number)

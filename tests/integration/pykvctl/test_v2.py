@@ -140,7 +140,7 @@ def test_forever() -> None:
             stdout=subprocess.PIPE,
             env=environment(server),
         )
-        stdout = cast(BinaryIO, process.stdout)
+        stdout = cast("BinaryIO", process.stdout)
         lines = [stdout.readline() for _ in range(5)]
         process.send_signal(signal.SIGINT)
         assert process.wait() == -signal.SIGINT

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import threading
 from collections import deque
 from typing import TYPE_CHECKING, cast
 
@@ -25,6 +24,7 @@ from tests.harness.models import model_settings
 from tests.unit.client.plans import Clock
 
 if TYPE_CHECKING:
+    import threading
     from collections.abc import Generator
 
     from pykvd.client.values import Event
@@ -197,7 +197,7 @@ class Bench:
                 return BROKEN
             return ServerStream(self.server)
         if isinstance(step, Receive):
-            stream = cast(ServerStream, step.stream)
+            stream = cast("ServerStream", step.stream)
             if stream.over:
                 return BROKEN
             if stream.messages and not self.server.silent:
@@ -209,7 +209,7 @@ class Bench:
         if isinstance(step, Detach):  # a probe
             return AWAKE
         assert isinstance(step, Await)
-        if cast(threading.Event, step.signal).is_set():
+        if cast("threading.Event", step.signal).is_set():
             return AWAKE
         if step.deadline is not None:  # a rest between attempts
             self.clock.now = max(self.clock.now, step.deadline)
@@ -246,15 +246,15 @@ def test_all_events_once_and_in_order(actions: list[tuple[str, object]]) -> None
         bench.watch(key, start=2)
     for action, detail in actions:
         if action == "put":
-            server.put(cast(bytes, detail))
+            server.put(cast("bytes", detail))
         elif action == "break":
             for stream in server.live:
                 stream.over = True
-            bench.refused = cast(int, detail)
+            bench.refused = cast("int", detail)
         elif action == "settle":
             bench.settle()
         else:
-            consumer = bench.consumers[cast(int, detail)]
+            consumer = bench.consumers[cast("int", detail)]
             if action == "advance":
                 consumer.advance()
             elif action == "leave":

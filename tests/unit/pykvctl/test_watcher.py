@@ -1,13 +1,15 @@
 """What a watch hands on of the server's messages, and which of them are progress."""
 
-from typing import cast
+from typing import TYPE_CHECKING, cast
 
-from pykvctl.connection.client import Client
 from pykvctl.connection.watcher import Watch, WatchUpdate
 from pykvd.client.core.engine import Engine
 from pykvd.client.core.pool import Pool
 from pykvd.pb import kv_pb2 as kvpb
 from pykvd.pb import rpc_pb2 as rpc
+
+if TYPE_CHECKING:
+    from pykvctl.connection.client import Client
 
 
 class Endless:
@@ -18,7 +20,7 @@ class Endless:
 
 def watch(start: int = 1) -> Watch:
     request = rpc.WatchCreateRequest(key=b"k", start_revision=start)
-    return Watch(cast(Client, Endless()), request)
+    return Watch(cast("Client", Endless()), request)
 
 
 def response(*revisions: int, header: int = 0) -> rpc.WatchResponse:

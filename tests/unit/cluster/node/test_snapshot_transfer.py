@@ -3,13 +3,15 @@
 import asyncio
 from collections.abc import Callable
 from pathlib import Path
-from typing import cast
+from typing import TYPE_CHECKING, cast
 from unittest.mock import Mock, patch
 
-from pykvd.cluster.node.network import Network
 from pykvd.raft import ConfState, Message, MessageKind, Snapshot
 from pykvd.store.mvcc.backend.export import Export
 from tests.unit.cluster.node.running import start_node
+
+if TYPE_CHECKING:
+    from pykvd.cluster.node.network import Network
 
 SNAPSHOT = Message(MessageKind.SNAPSHOT, 2, sender=1, snapshot=Snapshot(1, 1, ConfState((1, 2))))
 
@@ -39,7 +41,7 @@ async def test_raft_asks_again_as_soon_as_it_is_told_of_the_end(tmp_path: Path) 
             done.set()
 
     link = Link(end)
-    network = cast(Network, link)
+    network = cast("Network", link)
     snapshot_transfer.send(SNAPSHOT, network)
     # Answered by the end of the first.
     snapshot_transfer.send(SNAPSHOT, network)
@@ -56,7 +58,7 @@ async def test_an_unexpected_failure_is_logged_at_once(tmp_path: Path, caplog) -
         raise LookupError("nobody expects this")
 
     before = asyncio.all_tasks()
-    node.snapshot_transfer.send(SNAPSHOT, cast(Network, Link(fail)))
+    node.snapshot_transfer.send(SNAPSHOT, cast("Network", Link(fail)))
     await asyncio.wait(asyncio.all_tasks() - before)
     await node.stop()
     assert "cannot send a snapshot" in caplog.text
