@@ -5,18 +5,20 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
-from pykvctl.errors import BadArgumentsError
+from pykvctl.connection.client import seconds
+from pykvctl.errors import BadArgumentsError, CommandError
 from pykvctl.options.command import command, flag
 from pykvctl.output.differences import INDENT, STYLES
-from pykvctl.output.json import base64, to_json
+from pykvctl.output.json import base64, pair_to_json
 from pykvctl.output.values import described, readable
 from pykvctl.session import Session
-from pykvctl.tasks.history import Change, KeyHistory, history_of
-from pykvctl.tasks.timeline import format_time, times_of
 from pykvctl.terminal.fancy import present
+from pykvd.client.errors import EmptyKey
+from pykvd.client.services.history import history as history_of
+from pykvd.client.values import History, KeyChange
+from pykvd.common.etcd.methods import RANGE
 from pykvd.common.flags.values import BOOL, INT
 from pykvd.common.gotext.quoting import quote
-from pykvd.pb import kv_pb2 as kvpb
 
 if TYPE_CHECKING:
     from rich.console import Console
@@ -42,16 +44,15 @@ def history(session: Session, args: list[str], limit: int, keys_only: bool, deco
     if len(args) != 1:
         raise BadArgumentsError("history command needs one argument as key")
     key = os.fsencode(args[0])
-    found = history_of(session.client, key, session.timeout_s)
-    if limit > 0:
-        found = KeyHistory(found.compact_revision, found.base, found.changes[-limit:])
-    revisions = [change.revision for change in found.changes]
-    times = times_of(session.client, revisions, session.timeout_s)
-    view = _View(found, times, keys_only, decode)
+    if not key:
+        raise CommandError(EmptyKey.text)
+    plan = history_of(session.client.engine, key, max(limit, 0), seconds(session.timeout_s))
+    found = session.client.run_logged(plan, RANGE.path)
+    view = _View(found, keys_only, decode)
     present(
         session,
         lines=view.lines,
-        value=lambda: _value(key, found, times, keys_only=keys_only),
+        value=lambda: _value(key, found, keys_only=keys_only),
         draw=view.draw,
     )
 
@@ -60,8 +61,7 @@ def history(session: Session, args: list[str], limit: int, keys_only: bool, deco
 class _View:
     """A history as text."""
 
-    found: KeyHistory
-    times: dict[int, int]
+    found: History
     keys_only: bool
     decode: bool
 
@@ -103,17 +103,16 @@ class _View:
         value = "there" if self.keys_only else show(base.value)
         return f"{text}; the key was {value} (version {base.version}, revision {base.mod_revision})"
 
-    def _cells(self, change: Change) -> list[str]:
-        time_ns = self.times.get(change.revision)
+    def _cells(self, change: KeyChange) -> list[str]:
         return [
             str(change.revision),
-            format_time(time_ns) if time_ns else "-",
-            change.kind,
+            _time(change) or "-",
+            _kind(change),
             str(change.after.version) if change.after else "-",
-            ",".join(change.changed) or "nothing",
+            ",".join(_changed(change)) or "nothing",
         ]
 
-    def _value(self, change: Change, *, decoded: bool) -> tuple[list[str], list[str]]:
+    def _value(self, change: KeyChange, *, decoded: bool) -> tuple[list[str], list[str]]:
         """The cell of the value, if any, and the lines below it."""
         if self.keys_only:
             return [], []
@@ -130,24 +129,36 @@ def _summary(value: bytes) -> str:
     return readable(value).summary
 
 
-def _value(key: bytes, found: KeyHistory, times: dict[int, int], *, keys_only: bool) -> object:
-    def shown(pair: kvpb.KeyValue | None) -> object:
-        fields = to_json(pair) if pair else None
-        if fields and keys_only:
-            fields.pop("value", None)
-        return fields
+def _kind(change: KeyChange) -> str:
+    return "DELETE" if change.after is None else "PUT"
 
+
+def _time(change: KeyChange) -> str | None:
+    return f"{change.time:%Y-%m-%dT%H:%M:%SZ}" if change.time else None
+
+
+def _changed(change: KeyChange) -> list[str]:
+    """`created`, `deleted`, or which of `value` and `lease` changed."""
+    _, before, after, _ = change
+    if after is None:
+        return ["deleted"]
+    if before is None:
+        return ["created"] if after.version == 1 else ["value"]
+    return [name for name in ("value", "lease") if getattr(before, name) != getattr(after, name)]
+
+
+def _value(key: bytes, found: History, *, keys_only: bool) -> object:
     return {
         "key": base64(key),
         "compactRevision": found.compact_revision,
-        "base": shown(found.base),
+        "base": pair_to_json(found.base, keys_only=keys_only),
         "changes": [
             {
                 "revision": change.revision,
-                "time": format_time(times[change.revision]) if change.revision in times else None,
-                "type": change.kind,
-                "changed": change.changed,
-                "kv": shown(change.after),
+                "time": _time(change),
+                "type": _kind(change),
+                "changed": _changed(change),
+                "kv": pair_to_json(change.after, keys_only=keys_only),
             }
             for change in found.changes
         ],

@@ -1,22 +1,22 @@
-"""undo: restore a key's value before its last change."""
+"""undo: restore a key's value before its last change, or a deleted prefix."""
 
 import os
 
-from pykvctl.connection.client import Client
-from pykvctl.errors import BadArgumentsError, CommandError, RequestError
+from pykvctl.connection.client import seconds
+from pykvctl.errors import BadArgumentsError, CommandError
 from pykvctl.options.command import command, flag
 from pykvctl.output.differences import INDENT
-from pykvctl.output.json import to_json
+from pykvctl.output.json import base64, pair_to_json
 from pykvctl.output.values import described, readable
 from pykvctl.session import Session
-from pykvctl.tasks.history import Change, history_of
 from pykvctl.terminal.fancy import is_fancy
-from pykvd.client.errors import Compacted, LeaseNotFound
-from pykvd.common.etcd.methods import RANGE, TXN
-from pykvd.common.flags.values import BOOL
+from pykvd.client import errors
+from pykvd.client.core.steps import Plan
+from pykvd.client.services.undoing import Undo
+from pykvd.client.values import UndoResult
+from pykvd.common.etcd.methods import RANGE
+from pykvd.common.flags.values import BOOL, INT
 from pykvd.common.gotext.quoting import quote
-from pykvd.pb import kv_pb2 as kvpb
-from pykvd.pb import rpc_pb2 as rpc
 
 
 @command(
@@ -24,89 +24,72 @@ from pykvd.pb import rpc_pb2 as rpc
     usage="undo [options] <key>",
     short_help="Writes back what a key held before its last change",
     help="A key that was created is deleted, one that was deleted is put again. It is one\n"
-    "transaction, which does nothing if the key changes meanwhile. To undo it is to redo.",
+    "transaction, which does nothing if the key changes meanwhile. To undo it is to redo.\n"
+    "--prefix puts back the keys of the last deletion that left no key below the prefix. It\n"
+    "skips those that have changed since, and those whose lease has ended.",
 )
+@flag("--prefix", type=BOOL, default=False, help="Undo the deletion of all keys with this prefix")
+@flag("--rev", type=INT, default=0, help="With --prefix, undo the deletions of this revision")
 @flag("--dry-run", type=BOOL, default=False, help="Only print what would be done")
 @flag("--without-lease", type=BOOL, default=False, help="Put the value back without its lease")
 @flag("--keys-only", type=BOOL, default=False, help="Leave out the value")
 def undo(
-    session: Session, args: list[str], dry_run: bool, without_lease: bool, keys_only: bool
+    session: Session,
+    args: list[str],
+    prefix: bool,
+    rev: int,
+    dry_run: bool,
+    without_lease: bool,
+    keys_only: bool,
 ) -> None:
-    """Undo the last change of a key."""
+    """Undo the last change of a key, or the deletion of a prefix."""
     if len(args) != 1:
         raise BadArgumentsError("undo command needs one argument as key")
+    if rev < 0 or (rev and not prefix):
+        raise BadArgumentsError("`--rev` needs `--prefix`, and the revision of a deletion")
     key = os.fsencode(args[0])
-    change = last_change(session.client, key, session.timeout_s)
-    if not dry_run:
-        write_back(session, key, change, keep_lease=not without_lease)
-    action = "would undo" if dry_run else "undid"
-    result, details = "deleted", list[str]()
-    if change.before and keys_only:
-        result = "restored"
-        change.before.ClearField("value")
-    elif change.before and is_fancy(session.streams.stdout, session.environ):
-        result = f"= {readable(change.before.value).summary}"
-        details = described(change.after.value if change.after else None, change.before.value)[1]
-    elif change.before:
-        result = f"= {quote(change.before.value)}"
-    session.printer.report(
-        [
-            f"{action} revision {change.revision}: {quote(key)} {result}",
-            *(INDENT + line for line in details),
-        ],
-        {
-            "undone": change.revision,
-            "dryRun": dry_run,
-            "kv": to_json(change.before) if change.before else None,
-        },
-    )
+    if not (key or prefix):
+        raise CommandError(errors.EmptyKey.text)
+    undoing = Undo(session.client.engine, without_lease, dry_run, seconds(session.timeout_s))
+    result = session.client.run_logged(_explained(undoing, key, rev, prefix=prefix), RANGE.path)
+    head = f"{'would undo' if dry_run else 'undid'} revision {result.revision}:"
+    if prefix:
+        lines, fields = _of_prefix(head, key, result)
+    else:
+        lines, fields = _of_key(session, head, key, result, keys_only=keys_only)
+    session.printer.report(lines, {"undone": result.revision, "dryRun": dry_run, **fields})
 
 
-def last_change(client: Client, key: bytes, timeout_s: float | None) -> Change:
-    """The last change of a key; CommandError if the history has none."""
-    found = client.unary(RANGE, rpc.RangeRequest(key=key), timeout_s).kvs
-    if not found:
-        changes = history_of(client, key, timeout_s).changes
-        if not changes or changes[-1].after is not None:
-            raise CommandError(f"no change of {quote(key)} is left in the history")
-        return changes[-1]
-    current = found[0]
-    if current.version == 1:
-        return Change(current.mod_revision, None, current)
-    request = rpc.RangeRequest(key=key, revision=current.mod_revision - 1)
+def _explained(undoing: Undo, key: bytes, revision: int, *, prefix: bool) -> Plan[UndoResult]:
     try:
-        before = client.unary(RANGE, request, timeout_s, quiet=True).kvs
-    except RequestError as error:
-        if error.is_a(Compacted):
-            raise CommandError(
-                f"the value of {quote(key)} before revision {current.mod_revision} was compacted"
-            ) from None
-        raise
-    return Change(current.mod_revision, before[0] if before else None, current)
+        return (yield from undoing.run(key, revision, prefix=prefix))
+    except (errors.NothingToUndo, errors.Compacted, errors.KeyChanged) as error:
+        raise CommandError(str(error)) from None
+    except errors.LeaseNotFound:
+        raise CommandError(
+            f"the lease of {quote(key)} has ended; --without-lease restores the key without one"
+        ) from None
 
 
-def write_back(session: Session, key: bytes, change: Change, *, keep_lease: bool) -> None:
-    """Undo a change in one transaction; CommandError if the key is not as that change left it."""
-    revision = change.after.mod_revision if change.after else 0
-    unchanged = rpc.Compare(
-        key=key, target=rpc.Compare.MOD, result=rpc.Compare.EQUAL, mod_revision=revision
-    )
-    request = rpc.TxnRequest(compare=[unchanged], success=[_operation(key, change, keep_lease)])
-    try:
-        answer = session.client.unary(TXN, request, session.timeout_s, quiet=True)
-    except RequestError as error:
-        if error.is_a(LeaseNotFound):
-            raise CommandError(
-                f"the lease of {quote(key)} has ended; --without-lease restores the key without one"
-            ) from None
-        raise
-    if not answer.succeeded:
-        raise CommandError(f"{quote(key)} has changed in the meantime; nothing was written")
+def _of_key(
+    session: Session, head: str, key: bytes, result: UndoResult, *, keys_only: bool
+) -> tuple[list[str], dict[str, object]]:
+    _, before, after, _ = result.changes[0]
+    outcome, details = "deleted", list[str]()
+    if before and keys_only:
+        outcome = "restored"
+    elif before and is_fancy(session.streams.stdout, session.environ):
+        outcome = f"= {readable(before.value).summary}"
+        details = described(after.value if after else None, before.value)[1]
+    elif before:
+        outcome = f"= {quote(before.value)}"
+    lines = [f"{head} {quote(key)} {outcome}", *(INDENT + line for line in details)]
+    return lines, {"kv": pair_to_json(before, keys_only=keys_only)}
 
 
-def _operation(key: bytes, change: Change, keep_lease: bool) -> rpc.RequestOp:
-    before: kvpb.KeyValue | None = change.before
-    if before is None:
-        return rpc.RequestOp(request_delete_range=rpc.DeleteRangeRequest(key=key))
-    lease = before.lease if keep_lease else 0
-    return rpc.RequestOp(request_put=rpc.PutRequest(key=key, value=before.value, lease=lease))
+def _of_prefix(head: str, prefix: bytes, result: UndoResult) -> tuple[list[str], dict[str, object]]:
+    keys = [change.before.key for change in result.changes if change.before]
+    total = len(keys) + len(result.skipped)
+    lines = [f"{head} {len(keys)} of {total} keys below {quote(prefix)} restored"]
+    lines += [f"skipped {quote(key)}: changed since, or its lease ended" for key in result.skipped]
+    return lines, {"keys": list(map(base64, keys)), "skipped": list(map(base64, result.skipped))}

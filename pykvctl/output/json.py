@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any
 
 from pykvctl.output.printer import EndpointHash, EndpointHealth, EndpointStatus, Printer
 from pykvd.common.gotext.durations import format_duration
+from pykvd.pb import kv_pb2
 from pykvd.pb.fields import is_repeated
 
 if TYPE_CHECKING:
@@ -18,6 +19,7 @@ if TYPE_CHECKING:
 
     from pykvctl.connection.watcher import WatchUpdate
     from pykvctl.output.printer import MemberChange
+    from pykvd.client.values import KeyValue
     from pykvd.offline.snapshot_file import SnapshotHash, SnapshotStatus
     from pykvd.pb import rpc_pb2 as rpc
 
@@ -203,3 +205,10 @@ def _health(item: EndpointHealth) -> Json:
     took = format_duration(item.took)
     result: Json = {"endpoint": item.endpoint, "health": item.healthy, "took": took}
     return result | ({"error": item.error} if item.error else {})
+
+
+def pair_to_json(pair: "KeyValue | None", *, keys_only: bool) -> object:
+    """As `to_json`, for a result of `pykvd.client`."""
+    if pair is None:
+        return None
+    return to_json(kv_pb2.KeyValue(**(pair._replace(value=b"") if keys_only else pair)._asdict()))

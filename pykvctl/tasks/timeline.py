@@ -1,24 +1,15 @@
-"""When revisions were written: pykvd records it, and etcd's API does not have it."""
+"""Times on the command line, and the revision that was the newest at one."""
 
 import re
 from datetime import UTC, datetime
 
-from pykvctl.connection.client import Client
+from pykvctl.connection.client import Client, seconds
 from pykvctl.errors import BadArgumentsError, CommandError, RequestError
+from pykvd.client.core.steps import Plan
 from pykvd.client.errors import Compacted, Unimplemented
-from pykvd.common.etcd import methods
-from pykvd.common.etcd.methods import Method
+from pykvd.client.services import history
 from pykvd.common.gotext.durations import parse_duration
 from pykvd.common.gotext.quoting import quote
-from pykvd.pb import pykvd_pb2 as pb
-
-REVISION_AT = Method(
-    methods.TIMELINE_REVISION_AT, pb.RevisionAtRequest, pb.RevisionAtResponse, repeatable=True
-)
-TIMES = Method(methods.TIMELINE_TIMES, pb.TimesRequest, pb.TimesResponse, repeatable=True)
-
-#: Revisions asked for at once.
-BATCH = 10_000
 
 _DAYS = re.compile(r"(\d+)d(.*)", re.DOTALL)
 _NS = 1_000_000_000
@@ -57,39 +48,18 @@ def revision_at(client: Client, text: str, now_ns: int, timeout_s: float | None)
     time_ns = parse_time(text, now_ns)
     if time_ns > now_ns:
         raise BadArgumentsError(f"{quote(text)} is in the future")
-    request = pb.RevisionAtRequest(time_ns=time_ns)
     try:
-        answer = client.unary(REVISION_AT, request, timeout_s, quiet=True)
+        return client.run(_explained(client, time_ns, timeout_s))
     except RequestError as error:
-        if error.is_a(Unimplemented):
-            raise CommandError(
-                "only pykvd knows the revision of a time, this server does not; use --rev"
-            ) from None
-        if error.is_a(Compacted):
-            raise CommandError(
-                f"{format_time(time_ns)} is older than the kept history, which was compacted"
-            ) from None
         told = str(error)
         raise CommandError(told if told == error.details else f"{told} ({error.details})") from None
-    if answer.revision < answer.compact_revision:
-        raise CommandError(
-            f"the state at {format_time(time_ns)} (revision {answer.revision}) is compacted; "
-            f"the oldest that can be read is revision {answer.compact_revision}"
-        )
-    return answer.revision
 
 
-def times_of(client: Client, revisions: list[int], timeout_s: float | None) -> dict[int, int]:
-    """When revisions were written, in nanoseconds since the epoch; unknown ones are left out."""
-    times: dict[int, int] = {}
-    for start in range(0, len(revisions), BATCH):
-        batch = revisions[start : start + BATCH]
-        try:
-            answer = client.unary(TIMES, pb.TimesRequest(revisions=batch), timeout_s, quiet=True)
-        except RequestError as error:
-            if error.is_a(Unimplemented):
-                return {}
-            raise
-        known = zip(batch, answer.times_ns, strict=True)
-        times |= {revision: time_ns for revision, time_ns in known if time_ns}
-    return times
+def _explained(client: Client, time_ns: int, timeout_s: float | None) -> Plan[int]:
+    try:
+        return (yield from history.revision_at(client.engine, time_ns, seconds(timeout_s)))
+    except Unimplemented:
+        text = "only pykvd knows the revision of a time, this server does not; use --rev"
+        raise CommandError(text) from None
+    except Compacted as error:
+        raise CommandError(str(error)) from None

@@ -36,6 +36,10 @@ class EtcdError(Exception):
         """Whether an earlier attempt at this call may have been carried out before this failure."""
         self.timed_out = False
         """Whether the call was repeated until its deadline; then this is the last error."""
+        self.written: list[bytes] = []
+        """The keys that a `put_many` had written when it failed."""
+        self.maybe_written: list[bytes] = []
+        """Further keys of a `put_many`, of which either all are written or none."""
 
 
 # By gRPC code.
@@ -156,6 +160,14 @@ class KeyExists(EtcdError):
     """A key that was to be created exists already."""
 
     text = "key already exists"
+
+
+class KeyChanged(FailedPrecondition):
+    """Another client changed the key during an `undo`, which wrote nothing."""
+
+
+class NothingToUndo(NotFound):
+    """The history has no such change, or it is compacted."""
 
 
 class TooManyClients(EtcdError):

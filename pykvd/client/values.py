@@ -9,6 +9,7 @@ from pykvd.pb import kv_pb2
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
+    from datetime import datetime
 
     from pykvd.pb import rpc_pb2 as rpc
 
@@ -179,6 +180,51 @@ def _response(op: rpc.ResponseOp) -> RangeResult | PutResult | DeleteResult | Tx
     if kind == "response_delete_range":
         return DeleteResult.of(op.response_delete_range)
     return TxnResult.of(op.response_txn)
+
+
+class KeyChange(NamedTuple):
+    """One change in the history of a key."""
+
+    revision: int
+    """The revision that the change made."""
+    before: KeyValue | None
+    """The key before the change; None if it did not exist."""
+    after: KeyValue | None
+    """The key after the change; None for a deletion."""
+    time: datetime | None = None
+    """When it was made, in UTC and at most a second too early; None if that is not known."""
+
+
+@dataclass(frozen=True, slots=True)
+class History:
+    """The changes of a key, the oldest first: iterate it, index it, or take its `len`."""
+
+    changes: list[KeyChange]
+    """The changes that are not compacted."""
+    compact_revision: int
+    """The changes up to this revision are compacted; 0 if none is."""
+    base: KeyValue | None
+    """The key as of `compact_revision`, if it existed then."""
+
+    def __iter__(self) -> Iterator[KeyChange]:
+        return iter(self.changes)
+
+    def __len__(self) -> int:
+        return len(self.changes)
+
+    def __getitem__(self, index: int) -> KeyChange:
+        return self.changes[index]
+
+
+class UndoResult(NamedTuple):
+    """What `undo` has done."""
+
+    revision: int
+    """The revision whose changes were undone."""
+    changes: list[KeyChange]
+    """These changes, one for each key. The key is again as in `before`."""
+    skipped: list[bytes]
+    """Deleted keys of a prefix that were not put back: they changed later, or their lease ended."""
 
 
 class LeaseInfo(NamedTuple):

@@ -17,6 +17,7 @@ _time = module_from_spec(time.__spec__)
 monotonic: Callable[[], float] = _time.perf_counter
 monotonic_ns: Callable[[], int] = _time.perf_counter_ns
 perf_counter: Callable[[], float] = _time.perf_counter
+wall: Callable[[], float] = _time.time
 
 Duration = float | timedelta
 """A length of time: seconds, or a `timedelta`."""

@@ -19,11 +19,12 @@ from pykvd.client.errors import LeaseNotFound
 from pykvd.client.inputs import arguments, formats, requests, settings
 from pykvd.client.recipes.session import Session
 from pykvd.client.recipes.stm import Memory
-from pykvd.client.services import calls, counters, leases
+from pykvd.client.services import batches, calls, conditional, counters, leases
 from pykvd.client.txn import Draft, commit
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping
+    from datetime import datetime, timedelta
 
     from pykvd.client.aio.leading import Term
     from pykvd.client.aio.live import Mirror, Registration
@@ -37,12 +38,21 @@ if TYPE_CHECKING:
     from pykvd.client.recipes.stm import Isolation
     from pykvd.client.services.read_cache import ReadCache
     from pykvd.client.transport import AsyncTransport
-    from pykvd.client.values import DeleteResult, KeyValue, PutResult, RangeResult, TxnResult
+    from pykvd.client.values import (
+        DeleteResult,
+        History,
+        KeyValue,
+        PutResult,
+        RangeResult,
+        TxnResult,
+        UndoResult,
+    )
     from pykvd.client.wire.limits import Times
     from pykvd.client.wire.tls import TLS
     from pykvd.common.clocks import Duration
 
 T = TypeVar("T")
+K = TypeVar("K", bound="Data")
 
 
 class AsyncClient:
@@ -212,6 +222,15 @@ class AsyncClient:
         """The value of a key, parsed, or `default`; raises ValueError if it is not JSON."""
         return formats.json_of(await self.get(key, timeout=timeout), default)
 
+    async def get_many(
+        self, keys: Iterable[K], *, timeout: Duration | None = None
+    ) -> dict[K, KeyValue]:
+        """Read any number of keys, all as of one revision; `timeout` is for each request.
+
+        Returns those that exist, in the order of `keys`, and each under the text or bytes given.
+        """
+        return await self._runner.run(batches.get_many(self._engine, keys, timeout))
+
     async def range(
         self,
         key: Data,
@@ -309,8 +328,9 @@ class AsyncClient:
             key: the key.
             value: its value; empty with `ignore_value`.
             lease: the key is deleted when this lease ends.
-            ttl: the key is deleted after this many seconds, by a lease of its own. A later put
-                without `ttl` or `ignore_lease` makes the key permanent.
+            ttl: the key is deleted after this time, by a lease of its own. It is rounded up to
+                whole seconds, and the least is 2 s. A later put without `ttl` or `ignore_lease`
+                makes the key permanent.
             prev_kv: return the previous key and value.
             ignore_value: keep the present value.
             ignore_lease: keep the present lease.
@@ -329,6 +349,78 @@ class AsyncClient:
         if ttl is not None:
             return await self._runner.settle(calls.put(self._engine, request, timeout))
         return await self._runner.run(calls.put(self._engine, request, timeout))
+
+    async def put_many(
+        self,
+        mapping: Mapping[K, Data],
+        *,
+        ttl: Duration | None = None,
+        timeout: Duration | None = None,
+    ) -> None:
+        """Write any number of keys, in their order and in as few transactions as servers allow.
+
+        With the servers' default limits, up to 4000 keys of together 1.3 MiB are one transaction,
+        and so atomic. If a later transaction fails, the earlier ones stay: the error's `written`
+        has their keys, and `maybe_written` those of a transaction whose outcome is unknown.
+
+        Args:
+            mapping: the keys and their values.
+            ttl: as for `put`; the keys of one transaction share a lease.
+            timeout: for each transaction.
+
+        """
+        await self._runner.settle(batches.put_many(self._engine, mapping, ttl, timeout))
+
+    async def put_if_absent(
+        self,
+        key: Data,
+        value: Data,
+        *,
+        ttl: Duration | None = None,
+        lease: HasId | int | None = None,
+        timeout: Duration | None = None,
+    ) -> bool:
+        """Write a key unless it exists, and say whether it wrote; the rest is as for `put`."""
+        return await self.compare_and_swap(key, None, value, ttl=ttl, lease=lease, timeout=timeout)
+
+    async def compare_and_swap(
+        self,
+        key: Data,
+        expected: Data | KeyValue | None,
+        value: Data,
+        *,
+        ttl: Duration | None = None,
+        lease: HasId | int | None = None,
+        timeout: Duration | None = None,
+    ) -> bool:
+        """Write a key if it is as expected, and say whether it wrote.
+
+        The key keeps its lease, unless you pass `ttl` or `lease`; `lease=0` makes it permanent.
+
+        Args:
+            key: the key.
+            expected: the value that it must have; or a result of `get`, and then the key must not
+                have been written since; or None, and then it must not exist.
+            value: its new value.
+            ttl: as for `put`.
+            lease: as for `put`.
+            timeout: seconds.
+
+        """
+        plan = conditional.swap(self._engine, key, expected, value, lease, ttl, timeout)
+        return await self._runner.settle(plan)
+
+    async def ttl(self, key: Data, *, timeout: Duration | None = None) -> float | None:
+        """The whole seconds until a key expires; `math.inf` if it never does, None if absent."""
+        return await self._runner.run(conditional.time_left(self._engine, key, timeout))
+
+    async def touch(self, key: Data, ttl: Duration, *, timeout: Duration | None = None) -> bool:
+        """Let a key expire `ttl` from now, and say whether it exists.
+
+        `ttl` is rounded up to whole seconds, and the least is 2 s. The key keeps whatever value it
+        has, and gets a lease of its own. That is a write, which watches see.
+        """
+        return await self._runner.settle(conditional.touch(self._engine, key, ttl, timeout))
 
     async def increment(
         self,
@@ -364,10 +456,22 @@ class AsyncClient:
         *,
         lease: HasId | int | None = None,
         ttl: Duration | None = None,
+        prev_kv: bool = False,
+        ignore_value: bool = False,
+        ignore_lease: bool = False,
         timeout: Duration | None = None,
     ) -> PutResult:
-        """Write a value as JSON; the rest is as for `put`."""
-        return await self.put(key, formats.as_json(value), lease=lease, ttl=ttl, timeout=timeout)
+        """Write a value as JSON; the rest is as for `put`. With `ignore_value` it must be None."""
+        return await self.put(
+            key,
+            b"" if ignore_value and value is None else formats.as_json(value),
+            lease=lease,
+            ttl=ttl,
+            prev_kv=prev_kv,
+            ignore_value=ignore_value,
+            ignore_lease=ignore_lease,
+            timeout=timeout,
+        )
 
     async def delete(
         self,
@@ -391,6 +495,74 @@ class AsyncClient:
     ) -> None:
         """Compact the history before a revision; `physical` waits until the records are removed."""
         await self._runner.run(calls.compact(self._engine, revision, timeout, physical=physical))
+
+    # The past.
+
+    async def history(
+        self, key: Data, *, limit: int = 0, timeout: Duration | None = None
+    ) -> History:
+        """The changes of a key that are not compacted, or the newest `limit` of them.
+
+        etcd does not know their times. `timeout` is for each request.
+        """
+        from pykvd.client.services.history import history  # noqa: PLC0415 - starts sooner
+
+        return await self._runner.run(history(self._engine, key, limit, timeout))
+
+    async def undo(
+        self,
+        key: Data,
+        *,
+        prefix: bool = False,
+        revision: int = 0,
+        without_lease: bool = False,
+        dry_run: bool = False,
+        timeout: Duration | None = None,
+    ) -> UndoResult:
+        """Write back what a key held before its last change; a second `undo` redoes the change.
+
+        With `prefix`, put back the keys of the last deletion that left no key below the prefix.
+        Keys that have changed since are skipped, so that call may be repeated after a failure.
+
+        Args:
+            key: the key, or the prefix.
+            prefix: undo a deletion of all keys that begin with `key`.
+            revision: with `prefix`, undo the deletions of this revision instead.
+            without_lease: the keys become permanent. By default each gets its old lease; if that
+                has ended, a key raises LeaseNotFound, and a prefix skips the key.
+            dry_run: only return what would be done.
+            timeout: for each request.
+
+        Raises:
+            NothingToUndo: no such change is left in the history.
+            Compacted: the earlier value is compacted.
+            KeyChanged: another client changed the key during the call.
+
+        """
+        from pykvd.client.services.undoing import Undo  # noqa: PLC0415 - starts sooner
+
+        undo = Undo(self._engine, without_lease, dry_run, timeout)
+        return await self._runner.run(undo.run(key, revision, prefix=prefix))
+
+    async def revision_at(
+        self, time: datetime | timedelta | float, *, timeout: Duration | None = None
+    ) -> int:
+        """The newest revision at a time, or up to a second earlier: for `get(key, revision=...)`.
+
+        Args:
+            time: a `datetime`, which is local unless it has a time zone; a `timedelta` before now;
+                or seconds since the epoch, as from `time.time()`.
+            timeout: seconds.
+
+        Raises:
+            Compacted: that revision can no longer be read.
+            Unimplemented: the server is etcd.
+
+        """
+        from pykvd.client.services import history  # noqa: PLC0415 - starts sooner
+
+        plan = history.revision_at(self._engine, history.nanoseconds(time), timeout)
+        return await self._runner.run(plan)
 
     # Watches and leases.
 

@@ -228,6 +228,11 @@ class Engine(PerProcess):
         return (("token", self._token),) if self._token else ()
 
     @property
+    def max_request_bytes(self) -> int:
+        """The size above which a request raises ValueError."""
+        return self._max_request_bytes
+
+    @property
     def has_login(self) -> bool:
         """Whether there is a user to log in."""
         return self._login is not None

@@ -7,14 +7,10 @@ import re
 import time
 from collections.abc import Iterator
 from datetime import datetime
-from io import BytesIO
 
 import pytest
 
-from pykvctl.commands.undo import last_change, write_back
-from pykvctl.errors import CommandError
-from pykvctl.session import Session
-from pykvctl.terminal.streams import Streams
+from pykvd.client.services.undoing import Undo
 from pykvd.common.levels import HIGHEST
 from pykvd.common.version import VERSION, build
 from tests.harness import ETCD, PYKVD, Kind, Server, running, wait_until
@@ -198,7 +194,9 @@ def test_undo_goes_back_one_change(cli: Cli) -> None:
     assert cli("get", "other") == ""
     assert cli("undo", "other") == 'undid revision 11: "other" = "x"\n'
     assert json.loads(cli("undo", "other", "-w", "json"))["undone"] == 12
-    assert cli.fails("undo", "nosuch") == ('Error: no change of "nosuch" is left in the history', 1)
+    _, err, status = run_cli(["undo", "nosuch"], cli.environ)
+    assert err.startswith(b'Error: no change of "nosuch" is left in the history\n')
+    assert status == 1
     assert cli.fails("undo")[1] == 128
 
 
@@ -227,24 +225,39 @@ def test_undo_and_leases(cli: Cli) -> None:
     assert cli("get", "k") == "k\nleased\n"
 
 
-def test_undo_refuses_what_changed_meanwhile(cli: Cli) -> None:
+def test_undo_refuses_what_changed_meanwhile(cli: Cli, monkeypatch: pytest.MonkeyPatch) -> None:
     """Between the look at the key and the transaction, another client writes."""
     cli("put", "k", "1")
     cli("put", "k", "2")
     cli("put", "gone", "1")
     cli("del", "gone")
-    session = Session(Streams(BytesIO(), BytesIO(), BytesIO()), cli.environ, {})
-    try:
-        for key, later in (("k", "3"), ("gone", "2")):
-            change = last_change(session.client, key.encode(), 5)
-            cli("put", key, later)
-            with pytest.raises(
-                CommandError, match=f'"{key}" has changed in the meantime; nothing was'
-            ):
-                write_back(session, key.encode(), change, keep_lease=True)
-            assert cli("get", key) == f"{key}\n{later}\n"
-    finally:
-        session.close()
+    last_change = Undo.last_change
+
+    def overtaken(undo, key):
+        change = yield from last_change(undo, key)
+        cli("put", key.decode(), "later")
+        return change
+
+    monkeypatch.setattr(Undo, "last_change", overtaken)
+    for key in ("k", "gone"):
+        text = f'Error: "{key}" has changed in the meantime; nothing was written'
+        assert cli.fails("undo", key) == (text, 1)
+        assert cli("get", key) == f"{key}\nlater\n"
+
+
+def test_undo_of_a_prefix(cli: Cli) -> None:
+    for words in ("put /app/a 1", "put /app/b 2", "del /app/ --prefix", "put /app/b later"):
+        cli(*words.split())
+    assert cli.fails("undo", "/app/")[0].endswith('type `pykvctl undo --prefix "/app/"`')
+    report = """revision 4: 1 of 2 keys below "/app/" restored
+skipped "/app/b": changed since, or its lease ended
+"""
+    assert cli("undo", "/app/", "--prefix", "--dry-run") == f"would undo {report}"
+    assert cli("undo", "/app/", "--prefix") == f"undid {report}"
+    assert cli("get", "/app/", "--prefix") == "/app/a\n1\n/app/b\nlater\n"
+    again = json.loads(cli("undo", "/app/", "--prefix", "--rev", "4", "-w", "json"))
+    assert (again["undone"], again["keys"], len(again["skipped"])) == (4, [], 2)
+    assert cli.fails("undo", "/app/", "--rev", "4")[1] == 128
 
 
 def test_tree(cli: Cli) -> None:

@@ -1,6 +1,14 @@
 """For each recipe, what its workers do and what the manual promises them."""
 
-from tests.unit.client.simulated.recipes import barriers, claims, following, locks, queues, standing
+from tests.unit.client.simulated.recipes import (
+    barriers,
+    claims,
+    following,
+    locks,
+    queues,
+    standing,
+    writes,
+)
 
 SCENARIOS = {
     "lock": locks.Locking,
@@ -16,4 +24,7 @@ SCENARIOS = {
     "stm": standing.Counting,
     "mirror": following.Mirroring,
     "watch": following.Watching,
+    "swap": writes.Swapping,
+    "batch": writes.Batching,
+    "undo": writes.Undoing,
 }

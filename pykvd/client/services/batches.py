@@ -1,0 +1,189 @@
+"""Reads and writes any number of keys, in as few transactions as the server's limits allow."""
+
+from __future__ import annotations
+
+from bisect import bisect_right
+from collections.abc import Mapping
+from itertools import accumulate
+from typing import TYPE_CHECKING, Final, TypeVar
+
+from pykvd.client import errors
+from pykvd.client.core import methods
+from pykvd.client.inputs import arguments, requests
+from pykvd.client.services import calls, expiring
+from pykvd.client.values import KeyValue
+from pykvd.pb import rpc_pb2 as rpc
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable, Sequence
+
+    from pykvd.client.core.engine import Engine
+    from pykvd.client.core.steps import Plan
+    from pykvd.common.clocks import Duration
+
+K = TypeVar("K")
+
+MAX_OPS: Final = 128
+"""The default of `--max-txn-ops`."""
+BYTES_SHARE: Final = 0.73
+"""The part of the client's limit that a batch fills; by default the server's is three quarters."""
+OP_BYTES: Final = 32
+"""The most that an operation adds to a request, beside its key and value."""
+
+
+def in_batches(
+    engine: Engine,
+    sizes: Sequence[int],
+    send: Callable[[slice, int], Plan[None]],
+    capacity: Callable[[int], int],
+) -> Plan[None]:
+    """Send items in order, one batch after the other. Raises the error that ends it.
+
+    Servers do not tell their limits, so a batch that exceeds one is sent again in smaller ones.
+
+    Args:
+        engine: makes the calls.
+        sizes: the bytes of key and value of each item.
+        send: makes the request for a slice of the items, given the assumed `--max-txn-ops`.
+        capacity: the most items in one request, given the same.
+
+    """
+    extra = OP_BYTES + (len(engine.namespace.prefix) if engine.namespace else 0)
+    offsets = [0, *accumulate(size + extra for size in sizes)]
+    start, max_ops, max_bytes = 0, MAX_OPS, engine.max_request_bytes * BYTES_SHARE
+    while start < len(sizes):
+        fitting = bisect_right(offsets, offsets[start] + max_bytes) - 1
+        end = max(start + 1, min(start + capacity(max_ops), fitting))
+        try:
+            yield from send(slice(start, end), max_ops)
+            start = end
+        except errors.EtcdError as error:
+            if error.maybe_applied or end - start == 1:
+                raise
+            if isinstance(error, errors.TooManyOps):
+                max_ops //= 2
+            elif isinstance(error, errors.RequestTooLarge) or "larger than max" in error.message:
+                max_bytes = (offsets[end] - offsets[start]) // 2
+            else:
+                raise
+
+
+def puts_capacity(max_ops: int) -> int:
+    """The most pairs for `transaction_of`.
+
+    A nested transaction may have as many operations as its parent leaves of `max_ops`.
+    """
+    half = max_ops // 2
+    return max(max_ops - 1, (half - 1) * half)
+
+
+def transaction_of(pairs: Sequence[tuple[bytes, bytes]], max_ops: int) -> rpc.TxnRequest:
+    """A Txn that puts the pairs in order. The caller may add one operation and one condition."""
+    request = rpc.TxnRequest()
+    if len(pairs) < max_ops or len(pairs) == 1:
+        _add_puts(request, pairs)
+    else:
+        half = max_ops // 2
+        for start in range(0, len(pairs), half):
+            _add_puts(request.success.add().request_txn, pairs[start : start + half])
+    return request
+
+
+def _add_puts(request: rpc.TxnRequest, pairs: Sequence[tuple[bytes, bytes]]) -> None:
+    add = request.success.add
+    for key, value in pairs:
+        put = add().request_put
+        put.key, put.value = key, value
+
+
+def put_many(
+    engine: Engine, mapping: object, ttl: Duration | None, timeout: Duration | None
+) -> Plan[None]:
+    """Write all pairs; an error has the keys that are written, and those that may be."""
+    if not isinstance(mapping, Mapping):
+        raise TypeError(f"mapping: expected a dict, got {type(mapping).__name__}")
+    by_key = {
+        arguments.key("mapping", key): arguments.data("mapping", value)
+        for key, value in mapping.items()
+    }
+    pairs, seconds = list(by_key.items()), 0 if ttl is None else arguments.ttl(ttl)
+    sizes = checked_sizes(engine, "mapping", pairs)
+    batch = slice(0, 0)
+
+    def send(some: slice, max_ops: int) -> Plan[None]:
+        nonlocal batch
+        batch, request = some, transaction_of(pairs[some], max_ops)
+        for put in requests.puts_of(request) if seconds else ():
+            requests.set_ttl(put, seconds)
+        if some.stop - some.start == 1:  # the largest values fit only into a Put
+            yield from calls.put(engine, request.success[0].request_put, timeout)
+        elif seconds:
+            yield from expiring.write(engine, methods.TXN, request, timeout, one_lease=True)
+        else:
+            yield from engine.call(methods.TXN, request, timeout)
+
+    try:
+        yield from in_batches(engine, sizes, send, puts_capacity)
+    except errors.EtcdError as error:
+        note_written(error, list(by_key), batch)
+        raise
+
+
+def checked_sizes(engine: Engine, field: str, pairs: Sequence[tuple[bytes, bytes]]) -> list[int]:
+    """The bytes of each pair; raises ValueError if one alone is too large for a request."""
+    sizes = [len(key) + len(value) for key, value in pairs]
+    limit = engine.max_request_bytes - (len(engine.namespace.prefix) if engine.namespace else 0)
+    if (largest := max(sizes, default=0)) + OP_BYTES > limit:
+        key = pairs[sizes.index(largest)][0]
+        raise ValueError(f"{field}: {key[:80]!r} with {largest} bytes is above the request limit")
+    return sizes
+
+
+def note_written(error: errors.EtcdError, keys: list[bytes], failed: slice) -> None:
+    """Record in the error of a batch which of all keys are written."""
+    error.written = keys[: failed.start]
+    in_doubt = error.maybe_applied or isinstance(error, errors.ClientClosed)
+    error.maybe_written = keys[failed] if in_doubt else []
+    doubt = f", and maybe the next {len(error.maybe_written)}" if error.maybe_written else ""
+    error.add_note(f"the first {failed.start} of {len(keys)} keys are written{doubt}")
+
+
+def get_many(
+    engine: Engine, given: Iterable[K], timeout: Duration | None
+) -> Plan[dict[K, KeyValue]]:
+    """Those of the keys that exist, at one revision, each under the name that was given."""
+    names = arguments.several("keys", given)
+    keys = [arguments.key("keys", name) for name in names]
+    deadline = engine.deadline(timeout)
+    while True:
+        try:
+            found = yield from read(engine, keys, 0, timeout)
+            return {name: kv for name, kv in zip(names, found, strict=True) if kv}
+        except errors.Compacted:  # between two requests
+            if engine.clock() >= deadline:
+                raise
+
+
+def read(
+    engine: Engine, keys: Sequence[bytes], revision: int, timeout: Duration | None
+) -> Plan[list[KeyValue | None]]:
+    """Each key as of a revision; 0 is that of the first answer."""
+    found: list[KeyValue | None] = []
+
+    def send(some: slice, _: int) -> Plan[None]:
+        nonlocal revision
+        # Not nested, because such a transaction would go through the log.
+        request = rpc.TxnRequest()
+        for key in keys[some]:
+            one = request.success.add().request_range
+            one.key, one.revision = key, revision
+        answer = yield from engine.call(methods.REPEATABLE_TXN, request, timeout)
+        if len(answer.responses) != len(request.success):
+            raise errors.DataLoss("the server's answer does not belong to the transaction")
+        revision = revision or answer.header.revision
+        for response in answer.responses:
+            kvs = response.response_range.kvs
+            found.append(KeyValue.of(kvs[0]) if kvs else None)
+
+    yield from in_batches(engine, [len(key) for key in keys], send, lambda max_ops: max_ops)
+    return found

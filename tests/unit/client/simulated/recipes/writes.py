@@ -1,0 +1,137 @@
+"""Conditional writes, batches and undo: each is applied once, and says truly what it has done."""
+
+import asyncio
+from contextlib import suppress
+from functools import partial
+from itertools import count, pairwise
+
+from pykvd.client import errors
+from tests.unit.client.simulated.plan import BARE
+from tests.unit.client.simulated.recipes.scenario import Scenario, require
+
+TTL = 3
+
+
+class Writing(Scenario):
+    """Each write has a value of its own, so the history says how often it was applied."""
+
+    ways = BARE
+
+    def __init__(self, run):
+        super().__init__(run)
+        self._numbers = count()
+        self._expected = {}
+        """By value, the numbers of puts that agree with what its writer was told."""
+
+    def new_value(self):
+        value = b"%d" % next(self._numbers)
+        self._expected[value] = {0, 1}
+        return value
+
+    def told(self, values, *, written):
+        self._expected |= {value: {int(written)} for value in values}
+
+    def times_put(self, value):
+        return len(self.history.puts[value])
+
+    async def conclude(self):
+        for value, times in self._expected.items():
+            require(self.times_put(value) in times, f"{value} is not written {times} times")
+        await asyncio.sleep(2 * TTL + 2)  # against etcd, a lease outlives its key
+
+    def keeps(self, kv):
+        return not kv.lease
+
+
+class Swapping(Writing):
+    """A swap replaces only what it expects, and `touch` keeps the value."""
+
+    method = "compare_and_swap"
+
+    async def round(self, actor):
+        client, value, timeout = actor.client, self.new_value(), self.timeout()
+        read = await actor.do(partial(client.get, "k"))
+        if read and self.rng.random() < 0.3:
+            await actor.call(partial(client.touch, "k", TTL, timeout=timeout))
+            left = await actor.call(partial(client.ttl, "k"))
+            require(left is None or left >= 0, f"{actor.name} is told a ttl of {left}")
+            return
+        swap = partial(client.put_if_absent, "k", value, ttl=self.rng.choice([None, TTL]))
+        if read:
+            swap = partial(self.make, actor, "k", self.rng.choice([read, read.value]), value)
+        try:
+            written = await actor.call(partial(swap, timeout=timeout))
+        except errors.EtcdError as error:
+            if not error.maybe_applied:
+                self.told([value], written=False)
+            raise
+        self.told([value], written=written)
+        if written:
+            before = self.history.at(self.history.puts[value][0].mod_revision - 1, self.base + b"k")
+            replaced = [kv.value for kv in before]
+            require(replaced == ([read.value] if read else []), f"{value} has replaced {replaced}")
+
+    def times_put(self, value):
+        """Without the puts of `touch`, which repeat the value before them."""
+        states = [None, *(each.kv.value for each in self.history if each.kv.key.endswith(b"/k"))]
+        return sum(before != after == value for before, after in pairwise(states))
+
+
+class Batching(Writing):
+    """An error of `put_many` says which keys are written, and `get_many` sees one revision."""
+
+    method = "put_many"
+    keys = tuple(f"{number:02}".encode() for number in range(12))
+
+    async def prepare(self, actor):
+        actor.program.whole._engine._max_request_bytes = 300  # a few keys in each request
+
+    async def round(self, actor):
+        mapping = {key: self.new_value() for key in self.rng.sample(self.keys, 8)}
+        ttl = self.rng.choice([None, TTL])
+        try:
+            await actor.call(partial(self.make, actor, mapping, ttl=ttl, timeout=self.timeout()))
+        except errors.EtcdError as error:
+            for key in mapping.keys() - error.maybe_written:
+                self.told([mapping[key]], written=key in error.written)
+            raise
+        self.told(mapping.values(), written=True)
+        since = self.history.revision
+        with suppress(errors.Compacted):  # again and again, until a short timeout
+            found = await actor.call(partial(actor.client.get_many, self.keys))
+            seen = {kv.value for kv in found.values()}
+            states = [{kv.value for kv in state} for state in self.history.since(since, self.base)]
+            require(seen in states, f"{actor.name} has read keys of several revisions")
+
+
+class Undoing(Writing):
+    """`undo` writes back what was there, and only over the state that the change had left."""
+
+    method = "undo"
+
+    async def round(self, actor):
+        client, key = actor.client, self.rng.choice(["p/a", "p/b"])
+        await actor.do(partial(client.put, key, self.new_value()))
+        prefix = self.rng.random() < 0.5
+        if prefix or self.rng.random() < 0.3:
+            await actor.do(partial(client.delete, "p/", prefix=True))
+        since = self.history.revision
+        undo = partial(self.make, actor, "p/" if prefix else key, prefix=prefix)
+        with suppress(errors.NothingToUndo, errors.KeyChanged, errors.Compacted):
+            for change in (await actor.call(partial(undo, timeout=self.timeout()))).changes:
+                self._check(change, since)
+
+    def _check(self, change, since):
+        key = self.base + (change.before or change.after).key
+
+        def state(revision):
+            return [kv.value for kv in self.history.at(revision, key)]
+
+        before, after = ([kv.value] if kv else [] for kv in (change.before, change.after))
+        true = state(change.revision - 1), state(change.revision)
+        require((before, after) == true, f"{change} has not happened")
+        states = map(state, range(since, self.history.revision + 1))
+        require((after, before) in pairwise(states), f"{change} is undone over a later change")
+
+    async def conclude(self):
+        pass
