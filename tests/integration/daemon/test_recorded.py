@@ -1,4 +1,4 @@
-"""The files that 0.6.0 wrote (`tests/data/format_4`) open whole."""
+"""The files that 0.6.0 and 0.7.0 wrote (`tests/data/make_directory.py`) open whole."""
 
 import json
 import lzma
@@ -17,8 +17,12 @@ from tests.integration.pykvctl.runner import run_cli
 
 pytestmark = pytest.mark.quick
 
-RECORDED = REPOSITORY / "tests" / "data" / "format_4"
 TTL, DOWNTIME = 3_000_000_000, 5000
+
+
+@pytest.fixture(params=["format_4", "format_5"])
+def recorded(request):
+    return REPOSITORY / "tests" / "data" / request.param
 
 
 def date_back(file):
@@ -37,8 +41,8 @@ def check_leases_end_with_their_keys(db, keys):
     assert db.leases() == []
 
 
-def test_a_directory_whose_processes_were_killed(path):
-    unpack(RECORDED / "directory.tar.xz", path)
+def test_a_directory_whose_processes_were_killed(path, recorded):
+    unpack(recorded / "directory.tar.xz", path)
     date_back(path / "daemon" / "leases")
     with pykvd.open(path) as db:
         wait_until(lambda: f"feature_level {HIGHEST}\n" in http_get(path, "/metrics"), "the level")
@@ -49,9 +53,9 @@ def test_a_directory_whose_processes_were_killed(path):
         check_leases_end_with_their_keys(db, ["stored", "logged"])
 
 
-def test_a_snapshot(path, tmp_path):
+def test_a_snapshot(path, tmp_path, recorded):
     file = tmp_path / "snapshot.db"
-    file.write_bytes(lzma.decompress((RECORDED / "snapshot.db.xz").read_bytes()))
+    file.write_bytes(lzma.decompress((recorded / "snapshot.db.xz").read_bytes()))
     assert run_cli(["snapshot", "restore", str(file), f"--data-dir={path}"], {})[2] == 0
     with pykvd.serve(data_dir=path, port=None) as server, server.client() as db:
         assert db.increment("counter") == 42

@@ -8,6 +8,8 @@ import pytest
 import pykvd
 from tests.harness.releases import RELEASES, REPOSITORY
 
+ADDED_NONE = {"0.4.0": {"name"}, "0.5.0": {"route"}, "0.6.0": {"route"}, "0.7.0": {"flag", "route"}}
+
 
 @pytest.fixture(scope="module")
 def today():
@@ -25,7 +27,7 @@ def recorded(release):
 @pytest.mark.parametrize("release", RELEASES)
 def test_no_name_signature_default_flag_or_route_is_missing(today, release):
     kinds = {line.split()[0] for line in recorded(release)}
-    added_none = {"0.4.0": {"name"}, "0.5.0": {"route"}, "0.6.0": {"route"}}.get(release, set())
+    added_none = ADDED_NONE.get(release, set())
     assert {"name", "parameter", "default", "flag", "route"} - kinds == added_none
     assert [line for line in recorded(release) if line not in today] == []
 

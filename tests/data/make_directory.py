@@ -1,10 +1,10 @@
-"""Makes `directory.tar.xz` and `snapshot.db.xz`: what `pykvd.open` of 0.6.0 leaves when killed.
+"""Makes `directory.tar.xz` and `snapshot.db.xz`: what `pykvd.open` leaves when it is killed.
 
-Run it with that release, outside the repository, with the folder for the files:
+Run it with a release, outside the repository, with the folder for the files:
 
-    python .../tests/data/format_4/make.py .../tests/data/format_4
+    python .../tests/data/make_directory.py .../tests/data/format_5
 
-Log and store have format 4, `daemon/holdings-*` and `daemon/leases` format 1.
+`format_4` is of 0.6.0, and `format_5` of 0.7.0.
 """
 
 import lzma
