@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from pykvd.cluster.peer import wire
+from pykvd.cluster.peer.batching import dispatch
 from pykvd.cluster.peer.content import FileContent
 from pykvd.cluster.peer.handler import peer_fields
 from pykvd.cluster.peer.inbound import CallServer, Inbox, PeerValidator
@@ -21,7 +22,7 @@ from pykvd.common.etcd.errors import Code, RpcError
 from pykvd.common.histogram import Histogram, exponential, timing
 from pykvd.common.logs import get_logger
 from pykvd.net.transport import async_stream
-from pykvd.raft import NONE, Link, MessageKind
+from pykvd.raft import NONE, Link
 from pykvd.store.membership import Member
 
 if TYPE_CHECKING:
@@ -34,10 +35,6 @@ if TYPE_CHECKING:
     from pykvd.net.transport import Call, StreamHandler, UnaryHandler
     from pykvd.raft import Message
     from pykvd.store.announcement import Announcement
-
-#: Kinds that may wait for the next message: always, and beside a partner.
-_COMMITS = frozenset({MessageKind.COMMIT})
-_REPLICATION = frozenset({MessageKind.COMMIT, MessageKind.APPEND})
 
 _log = get_logger("peer")
 
@@ -234,23 +231,7 @@ class PeerNetwork:
         not wait, and appends to the others do. Messages to unknown members are dropped. Raises
         ValueError for SNAPSHOT messages, which `send_snapshot` takes.
         """
-        urgent: list[Peer] = []
-        patient = _REPLICATION if partner else _COMMITS
-        for message in messages:
-            if message.kind is MessageKind.SNAPSHOT:
-                raise ValueError("SNAPSHOT messages travel with their file")
-            peer = self._peers.get(message.to)
-            if peer is None:
-                continue
-            peer.enqueue(message)
-            if message.kind in patient and message.to != partner:
-                peer.flush_patiently()
-            elif not at_once:
-                peer.flush_soon()
-            elif peer not in urgent:
-                urgent.append(peer)
-        for peer in urgent:
-            peer.flush()
+        dispatch(self._peers, messages, at_once=at_once, partner=partner)
 
     def flush_now(self, peer_id: int) -> None:
         """Send queued messages, including a delayed COMMIT, now: the member's clients wait."""

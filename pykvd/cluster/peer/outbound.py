@@ -5,13 +5,12 @@ from __future__ import annotations
 import asyncio
 from dataclasses import replace
 from functools import partial
-from math import inf
 from typing import TYPE_CHECKING
 
 from pykvd.cluster.peer import wire
+from pykvd.cluster.peer.batching import Batcher
 from pykvd.cluster.peer.channel import Channel
 from pykvd.cluster.peer.handler import peer_fields
-from pykvd.cluster.peer.send_queue import SendQueue
 from pykvd.cluster.peer.state import PeerContext, PeerStatistics
 from pykvd.common import memory
 from pykvd.common.corruption import NO_DATA
@@ -21,13 +20,12 @@ from pykvd.common.hints import hint_field
 from pykvd.common.logs import get_logger
 from pykvd.common.logs.repeats import Repeats
 from pykvd.net.transport.client_call import no_listener
-from pykvd.raft import Link, MessageKind
+from pykvd.raft import Link
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
     from pykvd.net.transport.client_call import Call
-    from pykvd.raft import Message
 
 REFUSALS = frozenset({Code.FAILED_PRECONDITION, Code.PERMISSION_DENIED, Code.INVALID_ARGUMENT})
 """Refusals that another attempt will not change soon."""
@@ -35,18 +33,15 @@ REMOVED = Code.PERMISSION_DENIED
 """The code that only a removed member gets."""
 BACKOFF_SHARE = 0.05
 """The part of an outage by which a pause between two attempts may prolong it."""
-COMMIT_DELAY_S = 0.001
-"""Seconds that a commit index, or an append that no caller waits for, waits for the next append."""
-BUSY_COMMIT_DELAY_S = 0.003
-"""The same after two appends that were no further apart than this: the next is probably as near."""
 
 _log = get_logger("peer")
 
 
-class Peer:
+class Peer(Batcher):
     """Sends to one member. A task keeps the connection up; sending never waits."""
 
     def __init__(self, context: PeerContext, member_id: int, urls: Sequence[str]) -> None:
+        super().__init__(context.limits, self._send_queue)
         self._context = context
         self.member_id = member_id
         self.urls = tuple(urls)
@@ -57,17 +52,9 @@ class Peer:
         self.url = ""
         self.closed = False
         self.totals = PeerStatistics()
-        limits = context.limits
-        self._queue = SendQueue(limits.queue_bytes, limits.queue_messages)
-        self._loop = asyncio.get_running_loop()
         self._channel: Channel | None = None
         self._stream: Call | None = None
         self._dialling = True
-        self._flush_armed = False
-        self._patience: asyncio.TimerHandle | None = None
-        self._appended_at = -inf
-        self._is_busy = False
-        self._dropped = 0
         self._repeats = Repeats()
         self._settled = asyncio.Event()
         self._retry = asyncio.Event()
@@ -81,44 +68,16 @@ class Peer:
 
     def statistics(self) -> PeerStatistics:
         """The totals, with the queue as it is now."""
-        return replace(self.totals, queued_messages=len(self._queue), queued_bytes=self._queue.size)
+        return replace(self.totals, queued_messages=len(self.queue), queued_bytes=self.queue.size)
 
     # Sending.
 
-    def enqueue(self, message: Message) -> None:
-        """Queue a message for the next flush."""
-        self._dropped += self._queue.push(message)
-        if message.kind is MessageKind.APPEND:
-            now = self._loop.time()
-            self._is_busy, self._appended_at = now - self._appended_at <= BUSY_COMMIT_DELAY_S, now
-
-    def flush_patiently(self) -> None:
-        """Send what is queued with the next urgent message, or after a moment."""
-        if self._patience is None and not self._flush_armed:
-            patience = BUSY_COMMIT_DELAY_S if self._is_busy else COMMIT_DELAY_S
-            self._patience = self._loop.call_later(patience, self.flush)
-
-    def flush_soon(self) -> None:
-        """Send what is queued at the end of this loop iteration."""
-        if not self._flush_armed:
-            self._flush_armed = True
-            self._loop.call_soon(self._flush_later)
-
-    def _flush_later(self) -> None:
-        self._flush_armed = False
-        if self._queue or self._dropped:
-            self.flush()
-
-    def flush(self) -> None:
-        """Send what is queued now."""
-        if self._patience is not None:
-            self._patience.cancel()
-            self._patience = None
+    def _send_queue(self) -> None:
         channel, stream = self._channel, self._stream
         if channel is None or stream is None:
             # Messages stay queued while connecting, but not during the pause between attempts.
             if not self._dialling:
-                self._dropped += self._queue.clear()
+                self._dropped += self.queue.clear()
         else:
             self._write(channel, stream)
         if self._dropped:
@@ -128,8 +87,8 @@ class Peer:
 
     def _write(self, channel: Channel, stream: Call) -> None:
         totals, limit = self.totals, self._context.limits.max_batch_bytes
-        while self._queue and not stream.congested:
-            messages = self._queue.take(limit)
+        while self.queue and not stream.congested:
+            messages = self.queue.take(limit)
             data = wire.encode_batch(messages)
             channel.send_now(stream, data)
             totals.messages_sent += len(messages)
@@ -310,7 +269,7 @@ class Peer:
         if channel is not None:
             channel.close()
         # Messages in flight may be lost, even if the queue is empty.
-        self._dropped += self._queue.clear()
+        self._dropped += self.queue.clear()
         self.totals.messages_dropped += self._dropped
         self._dropped = 0
         self._context.unreachable(self.member_id)
@@ -324,7 +283,7 @@ class Peer:
         if channel is not self._channel:
             return
         if stream.code is None:
-            if self._queue:
+            if self.queue:
                 self.flush_soon()
             return
         self._failed(stream.text, refused=stream.code in REFUSALS)

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from pykvd.cluster.peer import outbound
+from pykvd.cluster.peer import batching
 from pykvd.raft import Link, Message, MessageKind
 from tests.harness import eventually, free_port
 from tests.integration.peer.harness import (
@@ -100,7 +100,7 @@ async def test_beside_a_partner_appends_travel_with_the_next_message(
     one, two, three = stations
     await connected(*stations)
     with monkeypatch.context() as patch:
-        patch.setattr(outbound, "COMMIT_DELAY_S", 600.0)
+        patch.setattr(batching, "COMMIT_DELAY_S", 600.0)
         one.network.send([append(2, 1, 1), append(3, 1, 1)], at_once=True, partner=2)
         await eventually(lambda: bool(two.handler.messages), "the partner's append")
         assert one.network.statistics().peers[3].batches_sent == 0
@@ -116,14 +116,14 @@ async def test_a_commit_index_waits_longer_only_between_close_appends(
 ) -> None:
     one, two, _ = stations
     await connected(*stations)
-    monkeypatch.setattr(outbound, "BUSY_COMMIT_DELAY_S", 600.0)
+    monkeypatch.setattr(batching, "BUSY_COMMIT_DELAY_S", 600.0)
     entries = [append(2, 1, index) for index in (1, 2, 3)]
     commit = replace(entries[0], kind=MessageKind.COMMIT, entries=())
     for sent in (entries[0], commit, entries[1]):
         one.network.send([sent])
         await eventually(lambda sent=sent: two.handler.messages[-1:] == [sent], "the message")
     one.network.send([commit])
-    await asyncio.sleep(20 * outbound.COMMIT_DELAY_S)
+    await asyncio.sleep(20 * batching.COMMIT_DELAY_S)
     one.network.send([entries[2]])
     await eventually(lambda: entries[2] in two.handler.messages, "the append")
     assert two.handler.messages == [entries[0], commit, *entries[1:]]
