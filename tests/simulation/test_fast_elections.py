@@ -172,8 +172,7 @@ def test_a_poll_yields_to_a_member_of_0_4_that_asks_at_the_same_time():
             settled(script).kill()
             script.run(HEARTBEAT_SECONDS * (2 + seed / 4))
             old = script.world.members[3]
-            old.loop.run(old.node.raft.campaign)
-            old.loop.run(old.node.driver.process)
+            old.loop.run(lambda node=old.node: (node.raft.campaign(), node.driver.process()))
             next_election(script)
 
 

@@ -181,6 +181,7 @@ class ArchiveWorld(worlds.World):
             think_seconds=max(drawn.think_seconds, 0.1),
             watchers=0,
             readers=0,
+            crowd=False,
         )
         if right_clocks:
             plan = replace(plan, wrong_clock=Plan().wrong_clock)

@@ -94,6 +94,8 @@ class ProcessLoop(asyncio.BaseEventLoop):
         #: How many of its calls were answered by members with data.
         self.answered = 0
         self.paused_until = 0.0
+        #: Gives the time of an iteration. The next one takes all input that has come meanwhile.
+        self.iteration_seconds: Callable[[], float] | None = None
         self._held: list[Callable[[], object]] = []
         self._busy_until = 0.0
         self._scheduler = scheduler
@@ -174,14 +176,16 @@ class ProcessLoop(asyncio.BaseEventLoop):
         self._in_turn = True
         try:
             work()
-            steps = 0
-            while self._ready and self.alive and not self._busy:
+            steps, iteration = 0, len(self._ready) if self.iteration_seconds else TURN_STEPS_MAX
+            while self._ready and self.alive and not self._busy and steps < iteration:
                 steps += 1
                 assert steps < TURN_STEPS_MAX, "a process goes round in circles"
                 handle = self._ready.popleft()
                 if not handle.cancelled():
                     handle._run()
                 del handle  # it may hold a task that has ended
+            if self.iteration_seconds:
+                self.work(self.iteration_seconds())
         finally:
             self._in_turn = False
             asyncio._set_running_loop(None)

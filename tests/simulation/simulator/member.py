@@ -27,6 +27,7 @@ from tests.simulation.simulator.links import Links
 from tests.simulation.simulator.loop import ProcessLoop
 from tests.simulation.simulator.offered import Offered
 from tests.simulation.simulator.peers import SimulatedPeers
+from tests.simulation.simulator.rare import count_deferrals
 from tests.simulation.simulator.rollout import Release
 
 if TYPE_CHECKING:
@@ -170,6 +171,8 @@ class Process:
         """When an error has ended its leadership."""
         self.installed_at = 0.0
         """When it last installed a snapshot."""
+        self.snapshots_coming = 0
+        """How many snapshots are being sent to it."""
         self.message_seconds = 0.0
         """The CPU time that it takes to send or receive a message."""
         self.loop: ProcessLoop
@@ -189,14 +192,23 @@ class Process:
             rate=self.rate,
             offset=world.rng.uniform(0, 1000),
             wall_offset=world.rng.uniform(-1, 1) * world.plan.wall_skew,
-            stepped=lambda: world.checks.stepped(self),
+            stepped=self._stepped,
         )
+        if longest := world.plan.iteration_seconds:
+            rng = world.rng_for(f"iterations {self.id}/{self.life}")
+            self.loop.iteration_seconds = lambda: rng.uniform(0.0, longest)
         self.loop.owner = self
         self.host.leaving = False
         self.life += 1
         self.release = self.next_release
         self.running, self.stopping, self.stumbled = True, False, False
         self.loop.run(self._boot)
+
+    def _stepped(self) -> None:
+        self.world.checks.stepped(self)
+        count_deferrals(self)
+        if self.world.plan.crowd:
+            self.world.crowd.stepped(self)
 
     @property
     def serves_all(self) -> bool:

@@ -3,9 +3,12 @@
 from __future__ import annotations
 
 import asyncio
+from functools import partial
 from typing import TYPE_CHECKING
 
 from pykvd.cluster.maintenance.prober import PING
+from pykvd.cluster.peer import PeerLimits
+from pykvd.cluster.peer.batching import Batcher, dispatch
 from pykvd.common.etcd.errors import Failure, RpcError
 from pykvd.raft import MessageKind, decode_message, encode_message
 from pykvd.store.announcement import Announcement, is_foreign, refusal
@@ -25,6 +28,7 @@ ENOUGH_LOG_BYTES = 1 << 20
 SNAPSHOT_TIMEOUT_SECONDS = 3.0
 """After which a transfer without an answer has failed."""
 RESET_SECONDS = 0.05
+HELD = MessageKind.APPEND, MessageKind.COMMIT
 HANDSHAKE_SECONDS = 1.0
 """Who has heard nothing for so long connects anew, and is told if it was removed meanwhile."""
 
@@ -36,6 +40,7 @@ class SimulatedPeers:
         self.removed: set[int] = set()
         #: The members that have told this process their time.
         self.probed: set[int] = set()
+        self._batchers: dict[int, Batcher] = {}
         self._process = process
         self._world = process.world
         self._peers: set[int] = set()
@@ -99,46 +104,62 @@ class SimulatedPeers:
         self._peers.discard(member_id)
 
     def flush_now(self, peer_id: int) -> None:
-        """Nothing is held back."""
+        """Send what is held back for a member."""
+        if peer_id in self._batchers:
+            self._batchers[peer_id].flush()
 
     def send(self, messages: Sequence[Message], *, at_once: bool = False, partner: int = 0) -> None:
-        """Each message travels alone, so that they overtake each other."""
-        for message in messages:
-            if message.to in self._peers and message.to in self._world.members:
-                self._send(message)
+        """Send batches as a real member does, or single messages; they overtake each other."""
+        known = [each for each in messages if each.to in self._peers & self._world.members.keys()]
+        if not self._world.plan.batches:
+            for message in known:
+                self._send([message])
+            return
+        for to in {each.to for each in known} - self._batchers.keys():
+            self._batchers[to] = Batcher(PeerLimits(), partial(self._send_queued, to))
+        dispatch(self._batchers, known, at_once=at_once, partner=partner)
+        for message in known:
+            if message.kind in HELD and self._batchers[message.to]._patience:
+                self._world.count(f"{message.kind.name.lower()} held")
 
-    def _send(self, message: Message) -> None:
+    def _send_queued(self, to: int) -> None:
+        while queue := self._batchers[to].queue:
+            self._send(queue.take(PeerLimits().max_batch_bytes))
+
+    def _send(self, messages: list[Message]) -> None:
         world, source, loop = self._world, self._process, self._process.loop
-        target = world.members[message.to]
+        target = world.members[messages[0].to]
         loop.work(source.message_seconds)
-        data, announcement = encode_message(message), self.announcement(target.id)
-        if message.to in self._sent and message.kind is MessageKind.APPEND:
-            last = source.node.raft.status().last_index
-            if message.index + len(message.entries) >= last:
-                # It has caught up; who loses messages after that may need a snapshot again.
-                del self._sent[message.to]
+        batch, announcement = list(map(encode_message, messages)), self.announcement(target.id)
+        for message in messages:
+            if target.id in self._sent and message.kind is MessageKind.APPEND:
+                last = source.node.raft.status().last_index
+                if message.index + len(message.entries) >= last:
+                    # It has caught up; who loses messages after that may need a snapshot again.
+                    del self._sent[target.id]
 
         def arrive() -> None:
             if target.running and target.peers.accepts(source.id, announcement):
-                target.loop.run(lambda: target.peers.receive(data))
+                target.loop.run(lambda: target.peers.receive(batch))
 
         def lost() -> None:
-            loop.run(lambda: source.node.peer_events.unreachable(message.to))
+            loop.run(lambda: source.node.peer_events.unreachable(target.id))
 
         # Whether the sender learns of a loss is a matter of luck: connections break late.
         told = lost if world.rng.random() < 0.5 else None
-        transfer = world.network.occupy(source.id, message.to, len(data))
-        world.network.send(source.id, message.to, arrive, told, transfer=transfer)
+        transfer = world.network.occupy(source.id, target.id, sum(map(len, batch)))
+        world.network.send(source.id, target.id, arrive, told, transfer=transfer)
 
-    def receive(self, data: bytes) -> None:
-        """A message of another member arrives."""
-        message = decode_message(data)
+    def receive(self, batch: list[bytes]) -> None:
+        """Messages of another member arrive."""
+        messages = list(map(decode_message, batch))
         self._process.loop.work(self._process.message_seconds)
         self._heard = True
         # Its greeting says how to reach it, should we not have heard of it yet.
-        self._peers.add(message.sender)
-        self._world.trace_message(message)
-        self._process.node.peer_events.receive([message])
+        self._peers.add(messages[0].sender)
+        for message in messages:
+            self._world.trace_message(message)
+        self._process.node.peer_events.receive(messages)
 
     def refuse(self, sender: int) -> None:
         """Tell a member that it was removed."""
@@ -186,6 +207,8 @@ class SimulatedPeers:
                 await target.node.peer_events.snapshot_received(decode_message(data), incoming)
             except RpcError:
                 return  # the member stops
+            finally:
+                incoming.unlink(missing_ok=True)  # as `SnapshotReceiver` does
             world.network.send(target.id, source.id, lambda: answer(True))
 
         def arrive() -> None:
@@ -193,11 +216,14 @@ class SimulatedPeers:
                 target.loop.run(lambda: target.loop.create_task(take()))
 
         world.network.send(source.id, target.id, arrive, transfer=world.plan.snapshot_seconds)
+        target.snapshots_coming += 1
         try:
             async with asyncio.timeout(SNAPSHOT_TIMEOUT_SECONDS):
                 ok = await outcome
         except TimeoutError:
             ok = False
+        finally:
+            target.snapshots_coming -= 1
         if not ok:
             self._sent.pop(message.to, None)
         source.node.peer_events.snapshot_sent(message.to, ok)

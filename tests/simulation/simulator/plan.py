@@ -55,6 +55,9 @@ LINK_FAULTS_SHARE, PREVIOUS_SHARE = 0.4, 0.25
 QUOTAS_SHARE = 0.25
 """Of the runs have quotas for prefixes."""
 
+CROWD_SHARE = 0.5
+"""Of the runs without lasting faults or rot have a crowd of readers."""
+
 DAY_SECONDS = 86400.0
 HEAVY_SHARE = 0.15
 """Of the runs without other special faults: large values on slow links."""
@@ -120,6 +123,12 @@ class Plan:
     """A write with more changes is shown by the leader first; never below `page`."""
     readers: int = 0
     """Clients that read old revisions all the time."""
+    crowd: bool = False
+    """Whether many readers call each member that enters another state."""
+    batches: bool = False
+    """Whether members gather their messages, and hold some back, as real ones do."""
+    iteration_seconds: float = 0.0
+    """How long an iteration of a member's loop takes at most; with 0 inputs come one by one."""
     curses: float = 0.0
     """The share of calls that raise while the server works on them."""
     patience: tuple[float, ...] = (2.0,)
@@ -231,7 +240,20 @@ def draw_plan(rng: Random) -> Plan:
         plan.holder = not plan.users
     if rng.random() < PREVIOUS_SHARE:
         plan.previous = tuple(rng.sample(range(1, plan.size + 1), rng.randint(1, plan.size - 1)))
+    if not (plan.lasting or plan.rot) and rng.random() < CROWD_SHARE:
+        _crowd(plan, rng)
+    plan.batches = rng.random() < 0.7
+    plan.iteration_seconds = rng.choice((0.0, 0.0005, 0.002))
     return plan
+
+
+def _crowd(plan: Plan, rng: Random) -> None:
+    """Have a crowd read; often at members that serve and need snapshots, unlike restarted ones."""
+    plan.crowd = True
+    if not plan.autopilot and rng.random() < 0.4:
+        plan.snapshot_count, plan.snapshot_catchup, plan.spare_log_bytes = 5, 0, 0
+        plan.faults, plan.peace_seconds = ("partition", "isolate leader", "pause"), 3.0
+        plan.fault_interval = min(plan.fault_interval, 3.0)
 
 
 def _make_heavy(plan: Plan, rng: Random) -> None:

@@ -23,6 +23,7 @@ from pykvd.cluster.autopilot.changes import ChangeKind, MembershipPlanner, Plann
 from pykvd.cluster.autopilot.leadership import Succession
 from pykvd.cluster.maintenance.autopilot import Autopilot
 from pykvd.cluster.node.clock import ClusterClock
+from pykvd.cluster.node.driver import RaftDriver
 from pykvd.cluster.node.feature_level import FeatureLevel
 from pykvd.cluster.node.local_member import LocalMember
 from pykvd.cluster.node.node import Node
@@ -187,6 +188,17 @@ def _let_anybody_begin(patch: pytest.MonkeyPatch) -> None:
 def _compact_beside_snapshots(patch: pytest.MonkeyPatch) -> None:
     compact = RawNode.compact
     patch.setattr(RawNode, "compact", lambda self, index, _: compact(self, index, 0))
+
+
+@fault("snapshot removed early", "a snapshot's file is removed while its Ready is deferred")
+def _settle_before_the_ready(patch: pytest.MonkeyPatch) -> None:
+    settled = RaftDriver.settled
+
+    async def settled_if_begun(self: RaftDriver) -> None:
+        if self.installing:
+            await settled(self)
+
+    patch.setattr(RaftDriver, "settled", settled_if_begun)
 
 
 # Deposed leaders

@@ -96,6 +96,9 @@ class RaftChecks:
         leads = raft.role.kind is Role.LEADER
         if raft.term < view.term or log.commit < view.commit or log.applied < view.applied:
             raise Violation(f"m{process.id} went back: term {raft.term}, commit {log.commit}")
+        local = process.node.local
+        if local.started and not local.stopping and local.leader != raft.leader:
+            raise Violation(f"m{process.id} acts as if m{local.leader} led, not m{raft.leader}")
         if leads:
             if not view.leads or view.term != raft.term:
                 self._elected(process, raft)

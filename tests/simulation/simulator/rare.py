@@ -7,11 +7,15 @@ import re
 from contextlib import contextmanager
 from typing import TYPE_CHECKING
 
+from tests.simulation.simulator.crowd import STATES
 from tests.simulation.simulator.plan import DISK_FAULTS, FAULTS, LASTING, LINK_FAULTS
 
 if TYPE_CHECKING:
     from collections import Counter
-    from collections.abc import Iterator
+    from collections.abc import Callable, Iterator
+
+    from pykvd.cluster.node.node import Node
+    from tests.simulation.simulator.member import Process
 
 LOGGED = (
     # Raft
@@ -47,7 +51,26 @@ LOGGED = (
 )
 """Paths of the product, by what it logs there."""
 
+DEFERRALS: dict[str, Callable[[Node], object]] = {
+    "Ready deferred": lambda node: node.driver._armed,
+    "Ready held for a sync": lambda node: node.driver.changing,
+    "Ready held for a snapshot": lambda node: node.driver.installing,
+    "applying deferred": lambda node: node.applying._resuming,
+    "applying blocked": lambda node: node.applying._blocked,
+    "events deferred": lambda node: node.hub.busy,
+    "reads wait for a round": lambda node: node.read_queue._gathering,
+    "reads wait for a slice": lambda node: node.scheduler._jobs,
+    "proposals paced": lambda node: node.proposals._pausing,
+    "proposals in the backlog": lambda node: node.proposals.backlog.cost,
+    "proposals repeated": lambda node: node.proposals._again,
+}
+"""The ways in which a node puts work off, so that other input can come between."""
+
 COUNTED = (
+    *DEFERRALS,
+    "append held",
+    "commit held",
+    *(f"read while {state}" for state in STATES),
     *FAULTS,
     *DISK_FAULTS,
     *LINK_FAULTS,
@@ -74,6 +97,14 @@ COUNTED = (
     "member remove",
 )
 """What `World.count` counts."""
+
+
+def count_deferrals(process: Process) -> None:
+    """Count what a member has put off at the end of a turn, the first time in a run."""
+    counts = process.world.counts
+    for what, is_deferred in DEFERRALS.items():
+        if what not in counts and is_deferred(process.node):
+            counts[what] = 1
 
 
 class _Counting(logging.Handler):

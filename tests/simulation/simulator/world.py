@@ -22,6 +22,7 @@ from tests.simulation.simulator.auth_check import check_auth
 from tests.simulation.simulator.change_operator import Operator
 from tests.simulation.simulator.checks import Checks
 from tests.simulation.simulator.clocks import Clocks
+from tests.simulation.simulator.crowd import Crowd
 from tests.simulation.simulator.disaster import Disaster
 from tests.simulation.simulator.disk import Disk
 from tests.simulation.simulator.faults import Faults
@@ -99,6 +100,7 @@ class World:
         self.clients += [QuotaSetter(self)] if self.plan.prefix_quotas else []
         self.clients += [Holder(self, 90)] if self.plan.holder else []
         self.readers = [Reader(self, -number) for number in range(1, self.plan.readers + 1)]
+        self.crowd = Crowd(self)
         self.administrator = Administrator(self)
         self.lasting, self.rot = Lasting(self), Rot(self)
         self.watches = [WatchClient(self, number) for number in range(1, self.plan.watchers + 1)]
@@ -255,7 +257,8 @@ class World:
 
     def disconnected(self, process: Process) -> None:
         """The connections of a process are gone."""
-        for client in (*self.clients, *self.readers, self.administrator, self.lasting, self.rot):
+        others = self.crowd, self.administrator, self.lasting, self.rot
+        for client in (*self.clients, *self.readers, *others):
             client.disconnected(process)
         for watch in self.watches:
             watch.disconnected(process)
