@@ -73,6 +73,9 @@ class Operand:
         self._target = target
         self._key, self._end = requests.span(key, end, prefix=prefix)
 
+    def __repr__(self) -> str:
+        return f"<Operand {_FIELDS.get(self._target, 'value')} of {self._key!r}>"
+
     def __eq__(self, other: Data | HasId | int) -> Condition:  # type: ignore[override]
         return self._compare(rpc.Compare.EQUAL, other)
 
@@ -210,6 +213,11 @@ class Draft:
     def __init__(self) -> None:
         self.request = rpc.TxnRequest()
         """The protobuf message that a commit sends."""
+
+    def __repr__(self) -> str:
+        request = self.request
+        branches = f"then {len(request.success)}, otherwise {len(request.failure)}"
+        return f"<{type(self).__name__} when {len(request.compare)}, {branches}>"
 
     def __bool__(self) -> bool:
         text = "a transaction is always true, and does nothing until commit(): test its result"

@@ -49,6 +49,12 @@ class AllOptions(
             )
             values["max_request_bytes"] = MAX_REQUEST_BYTES
 
+    def _set(self) -> dict[str, object]:
+        found = super()._set()
+        if self.data_dir == f"{self.name}.etcd":
+            del found["data_dir"]
+        return found
+
     @property
     def initial_cluster_is_chosen(self) -> bool:
         """Whether `initial_cluster` was given rather than left at its default."""

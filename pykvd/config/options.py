@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import math
 import os
+import re
 from dataclasses import FrozenInstanceError, dataclass, field, fields
 from datetime import timedelta
 from functools import partial
@@ -218,14 +219,32 @@ class Options:
         return hash(tuple(vars(self).values()))
 
     def __repr__(self) -> str:
-        shown = ", ".join(f"{name}={value!r}" for name, value in vars(self).items())
+        shown = ", ".join(f"{name}={_shown(name, value)}" for name, value in self._set().items())
         return f"{type(self).__name__}({shown})"
+
+    def _set(self) -> dict[str, object]:
+        """The options that differ from their defaults."""
+        values = vars(self)
+        return {
+            each.name: values[each.name]
+            for each in fields(self)
+            if values[each.name] != each.default
+        }
 
     def __setattr__(self, name: str, value: object) -> NoReturn:
         raise FrozenInstanceError(f"cannot assign to field {name!r}")
 
     def __delattr__(self, name: str) -> NoReturn:
         raise FrozenInstanceError(f"cannot delete field {name!r}")
+
+
+def _shown(name: str, value: object) -> str:
+    """A value for `repr`, without a password or the login and query of a URL."""
+    if name.endswith("password"):
+        return "'***'"
+    if isinstance(value, tuple):
+        value = tuple(map(str, value))
+    return re.sub(r"(?<=://)[^/']*(?=@)|(?<=\?)[^']+", "***", repr(value))
 
 
 def variable_of(flag: str) -> str:

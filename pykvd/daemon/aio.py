@@ -38,6 +38,9 @@ class AsyncDatabase(AsyncClient):
         self._engine.on_owned = attachment.owned_locks.add
         self._runner.dial = lambda _: _Transport(attachment)
 
+    def _place(self) -> str:
+        return repr(self._attachment.files.directory)
+
     async def close(self) -> None:
         """As `Database.close`."""
         try:

@@ -53,6 +53,9 @@ class Database(Client):
         self._engine.on_owned = attachment.owned_locks.add
         self._runner.dial = lambda _: _Transport(attachment)
 
+    def _place(self) -> str:
+        return repr(self._attachment.files.directory)
+
     def close(self) -> None:
         """Close the client. The server stops a few seconds after its last user has."""
         try:

@@ -173,6 +173,9 @@ class BackgroundCluster:
     def __exit__(self, *_: object) -> None:
         self.close()
 
+    def __repr__(self) -> str:
+        return f"<pykvd.BackgroundCluster {list(self.members)}>"
+
     def __getitem__(self, index: int) -> ClusterMember:
         return self.members[index]
 

@@ -6,6 +6,7 @@ import asyncio
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
+from pykvd.common.clocks import Duration, in_seconds
 from pykvd.common.logs import get_logger
 from pykvd.common.sockets.dialling import dial
 from pykvd.common.sockets.hostport import join_host_port
@@ -42,13 +43,16 @@ class Forwarder:
     `retry_delay` is the time between two attempts, in seconds.
     """
 
-    def __init__(self, endpoints: Iterable[tuple[str, int]], retry_delay: float = 60.0) -> None:
+    def __init__(self, endpoints: Iterable[tuple[str, int]], retry_delay: Duration = 60.0) -> None:
         self._remotes = [Remote(host, port) for host, port in endpoints]
-        self._retry_delay = retry_delay
+        self._retry_delay = in_seconds(retry_delay)
         self._next = 0
         self._servers: list[asyncio.Server] = []
         self._sockets: set[SplicedSocket] = set()
         self._tasks: set[asyncio.Task[None]] = set()
+
+    def __repr__(self) -> str:
+        return f"<Forwarder to {','.join(self.endpoints)}>"
 
     @property
     def endpoints(self) -> list[str]:

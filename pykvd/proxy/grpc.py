@@ -91,6 +91,9 @@ class GrpcProxy:
             overdue=dict.fromkeys(unary.keys() - methods.REPEATABLE, timeout),
         )
 
+    def __repr__(self) -> str:
+        return f"<GrpcProxy to {self.upstream!r}>"
+
     def _handlers(self) -> tuple[dict[str, UnaryHandler], dict[str, StreamHandler]]:
         answers = {path: self._forward(path) for path, streams in _METHODS.items() if not streams}
         answers |= EventHistory(self.upstream, self.namespace).unary() | {

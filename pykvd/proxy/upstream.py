@@ -13,6 +13,7 @@ from pykvd.client.core.pool import Pool
 from pykvd.client.inputs.settings import locate
 from pykvd.client.transport import CallError, Metadata
 from pykvd.client.wire.asynchronous import AsyncioTransport
+from pykvd.client.wire.endpoint import clean
 from pykvd.common import clocks
 from pykvd.common.etcd.methods import REPEATABLE
 from pykvd.common.logs import get_logger
@@ -57,6 +58,9 @@ class Upstream:
         self._transports = {text: self._transport(text) for text in endpoints}
         self._pool = Pool(self._transports)
         self._probes: set[asyncio.Task[None]] = set()
+
+    def __repr__(self) -> str:
+        return f"<Upstream {','.join(map(clean, self._transports))}>"
 
     def _transport(self, endpoint: str) -> AsyncioTransport:
         tls, times, limits = self._settings

@@ -86,6 +86,10 @@ class Server:
         self._life: Lifecycle | None = None
         self._ended = asyncio.Event()
 
+    def __repr__(self) -> str:
+        state = "running" if self._running else "stopped"
+        return f"<pykvd.Server {self.config.name!r} {state}, {self.config.data_dir}>"
+
     async def __aenter__(self) -> Self:
         await self.start()
         return self

@@ -31,12 +31,17 @@ if TYPE_CHECKING:
     from pykvd.common.clocks import Duration
 
 
-class Cluster:
-    """The members of the cluster; `AsyncClient.cluster`."""
-
+class _Service:
     def __init__(self, runner: Runner, engine: Engine) -> None:
         self._runner = runner
         self._engine = engine
+
+    def __repr__(self) -> str:
+        return f"<{type(self).__name__} of {self._engine.pool}>"
+
+
+class Cluster(_Service):
+    """The members of the cluster; `AsyncClient.cluster`."""
 
     async def members(
         self, *, linearizable: bool = True, timeout: Duration | None = None
@@ -71,12 +76,8 @@ class Cluster:
         return await self._runner.run(calls.promote_member(self._engine, member_id, timeout))
 
 
-class Maintenance:
+class Maintenance(_Service):
     """Maintenance of members; `AsyncClient.maintenance`."""
-
-    def __init__(self, runner: Runner, engine: Engine) -> None:
-        self._runner = runner
-        self._engine = engine
 
     async def status(
         self, endpoint: str | None = None, *, timeout: Duration | None = None
@@ -143,6 +144,9 @@ class SnapshotReader:
         self._snapshot = snapshot
         self._owner = Owner()
 
+    def __repr__(self) -> str:
+        return f"<SnapshotReader of {self._snapshot.source}>"
+
     def close(self) -> None:
         """Cancel the download."""
         if not self._owner.inherited:
@@ -165,12 +169,8 @@ class SnapshotReader:
         self.close()
 
 
-class Quotas:
+class Quotas(_Service):
     """Limits on the live keys below a prefix, which etcd does not have; `AsyncClient.quotas`."""
-
-    def __init__(self, runner: Runner, engine: Engine) -> None:
-        self._runner = runner
-        self._engine = engine
 
     async def set(
         self,
@@ -197,12 +197,8 @@ class Quotas:
         return await self._runner.run(quotas.list_(self._engine, timeout))
 
 
-class Auth:
+class Auth(_Service):
     """Users, roles and permissions; `AsyncClient.auth`."""
-
-    def __init__(self, runner: Runner, engine: Engine) -> None:
-        self._runner = runner
-        self._engine = engine
 
     async def status(self, *, timeout: Duration | None = None) -> AuthStatus:
         """Whether auth is on."""

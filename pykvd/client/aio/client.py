@@ -147,6 +147,14 @@ class AsyncClient:
         vars(view).update(vars(self), _engine=in_namespace(self._engine, prefix), _is_view=True)
         return view
 
+    def __repr__(self) -> str:
+        namespace = self._engine.namespace
+        below = f", namespace {namespace.prefix!r}" if namespace else ""
+        return f"<{type(self).__name__} {self._place()}{below}{', closed' * self.closed}>"
+
+    def _place(self) -> str:
+        return str(self._engine.pool)
+
     async def __aenter__(self) -> Self:
         return self
 

@@ -78,6 +78,9 @@ class Pool:
         """All endpoints."""
         return list(self._states)
 
+    def __str__(self) -> str:
+        return ",".join(self.endpoints)
+
     def __len__(self) -> int:
         return len(self._order)
 

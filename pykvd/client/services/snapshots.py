@@ -57,6 +57,7 @@ class Snapshot:
     def __init__(self, engine: Engine, endpoint: str | None, timeout: Duration | None) -> None:
         self._engine = engine
         self._timeout = timeout
+        self.source = endpoint or str(engine.pool)
         self._freshness = Freshness(engine)
         self._start = engine.download(
             methods.SNAPSHOT, rpc.SnapshotRequest(), timeout, endpoint, before=self._freshness.check

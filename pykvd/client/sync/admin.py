@@ -33,12 +33,17 @@ if TYPE_CHECKING:
     from pykvd.common.clocks import Duration
 
 
-class Cluster:
-    """The members of the cluster; `Client.cluster`."""
-
+class _Service:
     def __init__(self, runner: Runner, engine: Engine) -> None:
         self._runner = runner
         self._engine = engine
+
+    def __repr__(self) -> str:
+        return f"<{type(self).__name__} of {self._engine.pool}>"
+
+
+class Cluster(_Service):
+    """The members of the cluster; `Client.cluster`."""
 
     def members(
         self, *, linearizable: bool = True, timeout: Duration | None = None
@@ -67,12 +72,8 @@ class Cluster:
         return self._runner.run(calls.promote_member(self._engine, member_id, timeout))
 
 
-class Maintenance:
+class Maintenance(_Service):
     """Maintenance of members; `Client.maintenance`."""
-
-    def __init__(self, runner: Runner, engine: Engine) -> None:
-        self._runner = runner
-        self._engine = engine
 
     def status(self, endpoint: str | None = None, *, timeout: Duration | None = None) -> Status:
         """The status of a member."""
@@ -135,6 +136,9 @@ class SnapshotReader:
         self._snapshot = snapshot
         self._owner = Owner()
 
+    def __repr__(self) -> str:
+        return f"<SnapshotReader of {self._snapshot.source}>"
+
     def close(self) -> None:
         """Cancel the download."""
         if not self._owner.inherited:
@@ -157,12 +161,8 @@ class SnapshotReader:
         self.close()
 
 
-class Quotas:
+class Quotas(_Service):
     """Limits on the live keys below a prefix, which etcd does not have; `Client.quotas`."""
-
-    def __init__(self, runner: Runner, engine: Engine) -> None:
-        self._runner = runner
-        self._engine = engine
 
     def set(
         self,
@@ -189,12 +189,8 @@ class Quotas:
         return self._runner.run(quotas.list_(self._engine, timeout))
 
 
-class Auth:
+class Auth(_Service):
     """Users, roles and permissions; `Client.auth`."""
-
-    def __init__(self, runner: Runner, engine: Engine) -> None:
-        self._runner = runner
-        self._engine = engine
 
     def status(self, *, timeout: Duration | None = None) -> AuthStatus:
         """Whether auth is on."""

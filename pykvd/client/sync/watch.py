@@ -31,6 +31,9 @@ class Watch:
         self._watcher = watcher
         self._events: deque[Event] = deque()
 
+    def __repr__(self) -> str:
+        return f"<Watch {self._watcher.keys}{', closed' * self._watcher.closed}>"
+
     @classmethod
     def start(cls, runner: Runner, watcher: Watcher, deadline: float) -> Self:
         """Start a watch and wait until the server has confirmed it; called by the client."""

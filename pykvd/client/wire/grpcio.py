@@ -61,6 +61,9 @@ class GrpcioTransport:
         self._files = self._read_files()
         self._channel = self._open()
 
+    def __repr__(self) -> str:
+        return f"<GrpcioTransport {self._endpoint.text}>"
+
     def unary(self, path: str, request: bytes, deadline: float, metadata: Metadata) -> bytes:
         """See `pykvd.client.transport.Transport`."""
         left = None if deadline == math.inf else deadline - clocks.monotonic()
