@@ -259,7 +259,7 @@ class RunningMember:
         self._refusing.callback(maintenance.stop)
         self._closing.push_async_callback(maintenance.send_last_spans)
         self.services = services = maintenance.traced(
-            make_services(node, config, node.local.directory, maintenance.quota)
+            make_services(node, config, node.local.directory, maintenance.quota, self._budget)
         )
         self._refusing.callback(services.stop)
         if _listens(config):

@@ -9,6 +9,7 @@ from typing import Final
 from google.protobuf.message import DecodeError
 
 from pykvd.api.v3.access import Access, Caller
+from pykvd.api.v3.answer_memory import SMALL_BYTES
 from pykvd.api.v3.decode import decode, malformed
 from pykvd.api.v3.long_reads import LongReads
 from pykvd.api.v3.read_scheduler import ReadScheduler, check_connected
@@ -38,11 +39,12 @@ from pykvd.store.apply.validate import (
     compares_store_revision,
     is_read_only,
     is_serializable,
+    lists_of,
     puts_of,
 )
 from pykvd.store.datadir.sweeper import Sweeper
 from pykvd.store.mvcc.decoding import decode_brief_txn, decode_delete, decode_put, decode_range
-from pykvd.store.mvcc.operations import Op, RangeOp, TxnOp, range_of
+from pykvd.store.mvcc.operations import DeleteOp, Op, RangeOp, TxnOp, range_of
 from pykvd.store.mvcc.reads import check_range, check_revision, encode_range
 
 #: Looking up a member of an enumeration is slow in Python 3.11.
@@ -97,6 +99,7 @@ class KVService:
         self._max_txn_ops = max_txn_ops
         self._tasks = CallTasks()
         self._long_reads = long_reads
+        self._memory = long_reads.memory
         self._turns = ReadScheduler(stopwatch)
         #: One long transaction is decoded at a time: that takes many times its size.
         self._decoding = asyncio.Lock()
@@ -135,8 +138,8 @@ class KVService:
         if request.revision > 0:
             check_revision(store, request.revision)
         response = encode_range(store, self._header.at(store.revision), request)
-        if response is None:
-            self._tasks.run(call, self._long_reads.range(call, request.message))
+        if response is None or (len(response) > SMALL_BYTES and self._memory.is_crowded):
+            self._tasks.run_while_wanted(call, self._long_reads.range(call, request.message))
             return None
         waited = started - arrived if arrived else 0.0
         self._timings.ranged(call, request, perf_counter() - started, len(response), waited)
@@ -173,7 +176,25 @@ class KVService:
             raise Failure.EMPTY_KEY.error()
         caller = self._access.permit(call, "delete_range")
         self._admission.check_size(payload, caller)
-        self._proposals.propose(Command.DELETE_RANGE, payload, request, call, caller, write=write)
+        self._propose(Command.DELETE_RANGE, payload, request, call, caller, write, 0)
+
+    def _propose(
+        self,
+        command: Command,
+        payload: bytes,
+        request: DeleteOp | TxnOp,
+        call: Call,
+        caller: Caller,
+        write: Envelope,
+        copied: int,
+    ) -> None:
+        """Propose a write; one that answers with lists waits for their memory first."""
+        arguments = command, payload, request, call, caller, False, write, copied
+        if lists := lists_of([request]):
+            propose = partial(self._proposals.propose, *arguments)
+            self._tasks.run_while_wanted(call, self._long_reads.write(call, lists, propose))
+        else:
+            self._proposals.propose(*arguments)
 
     def txn(self, call: Call, payload: bytes, write: Envelope = None) -> bytes | None:
         """Run a read-only transaction here, and propose any other."""
@@ -266,7 +287,10 @@ class KVService:
             self._feature_level.require(_V0_3)
         self._admission.check_size(payload, caller)
         copied = self._copied(request)
-        self._proposals.propose(_TXN, payload, request, call, caller, False, write, copied)
+        if request.single_keys:
+            self._proposals.propose(_TXN, payload, request, call, caller, False, write, copied)
+        else:
+            self._propose(_TXN, payload, request, call, caller, write, copied)
         return None
 
     def _copied(self, request: TxnOp) -> int:
@@ -291,8 +315,8 @@ class KVService:
     def _read_txn(self, call: Call, request: TxnOp, arrived: float) -> bytes | None:
         started = perf_counter()
         response = self._applier.read_txn(request)
-        if response is None:
-            self._tasks.run(call, self._long_reads.txn(call, request))
+        if response is None or (len(response) > SMALL_BYTES and self._memory.is_crowded):
+            self._tasks.run_while_wanted(call, self._long_reads.txn(call, request))
             return None
         waited = started - arrived if arrived else 0.0
         seconds = perf_counter() - started

@@ -1,16 +1,26 @@
 """Reads that span several loop iterations: long Ranges, transactions of them, RangeStream.
 
-Each read sees one revision. The store keeps that revision until the read is done, even if a
-compaction runs in between. Only a snapshot from the leader can take the revision away, and then the
-read begins again.
+Each read sees one revision, which its `_Hold` keeps from a compaction. A snapshot from the leader
+can still take the revision away. The read then begins again, or fails if its answer has begun.
+
+A large Range is measured first, because gRPC sends a message's length before it, and is then
+written as its client takes it. Other large answers are built whole, once their memory is reserved.
 """
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Iterator
-from contextlib import suppress
+from contextlib import ExitStack, suppress
+from functools import partial
+from typing import Self
 
-from pykvd.api.v3.access import Access
-from pykvd.api.v3.read_scheduler import ReadScheduler, ResponseBuilder, check_still_wanted
+from pykvd.api.v3.access import Access, Login
+from pykvd.api.v3.answer_memory import SMALL_BYTES, STALL_S, AnswerMemory
+from pykvd.api.v3.read_scheduler import (
+    CHANGED_TEXT,
+    ReadScheduler,
+    ResponseBuilder,
+    check_still_wanted,
+)
 from pykvd.cluster.node.local_member import LocalMember
 from pykvd.cluster.node.observation.request_timings import RequestTimings
 from pykvd.cluster.node.read.local_reads import LocalReads
@@ -18,21 +28,62 @@ from pykvd.common.clocks import perf_counter
 from pykvd.common.etcd.errors import Code, Failure, RpcError
 from pykvd.common.etcd.protowire import RANGE_STREAM_RESPONSE, delimited
 from pykvd.net.transport import AsyncStream, Call
+from pykvd.net.transport.service import in_parts
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.store.apply.applier import Applier
 from pykvd.store.mvcc.errors import CompactedError
 from pykvd.store.mvcc.operations import TxnOp
 from pykvd.store.mvcc.ranges import Totals, has_filters
 from pykvd.store.mvcc.reads import (
+    Pieces,
     check_revision,
     encode_totals,
+    is_large_sort,
+    measure_range,
+    measure_ranges,
     oldest_revision,
+    range_in_steps,
+    ranges_of,
     read_in_steps,
 )
+from pykvd.store.mvcc.store import Store
 
-#: Seconds for which a stream keeps its revision: a slow client must not stop compactions from
-#: freeing space for ever.
-STREAM_HOLD_S = 5.0
+#: Most seconds for which a read keeps its revision, however steadily its client reads.
+HOLD_MAX_S = 300.0
+#: Bytes that all Ranges together read before they measure; one that ends within them saves that.
+AHEAD_BYTES = 16 << 20
+#: What an answer that is written as it is read takes in queue and socket, besides one record.
+WINDOW_BYTES = 1 << 20
+#: Seconds between two checks whether a write has been answered.
+ANSWERED_LOOK_S = 0.005
+
+
+class _Hold:
+    """Keeps a read's revision and memory for a `with` block, or until its client stalls."""
+
+    def __init__(self, store: Store, revision: int) -> None:
+        self._loop = asyncio.get_running_loop()
+        self._until = self._loop.time() + HOLD_MAX_S
+        self._timer = self._loop.call_later(STALL_S, self._look, 0)
+        #: Returns the bytes that were sent, and those of them that wait for the client.
+        self.progress: Callable[[], tuple[int, int]] = lambda: (0, 0)
+        self.has_expired = False
+        self.kept = ExitStack()
+        self.kept.enter_context(store.holding(revision))
+
+    def _look(self, taken_before: int) -> None:
+        sent, unread = self.progress()
+        if (unread and sent - unread == taken_before) or self._loop.time() >= self._until:
+            self.has_expired = True
+            self.kept.close()
+        self._timer = self._loop.call_later(STALL_S, self._look, sent - unread)
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._timer.cancel()
+        self.kept.close()
 
 
 class LongReads:
@@ -45,15 +96,20 @@ class LongReads:
         reads: LocalReads,
         timings: RequestTimings,
         access: Access,
+        memory: AnswerMemory,
     ) -> None:
         self._local = local
         self._applier = applier
         self._reads = reads
         self._timings = timings
         self._access = access
+        self.memory = memory
         self._permissions = applier.permissions
         self._store = applier.store
         self._turns = ReadScheduler(local.machine.stopwatch)
+        self._window = WINDOW_BYTES + local.config.max_request_bytes
+        #: The bytes that Ranges have read before their memory is reserved.
+        self._ahead = 0
 
     async def range(self, call: Call, request: rpc.RangeRequest) -> None:
         """Answer a Range from local state, which must be recent enough."""
@@ -61,19 +117,78 @@ class LongReads:
 
     async def _range(self, call: Call, request: rpc.RangeRequest) -> None:
         caller = self._access.permit(call, "range", self._permissions.check_range, request)
-        started = perf_counter()
-        revision = self._pin(request)
+        check = partial(check_still_wanted, self._access, call, caller)
+        started, store, revision = perf_counter(), self._store, self._pin(request)
+        counted = partial(self._timings.counted, call, request)
+        steps = counted(range_in_steps(store, request, revision))
         answer = ResponseBuilder(call)
         answer.add([self._applier.present_header()])
-        with self._store.holding(revision):
-            totals = await self._turns.run(
-                self._timings.counted(call, request, self._store.steps(request, revision)),
-                answer.add,
-                lambda: check_still_wanted(self._access, call, caller),
-            )
-        answer.add([encode_totals(*totals)])
-        seconds = perf_counter() - started
-        self._timings.ranged(call, request, seconds, answer.reply())
+        header, sorts = answer.size, is_large_sort(store, request)
+        parted = None if sorts else in_parts(call)
+        with _Hold(store, revision) as hold, ExitStack() as ahead:
+            if sorts or not await self._turns.run(
+                self._read_ahead(steps, ahead), answer.add, check
+            ):
+                measuring = counted(measure_range(store, request, revision))
+                size = header + await self._run(measuring, check)
+                await self._reserve(hold, min(size, self._window) if parted else size, check)
+                ahead.close()
+                if parted and size > SMALL_BYTES:
+                    hold.progress = lambda: (answer.size, parted.buffered)
+                    await self._write(call, request, steps, answer, size)
+                else:
+                    await self._turns.run(steps, answer.add, check)
+            self._timings.ranged(call, request, perf_counter() - started, answer.reply())
+            await asyncio.sleep(0)  # until the connection has counted the answer
+
+    def _read_ahead(self, steps: Pieces[None], kept: ExitStack) -> Pieces[bool]:
+        """The first steps, while little memory is in use; returns whether they were all."""
+        budget = self.memory.budget
+        while self._ahead + budget.used < min(AHEAD_BYTES, budget.limit // 8):
+            if (pieces := next(steps, None)) is None:
+                return True
+            self._count_ahead(size := sum(map(len, pieces)))
+            kept.callback(self._count_ahead, -size)
+            yield pieces
+        return False
+
+    def _count_ahead(self, size: int) -> None:
+        self._ahead += size
+
+    async def _run(self, measuring: Pieces[int], check: Callable[[], None]) -> int:
+        return await self._turns.run(measuring, lambda _: None, check)
+
+    async def _reserve(self, hold: _Hold, size: int, check: Callable[[], None]) -> None:
+        hold.kept.callback(await self.memory.reserve(size))
+        check()
+
+    async def _write(
+        self,
+        call: Call,
+        request: rpc.RangeRequest,
+        steps: Pieces[None],
+        answer: ResponseBuilder,
+        size: int,
+    ) -> None:
+        """Send the steps as the client takes them. Few clients repeat a call that fails now."""
+        check = partial(self._check_still_readable, call, self._access.login(call), request)
+        answer.begin(size)
+        try:
+            await answer.writable()
+            check()
+            await self._turns.run(steps, answer.add, check, answer.writable)
+        except CompactedError:
+            if request.revision > 0:
+                raise Failure.COMPACTED.error() from None
+            raise RpcError(Code.UNAVAILABLE, CHANGED_TEXT) from None
+
+    def _check_still_readable(
+        self, call: Call, login: Login | None, request: rpc.RangeRequest
+    ) -> None:
+        if self._applier.auth.enabled:
+            grants = self._access.present_grants(call, login)
+            if not grants.read.covers(request.key, request.range_end):
+                raise Failure.PERMISSION_DENIED.error()
 
     def _pin(self, request: rpc.RangeRequest) -> int:
         """The revision that a Range is answered at."""
@@ -90,16 +205,39 @@ class LongReads:
     async def _txn(self, call: Call, request: TxnOp) -> None:
         caller = self._access.permit(call, "txn", self._permissions.check_txn, request)
         started = perf_counter()
+        check = partial(check_still_wanted, self._access, call, caller)
+        counted, store = partial(self._timings.counted, call, request), self._store
+        steps, revision = counted(read_in_steps(store, request)), store.revision
         answer = ResponseBuilder(call)
         answer.add([self._applier.present_header()])
-        with self._store.holding(oldest_revision(self._store, request)):
-            await self._turns.run(
-                self._timings.counted(call, request, read_in_steps(self._store, request)),
-                answer.add,
-                lambda: check_still_wanted(self._access, call, caller),
-            )
-        seconds = perf_counter() - started
-        self._timings.transaction_read(call, request, seconds, answer.reply())
+        ranges = [op.message for op in ranges_of(request.success + request.failure)]
+        with _Hold(store, oldest_revision(store, request)) as hold:
+            size = await self._run(counted(measure_ranges(store, ranges, revision)), check)
+            await self._reserve(hold, size, check)
+            await self._turns.run(steps, answer.add, check)
+            self._timings.transaction_read(call, request, perf_counter() - started, answer.reply())
+            await asyncio.sleep(0)  # until the connection has counted the answer
+
+    async def write(
+        self, call: Call, ranges: list[rpc.RangeRequest], propose: Callable[[], None]
+    ) -> None:
+        """Propose a write that answers with these ranges, once memory for their present size is."""
+        await _repeat_if_overtaken(lambda: self._propose(call, ranges, propose))
+
+    async def _propose(
+        self, call: Call, ranges: list[rpc.RangeRequest], propose: Callable[[], None]
+    ) -> None:
+        store = self._store
+        with store.holding(store.revision):
+            size = await self._run(measure_ranges(store, ranges, store.revision), lambda: None)
+        # Joining the answer takes its size again.
+        release = await self.memory.reserve(2 * size)
+        try:
+            propose()
+            while 2 * size > SMALL_BYTES and not call.done:  # noqa: ASYNC110 - calls have no event
+                await asyncio.sleep(ANSWERED_LOOK_S)
+        finally:
+            release()
 
     async def stream(self, stream: AsyncStream, request: rpc.RangeRequest) -> None:
         """Answer a Range in several messages, which together equal the unary answer."""
@@ -113,23 +251,18 @@ class LongReads:
         revision = self._pin(request)
         header = self._applier.present_header()
         messages = _Messages(stream, self._local.config.max_request_bytes)
-        loop = asyncio.get_running_loop()
-        with self._store.holding(revision) as release:
-            timer = loop.call_later(STREAM_HOLD_S, release)
+        check = partial(self._access.recheck, caller)
+        with _Hold(self._store, revision) as hold:
+            hold.progress = lambda: (messages.sent, stream.buffered)
+            await self._reserve(hold, 2 * self._window, check)
             try:
-                totals = await self._turns.run(
-                    self._store.steps(request, revision),
-                    messages.add,
-                    lambda: self._access.recheck(caller),
-                    messages.send,
-                )
+                steps = self._store.steps(request, revision)
+                totals = await self._turns.run(steps, messages.add, check, messages.send)
             except CompactedError:
                 # A read that outlasts its hold could lose its revision at every attempt.
-                if messages.begun or loop.time() >= timer.when():
+                if messages.sent or hold.has_expired:
                     raise Failure.COMPACTED.error() from None
                 raise
-            finally:
-                timer.cancel()
         await messages.finish(header, totals)
 
 
@@ -147,8 +280,8 @@ class _Messages:
         self._stream = stream
         self._size = size
         self._waiting: list[list[bytes]] = []
-        #: Whether the client may have a part of the answer.
-        self.begun = False
+        #: The bytes of the messages so far.
+        self.sent = 0
 
     def add(self, kvs: list[bytes]) -> None:
         """Append the records that one step has read."""
@@ -158,8 +291,9 @@ class _Messages:
         """Send all but the last; waits while the client is slow."""
         ready, self._waiting = self._waiting[:-1], self._waiting[-1:]
         for kvs in ready:
-            self.begun = True
-            await self._stream.send(_message(kvs))
+            message = _message(kvs)
+            self.sent += len(message)
+            await self._stream.send(message)
 
     async def finish(self, header: bytes, totals: Totals) -> None:
         """Send what is left, with the header and the totals."""

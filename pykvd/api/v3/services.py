@@ -8,6 +8,7 @@ from functools import cache
 from typing import TYPE_CHECKING
 
 from pykvd.api.v3.access import Access
+from pykvd.api.v3.answer_memory import AnswerMemory
 from pykvd.api.v3.auth import AuthService
 from pykvd.api.v3.cluster import ClusterService
 from pykvd.api.v3.concurrency import add_concurrency_services
@@ -28,6 +29,7 @@ from pykvd.api.v3.watch import WatchService
 from pykvd.api.v3.writes import WritesService
 from pykvd.common.etcd.errors import Failure
 from pykvd.common.etcd.methods import REPEATABLE, WRITES_BEGIN
+from pykvd.net.transport.budget import MemoryBudget
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -63,7 +65,9 @@ class Services:
         self.passwords.stop()
 
 
-def make_services(node: Node, config: Config, scratch: Path, quota: SpaceQuota) -> Services:
+def make_services(
+    node: Node, config: Config, scratch: Path, quota: SpaceQuota, budget: MemoryBudget | None = None
+) -> Services:
     """The services of `node`; `scratch` is a directory for temporary files."""
     local, applier, peers, timings = node.local, node.applier, node.peers, node.timings
     proposals, reads = node.proposals, node.reads
@@ -71,7 +75,7 @@ def make_services(node: Node, config: Config, scratch: Path, quota: SpaceQuota) 
     timings.user_of = access.user
     node.scheduler.identify = access.client
     passwords = Passwords(config.bcrypt_cost, clock=asyncio.get_running_loop().time)
-    kv = make_kv(node, quota, access, config.max_txn_ops)
+    kv = make_kv(node, quota, access, config.max_txn_ops, budget or MemoryBudget())
     lease = LeaseService(local, applier, proposals, reads, peers, quota, access)
     interval = config.watch_progress_notify_interval
     watch = WatchService(local, applier, node.hub, timings, access, progress_interval=interval)
@@ -122,7 +126,9 @@ def make_services(node: Node, config: Config, scratch: Path, quota: SpaceQuota) 
     return Services(unary, guard.streams(streams) | reflection, guard, passwords, quota, watch)
 
 
-def make_kv(node: Node, quota: SpaceQuota, access: Access, max_txn_ops: int) -> KVService:
+def make_kv(
+    node: Node, quota: SpaceQuota, access: Access, max_txn_ops: int, budget: MemoryBudget
+) -> KVService:
     """The KV service of `node`."""
     return KVService(
         node.applier,
@@ -131,7 +137,9 @@ def make_kv(node: Node, quota: SpaceQuota, access: Access, max_txn_ops: int) -> 
         node.timings,
         quota,
         access,
-        long_reads=LongReads(node.local, node.applier, node.reads, node.timings, access),
+        long_reads=LongReads(
+            node.local, node.applier, node.reads, node.timings, access, AnswerMemory(budget)
+        ),
         feature_level=node.feature_level,
         sweeper=node.sweeper,
         stopwatch=node.local.machine.stopwatch,

@@ -48,6 +48,11 @@ class AsyncStream:
         return len(self._messages)
 
     @property
+    def buffered(self) -> int:
+        """As `Stream.buffered`."""
+        return self._stream.buffered
+
+    @property
     def deadline(self) -> float | None:
         """As `Call.deadline`."""
         return self._stream.deadline

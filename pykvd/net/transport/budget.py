@@ -114,12 +114,16 @@ class MemoryBudget:
         holder.noted = False
         self.used -= self._known.pop(holder, 0)
 
+    def recount(self) -> int:
+        """Make `used` exact, and return it."""
+        for holder in list(self._known):
+            self.note(holder)
+        return self.used
+
     def _free(self) -> None:
         self._freeing = True
         try:
-            for holder in list(self._known):
-                self.note(holder)
-            if self.used > self.limit:
+            if self.recount() > self.limit:
                 self._end_largest()
         finally:
             self._freeing = False

@@ -16,10 +16,10 @@ from pykvd.common.status import Code, RpcError
 from pykvd.net.transport import frames, grpc
 from pykvd.net.transport.frames import ErrorCode
 from pykvd.net.transport.request import OVERDUE
+from pykvd.net.transport.service import PARTS_BYTES
 from pykvd.net.transport.stream import Http2Stream
 
 if TYPE_CHECKING:
-    from collections import deque
     from collections.abc import Callable, Mapping
 
     from pykvd.net.transport.connection import ServerConnection
@@ -128,6 +128,11 @@ class GrpcStream(Http2Stream):
     def common_name(self) -> str:
         """As `Call.common_name`."""
         return self.connection.common_name
+
+    @property
+    def buffered(self) -> int:
+        """As `Stream.buffered`."""
+        return self.queued_bytes
 
     def deadline_passed(self) -> None:
         """End the call: the client has stopped waiting."""
@@ -318,9 +323,13 @@ class GrpcStream(Http2Stream):
 
 
 class UnaryCall(GrpcStream):
-    """A unary call (see `service.Call`)."""
+    """A unary call (see `service.PartedCall`)."""
 
-    __slots__ = ()
+    __slots__ = ("_size", "_writable")
+
+    #: Set by `begin_reply` only, so that other calls do not pay for them.
+    _size: int
+    _writable: Callable[[], None]
 
     def whole_message(self, message: bytes) -> None:
         """Pass the request to its handler."""
@@ -413,23 +422,35 @@ class UnaryCall(GrpcStream):
         if self.slot is not None:
             self.slot.pop(self, None)
 
-    def reply_in_pieces(self, pieces: deque[bytes | memoryview], size: int) -> None:
-        """As `reply`, with one message of `size` bytes in pieces, which are not joined here.
+    def begin_reply(self, size: int, writable: Callable[[], None]) -> None:
+        """As `PartedCall.begin_reply`."""
+        self._begin_reply(grpc.RESPONSE_BLOCK, size, writable)
 
-        None of them is empty, and the call empties the deque as it sends.
-        """
-        if self.done:
-            return
-        self.done = True
-        self.head.counts.ok += 1
-        if self.on_end is not None:
-            self.on_end(self, 0, size)
-        if self.released:
-            return
-        self.send_header_block(grpc.RESPONSE_BLOCK)
-        pieces.appendleft(b"\x00" + _pack_uint32(size))
-        self.send_pieces(pieces, size + grpc.PREFIX_BYTES)
-        self.send_trailers(grpc.OK_TRAILER_BLOCK)
+    def _begin_reply(self, headers: bytes, size: int, writable: Callable[[], None]) -> None:
+        if not self.done:
+            self._headers_sent, self._size, self._writable = True, size, writable
+            self.send_header_block(headers)
+            self.send_pieces([b"\x00" + _pack_uint32(size)])
+
+    def send_parts(self, parts: list[bytes]) -> None:
+        """As `PartedCall.send_parts`."""
+        if not self.done:
+            self.send_pieces(parts)
+
+    def end_reply(self) -> None:
+        """As `PartedCall.end_reply`."""
+        if not self.done:
+            self.done = True
+            self.head.counts.ok += 1
+            if self.on_end is not None:
+                self.on_end(self, 0, self._size)
+            self.send_trailers(grpc.OK_TRAILER_BLOCK)
+            if self.released:
+                self._forget()
+
+    def _end_with(self, code: int, text: str, *, by_service: bool = False) -> None:
+        self.drop_queue()  # parts of a reply would only delay the status
+        super()._end_with(code, text, by_service=by_service)
 
     def _reply_slowly(self, message: bytes) -> None:
         """Reply by way of the queue, if the three prepared frames cannot be used now."""
@@ -445,9 +466,11 @@ class UnaryCall(GrpcStream):
             self._forget()
 
     def output_drained(self) -> None:
-        """Release the deadline slot as soon as everything is sent."""
+        """Release the deadline slot as soon as everything is sent, or ask for more parts."""
         if self.released:
             self._forget()
+        elif not self.done and self.queued_bytes <= PARTS_BYTES:
+            self._writable()
 
     def server_stops(self) -> bool:
         """As `Http2Stream.server_stops`: a unary call ends by itself."""

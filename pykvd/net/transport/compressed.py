@@ -4,7 +4,7 @@ etcd answers in the encoding of the request since 3.5. They are always timed, wh
 beside compressing.
 """
 
-from collections import deque
+from collections.abc import Callable
 
 from pykvd.net.transport import grpc
 from pykvd.net.transport.timed import TimedStreamCall, TimedUnaryCall
@@ -25,10 +25,9 @@ class GzipUnaryCall(TimedUnaryCall):
                 self.on_end(self, 0, len(message))
             self._send_reply(grpc.GZIP_RESPONSE_BLOCK, *grpc.compress(message))
 
-    def reply_in_pieces(self, pieces: deque[bytes | memoryview], size: int) -> None:
-        """As `UnaryCall.reply_in_pieces`."""
-        del size
-        GzipUnaryCall.reply(self, b"".join(pieces))
+    def begin_reply(self, size: int, writable: Callable[[], None]) -> None:
+        """As `PartedCall.begin_reply`; such replies are too long to be compressed."""
+        self._begin_reply(grpc.GZIP_RESPONSE_BLOCK, size, writable)
 
 
 class GzipStreamCall(TimedStreamCall):

@@ -12,12 +12,15 @@ as a coroutine.
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import TYPE_CHECKING, Any, Final, Protocol, cast
 
 if TYPE_CHECKING:
     import asyncio
 
     from pykvd.net.transport.request import RequestHead
+
+PARTS_BYTES: Final = 128 << 10
+"""Buffered bytes of a `PartedCall` above which further parts should wait."""
 
 
 class Caller(Protocol):
@@ -76,6 +79,31 @@ class Call(AnyCall, Protocol):
 
     def fail(self, code: int, message: str) -> None:
         """Answer with a status other than OK. Does nothing when done."""
+
+
+class PartedCall(Call, Protocol):
+    """A unary call whose reply may be written in parts, as the client takes them.
+
+    Until `end_reply` the call is not `done`; `fail` then ends it in the middle of the message.
+    """
+
+    @property
+    def buffered(self) -> int:
+        """As `Stream.buffered`."""
+
+    def begin_reply(self, size: int, writable: Callable[[], None]) -> None:
+        """Begin a reply of `size` bytes; `writable` is called when `buffered` has fallen enough."""
+
+    def send_parts(self, parts: list[bytes]) -> None:
+        """Queue the next bytes of the reply."""
+
+    def end_reply(self) -> None:
+        """Answer OK after exactly `size` bytes."""
+
+
+def in_parts(call: Call) -> PartedCall | None:
+    """The call, if it takes its reply in parts."""
+    return cast("PartedCall", call) if hasattr(type(call), "begin_reply") else None
 
 
 class Stream(AnyCall, Protocol):

@@ -83,12 +83,14 @@ class Http2Stream:
             connection.queued_bytes += size
         connection.schedule(self)
 
-    def send_pieces(self, pieces: deque[bytes | memoryview], size: int) -> None:
-        """Send the first DATA of a stream, `size` bytes in pieces, in turn with other streams."""
-        self.queue = pieces
-        self.queued_bytes = size
-        if not self.shared:
-            self.connection.queued_bytes += size
+    def send_pieces(self, pieces: list[bytes]) -> None:
+        """Send more DATA, in turn with other streams; the pieces are not joined."""
+        if self.queue is None:
+            self.queue = deque()
+        self.queue.extend(filter(None, pieces))
+        size = sum(map(len, pieces))
+        self.queued_bytes += size
+        self.connection.queued_bytes += size
         self.connection.schedule(self)
 
     def send_trailers(self, block: bytes) -> None:

@@ -57,11 +57,6 @@ class StreamCall(GrpcStream):
         return False
 
     @property
-    def buffered(self) -> int:
-        """As `Stream.buffered`."""
-        return self.queued_bytes
-
-    @property
     def congested(self) -> bool:
         """As `Stream.congested`."""
         return self._slow

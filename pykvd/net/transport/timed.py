@@ -9,8 +9,6 @@ from pykvd.net.transport.calls import UnaryCall
 from pykvd.net.transport.stream_calls import StreamCall
 
 if TYPE_CHECKING:
-    from collections import deque
-
     from pykvd.net.transport.connection import ServerConnection
     from pykvd.net.transport.request import RequestHead
 
@@ -36,11 +34,11 @@ class TimedUnaryCall(UnaryCall):
             self.observe()
         super().reply(message)
 
-    def reply_in_pieces(self, pieces: deque[bytes | memoryview], size: int) -> None:
-        """As `UnaryCall.reply_in_pieces`."""
+    def end_reply(self) -> None:
+        """As `PartedCall.end_reply`."""
         if not self.done:
             self.observe()
-        super().reply_in_pieces(pieces, size)
+        super().end_reply()
 
     def _note_end(self, code: int) -> None:
         self.observe()

@@ -7,7 +7,7 @@ from pykvd.common.etcd.errors import Code, Failure, RpcError
 from pykvd.common.etcd.methods import STORE_REVISION
 from pykvd.common.etcd.nesting import MAX_NESTED_TRANSACTIONS, NESTING_TEXT
 from pykvd.common.steps import Budget, Work
-from pykvd.pb.rpc_pb2 import TxnRequest
+from pykvd.pb.rpc_pb2 import RangeRequest, TxnRequest
 from pykvd.store.apply.overlaps import check_overlaps, overlaps_in_steps
 from pykvd.store.mvcc.operations import DeleteOp, Op, PutOp, RangeOp, TxnOp, txn_in_steps
 from pykvd.store.mvcc.reads import check_range
@@ -126,6 +126,21 @@ def is_serializable(request: TxnOp) -> bool:
         if not (isinstance(op, RangeOp) and op.serializable):
             return False
     return bool(ops)
+
+
+def lists_of(ops: Iterable[Op]) -> list[RangeRequest]:
+    """What the operations of a write may answer with several records, as Ranges."""
+    lists: list[RangeRequest] = []
+    for op in ops:
+        if isinstance(op, TxnOp):
+            lists += lists_of(op.success + op.failure)
+        elif isinstance(op, DeleteOp) and op.range_end and op.prev_kv:
+            lists.append(RangeRequest(key=op.key, range_end=op.range_end))
+        elif isinstance(op, RangeOp) and op.range_end:
+            request = op.message
+            if request.limit != 1 and not request.count_only:
+                lists.append(request)
+    return lists
 
 
 def puts_of(ops: Iterable[Op]) -> list[PutOp]:

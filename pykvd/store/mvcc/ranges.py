@@ -111,6 +111,8 @@ class RangeReader:
         #: Keys in the range: known in advance, or counted while they are read.
         self._total: int | None = None
         self._counted = 0
+        #: Set by `measure`: the bytes of the records that were passed over instead of read.
+        self._measured: int | None = None
         if store.newest <= revision:
             self._total = store.index.count(request.key, request.range_end)
 
@@ -124,6 +126,17 @@ class RangeReader:
     def steps(self) -> Steps:
         """Read it. Raises CompactedError once a sweep may have removed a part of it."""
         return self.guarded(self._work())
+
+    def measure(self) -> Generator[list[bytes], None, tuple[int, Totals]]:
+        """Instead of `steps`: return the bytes that those would yield, and the totals."""
+        size = self._measured = 0
+        steps = self.steps()
+        while True:
+            try:
+                size += sum(map(len, next(steps)))
+            except StopIteration as end:
+                return size + self._measured, end.value
+            yield []
 
     def guarded(self, work: Generator[list[bytes], None, T]) -> Generator[list[bytes], None, T]:
         """Run steps that read the revision; raises CompactedError as `steps` does."""
@@ -349,6 +362,9 @@ class RangeReader:
         if self._request.keys_only:
             kvs = yield from self._without_values(wanted)
             yield kvs
+        elif self._measured is not None:
+            self._measured += self._store.backend.size_of(ids_of(wanted[1]))
+            yield []
         else:
             yield from self._records(ids_of(wanted[1]))
 

@@ -17,14 +17,21 @@ from pykvd.common.etcd.protowire import (
     TXN_SUCCEEDED,
     varint,
 )
+from pykvd.common.steps import T
 from pykvd.pb.rpc_pb2 import RangeRequest
 from pykvd.store.mvcc.comparisons import holds_in_steps
 from pykvd.store.mvcc.errors import CompactedError, FutureRevisionError
 from pykvd.store.mvcc.operations import Op, RangeOp, TxnOp
+from pykvd.store.mvcc.ranges import RangeReader
 from pykvd.store.mvcc.store import Store
+
+#: Work that yields some or no pieces of a response in each step.
+Pieces = Generator[list[bytes], None, T]
 
 #: protobuf's limit for a message. A transaction could otherwise read the store many times over.
 ANSWER_BYTES_MAX = (1 << 31) - 1
+#: The memory that sorting takes for each key.
+_RANK_BYTES: Final = 100
 _SORT_ORDERS: Final = frozenset(RangeRequest.SortOrder.values())
 _SORT_TARGETS: Final = frozenset(RangeRequest.SortTarget.values())
 #: The bytes before the revision in an operation's header, by the revision's encoded length.
@@ -72,6 +79,42 @@ def encode_range(store: Store, header: bytes, request: RangeOp) -> bytes | None:
 def encode_totals(more: bool, count: int) -> bytes:
     """The last fields of a RangeResponse."""
     return (RANGE_MORE if more else b"") + (RANGE_COUNT + varint(count) if count else b"")
+
+
+def range_in_steps(store: Store, request: RangeRequest, revision: int) -> Pieces[None]:
+    """The RangeResponse at a held revision, without its header."""
+    totals = yield from store.steps(request, revision)
+    yield [encode_totals(*totals)]
+
+
+def is_large_sort(store: Store, request: RangeRequest) -> bool:
+    """Whether a Range may keep much in memory before its first record is known."""
+    if request.sort_target == RangeRequest.KEY or request.count_only:
+        return False
+    return request.sort_target == RangeRequest.VALUE or not 0 < request.limit <= store.step
+
+
+def measure_range(store: Store, request: RangeRequest, revision: int) -> Pieces[int]:
+    """The bytes of `range_in_steps`; for a large sort, about the memory that it takes."""
+    if not is_large_sort(store, request):
+        size, totals = yield from RangeReader(store, request, revision).measure()
+        return size + len(encode_totals(*totals))
+    by_value = request.sort_target == RangeRequest.VALUE
+    keys_only = request.keys_only and not by_value
+    unsorted = RangeRequest(key=request.key, range_end=request.range_end, keys_only=keys_only)
+    size, totals = yield from RangeReader(store, unsorted, revision).measure()
+    return size * (2 if by_value else 1) + _RANK_BYTES * totals.total
+
+
+def measure_ranges(store: Store, requests: Sequence[RangeRequest], revision: int) -> Pieces[int]:
+    """The sum of `measure_range`, at `revision` if they name none that is readable."""
+    size = 0
+    for each in requests:
+        is_readable = max(1, store.compact_revision) <= each.revision <= revision
+        size += yield from measure_range(store, each, each.revision if is_readable else revision)
+        if size > ANSWER_BYTES_MAX:
+            return size
+    return size
 
 
 def op_header(revision: int) -> bytes:

@@ -25,7 +25,7 @@ from __future__ import annotations
 from bisect import bisect_left
 from typing import TYPE_CHECKING, Any
 
-from pykvd.api.v3.long_reads import STREAM_HOLD_S
+from pykvd.api.v3.answer_memory import STALL_S
 from pykvd.common.etcd.errors import Failure
 from pykvd.pb import rpc_pb2 as rpc
 from tests.simulation.simulator.model import Model
@@ -37,7 +37,7 @@ if TYPE_CHECKING:
 
     from tests.simulation.simulator.truth import Change, Truth
 
-HELD_SECONDS = STREAM_HOLD_S / 1.2
+HELD_SECONDS = STALL_S / 1.2
 """How long a stream holds its revision at least: by a clock that runs fast it is soon over."""
 READS = {Method.RANGE, Method.RANGE_STREAM}
 CHECKED_ANSWERS = {Method.PUT, Method.DELETE_RANGE, Method.TXN, *READS}

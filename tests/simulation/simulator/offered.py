@@ -19,6 +19,7 @@ from pykvd.api.v3.writes import WritesService
 from pykvd.common.etcd.errors import Code, RpcError
 from pykvd.common.etcd.methods import WATCH, WRITES_BEGIN
 from pykvd.net.transport import Server
+from pykvd.net.transport.budget import MemoryBudget
 from pykvd.net.transport.request import OVERDUE
 from pykvd.server.wiring import make_quota, make_space_keeper
 from tests.simulation.simulator.call import InjectedError
@@ -60,7 +61,7 @@ class Offered:
             congested_bytes=WINDOW_BYTES,
         )
         self.watch = watch.watch
-        kv = make_kv(node, quota, access, 128)
+        kv = make_kv(node, quota, access, 128, MemoryBudget())
         logins = SimulatedPasswords(world.rng)
         writes = WritesService(applier, kv, lease, node.proposals.admission.largest)
         services = (

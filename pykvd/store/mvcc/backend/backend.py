@@ -214,6 +214,13 @@ class Backend:
         del found[fitting(found, size) :]
         return found
 
+    def size_of(self, record_ids: list[int]) -> int:
+        """The bytes of these indexed records; only reading them shows whether they are intact."""
+        ascending = sorted(record_ids)
+        stored = bisect_left(ascending, self._oldest_recent())
+        size = sum(map(len, map(self._recent.__getitem__, ascending[stored:])))
+        return size + (self.environment.size_of(ascending[:stored]) if stored else 0)
+
     def _oldest_recent(self) -> int:
         """Records below this id are only in the file."""
         if self._committed:

@@ -137,6 +137,18 @@ class Contents:
             return without_checksums(found)
         return list(map(self._opened, record_ids, keys, found))
 
+    def size_of(self, txn: lmdb.Transaction[memoryview], record_ids: list[int]) -> int:
+        """The bytes of these records, which are neither copied nor checked."""
+        keys = map(int.to_bytes, record_ids, repeat(ID_BYTES))
+        try:
+            with txn.cursor(self._kv) as cursor:
+                size = sum(map(len, filter(None, map(cursor.get, keys))))
+        except BAD_PAGES as error:
+            raise self.damaged(error) from None
+        first = self.checked_from
+        checked = sum(map(first.__le__, record_ids)) if first else len(record_ids)
+        return size - CHECKSUM_BYTES * checked
+
     def scan(self, txn: Transaction, first: int, last: int) -> Iterator[tuple[int, bytes]]:
         """Records with `first <= id <= last`, ascending."""
         try:

@@ -266,6 +266,11 @@ class Environment:
         with self._env.begin() as txn:
             return self.contents.get_some(txn, record_ids, size)
 
+    def size_of(self, record_ids: list[int]) -> int:
+        """As `Contents.size_of`."""
+        with self._env.begin(buffers=True) as txn:
+            return self.contents.size_of(txn, record_ids)
+
     def scan(self, first: int, last: int) -> Iterator[tuple[int, bytes]]:
         """Records with `first <= id <= last`, ascending, from one read transaction."""
         with self._env.begin() as txn:

@@ -2,7 +2,6 @@
 
 import gzip
 import logging
-from collections import deque
 
 import pytest
 
@@ -456,7 +455,10 @@ def test_reply_in_pieces_is_one_message(extra: list[tuple[str, str]], timed: boo
     stream_id = peer.call(LATER, extra=extra)
     (call,) = peer.calls
     for _ in range(2):
-        call.reply_in_pieces(deque(pieces), len(whole))
+        call.begin_reply(len(whole), lambda: None)
+        call.send_parts(pieces[:9])
+        call.send_parts(pieces[9:])
+        call.end_reply()
     peer.collect()
     size = len(peer.body(stream_id))
     assert size == 65535 or extra
