@@ -89,7 +89,6 @@ COMPILED = [
     "pykvd/raft/replication.py",
     "pykvd/raft/role.py",
     "pykvd/raft/types.py",
-    "pykvd/server/workers/http_relay.py",
     "pykvd/store/apply/applier.py",
     "pykvd/store/apply/commands.py",
     "pykvd/store/apply/header.py",

@@ -390,12 +390,10 @@ class RunningMember:
             local=node.local,
             applier=node.applier,
             reads=node.reads,
-            scheduler=node.scheduler,
+            listener=self.listener,
             services=self.services,
             http=self._clients_http(),
-            limits=self.listener.limits,
             tls=self._tls and self._tls.clients,
-            budget=self._budget,
             counters=maintenance.metrics.clients,
         )
         workers = self._workers_type(self._config, parts)

@@ -4,7 +4,7 @@ import json
 from typing import Final
 
 from pykvd.common.status import Code
-from pykvd.net.http.message import JSON, Headers, Response, reason
+from pykvd.net.http.message import JSON, Head, Headers, Response, reason
 
 _HTTP_STATUS: Final = {
     Code.OK: 200,
@@ -25,6 +25,7 @@ _HTTP_STATUS: Final = {
     Code.DATA_LOSS: 500,
     Code.UNAUTHENTICATED: 401,
 }
+_CODES: Final = {413: Code.RESOURCE_EXHAUSTED, 500: Code.INTERNAL, 503: Code.UNAVAILABLE}
 
 
 def http_status(code: int) -> int:
@@ -43,6 +44,17 @@ def error_response(code: int, message: str, *, status: int = 0, extra: Headers =
         # A line break would end the header; the body has the unchanged text.
         headers += (("WWW-Authenticate", " ".join(message.split())),)
     return Response(status or http_status(code), headers, body)
+
+
+def refusal(status: int, message: str, head: Head | None) -> Response:
+    """The JSON answer to an invalid request or one that cannot be served.
+
+    A body that is too large gets the error of the gateway for a message that is too large.
+    """
+    code = _CODES.get(status, Code.INVALID_ARGUMENT)
+    if status == 413 and head is not None and head.path.startswith("/v3"):
+        status = 429
+    return error_response(code, message, status=status)
 
 
 def stream_error(code: int, message: str) -> bytes:

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
 from pykvd.api.console import ROOT, console_routes, disabled_routes
 from pykvd.api.gateway import Gateway
-from pykvd.api.gateway.errors import error_response
+from pykvd.api.gateway.errors import refusal
 from pykvd.api.http import about
 from pykvd.api.http.checks import HealthChecks
 from pykvd.api.http.doctor import Doctor
@@ -16,9 +16,8 @@ from pykvd.api.http.pprof import pprof_routes
 from pykvd.api.v2.routes import v2_routes, without_v2
 from pykvd.api.v2.tokens import Tokens
 from pykvd.api.v3.access import Access
-from pykvd.common.status import Code
 from pykvd.config.sizes import json_bytes, message_bytes
-from pykvd.net.http import Application, Exchange, Handler, Head, HttpLimits, HttpServer, Response
+from pykvd.net.http import Application, Exchange, Handler, HttpLimits, HttpServer
 from pykvd.net.http.hosts import Hosts, is_loopback
 from pykvd.net.http.tasks import async_handler
 from pykvd.net.transport.statistics import Counters
@@ -32,8 +31,6 @@ if TYPE_CHECKING:
     from pykvd.cluster.node.node import Node
     from pykvd.config import Config
     from pykvd.net.transport.budget import MemoryBudget
-
-_CODES: Final = {413: Code.RESOURCE_EXHAUSTED, 500: Code.INTERNAL, 503: Code.UNAVAILABLE}
 
 
 class HttpServers:
@@ -100,16 +97,16 @@ class HttpServers:
         hosts, other_hosts = _hosts(config)
         clients = Application(routes, cors=config.cors, hosts=hosts, home=ROOT)
         limits = HttpLimits(max_body_bytes=json_bytes(config.max_request_bytes))
-        self.clients = HttpServer(clients, _refusal, limits, budget, node.scheduler)
-        self.metrics = HttpServer(Application(watching, hosts=other_hosts), _refusal, None, budget)
+        self.clients = HttpServer(clients, refusal, limits, budget, node.scheduler)
+        self.metrics = HttpServer(Application(watching, hosts=other_hosts), refusal, None, budget)
         starting = Application(watching | {"/": _starting}, hosts=hosts)
-        self.starting = HttpServer(starting, _refusal, None, budget)
+        self.starting = HttpServer(starting, refusal, None, budget)
         peer_pages = peer_routes(local, applier, reads, node.committer, node.compaction_hashes)
         self.peers = HttpServer(
             Application(
                 peer_pages | {"/version": about.get_only(about.version)}, hosts=other_hosts
             ),
-            _refusal,
+            refusal,
             None,
             budget,
         )
@@ -148,15 +145,4 @@ def _console(config: Config) -> dict[str, Handler]:
 
 
 def _starting(exchange: Exchange) -> None:
-    exchange.respond(_refusal(503, "pykvd: the member is starting", exchange.head))
-
-
-def _refusal(status: int, message: str, head: Head | None) -> Response:
-    """The JSON answer to an invalid request or one that cannot be served.
-
-    A body that is too large gets the error of the gateway for a message that is too large.
-    """
-    code = _CODES.get(status, Code.INVALID_ARGUMENT)
-    if status == 413 and head is not None and head.path.startswith("/v3"):
-        status = 429
-    return error_response(code, message, status=status)
+    exchange.respond(refusal(503, "pykvd: the member is starting", exchange.head))

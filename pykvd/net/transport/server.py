@@ -123,12 +123,19 @@ class Server:
 
     async def listen_socket(
         self, listening: socket.socket, *, tls: TlsServer | None = None, plain: bool = False
-    ) -> None:
+    ) -> asyncio.Server:
         """Accept connections on a listening socket; for `tls` and `plain` see `listen_tcp`."""
         self._start()
         factory = self._factory(tls, plain)
         listener = await self._loop.create_server(factory, sock=listening, backlog=BACKLOG)
         self._listeners.append(listener)
+        return listener
+
+    def stop_accepting(self, listener: asyncio.Server) -> None:
+        """Undo `listen_socket`; other processes that have the socket go on accepting."""
+        if listener in self._listeners:
+            self._listeners.remove(listener)
+            listener.close()
 
     async def listen_unix(
         self, path: str, *, tls: TlsServer | None = None, plain: bool = False

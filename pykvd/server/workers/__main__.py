@@ -73,7 +73,7 @@ class Worker:
             unary=self._front.unary(setup.unary),
             streams=self._front.streams(setup.streams),
             limits=setup.limits,
-            http=HttpRelay(setup.http) if setup.http else None,
+            http=HttpRelay(setup.http, setup.max_body_bytes) if setup.http else None,
             timed=setup.timed,
             budget=MemoryBudget(setup.memory),
             overdue=setup.overdue,

@@ -28,7 +28,9 @@ CALL: Final = 3  # extra: its head; payload: the request
 STREAM: Final = 4  # extra: its head
 REQUEST: Final = 5  # payload: a message of a stream
 LAST: Final = 6  # the client has half-closed the stream
-CONSUMED: Final = 7  # extra: bytes of a stream that the client's connection has consumed
+CONSUMED: Final = (
+    7  # extra: bytes of a stream or of parts that the client's connection has consumed
+)
 GONE: Final = 8  # the client's call or stream is over
 COPY: Final = 9  # payload: a key that the worker wants to cache
 ASK: Final = 10  # may the cache be read now? extra: the number of waiting Ranges
@@ -53,6 +55,9 @@ TOO_LARGE: Final = 26  # extra: epoch; payload: a key whose record is too large 
 DRAIN: Final = 27  # extra: the grace period for calls, in milliseconds
 REFUSAL: Final = 28  # instead of ANSWER: fail all waiting reads; fields as in FAILURE
 HOLD: Final = 29  # extra: 1 to hold back requests of a connection, else 0; payload: its address
+BEGIN: Final = 30  # a response in parts; extra: its size
+PART: Final = 31  # payload: its next bytes
+END: Final = 32
 
 
 #: Unsent bytes above which a channel is congested.
@@ -74,14 +79,16 @@ class Channel(asyncio.Protocol):
         self._loop = asyncio.get_running_loop()
         self._transport: asyncio.Transport | None = None
         self._table = array(_TABLE)
-        self._payloads: list[bytes] = []
+        self._payloads: list[bytes | memoryview] = []
         self._armed = False
         self._rest = bytearray()
         self._need = _HEAD.size
 
     # Output
 
-    def send(self, kind: int, number: int = 0, extra: int = 0, payload: bytes = b"") -> None:
+    def send(
+        self, kind: int, number: int = 0, extra: int = 0, payload: bytes | memoryview = b""
+    ) -> None:
         """Add a record to the batch of this loop iteration."""
         self._table.extend((kind, number, extra, len(payload)))
         if payload:
@@ -171,7 +178,7 @@ class Channel(asyncio.Protocol):
             self._transport.abort()
 
 
-def encode(table: array[int], payloads: list[bytes]) -> bytes:
+def encode(table: array[int], payloads: list[bytes | memoryview]) -> bytes:
     """A batch of the records in `table`."""
     body = b"".join((table.tobytes(), *payloads))
     return _HEAD.pack(len(body), len(table) // _COLUMNS) + body

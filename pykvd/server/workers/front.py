@@ -24,6 +24,7 @@ if TYPE_CHECKING:
     )
     from pykvd.net.transport.calls import GrpcStream
     from pykvd.net.transport.request import RequestHead
+    from pykvd.net.transport.service import PartedCall
 
 #: Most request heads that the main process remembers for one worker.
 MAX_HEADS = 4096
@@ -47,7 +48,9 @@ class Front:
         self._loop = asyncio.get_running_loop()
         self._heads: dict[RequestHead, int] = {}
         self._number = 0
-        self._calls: dict[int, Call] = {}
+        self._calls: dict[int, PartedCall] = {}
+        #: Bytes of replies in parts that were not yet reported as consumed, by call.
+        self._unreported: dict[int, int] = {}
         self._streams: dict[int, _Receiver] = {}
         self._message = b""
         self._cache = ReadCache()
@@ -59,6 +62,9 @@ class Front:
         handlers: dict[int, kind.Handler] = {
             kind.REPLY: self._reply,
             kind.FAILURE: self._fail,
+            kind.BEGIN: self._begin,
+            kind.PART: self._part,
+            kind.END: self._end,
             kind.HEADERS: lambda number, _, __: self._with(number, lambda one: one.send_headers()),
             kind.MESSAGE: self._new_message,
             kind.OWN_MESSAGE: self._own_message,
@@ -105,12 +111,12 @@ class Front:
     def _relay(self, call: Call, request: bytes) -> None:
         head = self._head(call)
         number = self._next()
-        self._calls[number] = call
+        self._calls[number] = cast("PartedCall", call)
         call.on_done = partial(self._gone, number)
         self.tell(kind.CALL, number, head, request)
 
     def _gone(self, number: int) -> None:
-        self._calls.pop(number, None)
+        self._take(number)
         self.tell(kind.GONE, number)
 
     def _reply(self, number: int, _extra: int, response: bytes) -> None:
@@ -119,9 +125,29 @@ class Front:
             call.reply(response)
 
     def _fail(self, number: int, code: int, text: bytes) -> None:
-        call = self._calls.pop(number, None)
-        if call is not None:
+        if call := self._take(number):
             call.fail(code, text.decode())
+
+    def _take(self, number: int) -> PartedCall | None:
+        self._unreported.pop(number, None)
+        return self._calls.pop(number, None)
+
+    def _begin(self, number: int, size: int, _payload: bytes) -> None:
+        if call := self._calls.get(number):
+            call.begin_reply(size, partial(self._report, number))
+
+    def _part(self, number: int, _extra: int, part: bytes) -> None:
+        if call := self._calls.get(number):
+            self._unreported[number] = self._unreported.get(number, 0) + len(part)
+            call.send_parts([part])
+
+    def _report(self, number: int) -> None:
+        if size := self._unreported.pop(number, 0):
+            self.tell(kind.CONSUMED, number, size)
+
+    def _end(self, number: int, _extra: int, _payload: bytes) -> None:
+        if call := self._take(number):
+            call.end_reply()
 
     # Ranges of one key
 

@@ -1,35 +1,43 @@
 """Relays connections that do not speak gRPC between a worker and the main process.
 
 Each has a connection of its own to a unix socket that only this server's user can reach. A first
-line gives the client's address and whether it came through TLS. Requests on HTTP/2 share a
-connection with others, so their clients are asked to use HTTP/1.1 (RFC 9113 7, HTTP_1_1_REQUIRED).
+line gives the client's address and whether it came through TLS. A request on HTTP/2 may share its
+connection with gRPC calls, so it is repeated in HTTP/1.1 on such a connection.
 """
 
 from __future__ import annotations
 
 import asyncio
+from contextlib import closing
 from typing import TYPE_CHECKING, cast
 
+import h11
+
+from pykvd.api.gateway.errors import refusal
 from pykvd.common.open_files import may_keep
+from pykvd.net.http import HttpLimits, HttpServer
 from pykvd.net.transport.cutoffs import Cutoffs, Limit
-from pykvd.net.transport.frames import ErrorCode
 from pykvd.net.transport.splice import SplicedSocket
-from pykvd.net.transport.stream import Http2Stream
 
 if TYPE_CHECKING:
+    from collections.abc import Coroutine
+
+    from pykvd.net.http import Exchange
     from pykvd.net.http.connection import HttpConnection
     from pykvd.net.transport import Http
-    from pykvd.net.transport.connection import ServerConnection
-    from pykvd.net.transport.request import RequestHead
 
 _BUFFER_BYTES = 256 << 10
+#: Headers that each hop sets for itself.
+_OF_THE_HOP = frozenset({"connection", "date", "expect", "transfer-encoding"})
 
 
 class HttpRelay:
     """The HTTP handler of a worker's listener (`net.transport.Http`)."""
 
-    def __init__(self, path: str) -> None:
+    def __init__(self, path: str, max_body_bytes: int) -> None:
         self._path = path
+        limits = HttpLimits(max_body_bytes=max_body_bytes, high_water=_BUFFER_BYTES)
+        self.open_stream = HttpServer(self._serve, refusal, limits).open_stream
         self._clients: set[SplicedSocket] = set()
         self._tasks: set[asyncio.Task[None]] = set()
 
@@ -42,16 +50,16 @@ class HttpRelay:
         """The protocol of a client's socket."""
         return SplicedSocket(lambda client: self._relay(client, peer), self._clients.discard)
 
-    def open_stream(self, head: RequestHead) -> None:
-        """Ask the client to repeat an HTTP/2 request over HTTP/1.1."""
-        head.open, head.target = _Elsewhere, None
+    def _start(self, work: Coroutine[None, None, None]) -> asyncio.Task[None]:
+        task = asyncio.get_running_loop().create_task(work)
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+        return task
 
     def _relay(self, client: SplicedSocket, peer: str) -> None:
         client.transport.set_write_buffer_limits(high=_BUFFER_BYTES)
         self._clients.add(client)
-        task = asyncio.get_running_loop().create_task(self._connect(client, peer))
-        self._tasks.add(task)
-        task.add_done_callback(self._tasks.discard)
+        self._start(self._connect(client, peer))
 
     async def _connect(self, client: SplicedSocket, peer: str) -> None:
         """Splice the client's socket with a new one to the main process."""
@@ -60,22 +68,59 @@ class HttpRelay:
         try:
             await asyncio.get_running_loop().create_unix_connection(lambda: server, self._path)
             server.transport.set_write_buffer_limits(high=_BUFFER_BYTES)
-            server.transport.write(f"{int(secure)} {peer}\n".encode())
+            server.transport.write(_first_line(secure, peer))
             client.splice(server)
         except OSError:
             client.transport.abort()
 
+    def _serve(self, exchange: Exchange) -> None:
+        exchange.on_gone = self._start(self._forward(exchange)).cancel
 
-class _Elsewhere(Http2Stream):
-    """An HTTP/2 request that is refused with HTTP_1_1_REQUIRED."""
+    async def _forward(self, exchange: Exchange) -> None:
+        """Have the main process answer a request on HTTP/2."""
+        try:
+            reader, writer = await asyncio.open_unix_connection(self._path)
+            with closing(writer):
+                if not may_keep(writer.transport, len(self._tasks)):
+                    exchange.respond(refusal(503, "too many open files", None))
+                    return
+                writer.write(_first_line(exchange.secure, exchange.peer))
+                await _repeat(exchange, reader, writer)
+        except h11.LocalProtocolError:
+            exchange.respond(refusal(400, "malformed HTTP request", None))
+        except (OSError, h11.RemoteProtocolError):
+            exchange.abort()
+        finally:
+            exchange.on_gone = None
 
-    __slots__ = ()
 
-    def __init__(
-        self, connection: ServerConnection, stream_id: int, _head: RequestHead, _timeout: str | None
-    ) -> None:
-        super().__init__(connection, stream_id)
-        connection.reset_stream(self, ErrorCode.HTTP_1_1_REQUIRED)
+def _first_line(secure: bool, peer: str) -> bytes:
+    return f"{int(secure)} {peer}\n".encode()
+
+
+async def _repeat(
+    exchange: Exchange, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
+) -> None:
+    """Send a request in HTTP/1.1, and pass its answer on as the client takes it."""
+    head, http, writable = exchange.head, h11.Connection(h11.CLIENT), asyncio.Event()
+    fields = {"host": "", **head.headers, "content-length": str(len(exchange.body))}
+    headers = [(n.encode(), v.encode("latin-1")) for n, v in fields.items() if n not in _OF_THE_HOP]
+    method, target = head.method.encode("latin-1"), head.target.encode("latin-1")
+    writer.write(http.send(h11.Request(method=method, target=target, headers=headers)))
+    writer.write(exchange.body)
+    exchange.on_writable = writable.set
+    while not isinstance(event := http.next_event(), h11.EndOfMessage):
+        if isinstance(event, h11.Response):
+            named = ((name.decode(), value.decode("latin-1")) for name, value in event.headers)
+            exchange.begin(event.status_code, tuple(f for f in named if f[0] not in _OF_THE_HOP))
+        elif isinstance(event, h11.Data):
+            exchange.write(bytes(event.data))
+        elif exchange.congested:
+            writable.clear()
+            await writable.wait()
+        else:
+            http.receive_data(await reader.read(_BUFFER_BYTES))
+    exchange.end()
 
 
 class RelayedConnection(asyncio.Protocol):

@@ -7,10 +7,11 @@ from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, NamedTuple
 
-from pykvd.api.v3.calls import LocalCall, LocalStream
+from pykvd.api.v3.calls import LocalStream
 from pykvd.common.status import RpcError
 from pykvd.server.workers import channel as kind
 from pykvd.server.workers.read_cache import CachedKeys
+from pykvd.server.workers.relayed_call import RelayedCall
 from pykvd.store.mvcc.errors import CorruptStoreError
 
 if TYPE_CHECKING:
@@ -20,6 +21,7 @@ if TYPE_CHECKING:
     from pykvd.api.v3.services import Services
     from pykvd.cluster.node.local_member import LocalMember
     from pykvd.cluster.node.read.local_reads import LocalReads
+    from pykvd.net.transport.budget import MemoryBudget
     from pykvd.net.transport.statistics import Counters
     from pykvd.store.apply.applier import Applier
     from pykvd.store.mvcc.index import Index
@@ -49,6 +51,7 @@ class Link:
         applier: Applier,
         reads: LocalReads,
         services: Services,
+        budget: MemoryBudget,
         counters: Counters,
         ready: Callable[[], None],
     ) -> None:
@@ -56,9 +59,10 @@ class Link:
         self._applier = applier
         self._reads = reads
         self._services = services
+        self.budget = budget
         self.counters = counters
         self._heads: dict[int, Head] = {}
-        self._calls: dict[int, LocalCall] = {}
+        self.calls: dict[int, RelayedCall] = {}
         self._streams: dict[int, RelayedStream] = {}
         self._copied = CachedKeys()
         #: The store's index when the cache was filled; a replaced store has another index.
@@ -93,20 +97,28 @@ class Link:
 
     def _call(self, number: int, extra: int, payload: bytes) -> None:
         head = self._heads[extra]
-        call = LocalCall(head, partial(self._answer, number))
+        call = RelayedCall(head, number, self)
         call.run(self._services.unary[head.path], payload)
         if not call.done:
-            self._calls[number] = call
+            self.calls[number] = call
 
-    def _answer(self, number: int, answer: bytes | RpcError) -> None:
-        self._calls.pop(number, None)
+    def answer(self, number: int, answer: bytes | RpcError) -> None:
+        """End a call with a whole reply, or with an error."""
+        self.forget(number)
         if isinstance(answer, RpcError):
             self.channel.send(kind.FAILURE, number, answer.code, answer.message.encode())
         else:
             self.channel.send(kind.REPLY, number, 0, answer)
 
+    def forget(self, number: int) -> RelayedCall | None:
+        """Drop a call, with what is left of its reply."""
+        call = self.calls.pop(number, None)
+        if call is not None and call.buffered:
+            self.budget.forget(call)
+        return call
+
     def _gone(self, number: int, _extra: int, _payload: bytes) -> None:
-        if call := self._calls.pop(number, None):
+        if call := self.forget(number):
             call.abandon()
         elif stream := self._streams.pop(number, None):
             stream.cancel()
@@ -128,8 +140,8 @@ class Link:
             stream.half_close()
 
     def _consumed(self, number: int, extra: int, _payload: bytes) -> None:
-        if stream := self._streams.get(number):
-            stream.consumed(extra)
+        if receiver := self._streams.get(number) or self.calls.get(number):
+            receiver.consumed(extra)
 
     def message(self, number: int, framed: bytes, count: int) -> None:
         """Send messages; those that go to many streams in a row cross the channel once."""
@@ -208,13 +220,8 @@ class Link:
 
     def _ended(self) -> None:
         """Cancel the calls and streams of a worker that is gone."""
-        calls, streams = list(self._calls.values()), list(self._streams.values())
-        self._calls.clear()
-        self._streams.clear()
-        for call in calls:
-            call.abandon()
-        for stream in streams:
-            stream.cancel()
+        for number in [*self.calls, *self._streams]:
+            self._gone(number, 0, b"")
         self._copied.clear(0)
 
 

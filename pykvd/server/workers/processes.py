@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, NamedTuple
 from pykvd.common.interpreter import module_command
 from pykvd.common.logs import get_logger
 from pykvd.common.version import VERSION
+from pykvd.config.sizes import json_bytes
 from pykvd.net.listening import (
     BACKLOG,
     bind,
@@ -38,9 +39,7 @@ if TYPE_CHECKING:
     from pykvd.config import Config
     from pykvd.config.urls import URL
     from pykvd.net.tls import TlsServer
-    from pykvd.net.transport import Http, Limits
-    from pykvd.net.transport.budget import MemoryBudget
-    from pykvd.net.transport.scheduler import Scheduler
+    from pykvd.net.transport import Http, Server
     from pykvd.store.apply.applier import Applier
     from pykvd.store.mvcc.store import Events
 
@@ -58,12 +57,10 @@ class Parts(NamedTuple):
     local: LocalMember
     applier: Applier
     reads: LocalReads
-    scheduler: Scheduler
+    listener: Server
     services: Services
     http: Http | None
-    limits: Limits
     tls: TlsServer | None
-    budget: MemoryBudget
     counters: list[Counters]
 
 
@@ -71,8 +68,8 @@ class Workers:
     """`config.workers` processes that listen at all TCP addresses for clients.
 
     Each has sockets of its own, among which the kernel spreads new connections. The main process
-    keeps them open too: if a worker dies its clients lose their connections, and new connections
-    wait for its replacement.
+    keeps them open too: if a worker dies its clients lose their connections, and the main process
+    takes new ones until a replacement serves.
     """
 
     def __init__(self, config: Config, parts: Parts) -> None:
@@ -83,6 +80,8 @@ class Workers:
             [] for _ in range(config.workers)
         ]
         self._links: dict[int, Link] = {}
+        #: The main process's listeners on the sockets of workers that do not serve.
+        self._standing_in: dict[int, list[asyncio.Server]] = {}
         self._tasks: list[asyncio.Task[None]] = []
         self._directory = ""
         self._relay_listener: asyncio.Server | None = None
@@ -119,7 +118,7 @@ class Workers:
         if self._parts.http:
             await self._listen_for_relays(self._parts.http)
         self._parts.applier.listeners.append(self._changed)
-        self._parts.scheduler.on_hold.append(self._hold)
+        self._parts.listener.scheduler.on_hold.append(self._hold)
         serving = [self._loop.create_future() for _ in self._sockets]
         for slot, ready in enumerate(serving):
             self._tasks.append(self._loop.create_task(self._keep(slot, ready)))
@@ -139,7 +138,9 @@ class Workers:
         self._directory = await asyncio.to_thread(tempfile.mkdtemp, prefix="pykvd-workers-")
         path = str(Path(self._directory) / "http")
         self._relay_listener = await self._loop.create_unix_server(
-            lambda: RelayedConnection(http, self._parts.budget.cutoffs), path, backlog=BACKLOG
+            lambda: RelayedConnection(http, self._parts.listener.budget.cutoffs),
+            path,
+            backlog=BACKLOG,
         )
 
     async def _keep(self, slot: int, ready: asyncio.Future[None]) -> None:
@@ -161,8 +162,23 @@ class Workers:
                 "a worker has ended, and its clients lose their connections; starting another",
                 reason=reason,
             )
+            with suppress(OSError):  # without descriptors, connections wait for the next attempt
+                await self._stand_in(slot)
             if self._loop.time() - begun < RESTART_S:
                 await asyncio.sleep(RESTART_S)
+
+    async def _stand_in(self, slot: int) -> None:
+        """Take a worker's connections in the main process."""
+        listeners, parts = self._standing_in.setdefault(slot, []), self._parts
+        for sock, (_, secure, plain) in self._sockets[slot][len(listeners) :]:
+            tls = parts.tls if secure else None
+            listeners.append(await parts.listener.listen_socket(sock.dup(), tls=tls, plain=plain))
+
+    def _serving(self, slot: int, ready: asyncio.Future[None]) -> None:
+        for listener in self._standing_in.pop(slot, ()):
+            self._parts.listener.stop_accepting(listener)
+        if not ready.done():
+            ready.set_result(None)
 
     async def _live(self, slot: int, counters: Counters, ready: asyncio.Future[None]) -> str:
         """Run one worker; returns how it ended. Raises OSError if it cannot be started."""
@@ -171,8 +187,9 @@ class Workers:
             self._parts.applier,
             self._parts.reads,
             self._parts.services,
+            self._parts.listener.budget,
             counters,
-            lambda: None if ready.done() else ready.set_result(None),
+            lambda: self._serving(slot, ready),
         )
         ours, theirs = socket.socketpair()
         try:
@@ -201,10 +218,11 @@ class Workers:
             streams=list(parts.services.streams),
             overdue=parts.services.overdue,
             timed=config.metrics == "extensive",
-            limits=parts.limits,
-            memory=parts.budget.limit // len(self._sockets),
+            limits=parts.listener.limits,
+            memory=parts.listener.budget.limit // len(self._sockets),
             tls=parts.tls.settings if parts.tls else None,
             http=str(Path(self._directory) / "http") if self._directory else "",
+            max_body_bytes=json_bytes(config.max_request_bytes),
             counters=counters,
         )
 

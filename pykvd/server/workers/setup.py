@@ -37,6 +37,7 @@ class Setup(NamedTuple):
     """Bytes that its connections may hold."""
     tls: TlsSettings | None
     http: str
-    """Path of the unix socket for connections that speak HTTP/1.1; empty if they are refused."""
+    """Path of the unix socket for plain HTTP; empty if that is refused."""
+    max_body_bytes: int
     counters: Counters
     """The counters of the worker that it replaces, so that totals never fall."""
