@@ -2,9 +2,13 @@
 
 import base64
 import json
+import os
+import shutil
 import socket
+import subprocess
 from collections import defaultdict
 from collections.abc import Iterator
+from pathlib import Path
 from typing import Any
 
 import h2.config
@@ -116,10 +120,11 @@ def ca(tmp_path_factory: pytest.TempPathFactory) -> CertificateAuthority:
     return CertificateAuthority(tmp_path_factory.mktemp("papers"))
 
 
-@pytest.fixture(scope="module")
-def server(ca: CertificateAuthority) -> Iterator[SecureServer]:
-    with secure(*key_flags(ca.issue("server"))) as server:
+@pytest.fixture(scope="module", params=["--workers=0", "--workers=1"])
+def server(request, ca: CertificateAuthority) -> Iterator[SecureServer]:
+    with secure(*key_flags(ca.issue("server")), request.param) as server:
         yield server
+        server.stop()  # a killed one cannot remove the directory of its workers' socket
 
 
 @pytest.fixture
@@ -222,6 +227,43 @@ def test_bad_requests(client: Client) -> None:
     head = client.open("/v3/kv/put", "HEAD", end=True)
     client.until(head)
     assert (client.headers[head][":status"], client.bodies[head]) == ("405", b"")
+
+
+def test_a_body_that_is_too_large(client: Client) -> None:
+    stream = client.open("/v3/kv/put")
+    for last in [False] * 250 + [True]:
+        client.send(stream, bytes(16_000), end=last)
+    client.until(stream)
+    assert (client.headers[stream][":status"], client.json(stream)["code"]) == ("429", 8)
+
+
+@pytest.mark.long  # with an empty cache the build takes half a minute
+@pytest.mark.interop
+@pytest.mark.skipif(not shutil.which("go"), reason="go is not installed")
+def test_the_client_of_go(server: SecureServer, ca: CertificateAuthority, go_client: Path) -> None:
+    """Prometheus uses it. It offers both protocols, and does not repeat a request in the other."""
+
+    def ask(path: str, body: str = "") -> str:
+        command = [go_client, ca.file, server.url + path, body]
+        status, _, text = subprocess.check_output(command, text=True, timeout=60).partition("\n")
+        assert status == "HTTP/2.0 200 OK"
+        return text
+
+    assert "etcd_server_has_leader 1" in ask("/metrics")
+    assert json.loads(ask("/health"))["health"] == "true"
+    ask("/v3/kv/put", json.dumps({"key": b64(b"go"), "value": b64(b"v")}))
+    assert json.loads(ask("/v3/kv/range", json.dumps({"key": b64(b"go")})))["count"] == "1"
+
+
+@pytest.fixture(scope="module")
+def go_client(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    program = tmp_path_factory.mktemp("go") / "ask"
+    # Compiling Go's library takes long, so runs share a cache.
+    cache = Path(__file__).parents[3] / ".pytest_cache" / "go"
+    settings = {"GOCACHE": str(cache), "GOTOOLCHAIN": "local", "CGO_ENABLED": "0"}
+    command = ["go", "build", "-o", program, Path(__file__).with_name("ask.go")]
+    subprocess.run(command, env=os.environ | settings, check=True)
+    return program
 
 
 def test_grpc_beside_it(client: Client) -> None:

@@ -7,7 +7,7 @@ import os
 import signal
 import subprocess
 import sys
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING
 from urllib.request import urlopen
@@ -153,6 +153,56 @@ def test_a_killed_worker_costs_its_connections_alone(server: Server) -> None:
     assert before[1] in workers(server)
     told = [line["reason"] for line in server.log() if "a worker has ended" in line["msg"]]
     assert told == [f"process {before[0]} ended with -9"]
+
+
+def test_the_main_process_serves_while_no_worker_can_start(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("PYTHONPATH", str(tmp_path), prepend=os.pathsep)
+    hook = tmp_path / "sitecustomize.py"
+
+    def endings() -> int:
+        return sum("a worker has ended" in line["msg"] for line in server.log())
+
+    def served_by_worker() -> bool:
+        before = sockets(worker)
+        with Client(server.endpoint) as client:
+            client.get("k")
+            return bool(sockets(worker) - before)
+
+    with running(PYKVD, ["--workers=1"]) as server:
+        hook.write_text("import os; os._exit(3)")
+        os.kill(*workers(server), signal.SIGKILL)
+        wait_until(lambda: endings() > 1, "a replacement to fail")
+        with (
+            Client(server.endpoint) as client,
+            urlopen(f"{server.url}/readyz", timeout=60) as ready,
+        ):
+            assert (client.put("k", "v").revision, ready.status) == (2, 200)
+        standing_in = listening(server.pid)
+        hook.unlink()
+        wait_until(lambda: listening(server.pid) < standing_in, "a replacement to serve")
+        (worker,) = workers(server)
+        assert served_by_worker()
+
+
+def descriptors(pid: int) -> list[str]:
+    found = []
+    for each in Path(f"/proc/{pid}/fd").iterdir():
+        with suppress(OSError):
+            found.append(os.readlink(each))
+    return found
+
+
+def sockets(pid: int) -> set[str]:
+    return {each for each in descriptors(pid) if each.startswith("socket:")}
+
+
+def listening(pid: int) -> int:
+    """The number of a process's descriptors of listening TCP sockets."""
+    rows = [line.split() for line in Path("/proc/net/tcp").read_text().splitlines()]
+    names = {f"socket:[{row[9]}]" for row in rows if row[3] == "0A"}
+    return sum(each in names for each in descriptors(pid))
 
 
 def test_rights_hold_for_what_was_copied(server: Server, clients: list[Client]) -> None:

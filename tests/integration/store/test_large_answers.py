@@ -1,0 +1,328 @@
+"""Large answers are written as their readers take them, or wait for their memory."""
+
+import asyncio
+import json
+import shutil
+import tracemalloc
+from contextlib import AsyncExitStack, asynccontextmanager
+from urllib.request import urlopen
+
+import pytest
+
+from pykvd.api.v3 import answer_memory, long_reads
+from pykvd.api.v3.read_scheduler import CHANGED_TEXT
+from pykvd.client import AsyncClient
+from pykvd.common.etcd.errors import Code, Failure
+from pykvd.common.etcd.methods import RANGE_STREAM
+from pykvd.pb import rpc_pb2 as rpc
+from pykvd.server.member import Server
+from pykvd.server.workers.processes import Workers
+from pykvd.store.mvcc.errors import CORRUPT_TEXT
+from pykvd.store.mvcc.reads import encode_totals
+from tests.harness import eventually, methods
+from tests.harness.damage import change_in_place, store_file
+from tests.integration.store.reader import Reader
+from tests.integration.store.serving import config, connected, serving
+
+KEYS, VALUE_BYTES = 1500, 4000
+SIZE = KEYS * VALUE_BYTES
+LIMIT = 16 << 20
+ALL = {"key": b"k", "range_end": b"l"}
+OK = Code.OK, ""
+WORKERS = pytest.mark.parametrize("workers", [0, 1], ids=["alone", "worker"])
+
+
+class Unembedded(Server):
+    """As in the command, it may have workers."""
+
+    _embedded = False
+
+
+@pytest.fixture(scope="module")
+def filled(tmp_path_factory):
+    """A data directory, so that the records are read from the file."""
+
+    async def fill():
+        async with serving(directory) as client:
+            for start in range(0, KEYS, 100):
+                puts = [
+                    {"request_put": {"key": b"k%04d" % n, "value": value_of(n)}}
+                    for n in range(start, start + 100)
+                ]
+                await client.call(methods.TXN, rpc.TxnRequest(success=puts))
+
+    directory = tmp_path_factory.mktemp("filled")
+    asyncio.run(fill())
+    return directory
+
+
+def value_of(number):
+    return (b"<value %04d>" % (number * 7 % KEYS)).ljust(VALUE_BYTES + number % 50)
+
+
+@pytest.fixture
+def member(filled, tmp_path):
+    """Starts a member with those keys; it yields the server and a client."""
+
+    @asynccontextmanager
+    async def start(workers=0, limit=LIMIT):
+        directory = shutil.copytree(filled, tmp_path / "data")
+        options = {"workers": workers, "connection_memory_bytes": limit, "bcrypt_cost": 4}
+        server = Unembedded(config(directory, **options))
+        server.workers_type = Workers if workers else None
+        async with server, connected(server) as client:
+            yield server, client
+
+    return start
+
+
+@pytest.fixture
+def _impatient(monkeypatch):
+    for module in (answer_memory, long_reads):
+        monkeypatch.setattr(module, "STALL_S", 0.05)
+
+
+@pytest.fixture
+def _patient(monkeypatch):
+    for module in (answer_memory, long_reads):
+        monkeypatch.setattr(module, "STALL_S", 600)
+
+
+def listing(server, headers=(), **options):
+    request = rpc.RangeRequest(**ALL, **options)
+    return Reader(server.addresses[-1][1], methods.RANGE.path, request, headers)
+
+
+def built_whole(server, **options):
+    applier, request = server._node.applier, rpc.RangeRequest(**ALL, **options)
+    found = applier.store.range(request, request.revision)
+    return b"".join([applier.present_header(), *found.kvs, encode_totals(found.more, found.count)])
+
+
+KINDS = (
+    {},
+    {"limit": 1100},
+    {"revision": 14},
+    {"keys_only": True, "revision": 14},
+    {"sort_order": "DESCEND"},
+    {"min_mod_revision": 4, "limit": 1001},
+    {"sort_order": "DESCEND", "sort_target": "MOD", "limit": 900},
+    {"sort_order": "ASCEND", "sort_target": "VALUE"},
+    {"sort_order": "DESCEND", "sort_target": "VERSION"},
+)
+
+
+@WORKERS
+async def test_the_bytes_are_those_of_an_answer_that_is_built_whole(member, workers):
+    async with member(workers) as (server, client):
+        await client.put(b"k0700", bytes(1_200_000))
+        await client.put(b"k1400", b"")
+        await client.delete(b"k0010", b"k0020")
+        gzip = [("grpc-encoding", "gzip")]
+        for headers, options in [(gzip, {}), *(((), each) for each in KINDS)]:
+            async with listing(server, headers, **options) as reader:
+                assert await reader.take() == OK
+                assert reader.message == built_whole(server, **options), options
+
+
+@WORKERS
+async def test_a_list_far_above_the_limit_costs_little_memory(member, workers):
+    async with member(workers, limit=2 << 20) as (server, _), listing(server) as reader:
+        tracemalloc.start()
+        try:
+            received = 0
+            while not await reader.take(1):
+                received += len(reader.data)
+                reader.data.clear()
+            peak = tracemalloc.get_traced_memory()[1]
+        finally:
+            tracemalloc.stop()
+        assert reader.status == OK
+        assert received + len(reader.data) > SIZE > 3 * peak
+
+
+async def test_a_sort_above_the_share_of_a_worker(member):
+    async with member(2, limit=8 << 20) as (server, _), listing(server, **KINDS[-1]) as reader:
+        assert await reader.take() == OK
+        assert reader.message == built_whole(server, **KINDS[-1])
+
+
+RANGE_OP = {"request_range": ALL}
+PUT_OP = {"request_put": {"key": b"other"}}
+DELETE_OP = {"request_delete_range": {**ALL, "prev_kv": True}}
+BURSTS = {
+    "range": (methods.RANGE.path, rpc.RangeRequest(**ALL)),
+    "page": (methods.RANGE.path, rpc.RangeRequest(**ALL, limit=900)),
+    "sort": (methods.RANGE.path, rpc.RangeRequest(**ALL, **KINDS[-1])),
+    "stream": (RANGE_STREAM.path, rpc.RangeRequest(**ALL)),
+    "transaction": (methods.TXN.path, rpc.TxnRequest(success=[RANGE_OP])),
+    "write": (methods.TXN.path, rpc.TxnRequest(success=[PUT_OP, RANGE_OP])),
+    "nested": (
+        methods.TXN.path,
+        rpc.TxnRequest(success=[{"request_txn": {"success": [RANGE_OP]}}]),
+    ),
+}
+
+
+@pytest.mark.usefixtures("_patient")
+@pytest.mark.parametrize("workers", [0, pytest.param(1, marks=pytest.mark.long)])
+@pytest.mark.parametrize("kind", BURSTS)
+async def test_no_reader_is_refused_because_others_read(member, kind, workers):
+    async with member(workers, limit=12 << 20) as (server, _), AsyncExitStack() as stack:
+        port = server.addresses[-1][1]
+        readers = [await stack.enter_async_context(Reader(port, *BURSTS[kind])) for _ in range(6)]
+        assert await asyncio.gather(*(each.take() for each in readers)) == [OK] * 6
+        assert min(len(each.data) for each in readers) > SIZE / 2
+
+
+@pytest.mark.usefixtures("_patient")
+async def test_json_waits_for_its_memory(member):
+    def listed(port):
+        body = json.dumps({"key": "aw==", "range_end": "bA=="}).encode()
+        with urlopen(f"http://127.0.0.1:{port}/v3/kv/range", body, timeout=60) as response:
+            return len(json.load(response)["kvs"])
+
+    async with member() as (server, _):
+        lists = (asyncio.to_thread(listed, server.addresses[-1][1]) for _ in range(4))
+        assert await asyncio.gather(*lists) == [KEYS] * 4
+
+
+@pytest.mark.usefixtures("_patient")
+async def test_a_write_that_is_cancelled_while_it_waits_changes_nothing(member):
+    async with member() as (server, client), listing(server, **KINDS[-1]) as first:
+        await first.take(1)
+        request = rpc.DeleteRangeRequest(**ALL, prev_kv=True)
+        async with Reader(server.addresses[-1][1], methods.DELETE.path, request):
+            await eventually(lambda: server._running.listener.statistics().streams_open == 2)
+            await client.put(b"small writes pass")
+        await eventually(lambda: server._running.listener.statistics().streams_open == 1)
+        assert await first.take() == OK
+        assert len((await client.call(methods.DELETE, request)).prev_kvs) == KEYS
+
+
+# In the middle of an answer
+
+
+async def delete_and_compact(server, client, *, physical=False):
+    await client.delete(b"k", b"l")
+    await client.compact(await client.put(b"k1499", b"new"), physical=physical)
+
+
+async def defragment(server, client):
+    await client.put(b"k1499", b"new")
+    await client.call(methods.DEFRAGMENT)
+
+
+async def install(server, client):
+    """Switch to a copy of the store, as a follower does that gets a snapshot."""
+    await client.put(b"k1499", b"new")
+    await server._node.committer.flush()
+    directory = server._node.local.directory
+    file = shutil.copy(store_file(directory.parent), directory / "snapshot")
+    await server._node.applier.store.install(file, {}, lambda _: None)
+
+
+@pytest.mark.usefixtures("_patient")
+@pytest.mark.parametrize("event", [delete_and_compact, defragment, install])
+async def test_an_answer_outlives(member, event):
+    async with member() as (server, client), listing(server) as reader:
+        expected = built_whole(server)
+        await reader.take(1)
+        await event(server, client)
+        assert await reader.take() == OK
+        assert reader.message == expected
+
+
+@pytest.mark.usefixtures("_patient")
+async def test_a_snapshot_without_its_revision_ends_an_answer(member):
+    async with member() as (server, client), listing(server) as reader:
+        await reader.take(1)
+        await delete_and_compact(server, client)
+        await install(server, client)
+        assert await reader.take() == (Code.UNAVAILABLE, CHANGED_TEXT)
+
+
+@pytest.mark.usefixtures("_impatient")
+@pytest.mark.parametrize(
+    ("workers", "revision", "status"),
+    [
+        (0, 15, (Code.OUT_OF_RANGE, Failure.COMPACTED.text)),
+        (1, 0, (Code.UNAVAILABLE, CHANGED_TEXT)),
+    ],
+)
+async def test_a_stalled_reader_holds_no_compaction_back(member, workers, revision, status):
+    async with member(workers) as (server, client), listing(server, revision=revision) as reader:
+        await reader.take(1)
+        await delete_and_compact(server, client, physical=True)
+        assert await reader.take() == status
+
+
+async def test_nor_does_a_slow_one_for_ever(member, monkeypatch):
+    monkeypatch.setattr(long_reads, "HOLD_MAX_S", 0)
+    monkeypatch.setattr(long_reads, "STALL_S", 0.05)
+    async with member() as (server, client), listing(server) as reader:
+        await reader.take(1)
+        compacting = asyncio.create_task(delete_and_compact(server, client, physical=True))
+        while not (await asyncio.wait([compacting], timeout=0.01))[0]:
+            await reader.take(len(reader.data) + 1)
+        await compacting
+        assert await reader.take() == (Code.UNAVAILABLE, CHANGED_TEXT)
+
+
+@pytest.mark.usefixtures("_impatient")
+@pytest.mark.parametrize("options", [{}, KINDS[-1]], ids=["plain", "sorted"])
+async def test_stalled_readers_hold_no_other_back(member, options):
+    async with member(limit=10 << 20) as (server, client), AsyncExitStack() as stack:
+        for each in (options, {}, {}):
+            stalled = await stack.enter_async_context(listing(server, **each))
+            await stalled.take(1)
+        assert len((await client.get(b"k", b"l")).kvs) == KEYS
+        assert await stalled.take() == OK
+
+
+async def test_a_damaged_record_ends_an_answer(member, caplog):
+    async with member() as (server, _), listing(server) as reader:
+        await reader.take(1)
+        file = store_file(server._node.local.directory.parent)
+        change_in_place(file, value_of(KEYS - 1)[:12], b"<wrong")
+        assert await reader.take() == (Code.UNAVAILABLE, CORRUPT_TEXT)
+        assert b"<wrong" not in reader.data
+
+
+@pytest.mark.usefixtures("_patient")
+async def test_only_the_loss_of_its_own_right_ends_an_answer(member):
+    async with member() as (server, client), AsyncExitStack() as stack:
+        endpoint = f"127.0.0.1:{server.addresses[-1][1]}"
+        auth = (await stack.enter_async_context(AsyncClient(endpoint))).auth
+        for name in ("root", "loses", "keeps"):
+            await auth.add_user(name, "pw")
+            await auth.add_role(name)
+            await auth.grant_role(name, name)
+            await auth.grant_permission(name, "read", "k", prefix=True)
+        await auth.enable()
+        readers = []
+        for name in ("loses", "keeps"):
+            login = rpc.AuthenticateRequest(name=name, password="pw")
+            token = (await client.call(methods.AUTHENTICATE, login)).token
+            readers.append(await stack.enter_async_context(listing(server, [("token", token)])))
+            await readers[-1].take(1)
+        root = await stack.enter_async_context(AsyncClient(endpoint, user="root", password="pw"))
+        await root.auth.revoke_role("loses", "loses")
+        assert await readers[0].take() == (Code.PERMISSION_DENIED, Failure.PERMISSION_DENIED.text)
+        assert await readers[1].take() == OK
+
+
+async def test_the_client_repeats_a_list_that_ends_in_its_middle(member, monkeypatch):
+    """Its first answer is longer than was measured, as if the store had changed."""
+    measure, errors = long_reads.measure_range, [0, 5000]
+
+    def wrong_once(*arguments):
+        return (yield from measure(*arguments)) - errors.pop()
+
+    monkeypatch.setattr(long_reads, "measure_range", wrong_once)
+    async with (
+        member() as (server, _),
+        AsyncClient(f"127.0.0.1:{server.addresses[-1][1]}") as client,
+    ):
+        assert len((await client.range("k", prefix=True)).kvs) == KEYS
+        assert not errors
