@@ -17,7 +17,10 @@ async def shield(future: asyncio.Future[T]) -> T:
         except asyncio.CancelledError:
             future.add_done_callback(_retrieve)
             raise
-    return future.result()
+    try:
+        return future.result()
+    finally:
+        del future  # its error's traceback has this frame
 
 
 def _retrieve(future: asyncio.Future[T]) -> None:

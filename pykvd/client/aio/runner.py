@@ -137,10 +137,9 @@ class Runner(PerProcess):
                 await cast("asyncio.Event", step.signal).wait()
             return None
         if isinstance(step, Finish):
-            task = self._start(self._drive(step.plan))
             left = None if step.deadline is None else max(0.0, step.deadline - clocks.monotonic())
             async with asyncio.timeout(left):
-                return await shield(task)
+                return await shield(self._start(self._drive(step.plan)))
         if isinstance(step, Detach):
             detached = self._start(self._ignore(step.plan))
             self._detached.add(detached)

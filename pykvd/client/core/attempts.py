@@ -78,6 +78,7 @@ class Attempts:
         """Repeat `attempt` with an endpoint and metadata until it succeeds; raises EtcdError."""
         engine = self._engine
         logs_in &= engine.has_login
+        last = None
         try:
             while True:
                 token = (yield from engine.metadata(self.deadline)) if logs_in else ()
@@ -85,11 +86,17 @@ class Attempts:
                 try:
                     result = yield from attempt(endpoint, token + demand)
                 except CallError as failure:
-                    yield from self._failed(endpoint, failure, token if logs_in else None)
+                    last = yield from self._failed(endpoint, failure, token if logs_in else None)
+                    if last:
+                        raise last from None
                 else:
                     engine.pool.answered(endpoint, recovered=self._needs_leader)
                     return result
         except BaseException as error:
+            # No cycles: the traceback has this frame, and a timeout's context has the task.
+            if error is last:
+                error.__context__ = None
+            last = self._reason = None
             if self.identified:
                 self._give_up(error)
             raise
@@ -154,8 +161,10 @@ class Attempts:
         pool.asked(endpoint, now)
         return endpoint, REQUIRE_LEADER if self._demands_leader else ()
 
-    def _failed(self, endpoint: str, failure: CallError, token: Metadata | None) -> Plan[None]:
-        """Wait until the next attempt is due; raises EtcdError if there is none.
+    def _failed(
+        self, endpoint: str, failure: CallError, token: Metadata | None
+    ) -> Plan[errors.EtcdError | None]:
+        """Wait until the next attempt is due; returns the call's error if there is none.
 
         `token` is what the failed attempt carried; None if no login can help.
         """
@@ -164,7 +173,7 @@ class Attempts:
             engine.pool.failed(endpoint, now, reason=failure.message)
             self._tried += (endpoint,)
             self._leaderless += (endpoint,)
-            return
+            return None
         verdict = retry.judge(
             failure,
             repeatable=self._method.repeatable or self.identified,
@@ -178,23 +187,23 @@ class Attempts:
             self._doubt()
         if failure.sent and failure.message in (FORGOTTEN, ANSWER_DROPPED):
             # A repeat would fail in the same way.
-            raise errors.Unavailable(failure.message) from None
+            return errors.Unavailable(failure.message)
         if verdict is Verdict.AGAIN or (failure.sent and retry.blames_member(failure)):
             engine.pool.failed(endpoint, now, absent=failure.absent, reason=failure.message)
         elif failure.sent:
             engine.pool.answered(endpoint, recovered=False)
         if verdict is Verdict.RAISE:
-            raise error from None
+            return error
         if verdict is Verdict.LOGIN and token is not None:
             self._logged_in = True
             engine.forget_token(token)
-            return
+            return None
         if failure.code != Code.DEADLINE_EXCEEDED:
             self._reason = error
         if endpoint not in self._tried:
             self._tried += (endpoint,)
         if engine.pool.absent:
-            raise error from None
+            return error
         self._failures += 1
         left = self.deadline - now
         # The last pauses are shorter, so that a server that starts late is still found.
@@ -204,6 +213,7 @@ class Attempts:
             last = self._reason or error
             last.maybe_applied = self.in_doubt and not reads
             last.timed_out = True
-            raise last from None
+            return last
         if seconds:
             yield Pause(seconds)
+        return None

@@ -192,7 +192,10 @@ class BaseWatcher(Generic[T]):
     def _take(self) -> list[T]:
         if not self._events and self._failure is not None and not self.closed:
             self.closed = True
-            raise self._failure
+            try:
+                raise self._failure
+            finally:
+                self._failure = None  # its traceback refers to this watcher
         events, self._events = self._events, []
         self._revision, self.backlog = self._progress.next_revision - 1, 0
         return events

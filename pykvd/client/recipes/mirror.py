@@ -123,6 +123,7 @@ class Replica(Generic[V]):
     def close(self) -> None:
         """Stop following."""
         self.closed = self.stale = True
+        self.restart = None  # it refers to this replica
         self._closing.set()
         if watcher := self._watcher:
             watcher.close()

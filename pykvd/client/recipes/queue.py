@@ -100,24 +100,26 @@ class BaseQueue:
                 removed.extend(done.responses[0].previous)
             return removed[0].value if removed else None
 
-        def give_back(timeout: float) -> Plan[None]:
-            if removed and timeout >= UNDO_TIMEOUT:
-                yield from self._restore(removed.pop())
-            elif removed:
-                # Repeating the put could add the item twice, so this one attempt goes on after the
-                # caller stops waiting.
-                restoring, now = self._restore(removed.pop()), self.engine.clock()
-                with contextlib.suppress(TimeoutError):
-                    yield from finished(self.engine, restoring, give_back, now + timeout - GRACE)
-
         # A deadline makes the blocking client write in another thread, safe from interrupts.
         deadline = deadline or self.engine.deadline(None)
+        give_back = partial(self._give_back, removed)
         try:
             return (yield from finished(self.engine, remove(), give_back, deadline))
         except errors.EtcdError:
             raise
         except TimeoutError:
             raise TimeoutError("no item in time: the servers are slow") from None
+
+    def _give_back(self, removed: list[KeyValue], timeout: float) -> Plan[None]:
+        if removed and timeout >= UNDO_TIMEOUT:
+            yield from self._restore(removed.pop())
+        elif removed:
+            # Repeating the put could add the item twice, so this one attempt goes on after the
+            # caller stops waiting.
+            restoring, now = self._restore(removed.pop()), self.engine.clock()
+            again = partial(self._give_back, removed)
+            with contextlib.suppress(TimeoutError):
+                yield from finished(self.engine, restoring, again, now + timeout - GRACE)
 
     def _restore(self, item: KeyValue) -> Plan[None]:
         """Add an item again that was removed for a caller who has left."""

@@ -171,20 +171,17 @@ async def _wait(connection: ClientDriver, call: Call, deadline: float | None) ->
     """Wait until the call has changed; raises TimeoutError."""
     changed = connection.loop.create_future()
 
-    def wake() -> None:
+    def wake(in_time: bool = True) -> None:
         if not changed.done():
-            changed.set_result(None)
-
-    def expire() -> None:
-        if not changed.done():
-            changed.set_exception(TimeoutError(DEADLINE))
+            changed.set_result(in_time)  # an exception would form a cycle with this frame
 
     call.changed = wake
     timer = None
     if deadline is not None:
-        timer = connection.loop.call_later(max(0.0, deadline - clocks.monotonic()), expire)
+        timer = connection.loop.call_later(max(0.0, deadline - clocks.monotonic()), wake, False)
     try:
-        await changed
+        if not await changed:
+            raise TimeoutError(DEADLINE)
     finally:
         call.changed = no_listener
         if timer is not None:

@@ -79,6 +79,7 @@ class Race:
 
     def close(self) -> None:
         """End the attempts that have not won."""
+        self._errors.clear()  # the traceback of one that was raised refers to this race
         while self.pending:
             self.pending.popitem()[1][0].close()
 
