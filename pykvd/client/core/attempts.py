@@ -198,6 +198,7 @@ class Attempts:
             self._logged_in = True
             engine.forget_token(token)
             return None
+        self._logged_in = False  # a server that restarts forgets its tokens
         if failure.code != Code.DEADLINE_EXCEEDED:
             self._reason = error
         if endpoint not in self._tried:

@@ -354,6 +354,7 @@ class Watches:
                 self._end(watcher, translate(failure, repeatable=True))
             return
         engine.pool.failed(self._endpoint, now, absent=failure.absent, reason=failure.message)
+        self._logged_in = False  # a server that restarts forgets its tokens
         if self._lost_at is None:
             self._lost_at = now
         for watcher in list(self._watchers):

@@ -297,6 +297,14 @@ def test_a_login_that_does_not_help_is_not_repeated(
     assert len(network.sent) == 4
 
 
+def test_a_call_logs_in_again_after_each_restart(make: Callable[..., Engine], clock: Clock) -> None:
+    down = CallError(Code.UNAVAILABLE, "connection refused", sent=False)
+    network = Network(_token("one"), STALE, _token("two"), down, STALE, _token("three"), b"")
+    engine = make(login=("user", "password"))
+    play(engine.call(methods.PUT, rpc.PutRequest(key=b"k")), network, clock)
+    assert network.sent[-1].metadata[0] == ("token", "three")
+
+
 def test_without_auth_there_is_no_token(make: Callable[..., Engine], clock: Clock) -> None:
     off = CallError(Code.FAILED_PRECONDITION, errors.AuthNotEnabled.text)
     network = Network(off, b"")
