@@ -19,6 +19,8 @@ NEAR = 10.0
 @dataclass
 class Item:
     priority: int
+    since: int
+    """The revision at which its put began."""
     not_before: float = 0.0
     """The time until which it is delayed."""
     is_put: bool | None = None
@@ -60,7 +62,7 @@ class Queueing(Scenario):
 
     async def _put(self, actor, call):
         value = b"item %d" % len(self.items)
-        item = Item(self.rng.randrange(3) * self.by_priority)
+        item = Item(self.rng.randrange(3) * self.by_priority, self.history.revision)
         self.items[value] = item
         delay = self.rng.choice([0] * 7 + [3])
         item.not_before = self.run.now + delay
@@ -125,6 +127,8 @@ class Queueing(Scenario):
             return first < second
         if self.by_priority and len(self.puts_of(one.value) + self.puts_of(other.value)) > 2:
             return False  # an item that `get` gives back may be anywhere among its priority
+        if self.by_priority:  # of puts that overlap, either may be first
+            return one.create_revision <= self.items[other.value].since
         return one.mod_revision < other.mod_revision
 
     async def conclude(self):
