@@ -27,6 +27,7 @@ if TYPE_CHECKING:
     from pykvd.client.aio.lease import Lease as AsyncLease
     from pykvd.client.aio.live import Mirror as AsyncMirror
     from pykvd.client.aio.live import Registration as AsyncRegistration
+    from pykvd.client.aio.queues import Claim as AsyncClaim
     from pykvd.client.aio.queues import PriorityQueue as AsyncPriorityQueue
     from pykvd.client.aio.queues import Queue as AsyncQueue
     from pykvd.client.aio.recipes import Barrier as AsyncBarrier
@@ -53,6 +54,7 @@ if TYPE_CHECKING:
         NothingToUndo,
         NumberOverflow,
         PermissionDenied,
+        QueueEmpty,
         SessionExpired,
         TooManyClients,
         Unavailable,
@@ -63,7 +65,7 @@ if TYPE_CHECKING:
     from pykvd.client.sync.leading import Term
     from pykvd.client.sync.lease import Lease
     from pykvd.client.sync.live import Mirror, Registration
-    from pykvd.client.sync.queues import PriorityQueue, Queue
+    from pykvd.client.sync.queues import Claim, PriorityQueue, Queue
     from pykvd.client.sync.recipes import (
         Barrier,
         DoubleBarrier,
@@ -101,6 +103,7 @@ __all__ = [
     "STM",
     "TLS",
     "AsyncBarrier",
+    "AsyncClaim",
     "AsyncClient",
     "AsyncDoubleBarrier",
     "AsyncElection",
@@ -116,6 +119,7 @@ __all__ = [
     "AuthFailed",
     "Barrier",
     "Change",
+    "Claim",
     "Client",
     "ClientClosed",
     "Compacted",
@@ -147,6 +151,7 @@ __all__ = [
     "PriorityQueue",
     "PutResult",
     "Queue",
+    "QueueEmpty",
     "RangeResult",
     "Registration",
     "SessionExpired",
@@ -172,6 +177,7 @@ _HOMES = {
     "STM": "sync.stm",
     "TLS": "wire.tls",
     "AsyncBarrier": "aio.recipes:Barrier",
+    "AsyncClaim": "aio.queues:Claim",
     "AsyncClient": "aio.client",
     "AsyncDoubleBarrier": "aio.recipes:DoubleBarrier",
     "AsyncElection": "aio.recipes:Election",
@@ -187,6 +193,7 @@ _HOMES = {
     "AuthFailed": "errors",
     "Barrier": "sync.recipes",
     "Change": "recipes.mirror",
+    "Claim": "sync.queues",
     "Client": "sync.client",
     "ClientClosed": "errors",
     "Compacted": "errors",
@@ -218,6 +225,7 @@ _HOMES = {
     "PriorityQueue": "sync.queues",
     "PutResult": "values",
     "Queue": "sync.queues",
+    "QueueEmpty": "errors",
     "RangeResult": "values",
     "Registration": "sync.live",
     "SessionExpired": "errors",

@@ -170,6 +170,10 @@ class NothingToUndo(NotFound):
     """The history has no such change, or it is compacted."""
 
 
+class QueueEmpty(TimeoutError):
+    """No item came for this worker, although servers answered. It is no EtcdError."""
+
+
 class TooManyClients(EtcdError):
     """More clients entered a double barrier than its count."""
 

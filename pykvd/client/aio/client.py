@@ -110,6 +110,7 @@ class AsyncClient:
             wait_for_server=wait_for_server,
             signal=asyncio.Event,
             transport=transport,
+            tls=tls,
         )
         dial = partial(dialling.dial, transport, tls, times)
         self._runner = Runner(dial, redials=transport is None)

@@ -11,6 +11,7 @@ from abc import abstractmethod
 from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar
 
 from pykvd.client import errors
+from pykvd.client.aio.queues import Claim, PriorityQueue, Queue  # noqa: F401 - here up to 0.6.0
 from pykvd.client.aio.turn import Turn, by_caller
 from pykvd.client.inputs import arguments
 from pykvd.client.recipes import barrier, election, mutex

@@ -55,6 +55,8 @@ class Engine(PerProcess):
     #: Its arguments: the lease's id; the key's create revision, or 0 for the whole lease; and a
     #: function that says whether the key or lease has ended already.
     on_owned: Callable[[int, int, Callable[[], bool]], None] | None = None
+    #: Gives the name of the user, from the login or the certificate; empty if it is not known.
+    user: Callable[[], str] = str
 
     def __init__(
         self,

@@ -48,6 +48,7 @@ def make_engine(
     wait_for_server: bool,
     signal: Callable[[], Signal],
     transport: object = None,
+    tls: TLS | None = None,
 ) -> Engine:
     """The engine of a client; raises TypeError or ValueError that names the argument."""
     if (user is None) != (password is None):
@@ -57,7 +58,7 @@ def make_engine(
         login = arguments.text("user", user), arguments.text("password", password)
     if sync_interval is not None:
         sync_interval = arguments.seconds("sync_interval", sync_interval)
-    return Engine(
+    engine = Engine(
         Pool(endpoints, waits=wait_for_server, logs=True),
         login=login,
         timeout=arguments.seconds("timeout", timeout),
@@ -66,6 +67,8 @@ def make_engine(
         signal=signal,
         identifies=transport is None or partial(carries_any_method, transport),
     )
+    engine.user = lambda: user or (tls._common_name() if tls else "")
+    return engine
 
 
 def check_tls(tls: TLS | None) -> None:

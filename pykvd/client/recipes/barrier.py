@@ -2,25 +2,34 @@
 
 from __future__ import annotations
 
+import contextlib
 from functools import partial
 from typing import TYPE_CHECKING, Generic
 
 from pykvd.client import errors
-from pykvd.client.inputs.requests import range_request
+from pykvd.client.inputs.arguments import INT64_MAX
+from pykvd.client.inputs.requests import range_request, watch_request
 from pykvd.client.recipes.contender import ContenderKey, new_token
-from pykvd.client.recipes.keys import timed_keys
+from pykvd.client.recipes.keys import new_keys
 from pykvd.client.recipes.session import L
-from pykvd.client.recipes.waiting import blocks, commit, only, read, until_deleted, until_put
+from pykvd.client.recipes.waiting import (
+    blocks,
+    commit,
+    first_event,
+    only,
+    patiently,
+    read,
+    until_deleted,
+)
 from pykvd.client.services.cancellation import bounded, finished, undo
-from pykvd.client.txn import Draft, create_revision, delete, mod_revision, put
+from pykvd.client.txn import Draft, create_revision, delete, put
 
 if TYPE_CHECKING:
     from pykvd.client.core.engine import Engine
     from pykvd.client.core.steps import Plan
     from pykvd.client.recipes.session import Session
     from pykvd.client.txn import Operation
-    from pykvd.client.values import KeyValue
-    from pykvd.pb import rpc_pb2 as rpc
+    from pykvd.client.values import Event, KeyValue, RangeResult
 
 
 class Barrier:
@@ -55,7 +64,7 @@ class Barrier:
 
     def _reopen(self, timeout: float) -> Plan[None]:
         if self._made:
-            draft = Draft().when(mod_revision(self._name) == self._made).then(delete(self._name))
+            draft = Draft().when(create_revision(self._name) == self._made).then(delete(self._name))
             yield from commit(self._engine, draft, timeout, guarded=True)
             self._made = 0
 
@@ -64,7 +73,7 @@ class Barrier:
         found = only((yield from read(self._engine, range_request(self._name))))
         if found is not None:
             # A delayed copy of this request must not open a barrier that was closed again.
-            same = mod_revision(self._name) == found.mod_revision
+            same = create_revision(self._name) == found.create_revision
             draft = Draft().when(same).then(delete(self._name))
             yield from commit(self._engine, draft, guarded=True)
 
@@ -99,6 +108,8 @@ class DoubleBarrier(Generic[L]):
         self._entry: ContenderKey | None = None
         self._opens = False
         """Whether we entered last, so that our `ready` key releases the others."""
+        self._opened = INT64_MAX
+        """The revision that let us pass. Keys that are created later belong to the next round."""
 
     @property
     def acquired(self) -> bool:
@@ -110,13 +121,14 @@ class DoubleBarrier(Generic[L]):
 
         Raises:
             TooManyClients: `count` clients have entered already.
+            LeaseLost: the caller's key was deleted while it waited.
             TimeoutError: not all entered by the deadline; the caller has left again.
 
         """
         try:
             lease = yield from self.session.begin(deadline)
             self._entry = yield from self._come_in(lease.id, deadline)
-            yield from self._wait_for_others(self._entry, lease.id, deadline)
+            self._opened = yield from self._wait_for_others(self._entry, lease.id, deadline)
         except GeneratorExit:
             raise
         except BaseException as failure:
@@ -142,11 +154,10 @@ class DoubleBarrier(Generic[L]):
         yield from self.session.end_quietly(deadline)
 
     def _come_in(self, lease_id: int, deadline: float | None) -> Plan[ContenderKey]:
-        if len((yield from self._entered(deadline))) >= self._count:
+        if len(_entered((yield from self._read(deadline)))) >= self._count:
             raise errors.TooManyClients
-        keys = timed_keys(self._waiters)
         while True:
-            key = next(keys)
+            (key,) = new_keys(self._waiters + b"/", 1)
             shared = self.session.given
             entry = ContenderKey(
                 self._engine, self._name, key, new_token(), lease_id, shared=shared
@@ -156,48 +167,72 @@ class DoubleBarrier(Generic[L]):
 
     def _wait_for_others(
         self, entry: ContenderKey, lease_id: int, deadline: float | None
-    ) -> Plan[None]:
-        entered = yield from self._entered(deadline)
+    ) -> Plan[int]:
+        """Returns the revision that opens the barrier."""
+        entered = _entered((yield from self._read_patiently(deadline)))
         if len(entered) >= self._count:
             last = entered[self._count - 1].create_revision
             if entry.revision > last:
                 raise errors.TooManyClients
             if entry.revision == last:
                 self._opens = True
-                opening = Draft().when(entry.exists())
-                opening.then(put(self._ready, b"", lease=lease_id))
-                timeout = bounded(self._engine, deadline)
-                if not (yield from commit(self._engine, opening, timeout, guarded=True)):
-                    raise errors.LeaseLost
-                return
+                opening = partial(self._open, entry, lease_id, deadline)
+                return (yield from patiently(self._engine, opening, deadline))
+        return (yield from self._until_ready(entry, deadline))
+
+    def _open(self, entry: ContenderKey, lease_id: int, deadline: float | None) -> Plan[int]:
+        opening = Draft().when(entry.exists()).then(put(self._ready, b"", lease=lease_id))
+        timeout = bounded(self._engine, deadline)
+        if not (done := (yield from commit(self._engine, opening, timeout, guarded=True))):
+            raise errors.LeaseLost
+        return done.revision
+
+    def _until_ready(self, entry: ContenderKey, deadline: float | None) -> Plan[int]:
+        """Wait for a put of `ready`; if our key is lost, that may never come."""
+
+        def opens(pair: KeyValue) -> bool:
+            return (
+                pair.key == self._ready and pair.version > 0 and pair.mod_revision > entry.revision
+            )
+
+        def decides(event: Event) -> bool:
+            return opens(event.kv) or (event.key == entry.key and not event.kv.lease)
+
+        both, revision = (self._ready, entry.key + b"\0"), entry.revision
         missed = "not all others came in time"
-        yield from until_put(self._engine, self._ready, entry.revision, deadline, missed)
+        while True:
+            try:
+                request = watch_request(*both, start_revision=revision + 1)
+                seen = [
+                    (yield from first_event(self._engine, request, deadline, missed, decides)).kv
+                ]
+            except errors.Compacted:
+                look = partial(read, self._engine, range_request(*both), deadline)
+                found = yield from patiently(self._engine, look, deadline)
+                seen, revision = found.kvs, found.revision
+            if seen and opens(seen[0]):
+                return seen[0].mod_revision
+            if not any(pair.key == entry.key and pair.lease for pair in seen):
+                raise errors.LeaseLost
 
     def _leave(self, deadline: float | None) -> Plan[None]:
         """Leave in etcd's order: the first to enter leaves last, and the others wait for it."""
+        entry, found = self._entry, (yield from self._read(deadline))
         while True:
-            waiters = yield from self._entered(deadline)
-            if not waiters:
+            ours = [each for each in _entered(found) if each.create_revision <= self._opened]
+            others = [each for each in ours if not (entry and each.key == entry.key)]
+            is_first = ours[:1] != others[:1]
+            if entry and not (is_first and others):
+                also = [delete(self._ready)] if is_first else []
+                yield from entry.leave(bounded(self._engine, deadline), *also)
+            if not others:
                 return
-            lowest = min(waiters, key=_by_revision)
-            highest = max(waiters, key=_by_revision)
-            entry, timeout = self._entry, bounded(self._engine, deadline)
-            if entry is None or lowest.key != entry.key:
-                if entry is not None:
-                    yield from entry.leave(timeout)
-                awaited = lowest
-            elif len(waiters) == 1:
-                yield from entry.leave(timeout, delete(self._ready))
-                return
-            else:
-                awaited = highest
-            yield from until_deleted(
-                self._engine,
-                awaited.key,
-                awaited.mod_revision + 1,
-                deadline,
-                f"not all others left in time: {blocks(awaited.key)}",
-            )
+            key = others[-1 if is_first else 0].key
+            request = watch_request(key, start_revision=found.revision + 1)
+            missed = f"not all others left in time: {blocks(key)}"
+            with contextlib.suppress(errors.Compacted):
+                yield from first_event(self._engine, request, deadline, missed)
+            found = yield from self._read_patiently(deadline)
 
     def abandon(
         self, failure: BaseException | None = None, deadline: float | None = None
@@ -211,17 +246,17 @@ class DoubleBarrier(Generic[L]):
             leave = partial(_leave_with, entry, also)
             yield from undo(self._engine, leave, failure, deadline)
 
-    def _all(self) -> rpc.RangeRequest:
-        return range_request(self._waiters, prefix=True, sort_by="create_revision")
+    def _read(self, deadline: float | None) -> Plan[RangeResult]:
+        request = range_request(self._waiters, prefix=True, sort_by="create_revision")
+        return read(self._engine, request, deadline)
 
-    def _entered(self, deadline: float | None) -> Plan[list[KeyValue]]:
-        found = yield from read(self._engine, self._all(), deadline)
-        return [waiter for waiter in found if waiter.lease]
+    def _read_patiently(self, deadline: float | None) -> Plan[RangeResult]:
+        return patiently(self._engine, partial(self._read, deadline), deadline)
+
+
+def _entered(found: RangeResult) -> list[KeyValue]:
+    return [waiter for waiter in found if waiter.lease]
 
 
 def _leave_with(entry: ContenderKey, also: list[Operation], timeout: float) -> Plan[None]:
     return entry.leave(timeout, *also)
-
-
-def _by_revision(waiter: KeyValue) -> int:
-    return waiter.mod_revision

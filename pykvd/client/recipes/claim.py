@@ -2,6 +2,7 @@
 
 An attempt is counted by the write that claims the item, so a worker's death counts too. If
 attempts have no limit, or a quota has no room for the count, only a block that fails counts one.
+The failures without a limit are counted apart, and use up none of a later limit.
 """
 
 from __future__ import annotations
@@ -12,14 +13,25 @@ from typing import TYPE_CHECKING, Generic
 
 from pykvd.client import errors
 from pykvd.client.inputs import arguments
+from pykvd.client.inputs.requests import range_request
 from pykvd.client.recipes.items import Items
-from pykvd.client.recipes.keys import whole_seconds
+from pykvd.client.recipes.queue import whole_seconds
 from pykvd.client.recipes.session import L
-from pykvd.client.recipes.waiting import commit, commit_spare, only
+from pykvd.client.recipes.waiting import commit, commit_spare, only, read
 from pykvd.client.runtime.log import logger
 from pykvd.client.services import leases
 from pykvd.client.services.cancellation import bounded
-from pykvd.client.txn import Draft, delete, get, lease_of, mod_revision, nested, never, put, version
+from pykvd.client.txn import (
+    Draft,
+    create_revision,
+    delete,
+    get,
+    lease_of,
+    nested,
+    never,
+    put,
+    version,
+)
 from pykvd.client.values import PutResult, RangeResult
 from pykvd.pb.writes_pb2 import WriteRequest
 
@@ -31,13 +43,14 @@ if TYPE_CHECKING:
     from pykvd.client.recipes.session import Session
     from pykvd.client.txn import Condition, Operation
     from pykvd.client.values import KeyValue, TxnResult
+    from pykvd.common.clocks import Duration
 
 
 class Claim(Generic[L]):
     """One item that stays in the queue, hidden from other claims, until it is done."""
 
     def __init__(
-        self, queue: BaseQueue, session: Session[L], attempts: int | None, retry_delay: float
+        self, queue: BaseQueue, session: Session[L], attempts: int | None, retry_delay: Duration
     ) -> None:
         self._queue = queue
         self._engine = queue.engine
@@ -51,6 +64,8 @@ class Claim(Generic[L]):
         self._item: KeyValue | None = None
         self._claim_key = self._count_key = self._returns_key = self.key = b""
         self._lease_id = self.attempt = 0
+        self._unlimited = 0
+        """The item's failures under claims without `attempts`."""
         self.acquired = False
         """Whether its block has begun and not ended; it may have given its item back."""
         self.was_lost = False
@@ -73,12 +88,13 @@ class Claim(Generic[L]):
         yield from self.session.give_up(None, None)
 
     def begin(self, deadline: float | None, *, blocking: bool = True) -> Plan[bytes]:
-        """Claim the first item that is free, waiting for one; raises TimeoutError."""
+        """Claim the first item that is free, waiting for one; raises QueueEmpty."""
         items = Items(self._engine, self._queue.prefix, self._queue.order, self._queue.claims)
         attempt = partial(self._claim, items, deadline)
         try:
             while self._item is None:
-                done = yield from items.first(attempt, deadline, blocking=blocking)
+                search = items.first(attempt, deadline, blocking=blocking)
+                done = yield from self._queue.explained(search, self._queue.claims)
                 self._item = yield from self._accept(done, deadline)
         except GeneratorExit:
             raise
@@ -166,10 +182,12 @@ class Claim(Generic[L]):
         queue, name = self._queue, item.key.removeprefix(self._queue.prefix)
         self._claim_key, self._count_key = queue.claims + name, queue.attempts + name
         self._returns_key = queue.returns + name
-        earlier = (count.version if count else 0) - (returns.version if returns else 0)
-        self.attempt = max(earlier, 0) + 1
+        self._unlimited = int(returns.value[:9]) if returns and returns.value.isdigit() else 0
+        given_back = returns.version - self._unlimited if returns else 0
+        earlier = max((count.version if count else 0) - given_back, 0)
+        self.attempt = earlier + 1 + (0 if self._attempts else self._unlimited)
         self._has_counts = bool(self._counts_ahead or count or returns)
-        if any(each and each.create_revision < item.mod_revision for each in (count, returns)):
+        if any(each and each.create_revision < item.create_revision for each in (count, returns)):
             # These counts belong to an earlier item with the same key, which `get` or another
             # client has taken. Delete them and try again.
             yield from self._release(item, deadline, *self._uncounting())
@@ -187,7 +205,7 @@ class Claim(Generic[L]):
         removal, uncounting = delete(item.key), self._uncounting() if self._has_counts else []
         if not (yield from self._release(item, None, removal, *uncounting)):
             # The claim has expired, or the block has deleted the item, but the work is done.
-            draft = Draft().when(mod_revision(item.key) == item.mod_revision)
+            draft = Draft().when(_exists(item))
             draft.otherwise(nested(Draft().when(version(item.key) == 0).then(*self._uncounting())))
             yield from commit(self._engine, draft.then(removal, *self._uncounting()), guarded=True)
 
@@ -195,7 +213,9 @@ class Claim(Generic[L]):
         if self.attempt == self._attempts:
             yield from self._set_aside(item, None)
             return
-        if not self._counts_ahead:
+        if not self._attempts:
+            yield from self._count(item, self._returns_key, self._unlimited + 1)
+        elif not self._counts_ahead:
             yield from self._count(item, self._count_key)
         if self._delay:
             yield from self._postpone(item, self._delay, None)
@@ -204,27 +224,32 @@ class Claim(Generic[L]):
 
     def _return(self, item: KeyValue) -> Plan[None]:
         if self._counts_ahead and self.attempt > 1:
-            yield from self._count(item, self._returns_key)
+            yield from self._count(item, self._returns_key, self._unlimited)
         yield from self._release(item, None, *(self._uncounting() if self.attempt == 1 else ()))
 
-    def _count(self, item: KeyValue, key: bytes) -> Plan[None]:
+    def _count(self, item: KeyValue, key: bytes, number: int = 0) -> Plan[None]:
         """Count by raising a key's version; a full quota must not stop the release."""
+        draft = self._if_ours(item).then(put(key, b"%d" % number if number else b""))
         try:
-            yield from commit_spare(self._engine, self._if_ours(item).then(put(key, b"")), None)
+            yield from commit_spare(self._engine, draft, None)
         except errors.NoSpace as refusal:
             logger().warning("cannot count the attempts of %r: %s", item.key, refusal)
 
     def _set_aside(self, item: KeyValue, deadline: float | None) -> Plan[None]:
-        # With the revision, because a priority queue uses its keys again.
+        now = only((yield from read(self._engine, range_request(item.key), deadline)))
+        value = (now or item).value  # the job may have written to it
+        # With the revision, because other producers use their keys again.
         name = b"%b/%d" % (item.key.removeprefix(self._queue.prefix), item.mod_revision)
-        move = delete(item.key), *self._uncounting(), put(self._queue.aside + name, item.value)
+        move = delete(item.key), *self._uncounting(), put(self._queue.aside + name, value)
         try:
             if (yield from self._release(item, deadline, *move)):
                 logger().warning("set %r aside after attempt %d", item.key, self._attempts)
         except (errors.Unavailable, errors.ClientClosed):
             raise
         except (errors.EtcdError, ValueError) as refusal:  # it must not stop the queue
-            logger().warning("cannot move %r to %r: %s", item.key, self._queue.aside, refusal)
+            aside, is_denied = self._queue.aside, isinstance(refusal, errors.PermissionDenied)
+            hint = f"; hint: {self._queue.remedy(aside)}" if is_denied else ""
+            logger().warning("cannot move %r to %r: %s%s", item.key, aside, refusal, hint)
             yield from self._postpone(item, max(self._delay, self.session.ttl), deadline)
 
     def _postpone(self, item: KeyValue, seconds: int, deadline: float | None) -> Plan[None]:
@@ -244,8 +269,7 @@ class Claim(Generic[L]):
         return done.succeeded
 
     def _if_ours(self, item: KeyValue) -> Draft:
-        is_same = mod_revision(item.key) == item.mod_revision
-        draft = Draft().when(is_same, lease_of(self._claim_key) == self._lease_id)
+        draft = Draft().when(_exists(item), lease_of(self._claim_key) == self._lease_id)
         return draft.otherwise(get(self._claim_key))
 
     def _note(self, done: TxnResult) -> None:
@@ -254,6 +278,10 @@ class Claim(Generic[L]):
             self.session.emptied()
         elif not (claim := _pair(done.responses[0])) or claim.lease != self._lease_id:
             self.was_lost = True
+
+
+def _exists(item: KeyValue) -> Condition:
+    return create_revision(item.key) == item.create_revision
 
 
 def _pair(response: object) -> KeyValue | None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import TYPE_CHECKING, Generic
 
 from pykvd.client import errors
@@ -12,7 +13,7 @@ from pykvd.client.recipes.contender import ContenderKey
 from pykvd.client.recipes.key_watch import KeyWatch
 from pykvd.client.recipes.line import Line, find
 from pykvd.client.recipes.session import L
-from pykvd.client.recipes.waiting import only
+from pykvd.client.recipes.waiting import only, patiently
 from pykvd.client.services.cancellation import finished, undo
 from pykvd.client.txn import never
 
@@ -21,7 +22,7 @@ if TYPE_CHECKING:
     from pykvd.client.core.steps import Plan
     from pykvd.client.recipes.session import Session
     from pykvd.client.txn import Condition
-    from pykvd.client.values import KeyValue
+    from pykvd.client.values import KeyValue, RangeResult
 
 
 class Candidacy(Generic[L]):
@@ -125,7 +126,7 @@ class Candidacy(Generic[L]):
         yield from entry.enter_after_others(self.line, deadline)
         self._entry, self.revision = entry, entry.revision
         yield from self.line.wait(entry.revision, deadline)
-        yield from entry.check(deadline)
+        yield from patiently(self._engine, partial(entry.check, deadline), deadline)
         return entry
 
 
@@ -142,7 +143,7 @@ class Observation:
         self._leased = True
         """Whether that key has a lease; if not, the end of its lead causes no event."""
         self._pending: list[KeyValue] = []
-        self.closed = False
+        self.closed = self._waits = False
 
     def close(self) -> None:
         """Stop observing."""
@@ -159,8 +160,12 @@ class Observation:
                 yield from self._follow(self._watcher)
         return self._pending.pop(0) if self._pending else None
 
+    def _find(self) -> Plan[RangeResult]:
+        look = partial(find, self._engine, self._name)
+        return patiently(self._engine, look, None, lambda: self._waits and not self.closed)
+
     def _find_leader(self) -> Plan[None]:
-        found = yield from find(self._engine, self._name)
+        found, self._waits = (yield from self._find()), True
         leader, revision = only(found), found.revision
         if leader is not None:
             self._attend(leader, revision)
@@ -186,7 +191,7 @@ class Observation:
             self._watcher = None
             return
         except TimeoutError:
-            leader = only((yield from find(self._engine, self._name)))
+            leader = only((yield from self._find()))
             if leader is None or leader.key != self._leader:
                 watcher.close()
                 self._watcher = None

@@ -8,17 +8,20 @@ An item's *name* is its key without the queue's prefix.
 from __future__ import annotations
 
 import contextlib
+import math
+import re
 from dataclasses import dataclass
-from functools import lru_cache
+from functools import lru_cache, partial
 from typing import TYPE_CHECKING, Final, NamedTuple, TypeVar
 
 from pykvd.client import errors, txn
 from pykvd.client.core import methods, retry
 from pykvd.client.core.identity import Extension
 from pykvd.client.core.steps import Pause
-from pykvd.client.recipes.waiting import commit, until_put
+from pykvd.client.recipes.waiting import commit, patiently, until_put
+from pykvd.client.services import rights
 from pykvd.client.services.cancellation import bounded
-from pykvd.client.txn import Draft, create_revision, get, lease_of, mod_revision, nested
+from pykvd.client.txn import Draft, create_revision, delete, get, lease_of, mod_revision, nested
 from pykvd.client.values import RangeResult, TxnResult
 from pykvd.pb.writes_pb2 import WriteRequest
 
@@ -45,7 +48,9 @@ CANDIDATES: Final = 8
 """With etcd's calls: items that one transaction tries, if workers compete."""
 CROWD_MAX: Final = 6
 DENIED_S: Final = 60.0
-"""Seconds that the delays are not read again after PermissionDenied."""
+"""Seconds that the delays are not read again if the user may not read them."""
+_COUNTS: Final = re.compile(rb"(\A|/)(?:attempts|returns)/")
+"""What the name of a count has more than that of its item, also in a queue below this one."""
 _MISSED: Final = "no item came in time"
 
 
@@ -54,9 +59,11 @@ class _Hints:
     """What a client has learned about a queue. Wrong hints only cost time."""
 
     has_more: bool = False
+    has_many_claims: bool = False
     crowd: int = 0
     """Rises when another worker was faster, and falls with each item."""
     write_seconds: float = 0.0
+    reads_delays: bool = False
     denied_until: float = 0.0
     window: Operation | None = None
     """A read limited to the items that the last sort found oldest; later puts cannot be older."""
@@ -72,6 +79,8 @@ class _Look(NamedTuple):
     free: list[KeyValue]
     items: RangeResult
     revision: int
+    marks: list[KeyValue]
+    """The claims, delays and counts that were read with the items."""
     has_copies: bool = False
     """Whether a free item has a claim without a lease, as `make-mirror` and `import` leave them."""
 
@@ -99,22 +108,31 @@ class Items:
         self._are_delays = are_delays
         namespace = engine.namespace
         self._hints = _hints(engine.writers, namespace.enter(prefix) if namespace else prefix)
-        self._claims = b"" if are_delays and engine.clock() < self._hints.denied_until else claims
+        self._claims = claims
         self._seen: _Look | None = None
+        self._waits = False
 
     def first(
         self, attempt: Callable[[], Plan[T | None]], deadline: float | None, *, blocking: bool
     ) -> Plan[T]:
-        """Make an attempt whenever an item seems free, until one has a result; or TimeoutError."""
+        """Make an attempt whenever an item seems free, until one has a result; or QueueEmpty."""
         if not blocking:
             deadline = deadline or self._engine.deadline(None)
+        engine, hints = self._engine, self._hints
+        if self._are_delays and not hints.reads_delays:
+            if engine.clock() >= hints.denied_until:
+                hints.reads_delays = yield from rights.may_read(engine, self._claims, deadline)
+                hints.denied_until = engine.clock() + DENIED_S
+            self._claims = self._claims if hints.reads_delays else b""
+        search = partial(self._first, attempt, deadline, blocking=blocking)
         try:
-            return (yield from self._first(attempt, deadline, blocking=blocking))
+            return (yield from patiently(engine, search, deadline, lambda: self._waits))
         except errors.PermissionDenied:
             if not (self._are_delays and self._claims):
                 raise
-        self._claims, self._hints.denied_until = b"", self._engine.clock() + DENIED_S
-        return (yield from self._first(attempt, deadline, blocking=blocking))
+        self._claims, hints.reads_delays = b"", False
+        hints.denied_until = engine.clock() + DENIED_S
+        return (yield from patiently(engine, search, deadline, lambda: self._waits))
 
     def _first(
         self, attempt: Callable[[], Plan[T | None]], deadline: float | None, *, blocking: bool
@@ -122,7 +140,7 @@ class Items:
         hints, clock = self._hints, self._engine.clock
         while True:
             self._seen = None
-            if not hints.has_more:
+            if self._waits or not hints.has_more:
                 yield from self._until_free(deadline, blocking=blocking)
             began = clock()
             if (result := (yield from attempt())) is not None:
@@ -131,7 +149,7 @@ class Items:
             hints.has_more, hints.write_seconds = False, clock() - began
             hints.crowd = min(hints.crowd + 2, CROWD_MAX)
             if deadline is not None and clock() >= deadline:
-                raise TimeoutError("no item in time: others were faster")
+                raise errors.QueueEmpty("no item in time: others were faster")
 
     @property
     def saw_copies(self) -> bool:
@@ -184,34 +202,68 @@ class Items:
 
     def _until_free(self, deadline: float | None, *, blocking: bool) -> Plan[None]:
         engine, hints = self._engine, self._hints
-        while not (seen := (yield from self._look(self._page(), deadline))).free:
+        while True:
+            seen = yield from self._look(self._page(), deadline)
+            self._waits = blocking
+            if (yield from self._sweep(seen, deadline)):
+                continue
+            if seen.free:
+                self._seen = seen
+                return
             if not blocking:
-                raise TimeoutError("no item is free")
+                raise errors.QueueEmpty("no item is free")
             if deadline is not None and engine.clock() >= deadline:
                 hidden = (
                     " that is not delayed" if self._are_delays else " that others do not work on"
                 )
-                raise TimeoutError(_MISSED + (hidden if seen.items else ""))
+                raise errors.QueueEmpty(_MISSED + (hidden if seen.items else ""))
             if (yield from self._until_put(seen, deadline)):
                 if not hints.crowd:
                     return
                 # All idle workers see the put. After random pauses most find the item taken.
                 pause = retry.after_conflict(hints.crowd, hints.write_seconds)
                 yield Pause(pause if deadline is None else min(pause, engine.left(deadline)))
-        self._seen = seen
 
     def _until_put(self, seen: _Look, deadline: float | None) -> Plan[bool]:
-        """Wait until an item is put; False if it is time to check the claims again instead."""
-        look = self._engine.clock() + LOOK_PAUSE
-        polls, revision = bool(seen.items) or not self._are_delays, seen.revision + 1
-        until = min(look, deadline or look) if polls else deadline
+        """Wait until an item is put; False if it is time to look again instead."""
+        until = self._engine.clock() + LOOK_PAUSE
+        if self._are_delays and not seen.items:
+            # One look before the deadline tells an empty queue from a silent server.
+            until = max(until, (deadline or math.inf) - LOOK_PAUSE)
+        end = min(until, deadline) if deadline else None if until == math.inf else until
         try:
-            yield from until_put(self._engine, self._prefix, revision, until, _MISSED, prefix=True)
-        except TimeoutError as error:
-            if not polls or isinstance(error, errors.EtcdError):
-                raise
+            yield from until_put(
+                self._engine, self._prefix, seen.revision + 1, end, "", prefix=True
+            )
+        except errors.EtcdError:
+            raise
+        except TimeoutError:
+            if end == deadline and not seen.items:
+                raise errors.QueueEmpty(_MISSED) from None
             return False
         return True
+
+    def _sweep(self, seen: _Look, deadline: float | None) -> Plan[bool]:
+        """Delete what belonged to deleted items; True if some of it has hidden a new item."""
+        created = {item.key: item.create_revision for item in seen.items}
+        left: list[KeyValue] = []
+        for mark in seen.marks:
+            name = mark.key.removeprefix(self._claims)
+            key = self._prefix + (name if mark.lease else _COUNTS.sub(rb"\1", name, 1))
+            is_gone = not seen.items.more or key < max(created, default=b"")
+            if key in created:
+                is_left = mark.create_revision < created[key]
+            else:  # a lease ends by itself, and `get` may have no right to write
+                is_left = is_gone and not (mark.lease or self._are_delays)
+            if is_left and len(left) < PAGE:
+                left.append(mark)
+        if left:
+            draft = Draft().when(*(mod_revision(each.key) == each.mod_revision for each in left))
+            draft.then(*(delete(each.key) for each in left))
+            with contextlib.suppress(errors.EtcdError):  # the next look tries again
+                done = yield from commit(self._engine, draft, bounded(self._engine, deadline))
+                return done.succeeded and any(each.lease for each in left)
+        return False
 
     def _oldest(self, deadline: float | None) -> Plan[list[KeyValue]]:
         window = self._hints.window
@@ -234,25 +286,29 @@ class Items:
         draft = Draft().then(read)
         if self._claims:
             draft.then(get(self._claims, prefix=True, limit=CLAIMS_PAGE))
+        if self._hints.has_many_claims:  # the counts lie behind that page
+            draft.then(get(self._claims + b"attempts/", self._claims + b"returns0", limit=PAGE))
         while True:
             timeout = bounded(self._engine, deadline)
             done = yield from txn.commit(self._engine, draft.request, timeout)
             if not done:
                 raise errors.DataLoss("the server has refused a read without a condition")
             items, *claims = (each for each in done.responses if isinstance(each, RangeResult))
+            found = list({claim.key: claim for each in claims for claim in each}.values())
+            if not self._are_delays:
+                self._hints.has_many_claims = claims[0].count > CLAIMS_PAGE
             if items and claims and claims[0].more:
                 with contextlib.suppress(errors.Unimplemented, errors.InvalidArgument):
                     # A pick that only reads needs level 5.
-                    return _Look((yield from self._ask(deadline)), items, done.revision)
+                    return _Look((yield from self._ask(deadline)), items, done.revision, found)
                 draft.request.success[1].request_range.limit = 0
                 continue
-            found = [claim for each in claims for claim in each]
             taken = {claim.key.removeprefix(self._claims) for claim in found if claim.lease}
             free = [item for item in items if item.key.removeprefix(self._prefix) not in taken]
             if free or not (items.more and taken):
                 copies = {claim.key.removeprefix(self._claims) for claim in found} - taken
                 has_copies = any(item.key.removeprefix(self._prefix) in copies for item in free)
-                return _Look(free, items, done.revision, has_copies)
+                return _Look(free, items, done.revision, found, has_copies)
             draft.request.success[0].request_range.limit += len(taken)
 
     def _ask(self, deadline: float | None) -> Plan[list[KeyValue]]:

@@ -9,12 +9,13 @@ from __future__ import annotations
 
 import contextlib
 import re
+from functools import partial
 from typing import TYPE_CHECKING
 
 from pykvd.client import errors
 from pykvd.client.core.watching import Watcher
 from pykvd.client.inputs.requests import watch_request
-from pykvd.client.recipes.waiting import blocks, only, read
+from pykvd.client.recipes.waiting import blocks, only, patiently, read
 from pykvd.client.runtime.log import logger
 from pykvd.client.services import leases
 from pykvd.client.services.cancellation import bounded
@@ -101,8 +102,9 @@ class Line:
         Each waits for the one just before it only, so that a release wakes one waiter. The
         caller's own key may be gone afterwards, even if nobody was ahead: the read may be late.
         """
+        find_ahead = partial(find, self._engine, self._name, deadline, before=revision)
         while True:
-            found = yield from find(self._engine, self._name, deadline, before=revision)
+            found = yield from patiently(self._engine, find_ahead, deadline)
             if (ahead := only(found)) is None:
                 return
             look = None if ahead.lease else self._engine.clock() + LOOK_S

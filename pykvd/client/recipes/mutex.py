@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import os
 import socket
+from functools import partial
 from typing import TYPE_CHECKING, Generic
 
 from pykvd.client import errors
@@ -15,7 +16,7 @@ from pykvd.client.recipes.contender import ContenderKey, new_token
 from pykvd.client.recipes.key_watch import KeyWatch
 from pykvd.client.recipes.line import Line, find
 from pykvd.client.recipes.session import L
-from pykvd.client.recipes.waiting import only
+from pykvd.client.recipes.waiting import only, patiently
 from pykvd.client.services import leases
 from pykvd.client.services.cancellation import finished, undo
 from pykvd.client.txn import get, never
@@ -165,7 +166,8 @@ class Mutex(Generic[L]):
             yield from self.line.wait(entry.revision, deadline)
         elif only((yield from find(self._engine, self._name, deadline, before=entry.revision))):
             return False
-        yield from entry.check(deadline)
+        check = partial(entry.check, deadline)
+        yield from patiently(self._engine, check, deadline, lambda: blocking)
         return True
 
     def _give_up(

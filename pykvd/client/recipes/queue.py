@@ -7,76 +7,141 @@ moment. `claim.Claim` delivers it at least once. For the item `<queue>/<name>` t
 - `__delays/<queue>/<name>`, with the same lease, while `put` delays it: `take` ignores claims;
 - `__claims/<queue>/attempts/<name>`, whose version counts the attempts;
 - `__claims/<queue>/returns/<name>`, whose version counts the attempts that were given back. It is
-  subtracted from the other count, because a version cannot be lowered;
+  subtracted from the other count, because a version cannot be lowered. Failures of claims without
+  `attempts` raise both its version and its value;
 - `__failed/<queue>/<name>/<revision>` in its place, once it is set aside.
+
+An item is the same as long as its create revision is, so a job may write to its key.
 """
 
 from __future__ import annotations
 
 import contextlib
+import math
+from datetime import timedelta
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, TypeVar
 
 from pykvd.client import errors
+from pykvd.client.core import methods
 from pykvd.client.inputs import arguments
 from pykvd.client.inputs.requests import range_request
 from pykvd.client.recipes.items import Items
-from pykvd.client.recipes.keys import (
-    CLAIMS,
-    DELAYS,
-    create_next,
-    create_unique,
-    unique_key,
-    whole_seconds,
-)
-from pykvd.client.recipes.waiting import commit_spare, read
+from pykvd.client.recipes.keys import new_keys, next_number, unique_key
+from pykvd.client.recipes.waiting import commit, commit_spare, read
 from pykvd.client.runtime.log import logger
+from pykvd.client.services import expiring
 from pykvd.client.services.cancellation import GRACE, UNDO_TIMEOUT, finished
-from pykvd.client.txn import Draft, delete, put
+from pykvd.client.txn import Draft, delete, put, txn_result, version
 from pykvd.client.values import DeleteResult, KeyValue
+from pykvd.common.hints import with_hint
 from pykvd.pb.writes_pb2 import WriteRequest
 
 if TYPE_CHECKING:
     from pykvd.client.core.engine import Engine
     from pykvd.client.core.steps import Plan
+    from pykvd.client.txn import Operation
     from pykvd.client.values import TxnResult
+    from pykvd.common.clocks import Duration
+
+T = TypeVar("T")
 
 MAX_PRIORITY: Final = 65_535
 
 
+def whole_seconds(field: str, delay: Duration) -> int:
+    """The time to live of the lease that times a delay; 0 for none."""
+    return 0 if delay in (0, timedelta()) else math.ceil(arguments.seconds(field, delay))
+
+
 class BaseQueue:
-    """What both kinds of queue do alike."""
+    """What both kinds of queue do alike. A *lane* is the prefix of the items of one priority."""
 
     def __init__(self, engine: Engine, prefix: bytes, order: WriteRequest.Pick) -> None:
         self.engine = engine
         self.order = order
         self.prefix = prefix
-        self.claims = CLAIMS + prefix
+        self.claims = b"__claims/" + prefix
+        self.delays = b"__delays/" + prefix
         self.attempts = self.claims + b"attempts/"
         self.returns = self.claims + b"returns/"
         self.aside = b"__failed/" + prefix
+
+    def explained(self, plan: Plan[T], *prefixes: bytes) -> Plan[T]:
+        """Run a plan that uses the items and these prefixes, and name them all in a refusal."""
+        try:
+            return (yield from plan)
+        except errors.PermissionDenied as error:
+            error.args = (with_hint(error.message, self.remedy(*prefixes)),)
+            raise
+
+    def remedy(self, *prefixes: bytes) -> str:
+        """Advice for a user who may not use the items or these prefixes."""
+        outer = self.engine.namespace.prefix if self.engine.namespace else b""
+        names = ", ".join(
+            repr((outer + each).decode(errors="backslashreplace"))
+            for each in (self.prefix, *prefixes)
+        )
+        return (
+            f"this call uses the keys below {names}; a user with one prefix makes its queues from "
+            "client.namespace(PREFIX), which keeps all their keys inside it"
+        )
+
+    def put(self, value: bytes, lane: bytes, delay: Duration) -> Plan[bytes]:
+        """Add an item, and return its key."""
+        seconds, deadline = whole_seconds("delay", delay), self.engine.deadline(None)
+        (key,) = yield from self._next_keys(lane, 1, deadline)
+        request, timeout = (
+            Draft().then(*self._adding(key, value, seconds)).request,
+            self.engine.left(deadline),
+        )
+        write = expiring.write(self.engine, methods.TXN, request, timeout, one_lease=True)
+        hiding = (self.claims, self.delays) if seconds else ()
+        txn_result(request, (yield from self.explained(write, *hiding)))
+        return key
+
+    def _next_keys(self, lane: bytes, many: int, deadline: float) -> Plan[list[bytes]]:
+        """Keys for items that come after all those whose puts have returned."""
+        if self.order != WriteRequest.BY_KEY:
+            return new_keys(lane, many)
+        least = yield from self.explained(next_number(self.engine, lane, deadline))
+        return new_keys(lane, many, least, numbered=True)
+
+    def _adding(self, key: bytes, value: bytes, delay: int) -> list[Operation]:
+        """A delay hides the item from `get`, and as a claim from any release's `claim`."""
+        name = key.removeprefix(self.prefix)
+        hiding = (self.claims + name, self.delays + name) if delay else ()
+        return [put(key, value), *(put(each, b"", ttl=delay) for each in hiding)]
 
     def take(self, deadline: float | None, *, blocking: bool = True) -> Plan[bytes]:
         """Remove the first item and return it, and wait for one if there is none.
 
         Raises:
-            TimeoutError: none came by the deadline, or others were always faster.
+            QueueEmpty: none came by the deadline, or others were always faster.
 
         """
-        items = Items(self.engine, self.prefix, self.order, DELAYS + self.prefix, are_delays=True)
-        return items.first(partial(self._take, items, deadline), deadline, blocking=blocking)
+        items = Items(self.engine, self.prefix, self.order, self.delays, are_delays=True)
+        attempt = partial(self._take, items, deadline)
+        return self.explained(items.first(attempt, deadline, blocking=blocking))
 
     def failed(self, limit: int) -> Plan[list[KeyValue]]:
         """The items that were set aside."""
         request = range_request(self.aside, prefix=True, limit=limit)
-        return (yield from read(self.engine, request)).kvs
+        return (yield from self.explained(read(self.engine, request), self.aside)).kvs
 
-    def _name_of_failed(self, item: object) -> bytes:
+    def put_back(self, item: object) -> Plan[bool]:
+        """Move a failed item behind those of its priority; False if it is gone."""
         if not isinstance(item, KeyValue):
             raise TypeError(f"item: expected one of failed(), got {type(item).__name__}")
         if not item.key.startswith(self.aside):
             raise ValueError(f"item: {item.key!r} is not a failed item of this queue")
-        return item.key.removeprefix(self.aside)
+        lane, deadline = self.prefix, self.engine.deadline(None)
+        if self.order == WriteRequest.BY_KEY:
+            lane += item.key.removeprefix(self.aside).partition(b"/")[0] + b"/"
+        (key,) = yield from self._next_keys(lane, 1, deadline)
+        draft = Draft().when(version(item.key) > 0).then(put(key, item.value), delete(item.key))
+        move = commit(self.engine, draft, self.engine.left(deadline))
+        return (yield from self.explained(move, self.aside)).succeeded
 
     def _take(self, items: Items, deadline: float | None) -> Plan[bytes | None]:
         with contextlib.suppress(errors.Unimplemented):
@@ -131,39 +196,22 @@ class BaseQueue:
 
 
 class Queue(BaseQueue):
-    """First in, first out. Items are the values of `<name>/<time>`."""
+    """First in, first out. Items are the values of `<name>/<time><random>`."""
 
     def __init__(self, engine: Engine, name: bytes) -> None:
         # With the slash, since etcd's recipe lets the queue `jobs` consume `jobs-config` too.
         super().__init__(engine, name.removesuffix(b"/") + b"/", WriteRequest.BY_MOD_REVISION)
-        self._name = name
-
-    def put(self, value: bytes, delay: float = 0) -> Plan[bool]:
-        """Add an item."""
-        return create_unique(self.engine, self._name, value, None, whole_seconds("delay", delay))
-
-    def put_back(self, item: KeyValue) -> Plan[bool]:
-        """Move a failed item to the end; False if it is gone."""
-        self._name_of_failed(item)
-        return create_unique(self.engine, self._name, item.value, item)
 
 
 class PriorityQueue(BaseQueue):
     """The smallest priority first; of equal ones the oldest.
 
-    Items are the values of `<name>/<priority in five digits>/<number>`.
+    Items are the values of `<name>/<priority in five digits>/<time><random>/<time>`.
     """
 
     def __init__(self, engine: Engine, name: bytes) -> None:
         super().__init__(engine, name + b"/", WriteRequest.BY_KEY)
 
-    def put(self, value: bytes, priority: int, delay: float = 0) -> Plan[bool]:
-        """Add an item."""
-        arguments.integer("priority", priority, 0, MAX_PRIORITY)
-        prefix = self.prefix + b"%05d" % priority
-        return create_next(self.engine, prefix, value, None, whole_seconds("delay", delay))
-
-    def put_back(self, item: KeyValue) -> Plan[bool]:
-        """Move a failed item behind those of its priority; False if it is gone."""
-        priority = self._name_of_failed(item).partition(b"/")[0]
-        return create_next(self.engine, self.prefix + priority, item.value, item)
+    def lane(self, priority: int) -> bytes:
+        """The prefix of the items with this priority; raises TypeError or ValueError."""
+        return self.prefix + b"%05d/" % arguments.integer("priority", priority, 0, MAX_PRIORITY)

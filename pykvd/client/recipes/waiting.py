@@ -1,11 +1,17 @@
-"""What the recipes share: reading, committing, and waiting for events."""
+"""What the recipes share: reading, committing, and waiting for events.
+
+A call that has begun to wait outlasts any outage, until its deadline: its watches resume, and it
+makes its further requests `patiently`.
+"""
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from functools import partial
+from typing import TYPE_CHECKING, TypeVar
 
 from pykvd.client import errors
-from pykvd.client.core import methods
+from pykvd.client.core import methods, retry
+from pykvd.client.core.steps import Pause
 from pykvd.client.core.watching import Watcher
 from pykvd.client.inputs import requests
 from pykvd.client.services import expiring
@@ -21,6 +27,29 @@ if TYPE_CHECKING:
     from pykvd.client.txn import Draft
     from pykvd.client.values import Event, TxnResult
     from pykvd.pb import rpc_pb2 as rpc
+
+T = TypeVar("T")
+
+
+def patiently(
+    engine: Engine,
+    request: Callable[[], Plan[T]],
+    deadline: float | None,
+    waits: Callable[[], bool] = lambda: True,
+) -> Plan[T]:
+    """Repeat a request while no server answers and the caller `waits`; raises DeadlineExceeded.
+
+    A write that may have been applied is not repeated: its error is raised.
+    """
+    while True:
+        try:
+            return (yield from request())
+        except errors.Unavailable as error:
+            if error.maybe_applied or not waits():
+                raise
+            if deadline is not None and engine.clock() >= deadline:
+                raise errors.DeadlineExceeded(error.message) from None
+        yield Pause(retry.PAUSE_MIN)
 
 
 def read(
@@ -74,25 +103,27 @@ def until_put(
     while True:
         request = requests.watch_request(key, prefix=prefix, start_revision=revision, skip="delete")
         try:
-            return (yield from _first_event(engine, request, deadline, missed)).kv
+            return (yield from first_event(engine, request, deadline, missed)).kv
         except errors.Compacted:
             # It may have been put in the compacted part of the history.
             look = requests.range_request(key, prefix=prefix, min_mod_revision=revision, limit=1)
-            found = yield from read(engine, look, deadline)
+            found = yield from patiently(engine, partial(read, engine, look, deadline), deadline)
             if found.kvs:
                 return found.kvs[0]
             revision = found.revision + 1
 
 
-def _first_event(
+def first_event(
     engine: Engine,
     request: rpc.WatchCreateRequest,
     deadline: float | None,
     missed: str,
+    wanted: Callable[[Event], bool] = lambda _: True,
 ) -> Plan[Event]:
+    """Wait for a `wanted` event; raises Compacted, and at the deadline TimeoutError(missed)."""
     watcher = Watcher(engine, request, None)
     try:
-        while not (events := (yield from watcher.fill(deadline))):
+        while not (events := list(filter(wanted, (yield from watcher.fill(deadline))))):
             pass
         return events[0]
     except errors.EtcdError:
@@ -119,10 +150,11 @@ def until_deleted(
     while True:
         request = requests.watch_request(key, start_revision=revision, skip="put")
         try:
-            yield from _first_event(engine, request, deadline, missed)
+            yield from first_event(engine, request, deadline, missed)
         except errors.Compacted:
             # It may have been deleted in the compacted part of the history.
-            found = yield from read(engine, requests.range_request(key), deadline)
+            look = partial(read, engine, requests.range_request(key), deadline)
+            found = yield from patiently(engine, look, deadline)
             pair = only(found)
             if pair is not None and pair.create_revision < revision:
                 revision = found.revision + 1

@@ -115,6 +115,7 @@ class Client:
             wait_for_server=wait_for_server,
             signal=threading.Event,
             transport=transport,
+            tls=tls,
         )
         dial = partial(dialling.dial, transport, tls, times, Router(proxy))
         self._runner = Runner(dial, redials=transport is None)

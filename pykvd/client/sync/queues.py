@@ -45,7 +45,7 @@ class Claim:
         session: Session[Lease],
         timeout: Duration | None,
         attempts: int | None = None,
-        retry_delay: float = 0,
+        retry_delay: Duration = 0,
         *,
         blocking: bool = True,
         on_lost: OnLost = "warn",
@@ -117,7 +117,7 @@ class _Taking:
         """Remove the first item and return it, waiting for one if there is none.
 
         It is delivered at most once: an item is lost if the process, or the connection, dies at
-        that moment. Raises TimeoutError after `timeout`; with `blocking=False`, at once if no item
+        that moment. Raises QueueEmpty after `timeout`; with `blocking=False`, at once if no item
         is free.
         """
         deadline, blocking = arguments.deadline(timeout), arguments.flag("blocking", blocking)
@@ -129,7 +129,7 @@ class _Taking:
         timeout: Duration | None = None,
         ttl: Duration = 60,
         attempts: int | None = None,
-        retry_delay: float = 0,
+        retry_delay: Duration = 0,
         blocking: bool = True,
         on_lost: OnLost = "warn",
     ) -> Claim:
@@ -139,12 +139,12 @@ class _Taking:
         clients in other languages, take claimed items too.
 
         Args:
-            timeout: seconds that entering waits for an item, before it raises TimeoutError.
+            timeout: seconds that entering waits for an item, before it raises QueueEmpty.
             ttl: seconds after a worker's death until its item is free.
             attempts: how often an item is delivered before it is set aside; see `failed`.
             retry_delay: after the block has raised, the item stays hidden for at least this many
                 seconds. Later items are delivered meanwhile.
-            blocking: if False, entering raises TimeoutError at once if no item is free.
+            blocking: if False, entering raises QueueEmpty at once if no item is free.
             on_lost: what the end of the block does if the claim was lost meanwhile, as for a lock:
                 `"warn"`, `"raise"` LeaseLost, or `"ignore"`.
 
@@ -170,9 +170,10 @@ class Queue(_Taking):
         self._runner, self._session = runner, session
         self._queue = queue.Queue(session(1).engine, arguments.key("name", name))
 
-    def put(self, value: Data, *, delay: float = 0) -> None:
-        """Add an item, which workers get after `delay` seconds at the earliest."""
-        self._runner.run(self._queue.put(arguments.data("value", value), delay))
+    def put(self, value: Data, *, delay: Duration = 0) -> bytes:
+        """Add an item, which workers get after `delay` at the earliest; returns its key."""
+        data = arguments.data("value", value)
+        return self._runner.run(self._queue.put(data, self._queue.prefix, delay))
 
 
 class PriorityQueue(_Taking):
@@ -184,6 +185,7 @@ class PriorityQueue(_Taking):
         self._runner, self._session = runner, session
         self._queue = queue.PriorityQueue(session(1).engine, arguments.key("name", name))
 
-    def put(self, value: Data, priority: int, *, delay: float = 0) -> None:
-        """Add an item with a priority from 0 (first) to 65535, due after `delay` seconds."""
-        self._runner.run(self._queue.put(arguments.data("value", value), priority, delay))
+    def put(self, value: Data, priority: int, *, delay: Duration = 0) -> bytes:
+        """As `Queue.put`, with a priority from 0 (first) to 65535."""
+        data, lane = arguments.data("value", value), self._queue.lane(priority)
+        return self._runner.run(self._queue.put(data, lane, delay))

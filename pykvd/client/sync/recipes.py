@@ -19,6 +19,7 @@ from pykvd.client.recipes.blocks import Block
 from pykvd.client.recipes.turns import ADVICE, Turns
 from pykvd.client.runtime.log import logger
 from pykvd.client.runtime.statements import Statement, with_statement
+from pykvd.client.sync.queues import Claim, PriorityQueue, Queue  # noqa: F401 - here up to 0.6.0
 from pykvd.client.sync.turn import Turn
 
 if TYPE_CHECKING:

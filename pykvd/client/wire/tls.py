@@ -1,6 +1,7 @@
 """TLS: its settings, and an in-memory session for transports that own their socket."""
 
 import ssl
+from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import NamedTuple
@@ -80,6 +81,16 @@ class TLS:
                 if not self._loaded:
                     raise
         return self._loaded[-1].context
+
+    def _common_name(self) -> str:
+        """The user that servers take from `cert`; empty if there is none, or it cannot be read."""
+        if self.cert is not None:
+            from cryptography import x509  # noqa: PLC0415 - slow, and seldom needed
+
+            with suppress(OSError, ValueError, IndexError):
+                subject = x509.load_pem_x509_certificate(Path(self.cert).read_bytes()).subject
+                return str(subject.get_attributes_for_oid(x509.NameOID.COMMON_NAME)[-1].value)
+        return ""
 
     def _load(self) -> ssl.SSLContext:
         try:
