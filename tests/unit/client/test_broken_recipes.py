@@ -20,6 +20,7 @@ TRIES = 40
 def finds(text, error=Violation, **plan):
     """Some seed of this plan fails with that text."""
     plan = {"clients": ("asyncio",), "latency": 0.02, "seconds": 8, "faults": (), **plan}
+    plan = {"rounds": 1, "burst": 0, "user": "anyone", **plan}
 
     def run_all():
         for seed in range(TRIES):

@@ -34,7 +34,7 @@ def test_every_recipe_is_in_the_model(client):
 
 @pytest.mark.parametrize("seed", range(len(SCENARIOS)), ids=SCENARIOS)
 def test_fixed_seeds(seed):
-    run = Run(seed, clients=KINDS, seconds=8)
+    run = Run(seed, clients=KINDS, seconds=8, burst=0)
     run.check()
     assert run.history.changes
 
@@ -49,6 +49,7 @@ def test_new_seeds(block):
 def test_a_seed_repeats_its_run_also_with_threads():
     faults = ("lost messages", "crash", "interrupts")
     plan = {"recipe": "election", "clients": KINDS, "way": "pool", "faults": faults, "seconds": 4}
+    plan["burst"] = 0
     first, second = Run(1, **plan), Run(1, **plan)
     first.check()
     second.check()

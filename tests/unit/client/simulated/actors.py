@@ -23,14 +23,14 @@ class Interrupt(BaseException):
 
 
 class Program:
-    """One client, with the actors that use it. Its `client` is a view of a namespace."""
+    """One client, with the actors that use it. Its `client` is a view of the run's namespace."""
 
-    def __init__(self, run, number, kind, namespace):
+    def __init__(self, run, number, kind):
         self.run, self.number = run, number
         self.is_blocking = kind == "blocking"
         make = run.world.blocking_client if self.is_blocking else run.world.client
-        self.whole = make(number, wait_for_server=True)
-        self.client = self.whole.namespace(namespace)
+        self.whole = make(number, wait_for_server=True, **run.login("app"))
+        self.client = run.view_of(self.whole)
         self.pool = []
         self._actors = 0
 

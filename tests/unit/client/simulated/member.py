@@ -34,7 +34,7 @@ ETCD = Level.V0_4
 LEVELS = (ETCD, *(level for level in Level if level > ETCD))
 PROGRESS = 5.0
 """Seconds between the progress notifications of a watch."""
-CONFIG = Config(heartbeat_interval=200, watch_progress_notify_interval=PROGRESS)
+CONFIG = Config(heartbeat_interval=200, watch_progress_notify_interval=PROGRESS, bcrypt_cost=4)
 
 
 class _Unobserved:
@@ -42,6 +42,11 @@ class _Unobserved:
         pass
 
     reported = submitted
+
+
+async def _at_once(work):
+    """Instead of a real thread, which would not keep virtual time."""
+    return work()
 
 
 class Member:
@@ -103,6 +108,7 @@ class Member:
         node.applier.listeners.append(self._note)
         self._note_expiries(node.lease_keeper)
         self._services = make_services(node, CONFIG, self._directory, make_quota(node, self._limit))
+        self._services.passwords._work = _at_once
         await node.start()
         self.calls = InProcessServices(self._services, max_message_bytes=1 << 20)
 

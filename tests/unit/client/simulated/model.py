@@ -10,10 +10,10 @@ from pykvd.client import errors
 from tests.unit.client.simulated import threads
 from tests.unit.client.simulated.actors import GaveUp, Program
 from tests.unit.client.simulated.network import KEEPALIVE
-from tests.unit.client.simulated.plan import draw_plan
+from tests.unit.client.simulated.plan import TENANTS, draw_plan
 from tests.unit.client.simulated.recipes import SCENARIOS
 from tests.unit.client.simulated.recipes.scenario import Violation, require
-from tests.unit.client.simulated.storm import LATEST, OPERATOR, Storm
+from tests.unit.client.simulated.storm import LATEST, LONG_OUTAGE, OPERATOR, Storm
 from tests.unit.client.simulated.world import World
 
 SETTLE = KEEPALIVE + LATEST + 2
@@ -25,11 +25,13 @@ PATIENCE = 120
 class Run:
     """`given` replaces fields of the seed's plan."""
 
-    namespace = b"app/"
-
     def __init__(self, seed, **given):
         self.seed = seed
         self.plan = draw_plan(seed, SCENARIOS, **given)
+        is_bare = self.plan.user == TENANTS[1] and not SCENARIOS[self.plan.recipe].needs_namespace
+        self.namespace = b"" if is_bare else b"app/"
+        self.denials = []
+        """The server's audit lines about refused permissions."""
         self.world = World(seed, level=self.plan.level)
         self.history, self.log = self.world.store.history, self.world.network.log
         self.storm = Storm(self)
@@ -41,6 +43,12 @@ class Run:
     @property
     def now(self):
         return self.world.scheduler.now
+
+    def view_of(self, client):
+        return client.namespace(self.namespace) if self.namespace else client
+
+    def login(self, user):
+        return {"user": user, "password": "secret"} if self.plan.user in TENANTS else {}
 
     def check(self):
         """Carry it out; raises Violation, or what the client should not have raised."""
@@ -63,20 +71,35 @@ class Run:
     @contextmanager
     def _logging(self):
         handler, logger = logging.Handler(), logging.getLogger("pykvd")
-        handler.emit = lambda record: self.world.network.note(f"    log: {record.getMessage()}")
+        handler.emit = self._note_log
         logger.addHandler(handler)
         try:
             yield
         finally:
             logger.removeHandler(handler)
 
+    def _note_log(self, record):
+        self.world.network.note(f"    log: {(text := record.getMessage())}")
+        if "request denied" in text and "permission denied" in text:
+            self.denials.append(text)
+
+    async def _enable_auth(self):
+        """Without a namespace, each first letter of the scenarios' names is a granted prefix."""
+        auth = self.operator.auth
+        for name in ("root", "app"):
+            await auth.add_role(name)
+            await auth.add_user(name, "secret")
+            await auth.grant_role(name, name)
+        keys = (self.namespace, b"app0") if self.namespace else ("a", "{")
+        await auth.grant_permission("app", "readwrite", *keys)
+        await auth.enable()
+
     async def _run(self):
         plan, scenario = self.plan, self.scenario
-        self.operator = self.world.client(OPERATOR, wait_for_server=True)
-        self.programs = [
-            Program(self, number, kind, self.namespace)
-            for number, kind in enumerate(plan.clients, 1)
-        ]
+        self.operator = self.world.client(OPERATOR, wait_for_server=True, **self.login("root"))
+        if plan.user in TENANTS:
+            await self._enable_auth()
+        self.programs = [Program(self, *each) for each in enumerate(plan.clients, 1)]
         for program in self.programs:
             actor = program.actor()
             await actor.start(scenario.prepare(actor))
@@ -86,12 +109,17 @@ class Run:
         await self._await(self._weather(), "the workers do not return after the faults")
         await self._await(asyncio.gather(*self._workers), "the work does not finish")
         await self.storm.make_room()
+        crowd = [self.programs[each % len(self.programs)].actor() for each in range(plan.burst)]
+        self._workers = [actor.start(scenario.rush(actor)) for actor in crowd]
+        await self._await(asyncio.gather(*self._workers), "the burst does not finish")
         await self._await(scenario.conclude(), "the work does not finish")
+        require(not self.denials, f"the audit log has {self.denials}")
         await self._check_leftovers()
 
     async def _await(self, work, text):
         """Raises Violation if that takes too long, and at once what a worker raises."""
-        future, until = asyncio.ensure_future(work), self.now + 2 * self.plan.seconds + PATIENCE
+        seconds = 2 * self.plan.seconds + LONG_OUTAGE + PATIENCE + 4 * self.plan.burst
+        future, until = asyncio.ensure_future(work), self.now + seconds
         while not future.done():
             require(self.now < until, f"{text}: {self.scenario.state()}")
             await asyncio.wait([future], timeout=0.5)
@@ -126,6 +154,8 @@ class Run:
         while not self._is_calm:
             await actor.sleep(0.5)
         await self.scenario.finish(actor, role)
+        for _ in range(self.plan.rounds - 1):
+            await self.scenario.again(actor, role)
 
     def _is_excused(self, actor, error):
         if isinstance(error, GaveUp | TimeoutError):
@@ -146,7 +176,8 @@ class Run:
         """First with open clients, which would go on renewing what they have forgotten."""
         store = self.world.store
         await asyncio.sleep(self.scenario.ttl + 2 if self.plan.has_losses else 2)
-        keys = [kv.key for kv in self.history.now(self.namespace) if not self.scenario.keeps(kv)]
+        left = [kv for kv in self.history.now() if not self.scenario.is_operators(kv)]
+        keys = [kv.key for kv in left if not self.scenario.keeps(kv)]
         require(not keys, f"keys are left behind: {keys}")
         leases = set(store.leases) - {each.id for each in self.scenario.leases.values()}
         require(not leases, f"leases are left behind: {leases}")

@@ -67,6 +67,8 @@ class Network:
         """Clients whose messages all vanish."""
         self.spared = None
         """A client whose messages meet no `faults`."""
+        self.slow = None
+        """A client that now and then takes a second longer to send a call."""
         self.troubles = []
         """When a message of a client has met a fault: time and client."""
         self.log = []
@@ -164,6 +166,7 @@ class Network:
 
         if fate not in {"request_lost", "dropped"}:
             late = self.lateness() if fate in {"late", "silent"} else self.delay()
+            late += number_of(endpoint) == self.slow and self._rng.random() < 0.1
             self.after(late, lambda: self.at_member(endpoint, arrive))
         if fate in {"answer_lost", "request_lost", "late"}:
             self.after(2 * self.faults.latency, partial(done, _lost()))

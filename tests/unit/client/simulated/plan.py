@@ -11,10 +11,14 @@ WRAPPED = ("wait_for", "gather", "shield", "create_task")
 BARE = ("bare", *WRAPPED)
 KINDS = ("asyncio", "blocking")
 CLIENTS = (KINDS, KINDS, *((kind,) * count for kind in KINDS for count in (1, 2)))
-OUTAGES = ("lost messages", "frozen member", "cut off", "restart", "crash")
+OUTAGES = ("lost messages", "frozen member", "cut off", "restart", "crash", "long outage")
 """The faults after which calls may fail and leases may end."""
-FAULTS = (*OUTAGES, "interrupts", "compaction", "prefix quota", "store quota", "meddling")
-"""`meddling` is an operator who changes the recipe's own keys."""
+EDITS = ("meddling", "rewriting")
+"""An operator deletes the recipe's own keys, or puts them again."""
+FAULTS = (*OUTAGES, "interrupts", "compaction", "prefix quota", "store quota", *EDITS)
+TENANTS = ("tenant", "tenant without namespace")
+"""Users with only what `pykvctl auth app` grants."""
+BURST = 200
 
 
 class Plan(NamedTuple):
@@ -30,6 +34,11 @@ class Plan(NamedTuple):
     latency: float
     seconds: float
     """How long the faults go on."""
+    rounds: int
+    """How often each worker then uses the same name without a pause."""
+    burst: int
+    """How many callers come at once in the end."""
+    user: str
 
     @property
     def has_outages(self):
@@ -38,7 +47,7 @@ class Plan(NamedTuple):
     @property
     def has_losses(self):
         """Whether a holder may lose its key."""
-        return self.has_outages or "meddling" in self.faults
+        return self.has_outages or any(each in EDITS for each in self.faults)
 
     def __str__(self):
         return "; ".join(
@@ -63,11 +72,13 @@ def draw_plan(seed, scenarios, **given):
         faults=tuple(each for each in possible if rng.random() < _chance(each)),
         latency=rng.choice([0.002, 0.02, 0.02, 0.2]),
         seconds=rng.choice([8, 15, 25]),
+        rounds=rng.choice([1, 1, 5]),
+        burst=BURST * (rng.random() < 0.04),
+        user=rng.choice(["anyone"] * 3 + list(TENANTS)),
     )
     return plan._replace(**given)
 
 
 def _chance(fault):
-    return {"interrupts": 0.7, "lost messages": 0.6, "prefix quota": 0.2, "store quota": 0.2}.get(
-        fault, 0.4
-    )
+    rare = dict.fromkeys(("prefix quota", "store quota", "long outage", "rewriting"), 0.2)
+    return {"interrupts": 0.7, "lost messages": 0.6, **rare}.get(fault, 0.4)

@@ -4,11 +4,14 @@ import asyncio
 from contextlib import suppress
 
 from pykvd.client import errors
+from pykvd.client.core.engine import DEFAULT_TIMEOUT
 from tests.unit.client.simulated.network import Faults
+from tests.unit.client.simulated.plan import TENANTS
 from tests.unit.client.simulated.world import endpoints_of
 
 LATEST = 8.0
 """The longest delay of a late message."""
+LONG_OUTAGE = DEFAULT_TIMEOUT + 2
 OPERATOR = 0
 """The number of the client that faults spare, except those of the server."""
 
@@ -71,19 +74,24 @@ class Storm:
         await self._pause(12)
         self._network.cut_off.clear()
 
-    async def _restart(self, *, in_order=True):
+    async def _restart(self, *, in_order=True, seconds=0.01):
         async with self._restarting:
             self._note("the server stops" if in_order else "the server crashes")
             outage = [self._run.now, float("inf"), in_order]
             self.outages.append(outage)
             self._network.after(0.0, self._member.stop if in_order else self._member.crash)
-            await asyncio.sleep(0.01 + self._rng.uniform(0, self._rng.choice([0.1, 4])))
+            if self._plan.user in TENANTS:  # no token is lost while the connection seems sound
+                seconds += 2 * self._plan.latency
+            await asyncio.sleep(seconds + self._rng.uniform(0, self._rng.choice([0.1, 4])))
             self._network.after(0.0, self._member.start)
             await asyncio.sleep(0.01)
             outage[1] = self._run.now
 
     def _crash(self):
         return self._restart(in_order=False)
+
+    def _long_outage(self):
+        return self._restart(in_order=self._rng.random() < 0.5, seconds=LONG_OUTAGE)
 
     async def _compaction(self):
         revision = self._run.history.revision
@@ -93,7 +101,10 @@ class Storm:
             await self._run.operator.compact(revision)
 
     async def _meddling(self):
-        await self._run.scenario.meddle(self._run.operator.namespace(self._run.namespace))
+        await self._run.scenario.meddle(self._run.view_of(self._run.operator))
+
+    async def _rewriting(self):
+        await self._run.scenario.rewrite(self._run.view_of(self._run.operator))
 
     async def _prefix_quota(self):
         if self._member.identifies:  # etcd has none

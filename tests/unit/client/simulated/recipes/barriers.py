@@ -42,9 +42,12 @@ class Waiting(Scenario):
         require(False in self._states(since), f"{actor.name} has released a barrier that stays")
 
     async def round(self, actor):
-        since = self.history.revision
-        wait = partial(self._barrier(actor).wait, self.timeout())
-        await actor.call(wait, limit=10 if self.run.is_stormy else None)
+        since, began, timeout = self.history.revision, self.run.now, self.timeout()
+        try:
+            await actor.call(partial(self._barrier(actor).wait, timeout), limit=self.limit(10))
+        except errors.Unavailable as error:
+            self.check_patience(actor, error, began, timeout)
+            raise
         require(False in self._states(since), f"{actor.name} has passed a closed barrier")
 
     async def finish(self, actor, role):
@@ -52,9 +55,12 @@ class Waiting(Scenario):
             await actor.do(self._barrier(actor).release)
         await role(actor)
 
+    async def rush(self, actor):
+        await self.rng.choice([self._close, self.round])(actor)
+
 
 class Meeting(Scenario):
-    """All workers meet once in each slot of time, at a barrier with the slot's number."""
+    """All workers meet once in each slot of time, at one barrier or at one for each slot."""
 
     method = "double_barrier"
     ways = (*BLOCKS, *BARE, "with", "pool")
@@ -62,24 +68,35 @@ class Meeting(Scenario):
     def __init__(self, run):
         super().__init__(run)
         self._count = len(self.plan.clients) * self.plan.workers
+        self._has_one_name = self.plan.rounds > 1
+
+    def editable(self):
+        """Putting `ready` opens the barrier."""
+        return [kv for kv in super().editable() if not kv.key.endswith(b"/ready")]
 
     async def round(self, actor):
         await actor.sleep(SLOT - self.run.now % SLOT + self.rng.uniform(0, 0.5))
-        await self._meet(actor, f"b{self.run.now // SLOT:.0f}", SLOT)
+        name = "b" if self._has_one_name else f"b{self.run.now // SLOT:.0f}"
+        await self._meet(actor, name, self._count, self.limit(SLOT) or SLOT)
 
     async def finish(self, actor, role):
-        await self._meet(actor, "last", None)
+        self.run.world.network.slow = actor.program.number
+        await self._meet(actor, "last", self._count, None)
 
-    async def _meet(self, actor, name, limit):
+    async def rush(self, actor):
+        await self._meet(actor, "all", self.plan.burst, None)
+
+    async def _meet(self, actor, name, count, limit):
         in_pool = self.plan.way == "pool"
         options = {"thread_local": False} if in_pool else {}
-        make = partial(self.make, actor, name, self._count, ttl=self.ttl, **options)
+        make = partial(self.make, actor, name, count, ttl=self.ttl, **options)
         barrier, prefix = self.kept(actor, make, name), self.base + name.encode() + b"/waiters"
         since, met = self.history.revision, []
 
         async def body(_):
-            met.extend(max(self.history.since(since, prefix), key=len))
-            require(len(met) >= self._count, f"{actor.name} has entered with {len(met)} in all")
+            states = self.history.since(since, prefix)
+            met.extend(next((each for each in states if len(each) >= count), ()))
+            require(len(met) >= count, f"{actor.name} has entered before all others")
             await actor.sleep(self.rng.uniform(0, 1))
 
         try:
@@ -92,7 +109,12 @@ class Meeting(Scenario):
                 leave = partial(barrier.leave, limit and self.timeout())
                 await actor.call(leave, elsewhere=in_pool, limit=limit)
         except errors.TooManyClients:
-            require(self.run.troubled(actor), f"{actor.name} is one too many of {self._count}")
+            has_cause = limit and (self._has_one_name or self.run.troubled(actor))
+            require(has_cause, f"{actor.name} is one too many of {count}")
         else:
-            inside = [kv.key for kv in met if self.history.has(kv)]
+            inside = [kv.key for kv in self.history.now(prefix) if kv.lease and _is_among(kv, met)]
             require(not inside, f"{actor.name} has left before {inside}")
+
+
+def _is_among(kv, others):
+    return any(kv.create_revision == each.create_revision for each in others)

@@ -3,10 +3,12 @@
 from contextlib import suppress
 from functools import partial
 
-from pykvd.client import errors, put, version
+from pykvd.client import errors, nested, put, version
+from pykvd.client import value as value_of
+from pykvd.client.txn import Draft
 from pykvd.common.levels import Level
 from tests.unit.client.simulated.actors import GaveUp
-from tests.unit.client.simulated.plan import BLOCKS
+from tests.unit.client.simulated.plan import BLOCKS, TENANTS
 from tests.unit.client.simulated.recipes.queues import Queueing
 from tests.unit.client.simulated.recipes.scenario import require
 
@@ -18,10 +20,13 @@ class WorkFailed(Exception):
 class Claiming(Queueing):
     ways = BLOCKS
     hidden_by = b"__claims/"
+    needs_namespace = True
 
     def __init__(self, run):
         super().__init__(run)
         self._attempts = self.rng.choice([None, 2, 3])
+        self._limited_from = float("inf") if self.rng.random() < 0.3 else 0
+        """The revision from which workers give `attempts`."""
         self._delay = self.rng.choice([0, 0, 2])
         if any("quota" in each for each in self.plan.faults):
             self.ttl = min(self.ttl, 6)  # it delays an item that cannot be set aside
@@ -31,19 +36,40 @@ class Claiming(Queueing):
         self._given_up = []
         """When each claim that was interrupted or ran out of time began, and when it ended."""
 
+    async def prepare(self, actor):
+        if self.plan.user == TENANTS[1]:
+            await self._check_refusal(actor)
+        await super().prepare(actor)
+
+    async def _check_refusal(self, actor):
+        claim = getattr(actor.program.whole, self.method)(self.base + b"q").claim(timeout=5)
+        text = ""
+        try:
+            await actor.do(getattr(claim, "__aenter__", None) or claim.__enter__)
+        except errors.PermissionDenied as error:
+            text = str(error)
+            self.run.denials.pop()
+        require("__claims/app/q/" in text and "namespace" in text, f"a tenant gets {text!r}")
+
+    async def mend(self, operator):
+        self._limited_from = min(self._limited_from, self.history.revision)
+
     def _make(self, actor, timeout):
-        options = {"ttl": self.ttl, "attempts": self._attempts, "retry_delay": self._delay}
+        attempts = self._attempts if self._limited_from <= self.history.revision else None
+        options = {"ttl": self.ttl, "attempts": attempts, "retry_delay": self._delay}
         blocking = self.waits() or self.plan.shared
         queue = self.queue(actor)
-        return queue.claim(timeout=timeout, blocking=blocking, on_lost="raise", **options), timeout
+        claim = queue.claim(timeout=timeout, blocking=blocking, on_lost="raise", **options)
+        return claim, timeout, attempts
 
     async def take(self, actor, timeout):  # noqa: ASYNC109
         make = partial(self._make, actor, timeout)
         # A shared claim has the timeout of the call that made it.
-        claim, timeout = self.kept(actor, make, self.run.is_stormy) if self.plan.shared else make()
-        job = _Job(self, actor, claim)
+        name = self.run.is_stormy, self._limited_from
+        claim, timeout, attempts = self.kept(actor, make, name) if self.plan.shared else make()
+        job = _Job(self, actor, claim, attempts)
         try:
-            await actor.within(claim, job.work, limit=10 if self.run.is_stormy else None)
+            await actor.within(claim, job.work, limit=self.limit(10))
         except WorkFailed:
             if self._delay and not (job.was_lost or self.is_disturbed(actor)):
                 job.item.not_before = job.ended + self._delay
@@ -51,6 +77,8 @@ class Claiming(Queueing):
             require(self.run.troubled(actor) or job.is_lost(), f"{actor.name} has lost nothing")
             raise
         except (GaveUp, TimeoutError, errors.Unavailable) as error:
+            if not job.item:
+                self.check_patience(actor, error, job.began, timeout)
             is_late = self.run.now - job.began >= min(timeout or 5, 5)
             if is_late or not isinstance(error, errors.Unavailable):
                 self._given_up.append((job.began, self.run.now))
@@ -65,9 +93,12 @@ class Claiming(Queueing):
     def hides(self, kv):
         if not kv.lease:
             return self.plan.level < Level.V0_7  # there its item comes when no other is free
-        if len(self.plan.clients) * self.plan.workers > 1 or self.run.storm.was_full:
+        if (
+            len(self.plan.clients) * self.plan.workers + self.plan.burst > 1
+            or self.run.storm.was_full
+        ):
             return True  # it may be on its way to another worker
-        if self._was_given_up(kv):
+        if self._was_given_up(kv) or self.plan.rounds > 1 or self.edited:
             return True
         is_delay = any(each.lease == kv.lease for each in self._puts(b"__delays/"))
         return is_delay or any(each.create_revision == kv.create_revision for each in self._told)
@@ -91,25 +122,31 @@ class Claiming(Queueing):
         require(claim.key == kv.key.removeprefix(self.base), f"{actor.name} is told {claim.key}")
         self._told.append(mine)
         self.check_order(actor, kv, since, mine.mod_revision)
-        self._check_attempt(claim.attempt, kv)
         return mine
 
-    def _check_attempt(self, attempt, kv):
-        item = self.items[kv.value]
+    def check_attempt(self, attempt, attempts, kv):
+        if self.is_edited(kv):
+            return
         require(1 <= attempt <= len(self.claims_of(kv)), f"{kv.value} has no attempt {attempt}")
-        if self._attempts and not self.run.storm.was_full:
-            least = len(item.workers) - item.returns
+        if attempts and not self.run.storm.was_full:
+            least = self.items[kv.value].tries
             require(least <= attempt <= self._attempts, f"{kv.value} comes as attempt {attempt}")
             is_exact = not (self.plan.has_outages or self._given_up)
             require(attempt == least or not is_exact, f"{kv.value} has lost an attempt")
 
     async def meddle(self, operator):
-        """Leave a claim without a lease, as `make-mirror` and `import` do."""
-        if waiting := self.waiting():
+        """Or leave a claim without a lease, as `make-mirror` and `import` do."""
+        if self.rng.random() < 0.5:
+            await super().meddle(operator)
+        elif waiting := self.waiting():
             item = self.rng.choice(waiting).key.removeprefix(self.base)
             is_free = version(self.hidden_by + item) == 0, version(item) > 0
             self.has_copies = True
             await operator.txn().when(*is_free).then(put(self.hidden_by + item, "")).commit()
+
+    async def rewrite(self, operator):
+        self.has_copies = True
+        await super().rewrite(operator)
 
     def waiting(self):
         """Without room, an item that has used its attempts stays instead of being set aside."""
@@ -117,11 +154,14 @@ class Claiming(Queueing):
         return [kv for kv in super().waiting() if not (may_stay and self._has_used_all(kv))]
 
     def _has_used_all(self, kv):
-        return self._attempts and len(self.claims_of(kv)) >= self._attempts
+        claims = [each for each in self.claims_of(kv) if each.mod_revision > self._limited_from]
+        return self._attempts and (len(claims) >= self._attempts or self.is_edited(kv))
 
     async def conclude(self):
         self._has_room, actor = True, self.run.programs[0].actor()
         await actor.start(self.finish(actor, self.round))
+        with suppress(TimeoutError):  # an idle worker deletes what deleted items have left
+            await actor.start(self.take(actor, 2.0))
         await super().conclude()
 
     def _aside(self):
@@ -141,7 +181,8 @@ class Claiming(Queueing):
 class _Job:
     """One `with` block of a claim."""
 
-    def __init__(self, scenario, actor, claim):
+    def __init__(self, scenario, actor, claim, attempts):
+        self._attempts, self.item = attempts, None
         self._scenario, self._actor, self._claim = scenario, actor, claim
         self._run, self._history, self._rng = scenario.run, scenario.history, scenario.rng
         self._since, self.began = self._history.revision, self._run.now
@@ -151,9 +192,11 @@ class _Job:
         scenario, actor = self._scenario, self._actor
         self.item, self._kv = scenario.delivered(actor, value), scenario.puts_of(value)[-1]
         self._mine = scenario.told(actor, self._claim, self._kv, self._since)
+        self.item.tries += bool(self._attempts)
+        scenario.check_attempt(self._claim.attempt, self._attempts, self._kv)
         await actor.sleep(self._rng.uniform(0, self._rng.choice([0.05, 0.5, 0.5, 4])))
-        with suppress(errors.Unavailable):
-            done = await actor.do(actor.client.txn().when(self._claim.held()).commit)
+        with suppress(errors.Unavailable, errors.NoSpace):
+            done = await actor.do(self._fenced().commit)
             require(bool(done) != self.is_lost(done.revision), f"held() of {actor.name} is wrong")
         self.was_lost, self.ended = self.is_lost(), self._run.now
         match self._rng.choice(["finishes"] * 6 + ["fails"] * 3 + ["gives back"]):
@@ -162,11 +205,20 @@ class _Job:
                 raise WorkFailed
             case "gives back":
                 actor.note(f"gives {value} back")
-                self.item.returns += 1
+                self.item.tries -= bool(self._attempts)
                 self._gives_back = True
                 await actor.do(self._claim.give_back)
             case _:
                 self.item.is_done = True
+
+    def _fenced(self):
+        """A transaction under `held()`, in which some jobs note their progress in their item."""
+        txn, key = self._actor.client.txn().when(self._claim.held()), self._claim.key
+        if self._rng.random() < 0.2:
+            txn.then(
+                nested(Draft().when(value_of(key) == self._kv.value).then(put(key, self._kv.value)))
+            )
+        return txn
 
     def _has_claim(self, revision):
         claims = self._history.at(revision or self._history.revision, self._mine.key)
@@ -176,7 +228,7 @@ class _Job:
         """Whether the claim has expired; nothing else may end it."""
         if self._has_claim(revision):
             return False
-        has_cause = self._mine.lease in self._history.expired
+        has_cause = self._mine.lease in self._history.expired or self._scenario.is_edited(self._kv)
         require(has_cause, f"another has ended the claim of {self._actor.name}")
         return True
 

@@ -27,7 +27,12 @@ class Line(Scenario):
     def won(self, actor, revision, since):
         """The key of a contender that was told that it holds, by a call made at `since`."""
         actor.note(f"holds with revision {revision}")
-        first = [line[0] for line in self.history.since(since, self.prefix) if line]
+        # A key that the operator has taken off its lease stays, also after its turn.
+        lines = [
+            [kv for kv in line if kv.lease or kv.create_revision == revision]
+            for line in self.history.since(since, self.prefix)
+        ]
+        first = [line[0] for line in lines if line]
         key = next((kv for kv in first if kv.create_revision == revision), None)
         require(key, f"{actor.name} has won, but revision {revision} was never first in line")
         require(revision not in self._won, f"{actor.name} is the second holder of {revision}")
@@ -42,6 +47,11 @@ class Line(Scenario):
         has_cause |= key.create_revision in self._taken_away
         require(has_cause, f"{actor.name} holds, and another has released {key.key}")
         return True
+
+    def has_left(self, key):
+        return not self.history.has(key) or (
+            key.key in self.edited and key.lease not in self.run.world.store.leases
+        )
 
     def check_belief(self, actor, key, *, holds):
         if not self.is_lost(actor, key):
@@ -159,7 +169,7 @@ class Contest(Line):
         self._check_gone(actor, key)
 
     def _check_gone(self, actor, key):
-        is_gone = not self.history.has(key) or self.run.troubled(actor)
+        is_gone = self.has_left(key) or self.run.troubled(actor)
         require(is_gone, f"{actor.name} has released, and {key.key} still holds")
 
     async def _check_outsider(self, actor, contender):
@@ -250,5 +260,5 @@ class Leading(Line):
 
         key = await actor.call(partial(self.make, actor, "x", actor.function(work), ttl=self.ttl))
         require(results and key is results[-1], f"lead gives {actor.name} the result {key}")
-        is_gone = not self.history.has(key) or self.may_lag(actor)
+        is_gone = self.has_left(key) or self.may_lag(actor)
         require(is_gone, f"{actor.name} has not resigned")

@@ -1,10 +1,10 @@
 """Queues: every item is finished, waiting or set aside, and items come in their order."""
 
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from dataclasses import dataclass, field
 from functools import partial
 
-from pykvd.client import errors
+from pykvd.client import errors, mod_revision, put
 from pykvd.common.levels import Level
 from tests.unit.client.simulated.actors import GaveUp
 from tests.unit.client.simulated.member import ETCD
@@ -27,7 +27,8 @@ class Item:
     """What its producer was told; None if the outcome is unknown."""
     workers: list = field(default_factory=list)
     """The actors that it was delivered to."""
-    returns: int = 0
+    tries: int = 0
+    """Its deliveries under `attempts` that were not given back."""
     is_done: bool = False
 
 
@@ -42,6 +43,7 @@ class Queueing(Scenario):
         super().__init__(run)
         self.prefix, self.hiding = self.base + b"q/", self.base + self.hidden_by + b"q/"
         self.by_priority = self.method == "priority_queue"
+        self._reuses_keys = self.by_priority and self.base and self.rng.random() < 0.4
         self.items = {}
         self.has_copies = False
         """Whether there were claims without a lease."""
@@ -64,20 +66,40 @@ class Queueing(Scenario):
         value = b"item %d" % len(self.items)
         item = Item(self.rng.randrange(3) * self.by_priority, self.history.revision)
         self.items[value] = item
-        delay = self.rng.choice([0] * 7 + [3])
+        delay = self.rng.choice([0] * 7 + [3]) if self.base else 0
         item.not_before = self.run.now + delay
-        put = partial(self.queue(actor).put, value, *[item.priority] * self.by_priority)
+        add = partial(self.queue(actor).put, value, *[item.priority] * self.by_priority)
         try:
-            await call(partial(put, delay=delay))
+            if self._reuses_keys and not delay and self.run.is_stormy:
+                item.is_put = await self._put_as_before(actor, value, item.priority)
+                return
+            await call(partial(add, delay=delay))
         except errors.EtcdError as error:
             item.is_put = None if error.maybe_applied else False
             raise
         item.is_put = True
 
+    async def _put_as_before(self, actor, value, priority):
+        """As etcd's recipe, and ours up to 0.7.0: the keys of a priority are used again."""
+        lane, options = b"q/%05d" % priority, {"prefix": True, "descending": True, "limit": 1}
+        found = await actor.do(partial(actor.client.range, lane, **options))
+        number = int(found[0].key.rpartition(b"/")[2]) + 1 if found.kvs else 0
+        txn = actor.client.txn().when(mod_revision(b"__" + lane) < found.revision + 1)
+        txn.then(put(b"__" + lane, ""), put(b"%b/%016d" % (lane, number), value))
+        return (await actor.do(txn.commit)).succeeded
+
     async def finish(self, actor, role):
         while role == self.round and self.waiting():
             with suppress(TimeoutError):
                 await self.take(actor, 2.0)
+
+    async def again(self, actor, role):
+        await self.rush(actor)
+
+    async def rush(self, actor):
+        with suppress(errors.NoSpace) if self.run.storm.was_full else nullcontext():
+            await self._put(actor, actor.do)
+        await self.finish(actor, self.round)
 
     async def round(self, actor):
         await self.take(actor, self.timeout())
@@ -95,13 +117,22 @@ class Queueing(Scenario):
 
     def puts_of(self, value):
         """The keys that an item has had in the queue."""
-        return [kv for kv in self.history.puts[value] if kv.key.startswith(self.prefix)]
+        puts = self.history.puts[value]
+        return [kv for kv in puts if kv.key.startswith(self.prefix) and kv.version == 1]
+
+    def editable(self):
+        return [kv for kv in super().editable() if not self.keeps(kv)]
+
+    def is_edited(self, kv):
+        """Whether the operator has changed an item, or a key that belongs to it."""
+        return any(key.endswith(kv.key[len(self.prefix) - 1 :]) for key in self.edited)
 
     def delivered(self, actor, value):
         actor.note(f"gets {value}")
         require(value in self.items, f"{actor.name} gets {value}, which nobody has put")
         item = self.items[value]
-        require(self.run.now >= item.not_before, f"{value} comes before its delay is over")
+        is_due = self.run.now >= item.not_before or self.is_edited(self.puts_of(value)[-1])
+        require(is_due, f"{value} comes before its delay is over")
         item.workers.append(actor)
         return item
 
@@ -109,7 +140,7 @@ class Queueing(Scenario):
         """No item that belongs before `kv` was free from the call at `since` until its take."""
         if self.plan.level >= Level.V0_7 or (self.plan.level > ETCD and not self.has_copies):
             since = taken - 1  # the server picks
-        passed = None
+        kv, passed = self.history.at(taken - 1, kv.key)[0], None
         for revision in range(min(since, taken - 1), taken):
             hiding = filter(self.hides, self.history.at(revision, self.hiding))
             hidden = {each.key[len(self.hiding) :] for each in hiding}
@@ -135,11 +166,11 @@ class Queueing(Scenario):
         for value, item in self.items.items():
             keys = self.puts_of(value)
             require(item.is_put in (None, bool(keys)), f"the put of {value} has told an untruth")
-            if keys:
+            if keys and keys[-1].key not in self.edited:
                 self.check_fate(value, item, keys)
 
     def keeps(self, kv):
-        return kv.key.startswith(self.base + b"__q/")  # a priority queue numbers its items there
+        return kv.key.startswith(self.base + b"__q/")  # older producers number their items there
 
 
 class Getting(Queueing):
@@ -154,8 +185,9 @@ class Getting(Queueing):
         since, began = self.history.revision, self.run.now
         try:
             get = partial(self.queue(actor).get, timeout, blocking=self.waits())
-            value = await actor.call(get, limit=None if timeout else 5)
-        except (GaveUp, TimeoutError, errors.EtcdError):
+            value = await actor.call(get, limit=None if timeout else self.limit(5) or 5)
+        except (GaveUp, TimeoutError, errors.EtcdError) as error:
+            self.check_patience(actor, error, began, timeout)
             self._calls.append((actor, began, self.run.now))
             raise
         item, kv = self.delivered(actor, value), self.puts_of(value)[-1]

@@ -1,7 +1,11 @@
 """What the model asks of the scenario of a recipe."""
 
+from pykvd.client import delete, errors, mod_revision, put
 from pykvd.client.services.cancellation import GRACE
 from pykvd.common.levels import Level
+
+BEGIN = 4.0
+"""Seconds in which a call with a sound connection has begun to wait."""
 
 
 class Violation(AssertionError):
@@ -23,6 +27,8 @@ class Scenario:
     """The most seconds between two rounds of a worker."""
     frees_room = False
     """Whether it has to work at a full quota, from level 5 on."""
+    needs_namespace = False
+    """Whether a tenant needs one, because the recipe has keys outside of its name."""
 
     def __init__(self, run):
         self.run, self.plan, self.history, self.rng = run, run.plan, run.history, run.world.rng
@@ -32,6 +38,8 @@ class Scenario:
         self.works_when_full = self.frees_room and self.plan.level >= Level.V0_7
         self.leases = {}
         """Those that programs keep for their recipes."""
+        self.edited = set()
+        """The keys that the operator has deleted or put again."""
         self._objects = {}
 
     def make(self, actor, *arguments, **options):
@@ -51,6 +59,19 @@ class Scenario:
             return self.rng.choice([None, short, short, self.rng.uniform(0.5, 4)])
         return None
 
+    def limit(self, seconds):
+        """After how long a worker in the storm cancels a call that has no timeout."""
+        if self.run.is_stormy:
+            return seconds * (5 if "long outage" in self.plan.faults else 1)
+        return None
+
+    def check_patience(self, actor, error, began, timeout):
+        """A call that has begun to wait outlasts any outage, until its own timeout."""
+        if isinstance(error, errors.Unavailable) and not error.maybe_applied:
+            is_late = timeout and self.run.now >= began + timeout
+            has_begun = not self.run.troubled(actor, began - BEGIN, began + BEGIN)
+            require(is_late or not has_begun, f"the wait of {actor.name} ends with {error!r}")
+
     def may_lag(self, actor):
         """Whether what the actor gives up may take too long, and be left to the background."""
         return 4 * self.plan.latency > GRACE or self.run.troubled(actor)
@@ -66,13 +87,42 @@ class Scenario:
         raise NotImplementedError
 
     async def meddle(self, operator):
-        """Change the recipe's keys as an operator might."""
+        """Delete one of the recipe's keys, as an operator might."""
+        await self._edit(operator, lambda key, _: delete(key))
+
+    async def rewrite(self, operator):
+        """Put one of the recipe's keys again, with its lease or without."""
+        keeps_lease = self.rng.random() < 0.5
+        await self._edit(operator, lambda key, value: put(key, value, ignore_lease=keeps_lease))
+
+    async def _edit(self, operator, make):
+        if keys := self.editable():
+            kv = self.rng.choice(keys)
+            self.edited.add(kv.key)
+            same = mod_revision(key := kv.key.removeprefix(self.base)) == kv.mod_revision
+            await operator.txn().when(same).then(make(key, kv.value)).commit()
+
+    def editable(self):
+        return self.history.now(self.base)
+
+    def is_operators(self, kv):
+        """Whether the operator has taken a key off its lease, so that it stays."""
+        first = self.history.at(kv.create_revision, kv.key)[0]
+        return kv.key in self.edited and first.lease and not kv.lease
 
     async def mend(self, operator):
         """Do what the manual asks of a program after faults."""
 
     async def finish(self, actor, role):
         await role(actor)
+
+    async def again(self, actor, role):
+        """A further round, right after `finish`."""
+        await self.finish(actor, role)
+
+    async def rush(self, actor):
+        """What each caller of a burst does; it has to succeed."""
+        await self.finish(actor, self.round)
 
     async def conclude(self):
         """Check the whole, once all workers have finished."""

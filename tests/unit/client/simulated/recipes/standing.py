@@ -2,6 +2,7 @@
 
 from contextlib import suppress
 from functools import partial
+from itertools import groupby
 
 from pykvd.client import errors
 from tests.unit.client.simulated.actors import GaveUp
@@ -21,7 +22,8 @@ class Registering(Scenario):
         self._open = {}
 
     def _key(self, actor):
-        return next(iter(self.history.now(self.base + actor.name.encode())), None)
+        key = self.base + actor.name.encode()
+        return next((kv for kv in self.history.now(key) if kv.key == key), None)
 
     async def round(self, actor):
         if actor not in self._open:
@@ -47,11 +49,15 @@ class Registering(Scenario):
             await actor.within(registration, lambda _: actor.sleep(0))
         else:
             await actor.call(registration.close)
-        require(self.may_lag(actor) or not self._key(actor), f"the key of {actor.name} stays")
+        stays = (key := self._key(actor)) and not self.is_operators(key)
+        require(self.may_lag(actor) or not stays, f"the key of {actor.name} stays")
 
-    async def meddle(self, operator):
-        if keys := self.history.now(self.base):
-            await operator.delete(self.rng.choice(keys).key.removeprefix(self.base))
+    async def again(self, actor, role):
+        await role(actor)
+        await self.finish(actor, role)
+
+    async def rush(self, actor):
+        await self.again(actor, self.round)
 
     async def finish(self, actor, role):
         if actor in self._open:
@@ -71,6 +77,11 @@ class Counting(Scenario):
     def __init__(self, run):
         super().__init__(run)
         self._results, self._doubtful = [], 0
+        self._key = self.base + b"n"
+
+    async def meddle(self, operator):
+        """The count has to stay, so its key is only rewritten."""
+        await self.rewrite(operator)
 
     async def round(self, actor):
         async def count(stm):
@@ -86,11 +97,13 @@ class Counting(Scenario):
             raise
 
     async def conclude(self):
-        counted = [int(change.kv.value) for change in self.history]
+        counted = [int(change.kv.value) for change in self.history if change.kv.key == self._key]
+        if self.edited:
+            counted = [number for number, _ in groupby(counted)]
         require(counted == list(range(1, len(counted) + 1)), f"updates are lost: {counted}")
         require(len(set(self._results)) == len(self._results), "two have got the same result")
         unknown = len(counted) - len(self._results)
         require(0 <= unknown <= self._doubtful, f"{unknown} more have counted than were told so")
 
     def keeps(self, kv):
-        return kv.key == self.base + b"n"
+        return kv.key == self._key

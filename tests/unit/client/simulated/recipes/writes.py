@@ -23,6 +23,10 @@ class Writing(Scenario):
         self._expected = {}
         """By value, the numbers of puts that agree with what its writer was told."""
 
+    def editable(self):
+        """These calls have no keys of their own, and the workers overwrite each other's anyway."""
+        return []
+
     def new_value(self):
         value = b"%d" % next(self._numbers)
         self._expected[value] = {0, 1}
@@ -73,7 +77,10 @@ class Swapping(Writing):
 
     def times_put(self, value):
         """Without the puts of `touch`, which repeat the value before them."""
-        states = [None, *(each.kv.value for each in self.history if each.kv.key.endswith(b"/k"))]
+        states = [
+            None,
+            *(each.kv.value for each in self.history if each.kv.key == self.base + b"k"),
+        ]
         return sum(before != after == value for before, after in pairwise(states))
 
 
