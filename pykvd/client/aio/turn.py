@@ -7,13 +7,15 @@ import contextlib
 import inspect
 import sys
 import threading
-from functools import update_wrapper
+from functools import partial, update_wrapper
 from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 from pykvd.client.errors import EtcdError
 from pykvd.client.recipes.turns import BaseTurn, R
 
 if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable
+
     from pykvd.client.aio.runner import Runner
     from pykvd.client.core.steps import Plan
     from pykvd.client.recipes.key_watch import KeyWatch
@@ -21,8 +23,8 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
-_callers: dict[object, object] = {}
-"""Maps a task that `wait_for` or `gather` made for a call to the task that made the call."""
+_callers: dict[object, tuple[object, object]] = {}
+"""For a task that runs another's call: the task that counts as caller, and the turn that it had."""
 
 
 def _running() -> object:
@@ -33,21 +35,27 @@ def _running() -> object:
     return threading.current_thread()
 
 
+def _was_made_for(task: asyncio.Task[Any], code: object) -> bool:
+    """False if a coroutine of the program awaits the call. A task factory may wrap any call."""
+    is_plain = task.get_loop().get_task_factory() is None
+    return not is_plain or getattr(task.get_coro(), "cr_code", None) is code
+
+
 def by_caller(method: F) -> F:
     """Notes who makes the call, since `wait_for` and `gather` may run it in another task."""
 
-    async def run(caller: object, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
-        task = _running()
-        if Turn.caller() is caller:
-            return await method(*args, **kwargs)
-        _callers[task] = caller
+    async def run(caller: object, held: object, work: Callable[[], Awaitable[Any]]) -> Any:
+        task = asyncio.current_task()
+        if not task or Turn.caller() is caller or not _was_made_for(task, run.__code__):
+            return await work()
+        _callers[task] = caller, held
         try:
-            return await method(*args, **kwargs)
+            return await work()
         finally:
             _callers.pop(task, None)
 
-    def call(*args: Any, **kwargs: Any) -> Any:
-        return run(Turn.caller(), args, kwargs)
+    def call(self: Any, *args: Any, **kwargs: Any) -> Any:
+        return run(Turn.caller(), self._turns.own(), partial(method, self, *args, **kwargs))
 
     run.__qualname__ = method.__qualname__  # so that "was never awaited" names the method
     # An `async def` would not run at the call, but mocks and decorators must take this for one.
@@ -70,12 +78,16 @@ class Turn(BaseTurn[R]):
     def caller() -> object:
         """The task that made the present call; outside of one, the thread."""
         task = _running()
-        return _callers.get(task, task)
+        return _callers[task][0] if task in _callers else task
 
     @staticmethod
     def is_delegated() -> bool:
         """Whether the present call runs in another task than the one that made it."""
         return _running() in _callers
+
+    def was_held_at_call(self) -> bool:
+        """False if it was won between the making of the present call and its start in a task."""
+        return not self.is_delegated() or _callers[_running()][1] is self
 
     @property
     def orphaned(self) -> bool:

@@ -49,6 +49,11 @@ class Candidacy(Generic[L]):
         return self.key_watch is not None
 
     @property
+    def holds(self) -> bool:
+        """Whether it leads, as far as the client knows."""
+        return self.key_watch is not None and self.key_watch.lasts
+
+    @property
     def key(self) -> bytes:
         """The candidate's key; empty if it is not a candidate."""
         return self._entry.key if self._entry else b""

@@ -62,6 +62,11 @@ class Mutex(Generic[L]):
         """Whether it was acquired and not released since, by this process."""
         return self._entry is not None and not self.session.inherited
 
+    @property
+    def holds(self) -> bool:
+        """Whether it has the lock, as far as the client knows."""
+        return self.acquired and self.key_watch is not None and self.key_watch.lasts
+
     def acquire(self, deadline: float | None, *, blocking: bool) -> Plan[bool]:
         """Wait for the lock; at the deadline delete the key and return False.
 

@@ -55,6 +55,8 @@ class BaseTurn(Owner, Generic[R]):
         self.owner = weakref.ref(self.caller())
         self.delegated = self.is_delegated()
         self.abandoned = self.in_block = self.waiting = False
+        self.checked = False
+        """Set by the end of its block, so that the release looks for a loss; reset by a loss."""
         self.endings = itertools.count()
         """Counts the calls that wanted to end it; `next` is atomic."""
 
@@ -67,6 +69,10 @@ class BaseTurn(Owner, Generic[R]):
     def is_delegated() -> bool:
         """Whether the present call runs in a task of its own, so that its caller may go on."""
         return False
+
+    def was_held_at_call(self) -> bool:
+        """Whether the caller held this, its own turn, already when it made the present call."""
+        return True
 
     @property
     @abstractmethod
@@ -112,6 +118,7 @@ class Turns(Generic[U]):
         turn = self._latest = self._last[self._caller()] = self._make()
         if statement := self._statement() if manager is None else Statement.entering(manager):
             turn.bind(statement)
+            statement.turns = self
         return turn
 
     @contextlib.contextmanager
@@ -159,6 +166,13 @@ class Turns(Generic[U]):
         """The turn that the caller means; raises RuntimeError if that could be one of several."""
         return self._meant()[0]
 
+    def possible(self) -> list[U]:
+        """The turn that the caller means; or all holders, if it could be any of them."""
+        try:
+            return [self.current()]
+        except RuntimeError:
+            return self._holding()
+
     def ending(self) -> U:
         """Like `current`, for a call that ends the turn: two such calls at once get two turns."""
         meant = self._meant()
@@ -171,8 +185,8 @@ class Turns(Generic[U]):
 
     def leaving(self, statement: Statement | None) -> U:
         """The turn that the end of a `with` statement ends."""
-        if statement is None or statement.turn is None:  # `__exit__` was called by hand
-            return self.ending()
+        if not (statement and statement.turn and statement.turns is self):
+            return self.ending()  # `__enter__` was mocked, or called by hand
         turn: U = statement.turn
         statement.turn = None
         if not turn.active:  # the block may have released it, and acquired again
@@ -208,6 +222,8 @@ class Turns(Generic[U]):
 
     def _own(self) -> list[U]:
         caller, held = self._caller(), self._holding()[::-1]
+        if (statement := self._statement()) and statement.turn:
+            return [turn for turn in held if turn is statement.turn]
         return [t for t in held if t.owner() is caller and (self._thread_local or t.in_block)]
 
     def _holding(self) -> list[U]:

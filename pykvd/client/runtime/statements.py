@@ -7,8 +7,8 @@ reference reports: no `try` covers an interrupt at the first instruction of `__e
 
 from __future__ import annotations
 
-import threading
 import weakref
+from contextvars import ContextVar
 from functools import partial, update_wrapper
 from types import FunctionType
 from typing import TYPE_CHECKING, Any, TypeVar, cast
@@ -18,7 +18,8 @@ if TYPE_CHECKING:
 
 F = TypeVar("F", bound="Callable[..., Any]")
 
-_looked_up = threading.local()
+_looked_up: ContextVar[list[Statement]] = ContextVar("pykvd_looked_up")
+"""The last lookup, until an `__enter__` takes it; a list, as tasks copy their context."""
 
 
 class Statement:
@@ -27,27 +28,31 @@ class Statement:
     def __init__(self) -> None:
         self.turn: Any = None
         """What it began."""
-        self._exit: Callable[[], object] = lambda: None
+        self.turns: object = None
+        """The turns of the object on which it began that."""
+        self.exit: Callable[[], object] = lambda: None
+        """A weak reference to the `__exit__` that it has looked up."""
 
     @classmethod
     def entering(cls, manager: object) -> Statement:
         """The statement that is calling `__enter__`; for a call by hand, one that no exit gets."""
-        reference = vars(_looked_up).pop("exit", None)
-        found = reference and reference()
-        statement: Statement
-        if isinstance(found, FunctionType):  # the class's attribute may be dropped at any time
-            statement = (found.__kwdefaults__ or {})["_statement"]
-        elif found and found.args[0] is manager:
-            statement = found.keywords["_statement"]
-            statement._exit = reference
-        else:
-            statement = cls()
-        return statement
+        waiting = _looked_up.get(None)
+        statement = waiting.pop() if waiting else cls()
+        return statement if _is_exit_of(statement.exit(), manager) else cls()
 
     def at_end(self, then: Callable[[], None]) -> object:
         """Call `then` when the statement is over, unless the result is dropped before."""
-        found = self._exit()
-        return found and weakref.ref(found, lambda _: then())
+        found = self.exit()
+        # The class's attribute may be dropped at any time.
+        return weakref.ref(found, lambda _: then()) if isinstance(found, partial) else None
+
+
+def _is_exit_of(found: object, manager: object) -> bool:
+    if isinstance(found, FunctionType):
+        # Not if a wrapper has replaced it in the class: all statements then share one lookup.
+        kinds = [kind for kind in type(manager).__mro__ if found.__name__ in vars(kind)]
+        return bool(kinds) and isinstance(vars(kinds[0])[found.__name__], _Exit)
+    return isinstance(found, partial) and found.args[0] is manager
 
 
 class _Exit(partial[Any]):
@@ -62,7 +67,8 @@ class _Exit(partial[Any]):
             update_wrapper(found, method)
         else:  # no frame, and so no traceback, refers to a `partial`
             found = partial(method, manager, _statement=statement)
-        _looked_up.exit = weakref.ref(found)
+        statement.exit = weakref.ref(found)
+        _looked_up.set([statement])
         return found
 
 

@@ -75,10 +75,13 @@ class _Contest(Generic[C]):
     def _win_for_block(self) -> bool: ...
 
     @abstractmethod
-    def _is_kept(self, recipe: C) -> bool: ...
+    def _end_for_block(self) -> None: ...
 
     @abstractmethod
-    def _end(self, turn: Turn[C], *, check: bool = False) -> bool: ...
+    def _is_lost(self, recipe: C) -> bool: ...
+
+    def _holds(self) -> bool:
+        return any([turn.recipe.holds for turn in self._turns.possible()])  # noqa: C419 - see `Turns`
 
     def _winning(self, turn: Turn[C], plan: Plan[bool]) -> Plan[bool]:
         """Once the plan has won, watch the contender's key."""
@@ -100,18 +103,21 @@ class _Contest(Generic[C]):
 
     @with_statement
     def __exit__(self, *error: object, _statement: Statement | None = None) -> None:
-        kept, turn = True, None
+        block, is_ending, is_owner = Statement(), False, bool(_statement and _statement.turn)
         try:
-            turn = self._turns.leaving(_statement)
+            block.turn = turn = self._turns.leaving(_statement)
             if not turn.recipe.session.inherited:
-                kept = self._is_kept(turn.recipe)
-                kept &= self._end(turn, check=kept)
+                turn.checked, is_ending = not self._is_lost(turn.recipe), True
+                with self._turns.within(block):
+                    self._end_for_block()
+                if is_owner and turn.active:  # an override has not passed the call on
+                    turn.abandon()
         except BaseException:
-            if turn and turn.active and not turn.waiting:
-                turn.abandon()
+            if block.turn and block.turn.active and not block.turn.waiting:
+                block.turn.abandon()
             raise
         finally:
-            if not kept:
+            if is_ending and not block.turn.checked:
                 self._block.lost(failed=any(error))
 
 
@@ -141,10 +147,10 @@ class Lock(_Contest["mutex.Mutex[Lease]"]):
     @property
     def locked(self) -> bool:
         """Whether the caller has the lock, as far as the client knows."""
-        return self._is_kept(self._mutex)
+        return self._holds()
 
-    def _is_kept(self, recipe: mutex.Mutex[Lease]) -> bool:
-        return recipe.acquired and recipe.key_watch is not None and recipe.key_watch.lasts
+    def _is_lost(self, recipe: mutex.Mutex[Lease]) -> bool:
+        return recipe.acquired and not recipe.holds
 
     @property
     def key(self) -> bytes:
@@ -187,18 +193,19 @@ class Lock(_Contest["mutex.Mutex[Lease]"]):
     def _win_for_block(self) -> bool:
         return self.acquire(timeout=self._block.timeout)
 
+    def _end_for_block(self) -> None:
+        self.release()
+
     def release(self) -> None:
         """Release the lock; raises RuntimeError if the caller does not hold it."""
         try:
-            self._end(self._turns.ending())
+            turn = self._turns.ending()
+            if turn.waiting or not turn.recipe.key:
+                raise RuntimeError(f"the lock is not held{self._turns.hint()}")  # noqa: TRY301
+            turn.checked &= turn.run(turn.recipe.release(check=turn.checked))
         except BaseException:
             _abandon(self._turns)
             raise
-
-    def _end(self, turn: Turn[mutex.Mutex[Lease]], *, check: bool = False) -> bool:
-        if turn.waiting or not turn.recipe.key:
-            raise RuntimeError(f"the lock is not held{self._turns.hint()}")
-        return turn.run(turn.recipe.release(check=check))
 
 
 class Election(_Contest["election.Candidacy[Lease]"]):
@@ -231,8 +238,7 @@ class Election(_Contest["election.Candidacy[Lease]"]):
     @property
     def leading(self) -> bool:
         """Whether this candidate leads, as far as the client knows."""
-        key_watch = self._candidacy.key_watch
-        return key_watch is not None and key_watch.lasts
+        return self._holds()
 
     @property
     def key(self) -> bytes:
@@ -257,7 +263,7 @@ class Election(_Contest["election.Candidacy[Lease]"]):
         """Wait until elected; returns False, after withdrawing, if that takes too long."""
         data = arguments.data("value", value)
         deadline = arguments.deadline(timeout)
-        if leader := self._turns.own() or self._inherit_lead():
+        if leader := self._present_lead():
             with contextlib.suppress(errors.ElectionNotLeader):
                 self._runner.run(leader.recipe.proclaim(data))
                 return True
@@ -265,10 +271,12 @@ class Election(_Contest["election.Candidacy[Lease]"]):
         turn = self._turns.new()
         return turn.run(self._turns.entering(turn, self._campaign(turn, data, deadline)))
 
-    def _inherit_lead(self) -> Turn[election.Candidacy[Lease]] | None:
-        """The leading turn of a thread or thread that has ended, for this campaign to continue."""
+    def _present_lead(self) -> Turn[election.Candidacy[Lease]] | None:
+        """The lead that this campaign continues: its caller's, or that of one that has ended."""
+        if own := self._turns.own():
+            return own if own.was_held_at_call() else None
         orphan = self._turns.orphan()
-        if orphan and orphan.recipe.key_watch and orphan.recipe.key_watch.lasts:
+        if orphan and orphan.recipe.holds:
             text = f"the thread or task that won {self._name!r} has ended"
             if self._turns.competed:
                 raise RuntimeError(f"{text}, and several compete; {ADVICE}")
@@ -288,12 +296,12 @@ class Election(_Contest["election.Candidacy[Lease]"]):
     def _win_for_block(self) -> bool:
         return self.campaign(self._value, timeout=self._block.timeout)
 
-    def _is_kept(self, recipe: election.Candidacy[Lease]) -> bool:
-        # Resigning inside the block is no loss.
-        return recipe.key_watch.lasts if recipe.key_watch else not recipe.deposed
+    def _end_for_block(self) -> None:
+        self.resign()
 
-    def _end(self, turn: Turn[election.Candidacy[Lease]], *, check: bool = False) -> bool:
-        return turn.run(turn.recipe.resign(check=check))
+    def _is_lost(self, recipe: election.Candidacy[Lease]) -> bool:
+        # Resigning inside the block is no loss.
+        return not recipe.holds if recipe.acquired else recipe.deposed
 
     def proclaim(self, value: Data) -> None:
         """Announce another value; raises ElectionNotLeader."""
@@ -302,7 +310,8 @@ class Election(_Contest["election.Candidacy[Lease]"]):
     def resign(self) -> None:
         """Resign as leader or candidate."""
         try:
-            self._end(self._turns.ending())
+            turn = self._turns.ending()
+            turn.checked &= turn.run(turn.recipe.resign(check=turn.checked))
         except BaseException:
             _abandon(self._turns)
             raise

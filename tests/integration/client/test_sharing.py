@@ -3,15 +3,16 @@
 import asyncio
 import inspect
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack, closing, suppress
 from contextvars import ContextVar
+from functools import partial
 from unittest import mock
 
 import pytest
 
 from pykvd.client import AsyncClient, Client, LeaseLost
 from pykvd.client.wire.grpcio import GrpcioTransport
-from tests.harness import PYKVD, wait_until
+from tests.harness import PYKVD, eventually, wait_until
 
 
 @pytest.fixture(scope="module")
@@ -157,6 +158,55 @@ async def test_a_call_belongs_to_the_task_that_makes_it(server, name, recipe, wr
     assert order == ["first", "second"]
 
 
+@pytest.mark.parametrize("way", ["awaited", "awaited, made late", "wait_for"])
+async def test_campaigns_that_a_parent_hands_out_lead_in_turn(server, name, way):
+    async def worker(campaign, begin, end):
+        await begin.wait()
+        assert await (asyncio.wait_for(campaign, 20) if way == "wait_for" else campaign)
+        leaders.append(election.revision)
+        await end.wait()
+        await election.resign()
+
+    def hire():
+        events.append((asyncio.Event(), asyncio.Event()))
+        return group.create_task(worker(election.campaign(), *events[-1]))
+
+    async def stands(count):
+        return len(leaders) > 1 or await client.count(name, prefix=True) == count
+
+    leaders, events = [], []
+    async with AsyncClient(server.endpoint) as client, asyncio.TaskGroup() as group:
+        election = client.election(name)
+        for _ in range(0 if "late" in way else 3):
+            hire()
+        for number in range(3):
+            if "late" in way:
+                hire()
+            events[number][0].set()
+            await eventually(lambda: leaders, "a leader")
+            while not await stands(number + 1):
+                pass
+        assert len(leaders) == 1
+        for _, end in events:
+            end.set()
+    assert len(set(leaders)) == 3
+
+
+@pytest.mark.parametrize("has_factory", [False, True])
+async def test_a_leader_may_campaign_again_through_wait_for(server, name, has_factory):
+    async def traced(coroutine):
+        return await coroutine
+
+    if has_factory:  # as error trackers install
+        loop = asyncio.get_running_loop()
+        loop.set_task_factory(lambda _, work, **options: asyncio.Task(traced(work), **options))
+    async with AsyncClient(server.endpoint) as client:
+        election = client.election(name)
+        for value in (b"first", b"second"):
+            assert await asyncio.wait_for(election.campaign(value), 20)
+            assert (await election.leader()).value == value
+
+
 async def test_a_holder_may_start_a_task_that_waits_for_its_lock(server, name):
     async with AsyncClient(server.endpoint) as client:
         lock = client.lock(name)
@@ -244,6 +294,18 @@ def test_an_unclear_caller_is_told_what_to_do(client, name):
         assert two.submit(lambda: lock.locked).result()
 
 
+@pytest.mark.parametrize("recipe", RECIPES)
+def test_a_health_check_may_look_during_a_failover(client, name, recipe):
+    shared = getattr(client, recipe)(name, on_lost="ignore")
+    _, _, holds = calls(shared, recipe)
+    with closing(by_statement(shared)) as lost, closing(by_statement(shared)) as live:
+        client.delete(in_a_thread(next, lost).key)
+        in_a_thread(next, live)
+        assert holds()
+        client.delete(name, prefix=True)
+        wait_until(lambda: not holds(), "the loss")
+
+
 def test_a_bystander_withdraws_none_of_several_candidates(client, name):
     election = client.election(name)
     with ThreadPoolExecutor(2) as pool, client.election(name):
@@ -289,6 +351,47 @@ def test_blocks_that_end_in_each_others_threads_end_their_own_turns(client, name
     assert client.count(name, prefix=True) == 0
 
 
+def test_a_pushed_exit_releases_its_own_lock(client, name):
+    pushed, other = client.lock(f"{name}pushed"), client.lock(f"{name}other")
+    pushed.acquire()
+    with ExitStack() as stack:
+        stack.push(pushed)
+        other.__enter__()
+    assert (pushed.locked, other.locked) == (False, True)
+    other.__exit__(None, None, None)
+
+
+def test_a_wrapped_exit_ends_the_turn_of_its_caller(client, name, monkeypatch):
+    claim, ends = client.queue(name).claim(timeout=20), []
+    for item in ("first", "second"):
+        client.queue(name).put(item)
+    monkeypatch.setattr(type(claim), "__exit__", vars(type(claim))["__exit__"])  # to restore it
+    original = type(claim).__exit__
+    type(claim).__exit__ = lambda *arguments: ends.append(original(*arguments))  # as a tracer does
+    with claim:
+        in_a_thread(list, by_statement(claim))
+        assert [kv.value for kv in client.range(name, prefix=True)] == [b"first"]
+    assert (len(ends), client.count(name, prefix=True)) == (2, 0)
+
+
+async def test_blocks_that_wait_before_they_begin_end_their_own_turns(server, name):
+    async def work():
+        async with lock:
+            assert lock.locked
+
+    async with AsyncClient(server.endpoint) as client:
+        lock = client.lock(name, on_lost="raise")
+
+        class Polite(type(lock)):
+            async def __aenter__(self):
+                await asyncio.sleep(0)
+                return await super().__aenter__()
+
+        lock.__class__ = Polite
+        await asyncio.gather(work(), work())
+        assert await client.count(name, prefix=True) == 0
+
+
 @pytest.mark.parametrize("recipe", RECIPES)
 def test_a_block_may_let_go_and_win_again(client, name, recipe):
     with getattr(client, recipe)(name, on_lost="raise") as shared:
@@ -322,6 +425,42 @@ def test_a_block_calls_an_overridden_method(client, name, method, fails):
         assert client.count(name, prefix=True)
     assert len(seen) == 1
     wait_until(lambda: not client.count(name, prefix=True), "the release")
+
+
+ENDS = {"acquire": "release", "campaign": "resign", "enter": "leave"}
+
+
+@pytest.mark.parametrize("method", BLOCKS)
+def test_a_block_calls_an_overridden_end(make, server, name, method):
+    client = make(server.endpoint)
+    manager = BLOCKS[method](client, name)
+    kind = type(getattr(manager, "_target", manager))
+    with (
+        mock.patch.object(kind, method, return_value=True) as begin,
+        mock.patch.object(kind, ENDS[method]) as end,
+        manager,
+    ):
+        assert not client.count(name, prefix=True)
+    assert (begin.call_count, end.call_count) == (1, 1)
+    real = getattr(kind, ENDS[method])
+    with mock.patch.object(kind, ENDS[method], autospec=True, side_effect=real) as end, manager:
+        assert client.count(name, prefix=True)
+        if make.kind == "async":  # a mock awaits only the coroutines of an `async def`
+            end.side_effect = mock.AsyncMock(side_effect=partial(awaited, real))
+    assert (end.call_count, client.count(name, prefix=True)) == (1, 0)
+
+
+async def awaited(function, *args):
+    return await function(*args)
+
+
+async def test_a_block_ends_its_turn_even_if_its_override_does_not(server, name):
+    async with AsyncClient(server.endpoint) as client:
+        lock = client.lock(name)
+        lock.release = mock.AsyncMock()
+        async with lock:
+            pass
+        assert (lock.release.await_count, await client.count(name, prefix=True)) == (1, 0)
 
 
 @pytest.mark.parametrize("method", BLOCKS)

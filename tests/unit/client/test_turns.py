@@ -1,0 +1,68 @@
+"""Which turn the end of a `with` block ends."""
+
+import asyncio
+import warnings
+
+import pytest
+
+import pykvd
+from pykvd.client.errors import Unavailable
+from tests.unit.client.simulated.world import World
+
+
+def run(scenario):
+    async def main():
+        async with world.client() as client:
+            await scenario(client)
+
+    world = World(1, identifies=True)
+    world.run(main())
+
+
+def test_an_exit_that_is_kept_does_not_take_the_block_of_another_object():
+    with pykvd.serve(port=0) as server, server.client() as client:
+        one, other = client.lock("one"), client.lock("other")
+        one.acquire()
+        leave = one.__exit__
+        other.__enter__()
+        leave(None, None, None)
+        del leave
+        assert (one.locked, other.locked) == (False, True)
+
+
+def test_a_block_that_has_resigned_leaves_the_next_leader_alone():
+    async def scenario(client):
+        election = client.election("x")
+        async with election:
+            await election.resign()
+            other = asyncio.create_task(lead(election))
+            await asyncio.sleep(1)
+        assert await other
+
+    async def lead(election):
+        await election.campaign()
+        await asyncio.sleep(2)
+        return election.leading
+
+    run(scenario)
+
+
+def test_a_block_whose_end_fails_gives_up_no_other_turn():
+    async def scenario(client):
+        lock = client.lock("x")
+        leave = lock.__aexit__
+        await asyncio.create_task(lock.__aenter__())
+        await client.delete(lock.key)
+        await lock.acquire()
+        sound = lock._runner.settle
+
+        async def fail_once(plan):
+            lock._runner.settle = sound
+            raise Unavailable
+
+        lock._runner.settle = fail_once
+        with pytest.raises(Unavailable), warnings.catch_warnings(action="ignore"):
+            await leave(None, None, None)
+        assert lock.locked
+
+    run(scenario)
