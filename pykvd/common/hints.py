@@ -146,6 +146,9 @@ HINTS = {
 }
 
 # For mistakes that no message tells apart.
+WAIT_FOR_SERVER = (
+    "hint: to wait for a server that is starting, give the client wait_for_server=True"
+)
 USE_OPEN = "for a directory, use pykvd.open(path)"
 ONE_VALUE = "only the first word after the key was stored: put quotes around a value with spaces"
 USE_PREFIX = "/ and * are plain characters; for all keys that begin so, type `pykvctl {} --prefix`"

@@ -11,6 +11,7 @@ from pykvd.client.core.retry import Verdict
 from pykvd.client.core.steps import REQUIRE_LEADER, Pause, Send
 from pykvd.client.transport import CallError, decode
 from pykvd.common.etcd.methods import IDENTIFIED
+from pykvd.common.hints import WAIT_FOR_SERVER
 from pykvd.common.status import ANSWER_DROPPED, FINAL_REFUSALS, FORGOTTEN, Code
 
 if TYPE_CHECKING:
@@ -204,6 +205,7 @@ class Attempts:
         if endpoint not in self._tried:
             self._tried += (endpoint,)
         if engine.pool.absent:
+            error.add_note(WAIT_FOR_SERVER)
             return error
         self._failures += 1
         left = self.deadline - now

@@ -24,6 +24,7 @@ from pykvd.client.core import methods
 from pykvd.client.core.retry import NO_LOGIN, translate
 from pykvd.client.core.steps import REQUIRE_LEADER, Await, Open, Receive
 from pykvd.client.transport import CallError, decode
+from pykvd.common.hints import WAIT_FOR_SERVER
 from pykvd.common.status import Code
 from pykvd.pb import rpc_pb2 as rpc
 
@@ -359,6 +360,9 @@ class Watches:
             self._lost_at = now
         for watcher in list(self._watchers):
             if engine.pool.absent or watcher.gives_up(failure, now - self._lost_at):
-                self._end(watcher, errors.Unavailable(failure.message, code=failure.code))
+                error = errors.Unavailable(failure.message, code=failure.code)
+                if engine.pool.absent:
+                    error.add_note(WAIT_FOR_SERVER)
+                self._end(watcher, error)
         self._rests_until = now + self._pause
         self._pause = min(2 * self._pause, PAUSE_MAX)

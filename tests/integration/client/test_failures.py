@@ -254,7 +254,7 @@ def test_where_no_server_listens(make: Making, own_server: Server, tmp_path: Pat
         lambda: client.watch("k").get(),
         lambda: client.lock("k").acquire(),
     ):
-        with pytest.raises(Unavailable, match="cannot connect to "):
+        with pytest.raises(Unavailable, match=r"(?s)cannot connect to .*wait_for_server=True"):
             call()
     assert time.monotonic() - start < 30
     waiting = make(own_server.endpoint, timeout=60, wait_for_server=True)
