@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any, Unpack
 from pykvd.client import AsyncClient
 from pykvd.client.aio.starting import AwaitableContext
 from pykvd.client.inputs import arguments
+from pykvd.client.services.read_cache import TOTAL_BYTES
 from pykvd.client.wire.asynchronous import AsyncioTransport
 from pykvd.client.wire.endpoint import Endpoint
 from pykvd.common import clocks
@@ -72,10 +73,12 @@ def open_async(
     config: Config | None = None,
     *,
     start_timeout: Duration = START_TIMEOUT_S,
+    cache_bytes: int = TOTAL_BYTES,
     **options: Unpack[ClientOptions],
 ) -> AwaitableContext[AsyncDatabase]:
     """`pykvd.open` for asyncio: await the result, or enter it with `async with`."""
     attachment = Attachment.of(path, config)
+    attachment.cache.limit = arguments.integer("cache_bytes", cache_bytes)
     database = AsyncDatabase(attachment, **client_options(options))
     timeout = arguments.seconds("start_timeout", start_timeout)
 

@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Any, TypedDict, Unpack
 
 from pykvd.client import Client
 from pykvd.client.inputs import arguments
+from pykvd.client.services.read_cache import TOTAL_BYTES
 from pykvd.client.wire.blocking import BlockingTransport
 from pykvd.client.wire.endpoint import Endpoint
 from pykvd.daemon.attachment import START_TIMEOUT_S, Attachment
@@ -96,6 +97,7 @@ def open(  # noqa: A001 - as in shelve and dbm
     config: Config | None = None,
     *,
     start_timeout: Duration = START_TIMEOUT_S,
+    cache_bytes: int = TOTAL_BYTES,
     **options: Unpack[ClientOptions],
 ) -> Database:
     """A client of the store in a directory, which any number of processes may open at once.
@@ -107,6 +109,7 @@ def open(  # noqa: A001 - as in shelve and dbm
         config: The server's options; by default those that the directory was last opened with.
             Other options, or a newer release, restart the server for all its users.
         start_timeout: Seconds to wait until the server is ready.
+        cache_bytes: The most memory for answers that `get` uses again; 0 for none.
         **options: `user`, `password`, `timeout` and `max_request_bytes`, as for `Client`.
 
     Raises:
@@ -116,6 +119,7 @@ def open(  # noqa: A001 - as in shelve and dbm
 
     """
     attachment = Attachment.of(path, config)
+    attachment.cache.limit = arguments.integer("cache_bytes", cache_bytes)
     database = Database(attachment, **client_options(options))
     attachment.open(arguments.seconds("start_timeout", start_timeout))
     adopt_limit(database._engine, attachment, options)

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from pykvd.common.clocks import Duration
     from pykvd.pb import rpc_pb2 as rpc
 
-#: The limit of one client's answers, with `ANSWER_OVERHEAD` for each.
+#: The default limit of one client's answers, with `ANSWER_OVERHEAD` for each.
 TOTAL_BYTES: Final = 32 << 20
 ANSWER_OVERHEAD: Final = 500
 #: A larger answer is not kept.
@@ -55,11 +55,13 @@ class ReadCache:
     def __init__(self) -> None:
         #: Whether the callers are tasks of an event loop.
         self.is_async = False
+        #: The most bytes of answers; 0 for no cache.
+        self.limit = TOTAL_BYTES
         self._kept: _Kept | None = None
 
     def follow(self, table: Table | None) -> None:
         """Drop all answers, and check later ones with this table; without one none is kept."""
-        self._kept = _Kept(table) if table else None
+        self._kept = _Kept(table, self.limit) if table and self.limit else None
 
     def find(
         self, engine: Engine, key: object, revision: object, serializable: object, timeout: object
@@ -76,9 +78,10 @@ class ReadCache:
         if timeout is not None:
             arguments.seconds("timeout", timeout)
         now = engine.clock()
-        if now < kept.alive_until or (not (self.is_async or in_greenlet()) and kept.check(now)):
+        if kept.read_at < now < kept.alive_until:
+            kept.read_at = now
             return answer
-        return None
+        return answer if not (self.is_async or in_greenlet()) and kept.check(now) else None
 
     def get(
         self, engine: Engine, request: rpc.RangeRequest, timeout: Duration | None
@@ -94,17 +97,19 @@ class ReadCache:
 class _Kept:
     """The answers that one table can vouch for."""
 
-    def __init__(self, table: Table) -> None:
-        self._table = table
+    def __init__(self, table: Table, limit: int) -> None:
+        self._table, self._limit = table, limit
         self.slots = table.slots
         self.answers: dict[Name, Answer] = {}
         self._bytes = 0
         self._trusted_until = self.alive_until = 0.0
+        #: The time of the last read. A clock that has not moved since proves nothing.
+        self.read_at = 0.0
 
     def check(self, now: float) -> bool:
         """Whether the table still counts."""
-        if now < self._trusted_until and self._table.has_writer():
-            self.alive_until = now + ALIVE_S
+        if self.read_at < now < self._trusted_until and self._table.has_writer():
+            self.read_at, self.alive_until = now, now + ALIVE_S
             return True
         return False
 
@@ -120,7 +125,7 @@ class _Kept:
                 yield Pause(0)  # or a loop of reads would starve the other tasks and greenlets
                 return found
         response = yield from call
-        self._trusted_until = now + TRUST_S
+        self.read_at, self._trusted_until = now, now + TRUST_S
         kvs = response.kvs
         found = KeyValue.of(kvs[0]) if kvs else None
         whole = namespace.prefix + key if namespace else key
@@ -132,8 +137,8 @@ class _Kept:
         _, slot, revision, size = answer
         if before := self.answers.pop(name, None):
             self._bytes -= before[-1]
-        if self.slots[slot] <= revision and size <= ANSWER_BYTES:
-            if self._bytes + size > TOTAL_BYTES:
+        if self.slots[slot] <= revision and size <= min(ANSWER_BYTES, self._limit):
+            if self._bytes + size > self._limit:
                 self.answers, self._bytes = {}, 0
             self._bytes += size
             self.answers[name] = answer

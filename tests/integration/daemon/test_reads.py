@@ -213,8 +213,20 @@ def test_a_closed_client_raises_and_frees_the_table(shared):
     assert tables() == before
 
 
-def test_the_memory_is_bounded(db, other, monkeypatch):
-    monkeypatch.setattr(read_cache, "TOTAL_BYTES", limit := 100_000)
+@pytest.mark.parametrize("cache_bytes", [0, 1000])
+def test_a_small_cache_keeps_no_larger_answer(shared, other, cache_bytes):
+    other.put("wide", bytes(1000))
+    with pykvd.open(shared[0], timeout=60, cache_bytes=cache_bytes) as db:
+        assert requests_for(db, "wide") == 3
+        assert requests_for(db, "narrow") == (0 if cache_bytes else 3)
+    for opener in (pykvd.open, pykvd.open_async):
+        with pytest.raises(ValueError, match="cache_bytes: -1"):
+            opener(shared[0], cache_bytes=-1)
+
+
+def test_the_memory_is_bounded(shared, other, monkeypatch, request):
+    db = pykvd.open(shared[0], timeout=60, cache_bytes=(limit := 100_000))
+    request.addfinalizer(db.close)
     monkeypatch.setattr(read_cache, "ANSWER_BYTES", 20_000)
     other.txn().then(*(put(f"large/{n}", bytes(10_000)) for n in range(40))).commit()
     other.put("too large", bytes(20_000))

@@ -60,9 +60,9 @@ class Read:
 class World:
     def __init__(self, seed, code):
         self.rng, self.code, self.now, self.seen = Random(seed), code, 1.0, Counter()
-        self.reads, self.clients = [], []
+        self.reads, self.clients, self.stopped_at = [], [], None
         for is_async in (False, True):
-            cache, engine = code.ReadCache(), Engine(Pool(["db"]), clock=lambda: self.now)
+            cache, engine = code.ReadCache(), Engine(Pool(["db"]), clock=self.clock)
             cache.is_async = is_async
             self.clients.append(SimpleNamespace(cache=cache, engine=engine, daemon=None))
         self.machine = self.keeper = None
@@ -72,7 +72,7 @@ class World:
     def run(self):
         weights = {self.get: 50, self.serve: 30, self.deliver: 30, self.write: 12, self.wait: 5}
         weights |= {self.enable_auth: 0.3, self.suspend: 0.2, self.restart: 0.5, self.join: 0.1}
-        weights |= {self.recover: 1.5}
+        weights |= {self.recover: 1.5, self.stop_clock: 0.2}
         try:
             for event in self.rng.choices(list(weights), weights.values(), k=EVENTS):
                 event()
@@ -139,7 +139,7 @@ class World:
         self.now += self.rng.choice([0, 0.9, 1.1])
 
     def recover(self):
-        self.suspended_at = None
+        self.suspended_at = self.stopped_at = None
         self.applier.auth.disable()
 
     def wait(self):
@@ -190,6 +190,16 @@ class World:
             self.seen["served between steps"] += self.store.suspended
 
     # The clients
+
+    def clock(self):
+        self.now += 1e-7
+        return self.stopped_at or self.now
+
+    def stop_clock(self):
+        """As faketime does. The first look at a clock cannot show that it has stopped."""
+        self.stopped_at = self.stopped_at or self.now
+        for _ in range(10):
+            self.get()
 
     def attach(self, client):
         if (daemon := self.daemon) is not client.daemon:
@@ -278,7 +288,9 @@ FAULTS = {
     "the plan ignores the slot": ("self.slots[slot] <= revision and self.check", "self.check"),
     "a death is ignored": (" and self._table.has_writer()", ""),
     "a death is noticed late": ("now + ALIVE_S", "now + 0.5"),
-    "a suspension is ignored": ("now < self._trusted_until and ", ""),
+    "a suspension is ignored": (" < self._trusted_until and ", " and "),
+    "a stopped clock shows a live server": ("kept.read_at < now", "now"),
+    "a stopped clock shows a waking server": ("self.read_at < now", "now"),
     "trust counts from the answer": ("now + TRUST_S", "engine.clock() + TRUST_S"),
     "a namespace has the wrong slot": ("slot_of(whole)", "slot_of(key)"),
     "namespaces share answers": ("(namespace.prefix, key) if", "(b'q/', key) if"),
@@ -287,11 +299,14 @@ FAULTS = {
         "self.slots[self._table.slot_of(whole)], size",
     ),
     "an old table gets the new lock": (
-        "= _Kept(table) if table else None",
-        "= self._kept or table and _Kept(table)\n        if table: self._kept._table = table",
+        "= _Kept(table, self.limit) if table and self.limit else None",
+        "= self._kept or table and _Kept(table, 9999)\n        if table: self._kept._table = table",
     ),
 }
-IN_CI = ("the revision before is marked", "auth is not followed", "an answer is dated on arrival")
+IN_CI = (
+    *("the revision before is marked", "auth is not followed", "an answer is dated on arrival"),
+    "a stopped clock shows a live server",
+)
 
 
 @pytest.mark.parametrize(
