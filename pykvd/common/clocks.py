@@ -1,4 +1,4 @@
-"""The monotonic clocks of `time`, out of the reach of freezegun, time-machine and `mock.patch`.
+"""The clocks of `time`, out of the reach of freezegun, time-machine and `mock.patch`.
 
 Sockets and threads wait in real time, so deadlines must not stand still or jump in a test.
 """
@@ -18,6 +18,7 @@ monotonic: Callable[[], float] = _time.perf_counter
 monotonic_ns: Callable[[], int] = _time.perf_counter_ns
 perf_counter: Callable[[], float] = _time.perf_counter
 wall: Callable[[], float] = _time.time
+time_ns: Callable[[], int] = _time.time_ns
 
 Duration = float | timedelta
 """A length of time: seconds, or a `timedelta`."""

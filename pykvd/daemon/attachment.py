@@ -7,7 +7,6 @@ import os
 import select
 import socket
 import sys
-import time
 import weakref
 from contextlib import ExitStack, suppress
 from pathlib import Path
@@ -15,7 +14,7 @@ from typing import TYPE_CHECKING, NamedTuple, TypeAlias
 
 from pykvd.client.inputs import arguments
 from pykvd.client.runtime.log import logger
-from pykvd.client.runtime.threads import make_thread
+from pykvd.client.runtime.threads import make_thread, sleep
 from pykvd.client.services.read_cache import ReadCache
 from pykvd.common import clocks
 from pykvd.common.files.pinned_paths import Pins
@@ -183,7 +182,7 @@ class Attachment:
     def _wait_for_start(self, deadline: float) -> None:
         # Not `join`: a thread from before gevent's patching would block all greenlets.
         while self._is_starting():
-            time.sleep(min(RETRY_S, self._left(deadline)))
+            sleep(min(RETRY_S, self._left(deadline)))
 
     def _left(self, deadline: float) -> float:
         """Seconds until the deadline; raises TimeoutError after it."""
@@ -240,7 +239,7 @@ class Attachment:
                     raise OpenError(reason)
                 case Retry(has_died):
                     deaths += has_died
-                    time.sleep(RETRY_S)
+                    sleep(RETRY_S)
         raise OpenError(f"the server died {STARTS} times at its start: see {self.files.home}")
 
     def _use_legacy(self, hello: Hello, deadline: float) -> Outcome:
@@ -363,7 +362,7 @@ class Attachment:
                 with suppress(OSError):
                     attachment.ensure(-math.inf)
                 del attachment
-                time.sleep(CHECK_S)
+                sleep(CHECK_S)
 
         make_thread(run, "pykvd-supervisor").start()
 

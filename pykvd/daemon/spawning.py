@@ -7,10 +7,9 @@ import posix  # gevent's versions of these calls fork in Python, and fail outsid
 import signal
 import socket
 import sys
-import time
 from contextlib import suppress
 
-from pykvd.client.runtime.threads import make_thread
+from pykvd.client.runtime.threads import make_thread, sleep
 from pykvd.daemon.protocol import OpenError
 
 #: Seconds between checks of whether a child has ended.
@@ -75,7 +74,7 @@ def reap(pid: int, *, exiting: bool = False) -> None:
 
     def wait() -> None:
         while not has_ended():
-            time.sleep(REAP_INTERVAL_S)
+            sleep(REAP_INTERVAL_S)
 
     if not has_ended():
         make_thread(wait, "pykvd-reaper").start()

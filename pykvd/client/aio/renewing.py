@@ -66,7 +66,7 @@ class Renewer(PerProcess):
     async def _run(self, pause: float) -> None:
         try:
             if pause:
-                await asyncio.sleep(pause)
+                await asyncio.tasks.sleep(pause)
             while (seconds := self._keeper.wait_seconds()) is not None:
                 self._changed.clear()
                 with contextlib.suppress(TimeoutError):

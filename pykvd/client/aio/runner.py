@@ -148,7 +148,7 @@ class Runner(PerProcess):
                 self._unsettled.discard(detached)
             return None
         assert isinstance(step, Pause)
-        await asyncio.sleep(step.seconds)
+        await asyncio.tasks.sleep(step.seconds)  # programs' tests patch `asyncio.sleep`
         if self._ended:
             raise ClientClosed
         return None

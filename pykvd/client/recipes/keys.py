@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import os
 import re
-import time
 from itertools import count
 from typing import TYPE_CHECKING
 
 from pykvd.client.inputs.requests import range_request
 from pykvd.client.recipes.waiting import only, read
+from pykvd.common import clocks
 
 if TYPE_CHECKING:
     from pykvd.client.core.engine import Engine
@@ -44,7 +44,7 @@ def next_number(engine: Engine, prefix: bytes, deadline: float) -> Plan[int]:
 
 def _now() -> int:
     """Nanoseconds, which rise even if the clock stands still."""
-    return time.time_ns() + next(_made)
+    return clocks.time_ns() + next(_made)
 
 
 def unique_key(key: bytes, revision: int) -> bytes:

@@ -59,6 +59,11 @@ def make_thread(work: Callable[[], None], name: str = "pykvd-client") -> threadi
     return threading.Thread(target=work if _is_patched() else run, name=name, daemon=True)
 
 
+def sleep(seconds: float) -> None:
+    """As `time.sleep`, which programs' tests patch."""
+    threading.Event().wait(seconds)
+
+
 class Job(Generic[T]):
     """Work in another thread, where no signal's handler raises, with the starter's context.
 
@@ -79,6 +84,15 @@ class Job(Generic[T]):
         """False if no thread can start, as when Python exits."""
         run = partial(contextvars.copy_context().run, self._run)
         return _start(run) if _is_patched() else _start_or_reuse(partial(_as_real, run))
+
+    def start_thread(self) -> None:
+        """Start it in a `threading.Thread`, which debuggers and coverage tools follow.
+
+        Raises RuntimeError if no thread can start.
+        """
+        if sys.is_finalizing():  # `Thread.start` would wait for ever
+            raise RuntimeError("can't start new thread")
+        make_thread(partial(contextvars.copy_context().run, self._run)).start()
 
     def run(self, deadline: float | None = None, undo: Callable[[], None] = lambda: None) -> T:
         """Start it, and return its result.

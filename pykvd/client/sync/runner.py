@@ -22,7 +22,7 @@ from pykvd.client.core.steps import (
 )
 from pykvd.client.errors import ClientClosed, EtcdError
 from pykvd.client.runtime.forking import Owner, PerProcess
-from pykvd.client.runtime.threads import Job, in_greenlet
+from pykvd.client.runtime.threads import Job, in_greenlet, sleep
 from pykvd.client.services.cancellation import CLOSE_TIMEOUT
 from pykvd.client.transport import CallError, Stream
 from pykvd.common import clocks
@@ -119,9 +119,11 @@ class Runner(PerProcess):
         self.check()
         job = Job(partial(self._ignore, plan), lambda: self._spawned.pop(job, None))
         self._spawned[job] = stop
-        if not job.start():
-            del self._spawned[job]
-            raise RuntimeError("can't start new thread")
+        try:
+            job.start_thread()  # it may run the program's callbacks
+        except RuntimeError:
+            self._spawned.pop(job, None)
+            raise
 
     def close(self, wake: Callable[[], None]) -> None:
         """End all calls; `wake` ends the waits of plans that may have something to undo."""
@@ -201,7 +203,7 @@ class Runner(PerProcess):
     def _wait_settled(self) -> None:
         limit = clocks.monotonic() + CLOSE_TIMEOUT
         while (self._unsettled or self._helpers) and clocks.monotonic() < limit:
-            threading.Event().wait(POLL)  # not `time.sleep`, which programs' tests patch
+            sleep(POLL)
 
     def _seen(self, failure: BaseException) -> BaseException:
         """Return ClientClosed for a failure that closing the client has caused."""

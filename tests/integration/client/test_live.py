@@ -101,6 +101,25 @@ def test_a_mirror_keeps_to_its_limit_and_recovers(client, name, monkeypatch):
         wait_until(lambda: not mirror.stale, "it to follow again")
 
 
+def test_coverage_tools_follow_a_mirror_into_its_callbacks(server, name):
+    traced, before = set(), threading.gettrace()
+
+    def decode(value):
+        return value
+
+    def on_change(_):
+        pass
+
+    threading.settrace(lambda frame, *_: traced.add(frame.f_code))
+    try:
+        with Client(server.endpoint) as client:
+            client.mirror(name, decode=decode, on_change=on_change)
+            client.put(f"{name}key", "")
+            wait_until(lambda: {decode.__code__, on_change.__code__} <= traced, "the callbacks")
+    finally:
+        threading.settrace(before)
+
+
 def test_a_mirror_starts_over_after_a_compaction(own_server, caplog):
     """Its callback holds it up until its backlog is dropped and the history is compacted."""
     entered, go_on, seen = threading.Event(), threading.Event(), {}

@@ -1,7 +1,6 @@
 """What locks, queues and `stm` cost, and what becomes of failing items; on virtual time."""
 
 import asyncio
-import time
 from contextlib import suppress
 from unittest.mock import patch
 
@@ -10,6 +9,7 @@ import pytest
 from pykvd.client import AsyncClient, EtcdError, LeaseLost, put
 from pykvd.client.errors import ElectionNotLeader
 from pykvd.client.recipes import items
+from pykvd.common import clocks
 from tests.unit.client.simulated.network import Faults
 from tests.unit.client.simulated.world import MEMBERS, World
 
@@ -275,7 +275,7 @@ def test_each_item_is_done_or_set_aside_on_a_bad_network(make_world, seed):
 def test_a_frozen_clock_stops_no_queue_and_no_barrier(world):
     @running(world)
     async def _(client):
-        with patch.object(time, "time_ns", lambda: 10**18):
+        with patch.object(clocks, "time_ns", lambda: 10**18):
             for item in "abc":
                 await client.queue("q").put(item)
             await asyncio.gather(*(client.double_barrier("b", 2).enter(5) for _ in range(2)))

@@ -8,7 +8,6 @@ import itertools
 import os
 import random
 import sys
-import time
 import warnings
 from contextlib import contextmanager
 from functools import partial
@@ -112,7 +111,7 @@ class World:
         with pytest.MonkeyPatch.context() as patch:
             self.threads.install(patch)
             patch.setattr(clocks, "monotonic", clock)
-            patch.setattr(time, "time_ns", self.time_ns)
+            patch.setattr(clocks, "time_ns", self.time_ns)
             patch.setattr(os, "urandom", self.rng.randbytes)
             patch.setattr(keys, "_made", itertools.count())
             patch.setattr(dialling, "AsyncioTransport", dial)
