@@ -443,7 +443,8 @@ def test_a_lost_store_gives_no_more_answers(path, how):
         db.put("k", "v")
         remember(db, "k")
         if how == "removed":
-            shutil.rmtree(path)
+            # The server may notice, and write to its directory, before all is removed.
+            wait_until(lambda: shutil.rmtree(path, True) or not path.exists(), "the removal")
         else:
             kill(path)
             words = ("snapshot", "restore", path.with_name("empty.db"), "--data-dir", path)
