@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, NamedTuple, TypeAlias
 
 from pykvd.client.inputs import arguments
 from pykvd.client.runtime.log import logger
-from pykvd.client.runtime.threads import make_thread, sleep
+from pykvd.client.runtime.threads import make_thread
 from pykvd.client.services.read_cache import ReadCache
 from pykvd.common import clocks
 from pykvd.common.files.pinned_paths import Pins
@@ -42,6 +42,7 @@ from pykvd.daemon.protocol import (
     send,
     stored_settings,
 )
+from pykvd.daemon.spawning import sleep
 from pykvd.store import change_table
 
 if TYPE_CHECKING:

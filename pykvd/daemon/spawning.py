@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import os
 import posix  # gevent's versions of these calls fork in Python, and fail outside the main thread
+import select
 import signal
 import socket
 import sys
 from contextlib import suppress
 
-from pykvd.client.runtime.threads import make_thread, sleep
+from pykvd.client.runtime.threads import make_thread
 from pykvd.daemon.protocol import OpenError
 
 #: Seconds between checks of whether a child has ended.
@@ -62,6 +63,11 @@ def _real(path: str) -> str:
     with suppress(FileNotFoundError):  # the working directory was deleted
         return os.path.realpath(path)
     return ""
+
+
+def sleep(seconds: float) -> None:
+    """As `time.sleep`, which programs' tests patch. Under faketime a lock's timeout never ends."""
+    select.select([], [], [], seconds)
 
 
 def reap(pid: int, *, exiting: bool = False) -> None:

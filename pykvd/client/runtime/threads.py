@@ -59,11 +59,6 @@ def make_thread(work: Callable[[], None], name: str = "pykvd-client") -> threadi
     return threading.Thread(target=work if _is_patched() else run, name=name, daemon=True)
 
 
-def sleep(seconds: float) -> None:
-    """As `time.sleep`, which programs' tests patch."""
-    threading.Event().wait(seconds)
-
-
 class Job(Generic[T]):
     """Work in another thread, where no signal's handler raises, with the starter's context.
 

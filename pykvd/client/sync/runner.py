@@ -22,7 +22,7 @@ from pykvd.client.core.steps import (
 )
 from pykvd.client.errors import ClientClosed, EtcdError
 from pykvd.client.runtime.forking import Owner, PerProcess
-from pykvd.client.runtime.threads import Job, in_greenlet, sleep
+from pykvd.client.runtime.threads import Job, in_greenlet
 from pykvd.client.services.cancellation import CLOSE_TIMEOUT
 from pykvd.client.transport import CallError, Stream
 from pykvd.common import clocks
@@ -203,7 +203,7 @@ class Runner(PerProcess):
     def _wait_settled(self) -> None:
         limit = clocks.monotonic() + CLOSE_TIMEOUT
         while (self._unsettled or self._helpers) and clocks.monotonic() < limit:
-            sleep(POLL)
+            threading.Event().wait(POLL)  # not `time.sleep`, which programs' tests patch
 
     def _seen(self, failure: BaseException) -> BaseException:
         """Return ClientClosed for a failure that closing the client has caused."""
