@@ -34,6 +34,7 @@ if TYPE_CHECKING:
     from pykvd.client.aio.recipes import DoubleBarrier as AsyncDoubleBarrier
     from pykvd.client.aio.recipes import Election as AsyncElection
     from pykvd.client.aio.recipes import Lock as AsyncLock
+    from pykvd.client.aio.recipes import Semaphore as AsyncSemaphore
     from pykvd.client.aio.stm import STM as AsyncSTM  # noqa: N811
     from pykvd.client.aio.watch import Watch as AsyncWatch
     from pykvd.client.errors import (
@@ -55,6 +56,7 @@ if TYPE_CHECKING:
         NumberOverflow,
         PermissionDenied,
         QueueEmpty,
+        SemaphoreMismatch,
         SessionExpired,
         TooManyClients,
         Unavailable,
@@ -71,6 +73,7 @@ if TYPE_CHECKING:
         DoubleBarrier,
         Election,
         Lock,
+        Semaphore,
     )
     from pykvd.client.sync.stm import STM
     from pykvd.client.sync.watch import Watch
@@ -114,6 +117,7 @@ __all__ = [
     "AsyncQueue",
     "AsyncRegistration",
     "AsyncSTM",
+    "AsyncSemaphore",
     "AsyncTerm",
     "AsyncWatch",
     "AuthFailed",
@@ -154,6 +158,8 @@ __all__ = [
     "QueueEmpty",
     "RangeResult",
     "Registration",
+    "Semaphore",
+    "SemaphoreMismatch",
     "SessionExpired",
     "Term",
     "Times",
@@ -188,6 +194,7 @@ _HOMES = {
     "AsyncQueue": "aio.queues:Queue",
     "AsyncRegistration": "aio.live:Registration",
     "AsyncSTM": "aio.stm:STM",
+    "AsyncSemaphore": "aio.recipes:Semaphore",
     "AsyncTerm": "aio.leading:Term",
     "AsyncWatch": "aio.watch:Watch",
     "AuthFailed": "errors",
@@ -228,6 +235,8 @@ _HOMES = {
     "QueueEmpty": "errors",
     "RangeResult": "values",
     "Registration": "sync.live",
+    "Semaphore": "sync.recipes",
+    "SemaphoreMismatch": "errors",
     "SessionExpired": "errors",
     "Term": "sync.leading",
     "Times": "wire.limits",

@@ -144,6 +144,10 @@ class SessionExpired(LeaseLost):
     text = "mutex: session is expired"
 
 
+class SemaphoreMismatch(FailedPrecondition):
+    """The holders of a semaphore have given another `n`; that of a lock is 1."""
+
+
 class ElectionNotLeader(EtcdError):
     """The caller is not the leader of the election."""
 

@@ -675,6 +675,7 @@ class AsyncClient:
 
         It uses `lease`, or its own lease, which is renewed while the lock is needed. If this
         process dies, the lock is free after `ttl` seconds; under `pykvd.open` within a second.
+        `ttl` is rounded up to whole seconds, and the least is 2 s.
 
         The block raises TimeoutError if the lock is not free within `timeout` seconds. If the lock
         is lost before the block ends, `on_lost` says what its end does: `"warn"` with
@@ -686,6 +687,25 @@ class AsyncClient:
         """
         session = self._session(ttl, lease)
         return recipes.Lock(self._runner, name, session, timeout, on_lost, thread_local)
+
+    def semaphore(
+        self,
+        name: Data,
+        n: int,
+        *,
+        ttl: Duration = 60,
+        lease: Lease | None = None,
+        timeout: Duration | None = None,
+        on_lost: OnLost = "warn",
+        thread_local: bool = True,
+    ) -> recipes.Semaphore:
+        """A lock on `name` that `n` callers hold at once, in the order in which they came.
+
+        A caller whose `n` differs from that of the holders gets SemaphoreMismatch. The other
+        arguments are as for `lock`.
+        """
+        session = self._session(ttl, lease)
+        return recipes.Semaphore(n, self._runner, name, session, timeout, on_lost, thread_local)
 
     def election(
         self,
@@ -724,7 +744,8 @@ class AsyncClient:
             name: of the election.
             work: is called with a `Term` at each win.
             value: what others see of this leader.
-            ttl: seconds after which another program leads if this one dies.
+            ttl: seconds after which another program leads if this one dies. It is rounded up, and
+                the least is 2 s.
             grace: seconds that the work needs to stop; by default a quarter of `ttl`.
 
         """
@@ -741,7 +762,8 @@ class AsyncClient:
     ) -> AwaitableContext[Registration]:
         """Put a key that exists while this program lives, and is put again whenever it is gone.
 
-        If the program dies, the key is deleted after `ttl` seconds. `timeout` is for the first put.
+        If the program dies, the key is deleted after `ttl` seconds; that is rounded up, and the
+        least is 2 s. `timeout` is for the first put.
         """
         from pykvd.client.aio.live import Registration  # noqa: PLC0415 - starts sooner
 

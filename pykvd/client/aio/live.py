@@ -71,10 +71,12 @@ class Registration:
     def __init__(self, runner: Runner, key: Data, value: Data, session: Session[Lease]) -> None:
         self._runner = runner
         self._engine = session.engine
-        self._registrar = Registrar(
-            arguments.key("key", key), arguments.data("value", value), session
-        )
+        self._key = arguments.key("key", key)
+        self._registrar = Registrar(self._key, arguments.data("value", value), session)
         self._turn = Turn(runner, self._registrar)
+
+    def __repr__(self) -> str:
+        return f"<Registration {self._key!r}>"
 
     async def start(self, timeout: Duration | None) -> Self:
         """Put the key and start maintaining it; called by the client."""

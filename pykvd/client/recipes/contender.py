@@ -99,7 +99,7 @@ class ContenderKey:
             done = yield from self.enter(deadline, *reads)
             if done is not None:
                 return done
-            yield from line.behind(self.key, self._changed, deadline)
+            yield from line.behind({self.key}, self._changed, deadline)
 
     def put_request(self) -> rpc.PutRequest:
         """The request that creates it, for a write that is applied once."""

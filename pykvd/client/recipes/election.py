@@ -30,7 +30,7 @@ class Candidacy(Generic[L]):
 
     def __init__(self, name: bytes, session: Session[L]) -> None:
         self._engine = session.engine
-        self._name = name
+        self.name = name
         self._prefix = name + b"/"
         self.session = session
         self.line = Line(self._engine, name, warns=False)
@@ -112,7 +112,7 @@ class Candidacy(Generic[L]):
 
     def leader(self) -> Plan[KeyValue]:
         """The current leader; raises ElectionNoLeader."""
-        found = only((yield from find(self._engine, self._name)))
+        found = only((yield from find(self._engine, self.name)))
         if found is None:
             raise errors.ElectionNoLeader
         return found
@@ -126,7 +126,7 @@ class Candidacy(Generic[L]):
         lease = yield from self.session.begin(deadline)
         key = self._prefix + b"%x" % lease.id
         entry = ContenderKey(
-            self._engine, self._name, key, value, lease.id, shared=self.session.given, unique=False
+            self._engine, self.name, key, value, lease.id, shared=self.session.given, unique=False
         )
         yield from entry.enter_after_others(self.line, deadline)
         self._entry, self.revision = entry, entry.revision
@@ -140,7 +140,7 @@ class Observation:
 
     def __init__(self, engine: Engine, name: bytes) -> None:
         self._engine = engine
-        self._name = name
+        self.name = name
         self._prefix = name + b"/"
         self._watcher: Watcher | None = None
         self._leader = b""
@@ -166,7 +166,7 @@ class Observation:
         return self._pending.pop(0) if self._pending else None
 
     def _find(self) -> Plan[RangeResult]:
-        look = partial(find, self._engine, self._name)
+        look = partial(find, self._engine, self.name)
         return patiently(self._engine, look, None, lambda: self._waits and not self.closed)
 
     def _find_leader(self) -> Plan[None]:

@@ -39,11 +39,14 @@ class Term(Generic[L]):
     """One term of leadership; passed to the work."""
 
     def __init__(self, candidacy: Candidacy[L], lease: L) -> None:
-        self._held = candidacy.held()
+        self._held, self._name = candidacy.held(), candidacy.name
         self.lease = lease
         """Keys that are put with it end with the term."""
         self.revision: int = candidacy.revision
         """A fencing token, which is higher for each new leader."""
+
+    def __repr__(self) -> str:
+        return f"<Term of {self._name!r}, revision {self.revision}>"
 
     @property
     def leading(self) -> bool:

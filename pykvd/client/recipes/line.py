@@ -3,6 +3,9 @@
 Keys without a lease are data: every client and service creates a contender's key with one. But
 a plain put takes a key off its lease, and its owner goes on holding. So a rewritten key still
 counts while the lease in its name lives.
+
+The first `n` contenders of a semaphore hold it. Each has its `n` in its key, and holds only once
+all earlier ones agree. So holders never disagree, whichever contenders come and go.
 """
 
 from __future__ import annotations
@@ -38,28 +41,34 @@ PAGE = 256
 
 
 def find(
-    engine: Engine, name: bytes, deadline: float | None = None, *, before: int = 0
+    engine: Engine, name: bytes, deadline: float | None = None, *, before: int = 0, most: int = 1
 ) -> Plan[RangeResult]:
-    """The oldest contender, or the last one that was created `before` a revision."""
+    """The oldest contender, or the last `most` that were created `before` a revision."""
     request = rpc.RangeRequest(
         key=name + b"/",
         range_end=name + b"0",  # "0" is the byte after "/"
         sort_target=rpc.RangeRequest.CREATE,
         sort_order=rpc.RangeRequest.DESCEND if before else rpc.RangeRequest.ASCEND,
         max_create_revision=max(before - 1, 0),
-        limit=1,
+        limit=most,
     )
+    found: dict[bytes, KeyValue] = {}
+    revision = 0
     while True:
         page = yield from read(engine, request, deadline)
+        if not found:  # a watch from here on reports the end of each one that is found
+            revision = page.revision
         for pair in page.kvs:
             counts = bool(pair.lease)
             if not counts and (lease := _former_lease(pair)):
                 asked = leases.time_to_live(engine, lease, bounded(engine, deadline), keys=False)
                 counts = (yield from asked).ttl >= 0
             if counts:
-                return RangeResult(page.revision, [pair], page.count, more=False)
-        if len(page.kvs) < request.limit:
-            return RangeResult(page.revision, [], 0, more=False)
+                found[pair.key] = pair
+            if len(found) == most:
+                break
+        if len(found) == most or len(page.kvs) < request.limit:
+            return RangeResult(revision, [*found.values()], len(found), more=False)
         # The keys of one transaction share a revision, so pages overlap and may have to grow.
         last = page.kvs[-1].create_revision
         if last == page.kvs[0].create_revision:
@@ -81,9 +90,13 @@ def _former_lease(pair: KeyValue) -> int:
 class Line:
     """The wait of one contender. A long wait is logged: as a warning with `warns`, else as info."""
 
-    def __init__(self, engine: Engine, name: bytes, *, warns: bool) -> None:
+    def __init__(self, engine: Engine, name: bytes, *, warns: bool, n: int = 1) -> None:
+        """`n`: how many contenders hold at once."""
         self._engine = engine
         self._name = name
+        self.n = n
+        self.prefix = name + (b"/" if n == 1 else b"/of-%d/" % n)
+        """Of this contender's key."""
         self.tell: Callable[[str], None] = lambda text: (
             logger().warning if warns else logger().info
         )("%s", text)
@@ -97,31 +110,53 @@ class Line:
         return bool(self._ahead)
 
     def wait(self, revision: int, deadline: float | None) -> Plan[None]:
-        """Wait until no contender from before this revision is left; raises TimeoutError.
+        """Wait until fewer than `n` contenders from before this revision are left.
 
-        Each waits for the one just before it only, so that a release wakes one waiter. The
-        caller's own key may be gone afterwards, even if nobody was ahead: the read may be late.
+        Each waits for the `n` just before it only, so that a release wakes `n` waiters. The
+        caller's own key may be gone afterwards, even if none was ahead: the read may be late.
+        Raises TimeoutError or SemaphoreMismatch.
         """
-        find_ahead = partial(find, self._engine, self._name, deadline, before=revision)
-        while True:
-            found = yield from patiently(self._engine, find_ahead, deadline)
-            if (ahead := only(found)) is None:
-                return
-            look = None if ahead.lease else self._engine.clock() + LOOK_S
-            yield from self.behind(ahead.key, found.revision, deadline, look)
+        find_ahead = partial(self.ahead, revision, deadline)
+        while (found := (yield from patiently(self._engine, find_ahead, deadline))) is not None:
+            look = None if all(kv.lease for kv in found) else self._engine.clock() + LOOK_S
+            yield from self.behind({kv.key for kv in found}, found.revision, deadline, look)
+
+    def ahead(self, revision: int, deadline: float | None) -> Plan[RangeResult | None]:
+        """The contenders of which one must leave before that of this revision holds, if any."""
+        found = yield from find(self._engine, self._name, deadline, before=revision, most=self.n)
+        if all(self._n_of(kv) == self.n for kv in found):
+            return found if len(found.kvs) == self.n else None
+        # The oldest one decides; a contender that disagrees with it is about to leave.
+        if oldest := only((yield from find(self._engine, self._name, deadline))):
+            self.check_agrees(oldest)
+        return found
+
+    def check_agrees(self, oldest: KeyValue) -> None:
+        """Raises SemaphoreMismatch if the oldest contender has another `n`."""
+        if (other := self._n_of(oldest)) != self.n:
+            raise errors.SemaphoreMismatch(
+                f"n is {self.n} for this caller, but {other} for a holder: {blocks(oldest.key)}"
+            )
+
+    def _n_of(self, pair: KeyValue) -> int:
+        match = re.match(rb"/of-(\d{1,19})/", pair.key[len(self._name) :])
+        return int(match[1]) if match else 1
 
     def behind(
-        self, key: bytes, seen: int, deadline: float | None, look: float | None = None
+        self, keys: set[bytes], seen: int, deadline: float | None, look: float | None = None
     ) -> Plan[None]:
         """Wait until a key is deleted or loses its lease after revision `seen`, or until `look`."""
-        self._ahead = key
-        watcher = Watcher(self._engine, watch_request(key, start_revision=seen + 1), None)
+        self._ahead = min(keys)
+        end = max(keys) + b"\0" if len(keys) > 1 else None
+        request = watch_request(self._ahead, end, start_revision=seen + 1)
+        watcher = Watcher(self._engine, request, None)
         with contextlib.closing(watcher), contextlib.suppress(errors.Compacted):
             while True:
                 times = [each for each in (deadline, look, self._log_at) if each is not None]
                 until = min(times, default=None)
                 try:
-                    if not all(event.kv.lease for event in (yield from watcher.fill(until))):
+                    events = yield from watcher.fill(until)
+                    if any(event.kv.key in keys and not event.kv.lease for event in events):
                         return  # deleted, or taken off its lease
                 except errors.EtcdError:
                     raise

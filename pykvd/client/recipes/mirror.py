@@ -89,7 +89,7 @@ class Replica(Generic[V]):
             if not callable(function) or inspect.iscoroutinefunction(function):
                 raise TypeError(f"{name}: expected a plain function, got {function!r}")
         self._engine = engine
-        self._prefix = arguments.data("prefix", prefix)
+        self.prefix = arguments.data("prefix", prefix)
         self._decode = decode
         self._on_change = on_change
         self._max_bytes = arguments.integer("max_bytes", max_bytes, 1)
@@ -157,7 +157,7 @@ class Replica(Generic[V]):
 
     def _recover(self, error: errors.EtcdError, failures: int) -> Plan[None]:
         if not self.stale or type(error) is not type(self.failure):
-            logger().warning("the mirror of %r is out of date: %s", self._prefix, error)
+            logger().warning("the mirror of %r is out of date: %s", self.prefix, error)
         self.stale, self.failure = True, error
         watcher, self._watcher = self._watcher, None
         if watcher:
@@ -169,7 +169,7 @@ class Replica(Generic[V]):
 
     def _load(self, timeout: Duration | None) -> Plan[list[Change]]:
         """Replace the copy with the present state; returns the differences."""
-        request = range_request(self._prefix, prefix=True, limit=FIRST_PAGE)
+        request = range_request(self.prefix, prefix=True, limit=FIRST_PAGE)
         scan = calls.Scan(self._engine, request, LARGEST_PAGE, timeout)
         data: dict[str, V] = {}
         sizes: dict[str, int] = {}
@@ -189,7 +189,7 @@ class Replica(Generic[V]):
         return _differences(before, dict.fromkeys(before, _ABSENT) | data)
 
     def _watch(self, timeout: Duration | None) -> Plan[None]:
-        request = watch_request(self._prefix, prefix=True, start_revision=self.revision + 1)
+        request = watch_request(self.prefix, prefix=True, start_revision=self.revision + 1)
         self._watcher = watcher = _Unresumed(self._engine, request, None)
         try:
             yield from watcher.start(self._engine.deadline(timeout))
@@ -200,7 +200,7 @@ class Replica(Generic[V]):
             watcher.close()
         elif not watcher.over:
             if self.failure:
-                logger().info("the mirror of %r is up to date again", self._prefix)
+                logger().info("the mirror of %r is up to date again", self.prefix)
             self.stale, self.failure = False, None
 
     def _apply_events(self) -> Plan[None]:
@@ -230,7 +230,7 @@ class Replica(Generic[V]):
         return changes
 
     def _name(self, found: KeyValue) -> str:
-        return found.key[len(self._prefix) :].decode(errors="surrogateescape")
+        return found.key[len(self.prefix) :].decode(errors="surrogateescape")
 
     def _value(self, found: KeyValue) -> Any:
         try:
@@ -242,7 +242,7 @@ class Replica(Generic[V]):
 
     def _within_limit(self, size: int) -> int:
         if size > self._max_bytes:
-            text = f"the keys of {self._prefix!r} take more than max_bytes, {self._max_bytes}"
+            text = f"the keys of {self.prefix!r} take more than max_bytes, {self._max_bytes}"
             raise errors.ResourceExhausted(text)
         return size
 
@@ -251,7 +251,7 @@ class Replica(Generic[V]):
             try:
                 self._on_change(changes)
             except Exception:  # noqa: BLE001 - the program's fault must not end the mirror
-                logger().exception("on_change of the mirror of %r has failed", self._prefix)
+                logger().exception("on_change of the mirror of %r has failed", self.prefix)
 
     # Reading and waiting
 
@@ -293,9 +293,9 @@ class Replica(Generic[V]):
         """
         with self._lock:
             known, count, watcher = self.revision, len(self._sizes), self._watcher
-        newer = get(self._prefix, prefix=True, keys_only=True, limit=1)
+        newer = get(self.prefix, prefix=True, keys_only=True, limit=1)
         newer.request_range.min_mod_revision = known + 1
-        draft = Draft().then(newer, get(self._prefix, prefix=True, count_only=True))
+        draft = Draft().then(newer, get(self.prefix, prefix=True, count_only=True))
         done = yield from commit(
             self._engine, draft, self._engine.timeout_until(deadline), guarded=True
         )
@@ -364,7 +364,8 @@ class MirrorView(Mapping[str, V]):
         return self._replica.count
 
     def __repr__(self) -> str:
-        return f"<Mirror of {len(self)} keys at revision {self.revision}{', stale' * self.stale}>"
+        state = f"{len(self)} keys at revision {self.revision}{', stale' * self.stale}"
+        return f"<Mirror of {self._replica.prefix!r}, {state}>"
 
     if not TYPE_CHECKING:  # the overloads of `Mapping` describe it
 

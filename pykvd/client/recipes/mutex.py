@@ -1,7 +1,8 @@
 """A lock: the contender whose key under `<name>/` is the oldest holds it.
 
 The key is `<name>/<lease id in hex>`, bound to a lease, so that a lock whose holder dies is free
-once the lease has run out.
+once the lease has run out. A semaphore is the same with `n` holders, whose keys lie below
+`<name>/of-<n>/`.
 """
 
 from __future__ import annotations
@@ -14,7 +15,7 @@ from typing import TYPE_CHECKING, Generic
 from pykvd.client import errors
 from pykvd.client.recipes.contender import ContenderKey, new_token
 from pykvd.client.recipes.key_watch import KeyWatch
-from pykvd.client.recipes.line import Line, find
+from pykvd.client.recipes.line import Line
 from pykvd.client.recipes.session import L
 from pykvd.client.recipes.waiting import only, patiently
 from pykvd.client.services import leases
@@ -39,12 +40,12 @@ def _holder() -> bytes:
 class Mutex(Generic[L]):
     """One contender for the lock, which acquires it once."""
 
-    def __init__(self, name: bytes, session: Session[L]) -> None:
+    def __init__(self, name: bytes, session: Session[L], n: int = 1) -> None:
         self._engine = session.engine
         self._name = name
         self._prefix = name + b"/"
         self.session = session
-        self.line = Line(self._engine, name, warns=True)
+        self.line = Line(self._engine, name, warns=True, n=n)
         self._entry: ContenderKey | None = None
         """The key of this contender while it has the lock."""
         self.key_watch: KeyWatch[L] | None = None
@@ -72,6 +73,7 @@ class Mutex(Generic[L]):
 
         Raises:
             SessionExpired: the lease ended meanwhile.
+            SemaphoreMismatch: the holders have another `n`.
 
         """
         entry = None
@@ -124,7 +126,9 @@ class Mutex(Generic[L]):
         return self._entry.exists() if self._entry and self.acquired else never(self._prefix)
 
     def _new_entry(self, lease_id: int) -> ContenderKey:
-        key, shared = self._prefix + b"%x" % lease_id, self.session.given
+        shared = self.session.given
+        apart = new_token() + b"/" if shared and self.line.n > 1 else b""  # holders of one lease
+        key = b"%b%b%x" % (self.line.prefix, apart, lease_id)
         return ContenderKey(self._engine, self._name, key, _holder(), lease_id, shared=shared)
 
     def _enter_with_lease(self, deadline: float | None) -> Plan[tuple[ContenderKey, bool] | None]:
@@ -162,14 +166,15 @@ class Mutex(Generic[L]):
         first = only(oldest)
         if first is None or first.create_revision == entry.revision:
             return True
-        if first.lease and not blocking:
+        if first.lease and not blocking and self.line.n == 1:
+            self.line.check_agrees(first)
             return False
         return (yield from self._wait(entry, deadline, blocking=blocking))
 
     def _wait(self, entry: ContenderKey, deadline: float | None, *, blocking: bool) -> Plan[bool]:
         if blocking:
             yield from self.line.wait(entry.revision, deadline)
-        elif only((yield from find(self._engine, self._name, deadline, before=entry.revision))):
+        elif (yield from self.line.ahead(entry.revision, deadline)) is not None:
             return False
         check = partial(entry.check, deadline)
         yield from patiently(self._engine, check, deadline, lambda: blocking)

@@ -72,7 +72,7 @@ class Memory:
     ) -> None:
         """Raises TypeError or ValueError that names the argument."""
         arguments.choice("isolation", isolation, get_args(Isolation))
-        self._engine = engine
+        self.engine = engine
         self._snapshot = isolation in {"serializable_snapshot", "serializable"}
         self._checks_reads = isolation != "read_committed"
         self._checks_writes = isolation == "serializable_snapshot"
@@ -87,7 +87,7 @@ class Memory:
 
     def begin(self) -> Plan[None]:
         """Start a run: prefetch keys in one request."""
-        self._began = self._engine.clock()
+        self._began = self.engine.clock()
         if self._known:
             self._reads.update((key, self._known[key]) for key in self._prefetch)
         elif self._prefetch:
@@ -137,7 +137,7 @@ class Memory:
             return
         self._pauses += 1
         self._runs_at_once, self._known = self._pauses // PATIENCE, {}
-        yield Pause(retry.after_conflict(2 * self._pauses, self._engine.clock() - self._began))
+        yield Pause(retry.after_conflict(2 * self._pauses, self.engine.clock() - self._began))
 
     def _read(self, key: bytes) -> Plan[Read]:
         if key not in self._reads:
@@ -159,7 +159,7 @@ class Memory:
         self._reads.update(zip(keys, _reads(done, at), strict=True))
 
     def _send(self, draft: Draft) -> Plan[TxnResult]:
-        return commit(self._engine, draft.request, self._timeout)
+        return commit(self.engine, draft.request, self._timeout)
 
 
 def _reads(done: TxnResult, at: int = 0) -> Iterator[Read]:

@@ -155,12 +155,19 @@ class Turns(Generic[U]):
 
     def own(self) -> U | None:
         """The caller's own turn, if that holds the lock, lead or item."""
-        return next(iter(self._own()), None)
+        return next(iter(self.all_own()), None)
 
-    def orphan(self) -> U | None:
-        """A turn that holds, and whose owner has ended."""
+    def all_own(self) -> list[U]:
+        """The caller's turns that hold, the latest first."""
+        caller, held = self._caller(), self._holding()[::-1]
+        if (statement := self._statement()) and statement.turn:
+            return [turn for turn in held if turn is statement.turn]
+        return [t for t in held if t.owner() is caller and (self._thread_local or t.in_block)]
+
+    def orphans(self) -> list[U]:
+        """The turns that hold, and whose owners have ended."""
         held = self._holding() if self._thread_local else []
-        return next(iter([turn for turn in held if not turn.in_block and turn.orphaned]), None)
+        return [turn for turn in held if not turn.in_block and turn.orphaned]
 
     def current(self) -> U:
         """The turn that the caller means; raises RuntimeError if that could be one of several."""
@@ -203,7 +210,7 @@ class Turns(Generic[U]):
         """The turns that the caller may mean, the most likely one first."""
         if (statement := self._statement()) and statement.turn:
             return [statement.turn]
-        if own := self._own():
+        if own := self.all_own():
             return own
         if self._thread_local and self.competed and (last := self._last.get(self._caller())):
             return [last]
@@ -219,12 +226,6 @@ class Turns(Generic[U]):
             raise RuntimeError(
                 f"this caller has no turn, and {len(turns)} others have one; {self._advice}"
             )
-
-    def _own(self) -> list[U]:
-        caller, held = self._caller(), self._holding()[::-1]
-        if (statement := self._statement()) and statement.turn:
-            return [turn for turn in held if turn is statement.turn]
-        return [t for t in held if t.owner() is caller and (self._thread_local or t.in_block)]
 
     def _holding(self) -> list[U]:
         return [turn for turn in self._entered.copy() if turn.active and not turn.waiting]

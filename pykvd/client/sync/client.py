@@ -663,6 +663,7 @@ class Client:
 
         It uses `lease`, or its own lease, which is renewed while the lock is needed. If this
         process dies, the lock is free after `ttl` seconds; under `pykvd.open` within a second.
+        `ttl` is rounded up to whole seconds, and the least is 2 s.
 
         The block raises TimeoutError if the lock is not free within `timeout` seconds. If the lock
         is lost before the block ends, `on_lost` says what its end does: `"warn"` with
@@ -674,6 +675,25 @@ class Client:
         """
         session = self._session(ttl, lease)
         return recipes.Lock(self._runner, name, session, timeout, on_lost, thread_local)
+
+    def semaphore(
+        self,
+        name: Data,
+        n: int,
+        *,
+        ttl: Duration = 60,
+        lease: Lease | None = None,
+        timeout: Duration | None = None,
+        on_lost: OnLost = "warn",
+        thread_local: bool = True,
+    ) -> recipes.Semaphore:
+        """A lock on `name` that `n` callers hold at once, in the order in which they came.
+
+        A caller whose `n` differs from that of the holders gets SemaphoreMismatch. The other
+        arguments are as for `lock`.
+        """
+        session = self._session(ttl, lease)
+        return recipes.Semaphore(n, self._runner, name, session, timeout, on_lost, thread_local)
 
     def election(
         self,
@@ -712,7 +732,8 @@ class Client:
             name: of the election.
             work: is called with a `Term` at each win, in this thread.
             value: what others see of this leader.
-            ttl: seconds after which another program leads if this one dies.
+            ttl: seconds after which another program leads if this one dies. It is rounded up, and
+                the least is 2 s.
             grace: seconds that the work needs to stop; by default a quarter of `ttl`.
 
         """
@@ -729,7 +750,8 @@ class Client:
     ) -> Registration:
         """Put a key that exists while this program lives, and is put again whenever it is gone.
 
-        If the program dies, the key is deleted after `ttl` seconds. `timeout` is for the first put.
+        If the program dies, the key is deleted after `ttl` seconds; that is rounded up, and the
+        least is 2 s. `timeout` is for the first put.
         """
         from pykvd.client.sync.live import Registration  # noqa: PLC0415 - starts sooner
 

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, TypeVar
 from pykvd.client.recipes import leading
 from pykvd.client.sync.lease import Lease
 from pykvd.client.sync.turn import Turn
+from pykvd.common.clocks import Duration, in_seconds
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -21,9 +22,9 @@ T = TypeVar("T")
 class Term(leading.Term[Lease]):
     """One term of leadership; the work must return soon after `leading` has become false."""
 
-    def sleep(self, seconds: float) -> bool:
+    def sleep(self, seconds: Duration) -> bool:
         """Sleep, but no longer than the term lasts; returns `leading`."""
-        return not self.lease.lost.wait(seconds)
+        return not self.lease.lost.wait(in_seconds(seconds))
 
 
 def lead(runner: Runner, leadership: leading.Leadership[Lease], work: Callable[[Term], T]) -> T:

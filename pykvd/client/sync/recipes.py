@@ -1,4 +1,4 @@
-"""Locks, elections and barriers: the recipes with blocking calls.
+"""Locks, semaphores, elections and barriers: the recipes with blocking calls.
 
 Several threads may share an object: each use is a contender of its own (see `recipes.turns`).
 """
@@ -70,6 +70,10 @@ class _Contest(Generic[C]):
     _runner: Runner
     _turns: Turns[Turn[C]]
     _block: Block
+    _name: bytes
+
+    def __repr__(self) -> str:
+        return f"<{type(self).__name__} {self._name!r}>"
 
     @abstractmethod
     def _win_for_block(self) -> bool: ...
@@ -124,6 +128,9 @@ class _Contest(Generic[C]):
 class Lock(_Contest["mutex.Mutex[Lease]"]):
     """A lock that all clients of the cluster share; made by `Client.lock`."""
 
+    _kind = "lock"
+    _n = 1
+
     def __init__(
         self,
         runner: Runner,
@@ -133,12 +140,12 @@ class Lock(_Contest["mutex.Mutex[Lease]"]):
         on_lost: OnLost,
         thread_local: bool = True,
     ) -> None:
-        data = arguments.data("name", name)
-        self._runner = runner
+        self._name = data = arguments.data("name", name)
+        self._runner, n = runner, self._n
         self._turns = Turns(
-            lambda: Turn(runner, mutex.Mutex(data, session.another())), thread_local=thread_local
+            lambda: Turn(runner, mutex.Mutex(data, session.another(), n)), thread_local=thread_local
         )
-        self._block = Block(f"the lock {name!r}", timeout, on_lost)
+        self._block = Block(f"the {self._kind} {name!r}", timeout, on_lost)
 
     @property
     def _mutex(self) -> mutex.Mutex[Lease]:
@@ -176,16 +183,18 @@ class Lock(_Contest["mutex.Mutex[Lease]"]):
 
         Raises:
             SessionExpired: the lease ended while waiting.
-            RuntimeError: this thread has the lock already.
+            SemaphoreMismatch: the holders have another `n`.
+            RuntimeError: this thread has the lock already; a semaphore, `n` times.
 
         """
         deadline = arguments.deadline(timeout)
         # No deadlock if this call runs apart from its caller, who can still release the lock.
-        if self._turns.own() and not Turn.is_delegated():
-            raise RuntimeError("the lock is held already")
-        orphan = self._turns.orphan() if blocking and deadline is None else None
-        if orphan and not orphan.delegated:
-            raise RuntimeError(f"the lock is held already, by a caller that has ended; {ADVICE}")
+        text = f"the {self._kind} is held already"
+        if len(self._turns.all_own()) >= self._n and not Turn.is_delegated():
+            raise RuntimeError(text)
+        orphans = self._turns.orphans() if blocking and deadline is None else []
+        if [turn.delegated for turn in orphans].count(False) >= self._n:
+            raise RuntimeError(f"{text}, by a caller that has ended; {ADVICE}")
         turn = self._turns.new()
         winning = self._winning(turn, turn.recipe.acquire(deadline, blocking=blocking))
         return turn.run(self._turns.entering(turn, winning))
@@ -201,11 +210,24 @@ class Lock(_Contest["mutex.Mutex[Lease]"]):
         try:
             turn = self._turns.ending()
             if turn.waiting or not turn.recipe.key:
-                raise RuntimeError(f"the lock is not held{self._turns.hint()}")  # noqa: TRY301
+                raise RuntimeError(f"the {self._kind} is not held{self._turns.hint()}")  # noqa: TRY301
             turn.checked &= turn.run(turn.recipe.release(check=turn.checked))
         except BaseException:
             _abandon(self._turns)
             raise
+
+
+class Semaphore(Lock):
+    """A lock with `n` holders at once; made by `Client.semaphore`."""
+
+    _kind = "semaphore"
+
+    def __init__(self, n: int, *lock: Any) -> None:
+        self._n = arguments.integer("n", n, 1)
+        super().__init__(*lock)
+
+    def __repr__(self) -> str:
+        return f"<Semaphore {self._name!r}, n={self._n}>"
 
 
 class Election(_Contest["election.Candidacy[Lease]"]):
@@ -275,7 +297,7 @@ class Election(_Contest["election.Candidacy[Lease]"]):
         """The lead that this campaign continues: its caller's, or that of one that has ended."""
         if own := self._turns.own():
             return own if own.was_held_at_call() else None
-        orphan = self._turns.orphan()
+        orphan = next(iter(self._turns.orphans()), None)
         if orphan and orphan.recipe.holds:
             text = f"the thread or task that won {self._name!r} has ended"
             if self._turns.competed:
@@ -331,6 +353,9 @@ class Observer:
     def __init__(self, runner: Runner, observation: election.Observation) -> None:
         self._runner = runner
         self._observation = observation
+
+    def __repr__(self) -> str:
+        return f"<Observer of {self._observation.name!r}>"
 
     def close(self) -> None:
         """Stop observing."""

@@ -24,6 +24,9 @@ class STM:
         self._runner = runner
         self._memory = memory
 
+    def __repr__(self) -> str:
+        return f"<STM of {self._memory.engine.pool}>"
+
     def get(self, key: Data) -> bytes | None:
         """The value of a key; None if there is none."""
         return self._runner.run(self._memory.get(key))

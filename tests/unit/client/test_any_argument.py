@@ -23,7 +23,8 @@ VALID: dict[str, object] = {
     "key": "k", "value": "v", "revision": 1, "ttl": 5, "id": 1, "name": "n", "count": 2,
     "function": lambda _: None, "member_id": 1, "peer_urls": ["http://127.0.0.1:1"], "target": 1,
     "role": "r", "password": "p", "priority": 1, "prefix": "p",
-    "mapping": {"k": "v"}, "keys": ["k"], "expected": "e", "time": 1.0, "work": print, "item": None,
+    "mapping": {"k": "v"}, "keys": ["k"], "expected": "e", "time": 1.0, "work": print,
+    "n": 2, "item": None,
 }  # fmt: skip
 KINDS = {"arm": "NOSPACE", "disarm": "NOSPACE"}
 OTHERS = {"prefix": "end", "ignore_value": "value", "ignore_lease": "lease", "ttl": "grace"}
@@ -52,7 +53,7 @@ TRANSPORT = Sent()
 def owners(client: Client) -> Iterator[object]:
     yield from (client, client.cluster, client.maintenance, client.auth)
     yield from (client.lock("n"), client.election("n"), client.barrier("n"), client.queue("n"))
-    yield from (client.double_barrier("n", 2), client.priority_queue("n"))
+    yield from (client.double_barrier("n", 2), client.priority_queue("n"), client.semaphore("n", 2))
 
 
 def cases() -> Iterator[Any]:

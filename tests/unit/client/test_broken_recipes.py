@@ -5,7 +5,7 @@ import pytest
 from pykvd.client import errors
 from pykvd.client.aio import turn
 from pykvd.client.core.watching import Progress
-from pykvd.client.recipes import claim, items, queue, turns
+from pykvd.client.recipes import claim, items, line, queue, turns
 from pykvd.client.recipes.waiting import commit
 from pykvd.client.txn import Draft, put, version
 from tests.unit.client.simulated.member import ETCD
@@ -34,6 +34,20 @@ def test_a_call_belongs_to_the_task_that_wait_for_makes(monkeypatch):
     monkeypatch.setattr(turn.Turn, "caller", staticmethod(turn._running))
     plan = {"recipe": "election", "way": "wait_for", "shared": True, "workers": 3}
     finds("second holder|is told it holds|several compete", (Violation, RuntimeError), **plan)
+
+
+SEMAPHORE = {"recipe": "semaphore", "way": "with", "workers": 3, "clients": ("asyncio",) * 2}
+
+
+def test_a_semaphore_does_not_compare_its_callers(monkeypatch):
+    monkeypatch.setattr(line.Line, "_n_of", lambda self, _: self.n)
+    finds("was never first in line", **SEMAPHORE)
+
+
+def test_a_semaphore_waits_for_one_holder_only(monkeypatch):
+    sound = line.Line.behind
+    monkeypatch.setattr(line.Line, "behind", lambda it, keys, *rest: sound(it, {min(keys)}, *rest))
+    finds("for a free place", **SEMAPHORE)
 
 
 def test_a_block_ends_the_turn_of_the_thread_that_it_ends_in(monkeypatch):

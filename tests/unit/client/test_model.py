@@ -28,8 +28,8 @@ def outside_the_model(client):
 @pytest.mark.parametrize("client", [Client, AsyncClient])
 def test_every_recipe_is_in_the_model(client):
     assert not outside_the_model(client), "give it a scenario in simulated/recipes"
-    newer = type("Newer", (client,), {"semaphore": lambda self: None})
-    assert outside_the_model(newer) == {"semaphore"}
+    newer = type("Newer", (client,), {"latch": lambda self: None})
+    assert outside_the_model(newer) == {"latch"}
 
 
 @pytest.mark.parametrize("seed", range(len(SCENARIOS)), ids=SCENARIOS)

@@ -45,7 +45,11 @@ PAIRS = [
         (getattr(plain, name), getattr(asynchronous, name))
         for plain, asynchronous, names in [
             (admin, aio_admin, ["Cluster", "Maintenance", "Auth", "SnapshotReader"]),
-            (recipes, aio_recipes, ["Lock", "Election", "Observer", "Barrier", "DoubleBarrier"]),
+            (
+                recipes,
+                aio_recipes,
+                ["Lock", "Semaphore", "Election", "Observer", "Barrier", "DoubleBarrier"],
+            ),
             (queues, aio_queues, ["Claim", "Queue", "PriorityQueue"]),
             (live, aio_live, ["Mirror", "Registration"]),
             (lease, aio_lease, ["Lease"]),

@@ -27,4 +27,5 @@ SCENARIOS = {
     "swap": writes.Swapping,
     "batch": writes.Batching,
     "undo": writes.Undoing,
+    "semaphore": locks.Limiting,
 }

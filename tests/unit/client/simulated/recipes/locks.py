@@ -1,8 +1,10 @@
-"""Locks, elections and `lead`: one holder at a time, and whoever was told so is the holder."""
+"""Locks, semaphores, elections and `lead`: no holder too many, and each that is told so holds."""
 
+import re
 import warnings
 from contextlib import suppress
 from functools import partial
+from itertools import takewhile
 
 from pykvd.client import create_revision, delete, errors
 from tests.unit.client.simulated.actors import GaveUp
@@ -32,12 +34,15 @@ class Line(Scenario):
             [kv for kv in line if kv.lease or kv.create_revision == revision]
             for line in self.history.since(since, self.prefix)
         ]
-        first = [line[0] for line in lines if line]
+        first = [kv for line in lines for kv in self.holders(line)]
         key = next((kv for kv in first if kv.create_revision == revision), None)
         require(key, f"{actor.name} has won, but revision {revision} was never first in line")
         require(revision not in self._won, f"{actor.name} is the second holder of {revision}")
         self._won.add(revision)
         return key
+
+    def holders(self, line):
+        return line[:1]
 
     def is_lost(self, actor, key):
         """Whether a holder's key is gone, which no other contender may cause."""
@@ -141,7 +146,7 @@ class Contest(Line):
             raise
         if not has_won:
             await self._check_outsider(actor, contender)
-        elif way == "pool" and self.plan.shared and self.plan.has_losses:
+        elif way == "pool" and self.plan.shared and self.has_several_turns():
             # The object means the earliest turn that was not released, which may be another's.
             await actor.sleep(self.rng.uniform(0, 1))
             await actor.call(partial(self.release, contender), elsewhere=True)
@@ -149,6 +154,9 @@ class Contest(Line):
             key = self.won(actor, contender.revision, since)
             await self._hold(actor, contender, key)
             await self._release(actor, contender, key)
+
+    def has_several_turns(self):
+        return self.plan.has_losses
 
     async def _hold(self, actor, contender, key):
         for _ in range(self.rng.randint(1, 2)):
@@ -195,6 +203,56 @@ class Locking(Contest):
 
     def release(self, lock):
         return lock.release()
+
+
+def n_of(key):
+    return int(match[1]) if (match := re.search(rb"x/of-(\d+)/", key.key)) else 1
+
+
+class Limiting(Locking):
+    """A semaphore. In some runs, callers in the storm give another `n`."""
+
+    method = "semaphore"
+    ways = (*BLOCKS, *BARE, "with", "pool")
+
+    def __init__(self, run):
+        super().__init__(run)
+        self._n = self.rng.choice([1, 2, 2, 3])
+        self._has_dissent = self.rng.random() < 0.3
+
+    def make(self, actor, name, **options):
+        return super().make(actor, name, self._n, **options)
+
+    def has_several_turns(self):
+        return True
+
+    def holders(self, line):
+        n = n_of(line[0]) if line else 0
+        return list(takewhile(lambda kv: n_of(kv) == n, line[:n]))
+
+    def won(self, actor, revision, since):
+        key = super().won(actor, revision, since)
+        if not (self.run.troubled(actor) or self.edited):
+            lines = enumerate(self.history.since(revision, self.prefix), revision)
+            free = next(at for at, line in lines if key in self.holders(line))
+            seconds = self.run.now - self.history.time_of(free)
+            require(seconds < NOTICE, f"{actor.name} has waited {seconds:.1f} s for a free place")
+        return key
+
+    async def round(self, actor):
+        since, n = self.history.revision, self._n
+        try:
+            if self._has_dissent and self.run.is_stormy and self.rng.random() < 0.3:
+                n = self.rng.choice([n - 1 or 3, n + 1])
+                other = actor.client.semaphore("x", n, ttl=self.ttl, on_lost="raise")
+                await self._block(actor, other)
+            else:
+                await super().round(actor)
+        except errors.SemaphoreMismatch:
+            lines = self.history.since(since, self.prefix)
+            oldest = [line[0] for line in lines if line]
+            has_cause = any(n_of(kv) != n for kv in oldest) or self.edited
+            require(has_cause, f"{actor.name} is refused, and agrees with the holders")
 
 
 class Electing(Contest):

@@ -1,0 +1,86 @@
+"""A lock with several holders."""
+
+from concurrent.futures import ThreadPoolExecutor
+from datetime import timedelta
+
+import pytest
+
+from pykvd.client import Client, LeaseLost, SemaphoreMismatch
+from pykvd.client.recipes import line
+from tests.harness import wait_until
+
+
+def test_waiters_get_any_free_place_in_their_order(client, name):
+    def contenders(count):
+        wait_until(lambda: client.count(name, prefix=True) == count, f"{count} contenders")
+
+    holders = [client.semaphore(name, 3) for _ in range(3)]
+    assert all(each.acquire(blocking=False) for each in holders)
+    assert not client.semaphore(name, 3).acquire(blocking=False)
+    with pytest.raises(TimeoutError, match=r"the semaphore .* was not free within 0\.05 s"):
+        client.semaphore(name, 3, timeout=timedelta(milliseconds=50)).__enter__()
+    with ThreadPoolExecutor(3) as pool:
+        waits = []
+        for number in range(3):
+            contenders(3 + number)
+            waits.append(pool.submit(client.semaphore(name, 3).acquire, timeout=60))
+        contenders(6)
+        for served, holder in enumerate((holders[1], holders[0], holders[2]), 1):
+            holder.release()
+            assert waits[served - 1].result()
+            assert not any(each.done() for each in waits[served:])
+
+
+@pytest.mark.parametrize("blocking", [True, False])
+@pytest.mark.parametrize(("held", "other"), [(2, 3), (3, 2), (2, 1), (1, 2)])
+def test_callers_must_agree_on_n(client, name, held, other, blocking):
+    newer = client.lock(name) if other == 1 else client.semaphore(name, other)
+    with client.semaphore(name, held, on_lost="raise"):
+        with pytest.raises(SemaphoreMismatch, match=f"n is {other} for this caller, but {held}"):
+            newer.acquire(blocking=blocking)
+        assert client.count(name, prefix=True) == 1
+    assert newer.acquire(blocking=blocking)
+
+
+def test_a_caller_that_disagrees_and_has_not_left_yet_fails_no_other(client, name):
+    with client.semaphore(name, 3), ThreadPoolExecutor(1) as pool:
+        client.put(f"{name}/of-5/1", "", ttl=600)
+        later = pool.submit(client.semaphore(name, 3).acquire, timeout=60)
+        wait_until(lambda: client.count(name, prefix=True) == 3, "the waiter")
+        client.delete(f"{name}/of-5/1")
+        assert later.result()
+
+
+@pytest.mark.parametrize("given", [False, True], ids=["own lease", "given lease"])
+def test_one_thread_may_take_all_places(server, name, given):
+    with Client(server.endpoint) as client:
+        view = client.namespace(name)
+        places = view.semaphore("s", 2, lease=view.lease(600) if given else None, on_lost="raise")
+        with places:
+            outer = places.key
+            with places:
+                assert places.key != outer
+                with pytest.raises(RuntimeError, match="the semaphore is held already"):
+                    places.acquire()
+            assert [kv.key for kv in view.range("s/", prefix=True)] == [outer]
+        assert not view.count("s/", prefix=True)
+
+
+def test_a_lost_place_is_free_for_another(client, name):
+    def lose():
+        with client.semaphore(name, 2, on_lost="raise") as place:
+            client.delete(place.key)
+            assert client.semaphore(name, 2).acquire(blocking=False)
+            assert not client.txn().when(place.held()).commit()
+
+    with client.semaphore(name, 2, on_lost="raise"), pytest.raises(LeaseLost):
+        lose()
+
+
+def test_data_between_the_holders_takes_no_place(client, name, monkeypatch):
+    monkeypatch.setattr(line, "PAGE", 2)
+    for holder in range(3):
+        assert client.semaphore(name, 3).acquire(blocking=False)
+        for number in range(4):
+            client.put(f"{name}/data{holder}{number}", "")
+    assert not client.semaphore(name, 3).acquire(blocking=False)
