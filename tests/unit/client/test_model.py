@@ -3,9 +3,12 @@
 A failure names its seed, and `make recipes SEED=n` shows that run.
 """
 
+from itertools import count
+
 import pytest
 
 from pykvd.client import AsyncClient, Client
+from pykvd.cluster.node.observation import request_timings
 from tests.harness.models import new_seeds
 from tests.unit.client.simulated.model import Run
 from tests.unit.client.simulated.plan import KINDS
@@ -46,11 +49,12 @@ def test_new_seeds(block):
         Run(seed).check()
 
 
-def test_a_seed_repeats_its_run_also_with_threads():
+def test_a_seed_repeats_its_run_also_with_threads(monkeypatch):
     faults = ("lost messages", "crash", "interrupts")
     plan = {"recipe": "election", "clients": KINDS, "way": "pool", "faults": faults, "seconds": 4}
     plan["burst"] = 0
     first, second = Run(1, **plan), Run(1, **plan)
     first.check()
+    monkeypatch.setattr(request_timings, "perf_counter", count().__next__)  # as on a busy machine
     second.check()
     assert first.lines() == second.lines()

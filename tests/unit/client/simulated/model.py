@@ -7,6 +7,7 @@ from contextlib import contextmanager
 from operator import itemgetter
 
 from pykvd.client import errors
+from tests.harness.server import is_about_slowness
 from tests.unit.client.simulated import threads
 from tests.unit.client.simulated.actors import GaveUp, Program
 from tests.unit.client.simulated.network import KEEPALIVE
@@ -79,6 +80,8 @@ class Run:
             logger.removeHandler(handler)
 
     def _note_log(self, record):
+        if is_about_slowness(str(record.msg)):  # timed by the real clock
+            return
         self.world.network.note(f"    log: {(text := record.getMessage())}")
         if "request denied" in text and "permission denied" in text:
             self.denials.append(text)
