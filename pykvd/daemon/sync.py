@@ -22,12 +22,13 @@ if TYPE_CHECKING:
 
 
 class ClientOptions(TypedDict, total=False):
-    """`user`, `password`, `timeout` and `max_request_bytes` are as for `Client`."""
+    """`user`, `password`, `timeout`, `max_request_bytes` and `tracing` are as for `Client`."""
 
     user: str | None
     password: str | None
     timeout: Duration
     max_request_bytes: int
+    tracing: bool
 
 
 def client_options(options: ClientOptions) -> dict[str, Any]:
@@ -110,7 +111,8 @@ def open(  # noqa: A001 - as in shelve and dbm
             Other options, or a newer release, restart the server for all its users.
         start_timeout: Seconds to wait until the server is ready.
         cache_bytes: The most memory for answers that `get` uses again; 0 for none.
-        **options: `user`, `password`, `timeout` and `max_request_bytes`, as for `Client`.
+        **options: `user`, `password`, `timeout`, `max_request_bytes` and `tracing`, as for
+            `Client`.
 
     Raises:
         OpenError: the server cannot start, or its other users prevent a change of `config`.

@@ -21,6 +21,7 @@ from pykvd.client.recipes.session import Session
 from pykvd.client.recipes.stm import Memory
 from pykvd.client.services import batches, calls, conditional, counters, leases
 from pykvd.client.txn import Draft, commit
+from pykvd.client.wire.endpoint import IN_PROCESS
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping
@@ -79,6 +80,7 @@ class AsyncClient:
         wait_for_server: bool = False,
         times: Times | None = None,
         transport: AsyncTransport | None = None,
+        tracing: bool = False,
     ) -> None:
         """Create a client; it connects with the first call.
 
@@ -95,10 +97,11 @@ class AsyncClient:
                 raises `Unavailable` at once. After the first answer the client always waits.
             times: the dial and keepalive timeouts.
             transport: carries the calls instead of sockets (see `pykvd.client.transport`).
+            tracing: make an OpenTelemetry span for each request, as the parent of the server's.
 
         """
         single = dialling.is_single(transport)
-        names = [settings.IN_PROCESS] if single else settings.parse_endpoints(endpoints)
+        names = [IN_PROCESS] if single else settings.parse_endpoints(endpoints)
         settings.check_tls(tls)
         self._engine = settings.make_engine(
             names,
@@ -110,6 +113,7 @@ class AsyncClient:
             wait_for_server=wait_for_server,
             signal=asyncio.Event,
             transport=transport,
+            tracing=tracing,
             tls=tls,
         )
         dial = partial(dialling.dial, transport, tls, times)

@@ -25,8 +25,6 @@ PAGE_SIZE = 1000
 """Keys that a scan reads at once."""
 MIRROR_BYTES = 64 << 20
 """The default size limit of a mirror, in bytes."""
-IN_PROCESS = "in-process"
-"""The name of the only endpoint of a client with a custom transport."""
 
 
 def parse_endpoints(given: str | Iterable[str]) -> list[str]:
@@ -48,6 +46,7 @@ def make_engine(
     wait_for_server: bool,
     signal: Callable[[], Signal],
     transport: object = None,
+    tracing: bool = False,
     tls: TLS | None = None,
 ) -> Engine:
     """The engine of a client; raises TypeError or ValueError that names the argument."""
@@ -58,7 +57,12 @@ def make_engine(
         login = arguments.text("user", user), arguments.text("password", password)
     if sync_interval is not None:
         sync_interval = arguments.seconds("sync_interval", sync_interval)
-    engine = Engine(
+    make = Engine
+    if arguments.flag("tracing", tracing):
+        from pykvd.client.core.tracing import TracingEngine  # noqa: PLC0415 - an extra
+
+        make = TracingEngine
+    engine = make(
         Pool(endpoints, waits=wait_for_server, logs=True),
         login=login,
         timeout=arguments.seconds("timeout", timeout),

@@ -22,6 +22,7 @@ from pykvd.client.sync.renewing import Renewer
 from pykvd.client.sync.runner import Runner
 from pykvd.client.sync.watch import Watch
 from pykvd.client.txn import Draft, commit
+from pykvd.client.wire.endpoint import IN_PROCESS
 from pykvd.client.wire.proxy import Router
 
 if TYPE_CHECKING:
@@ -82,6 +83,7 @@ class Client:
         times: Times | None = None,
         proxy: Literal["auto", "always", "never"] = "auto",
         transport: Transport | Callable[..., Transport] | None = None,
+        tracing: bool = False,
     ) -> None:
         """Create a client; it connects with the first call.
 
@@ -100,10 +102,11 @@ class Client:
             proxy: whether to use `HTTPS_PROXY`; "auto" connects directly where the proxy fails.
             transport: carries the calls instead of sockets (see `pykvd.client.transport`); or a
                 class such as `GrpcioTransport`, called with each endpoint, `tls` and `times`.
+            tracing: make an OpenTelemetry span for each request, as the parent of the server's.
 
         """
         single = dialling.is_single(transport)
-        names = [settings.IN_PROCESS] if single else settings.parse_endpoints(endpoints)
+        names = [IN_PROCESS] if single else settings.parse_endpoints(endpoints)
         settings.check_tls(tls)
         self._engine = settings.make_engine(
             names,
@@ -115,6 +118,7 @@ class Client:
             wait_for_server=wait_for_server,
             signal=threading.Event,
             transport=transport,
+            tracing=tracing,
             tls=tls,
         )
         dial = partial(dialling.dial, transport, tls, times, Router(proxy))

@@ -10,6 +10,8 @@ from pykvd.common.sockets.hostport import MissingPortError, join_host_port, spli
 
 DEFAULT_PORT = 2379
 UNIX = ("unix", "unixs")
+IN_PROCESS = "in-process"
+"""The name of the only endpoint of a client with a custom transport."""
 
 
 class EndpointError(ValueError):

@@ -1,0 +1,141 @@
+"""The spans of clients with `tracing=True`, and those of their server."""
+
+import asyncio
+import subprocess
+import sys
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
+from functools import partial
+
+import grpc
+import pytest
+from opentelemetry.proto.collector.trace.v1 import trace_service_pb2, trace_service_pb2_grpc
+from opentelemetry.sdk.trace import TracerProvider
+from opentelemetry.sdk.trace.export import SimpleSpanProcessor
+from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
+from opentelemetry.trace import SpanKind, StatusCode
+
+import pykvd
+from pykvd.client import LeaseNotFound, Unavailable
+from pykvd.client.core import tracing
+from tests.harness import free_port, wait_until
+from tests.integration.client.conftest import make  # noqa: F401 - a fixture
+
+
+class Collector(trace_service_pb2_grpc.TraceServiceServicer):
+    def __init__(self):
+        #: The names of the server's spans, by their parents' ids.
+        self.children = {}
+
+    def Export(self, request, _):
+        for scope in (each for one in request.resource_spans for each in one.scope_spans):
+            self.children |= {
+                int.from_bytes(each.parent_span_id): each.name for each in scope.spans
+            }
+        return trace_service_pb2.ExportTraceServiceResponse()
+
+
+@pytest.fixture(scope="module")
+def traced(tmp_path_factory):
+    """The directory of a server that traces, and its collector."""
+    path, collector = tmp_path_factory.mktemp("spans") / "app.pykvd", Collector()
+    with ExitStack() as stack:
+        stack.enter_context(pytest.MonkeyPatch.context()).setenv("OTEL_BSP_SCHEDULE_DELAY", "20")
+        server = grpc.server(stack.enter_context(ThreadPoolExecutor(1)))
+        trace_service_pb2_grpc.add_TraceServiceServicer_to_server(collector, server)
+        address = f"127.0.0.1:{server.add_insecure_port('127.0.0.1:0')}"
+        server.start()
+        stack.callback(lambda: server.stop(None).wait())
+        config = pykvd.Config(enable_distributed_tracing=True, distributed_tracing_address=address)
+        stack.callback(pykvd.open(path, config).wait_stopped)
+        yield path, collector
+
+
+@pytest.fixture
+def spans(monkeypatch):
+    """Gives the spans that have ended."""
+    provider, exporter = TracerProvider(shutdown_on_exit=False), InMemorySpanExporter()
+    provider.add_span_processor(SimpleSpanProcessor(exporter))
+    monkeypatch.setattr(tracing, "_tracer", provider.get_tracer("test"))
+    return exporter.get_finished_spans
+
+
+def blocking(path):
+    with pykvd.open(path, tracing=True, timeout=60) as db:
+        db.namespace("secret/").put("secret", "secret")
+        db.get("secret")
+        db.barrier("secret!").hold()
+        db.lease(60).refresh()
+        with pytest.raises(LeaseNotFound):
+            db.put("secret", "secret", lease=1)
+        db.delete("secret", prefix=True)
+
+
+async def with_asyncio(path):
+    async with pykvd.open_async(path, tracing=True, timeout=60) as db:
+        await db.namespace("secret/").put("secret", "secret")
+        await db.get("secret")
+        await db.barrier("secret!").hold()
+        await (await db.lease(60)).refresh()
+        with pytest.raises(LeaseNotFound):
+            await db.put("secret", "secret", lease=1)
+        await db.delete("secret", prefix=True)
+
+
+@pytest.mark.parametrize(
+    "work", [blocking, lambda path: asyncio.run(with_asyncio(path))], ids=["sync", "async"]
+)
+def test_a_request_is_a_span_between_the_programs_and_the_servers(traced, spans, work):
+    path, collector = traced
+    with tracing._tracer.start_as_current_span("checkout") as parent:
+        work(path)
+    ours = spans()[:-1]
+    names = ["Put", "Range", "Txn", "LeaseGrant", "LeaseKeepAlive", "Put", "DeleteRange"]
+    assert [each.name for each in ours] == names
+    for span in ours:
+        assert (span.kind, span.parent) == (SpanKind.CLIENT, parent.get_span_context())
+        assert "secret" not in span.to_json()
+        wait_until(partial(collector.children.get, span.context.span_id), "the server's span")
+        assert collector.children[span.context.span_id].endswith(f"/{span.name}")
+    common = {"db.system.name": "pykvd", "db.operation.name": "Put"}
+    common["server.address"] = f"{path}/daemon/socket"
+    failure = {"error.type": "pykvd.client.errors.LeaseNotFound", "db.response.status_code": "5"}
+    assert (ours[0].attributes, ours[0].status.status_code) == (common, StatusCode.UNSET)
+    assert (ours[5].attributes, ours[5].status.status_code) == (common | failure, StatusCode.ERROR)
+
+
+def test_one_span_covers_all_attempts(make, spans):  # noqa: F811
+    port = free_port()
+    client = make(f"127.0.0.1:{port}", tracing=True, wait_for_server=True, timeout=0.2)
+    with pytest.raises(Unavailable):
+        client.get("key")
+    (span,) = spans()
+    assert span.end_time - span.start_time > 0.15e9
+    assert (span.attributes["server.address"], span.attributes["server.port"]) == (
+        "127.0.0.1",
+        port,
+    )
+
+
+def test_the_programs_provider_is_used_and_nothing_is_loaded_without_the_option(traced):
+    program = """
+import sys, pykvd
+with pykvd.open(sys.argv[1], timeout=60) as db, db.lock("plain"):
+    assert not [name for name in sys.modules if "opentelemetry" in name or "tracing" in name]
+sys.modules["opentelemetry"] = None
+try:
+    pykvd.Client(tracing=True)
+except ImportError as error:
+    print(error)
+del sys.modules["opentelemetry"]
+with pykvd.Client(db.endpoints, tracing=True, timeout=60) as client:
+    client.put("before", "there is a provider")
+    from opentelemetry import trace
+    from opentelemetry.sdk.trace import TracerProvider, export
+    trace.set_tracer_provider(provider := TracerProvider())
+    provider.add_span_processor(export.SimpleSpanProcessor(export.ConsoleSpanExporter()))
+    client.get("after")
+"""
+    printed = subprocess.check_output([sys.executable, "-c", program, traced[0]], text=True)
+    assert "pip install opentelemetry-api" in printed
+    assert ('"name": "Range"' in printed, '"name": "Put"' in printed) == (True, False)
