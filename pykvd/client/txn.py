@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import copy
 import warnings
-from typing import TYPE_CHECKING, Any, Final, Self, overload
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, Self, overload
 
 from pykvd.client import errors
 from pykvd.client.core import methods
@@ -204,6 +204,15 @@ def nested(txn: Draft) -> Operation:
     return rpc.RequestOp(request_txn=txn.request)
 
 
+class ItemPut(NamedTuple):
+    """The put of an item, made by a queue's `put_operation`; use it like any operation."""
+
+    key: bytes
+    """The key that the item gets."""
+    operation: Operation
+    """Its response is a PutResult; with a delay, a TxnResult."""
+
+
 class Draft:
     """A transaction that is being written; every method returns it.
 
@@ -229,12 +238,12 @@ class Draft:
         self.request.compare.extend(_checked("when", conditions, rpc.Compare))
         return self
 
-    def then(self, *operations: Operation) -> Self:
+    def then(self, *operations: Operation | ItemPut) -> Self:
         """Add operations for the case that the conditions hold."""
         self.request.success.extend(_checked("then", operations, rpc.RequestOp))
         return self
 
-    def otherwise(self, *operations: Operation) -> Self:
+    def otherwise(self, *operations: Operation | ItemPut) -> Self:
         """Add operations for the case that they do not hold."""
         self.request.failure.extend(_checked("otherwise", operations, rpc.RequestOp))
         return self
@@ -245,11 +254,12 @@ def _checked(field: str, given: tuple[object, ...], kind: type[Condition]) -> li
 @overload
 def _checked(field: str, given: tuple[object, ...], kind: type[Operation]) -> list[Operation]: ...
 def _checked(field: str, given: tuple[object, ...], kind: type[Any]) -> list[Any]:
-    for item in given:
+    found = [item.operation if type(item) is ItemPut else item for item in given]
+    for item in found:
         if not isinstance(item, kind):
             what = "a condition" if kind is rpc.Compare else "an operation"
             raise TypeError(f"{field}: expected {what}, got {type(item).__name__}")
-    return list(given)
+    return found
 
 
 def reads_only(request: rpc.TxnRequest) -> bool:

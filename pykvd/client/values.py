@@ -350,6 +350,19 @@ class Quota(NamedTuple):
     """Whether the keys that existed before it are still being counted; it refuses nothing yet."""
 
 
+class QueueCounts(NamedTuple):
+    """How many items of a queue are in each state."""
+
+    waiting: int
+    """Free for the next worker."""
+    claimed: int
+    """In the block of a `claim`."""
+    delayed: int
+    """Hidden by `delay` or `retry_delay`."""
+    failed: int
+    """Set aside after their last attempt."""
+
+
 class Permission(NamedTuple):
     """A permission of a role: `read`, `write` or `readwrite` for a range."""
 

@@ -11,19 +11,20 @@ from pykvd.client.aio.turn import Turn, by_caller
 from pykvd.client.inputs import arguments
 from pykvd.client.recipes import claim, queue
 from pykvd.client.recipes.blocks import Block
+from pykvd.client.recipes.producer import Producer
 from pykvd.client.recipes.turns import Turns
 from pykvd.client.runtime.statements import Statement, with_statement
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Iterable
 
     from pykvd.client.aio.lease import Lease
     from pykvd.client.aio.runner import Runner
     from pykvd.client.inputs.arguments import Data
     from pykvd.client.recipes.blocks import OnLost
     from pykvd.client.recipes.session import Session
-    from pykvd.client.txn import Condition
-    from pykvd.client.values import KeyValue
+    from pykvd.client.txn import Condition, ItemPut
+    from pykvd.client.values import KeyValue, QueueCounts
     from pykvd.common.clocks import Duration
 
     MakeSession = Callable[[Duration], Session[Lease]]
@@ -43,7 +44,7 @@ class Claim:
         session: Session[Lease],
         timeout: Duration | None,
         attempts: int | None = None,
-        retry_delay: Duration = 0,
+        retry_delay: Duration | Callable[[int], Duration] = 0,
         *,
         blocking: bool = True,
         on_lost: OnLost = "warn",
@@ -54,8 +55,11 @@ class Claim:
         )
         self._timeout = timeout
         self._blocking = arguments.flag("blocking", blocking)
-        name = items.prefix[:-1].decode(errors="backslashreplace")
-        self._block = Block(f"the claim of an item of {name!r}", None, on_lost)
+        self._name = items.name
+        self._block = Block(f"the claim of an item of {items.name!r}", None, on_lost)
+
+    def __repr__(self) -> str:
+        return f"<Claim of {self._name!r}>"
 
     @property
     def key(self) -> bytes:
@@ -101,10 +105,17 @@ class Claim:
         turn = self._turns.leaving(_statement)
         if not turn.inherited:
             try:
-                await turn.run(turn.recipe.end(done=kind is None))
+                if kind is not None:
+                    turn.recipe.choose_delay()
             finally:
-                if turn.recipe.was_lost:
-                    self._block.lost(failed=kind is not None)
+                await self._end(turn, failed=kind is not None)
+
+    async def _end(self, turn: Turn[claim.Claim[Lease]], *, failed: bool) -> None:
+        try:
+            await turn.run(turn.recipe.end(done=not failed))
+        finally:
+            if turn.recipe.was_lost:
+                self._block.lost(failed=failed)
 
 
 class _Taking:
@@ -113,6 +124,9 @@ class _Taking:
     _runner: Runner
     _session: MakeSession
     _queue: queue.Queue | queue.PriorityQueue
+
+    def __repr__(self) -> str:
+        return f"<{type(self).__name__} {self._queue.name!r}>"
 
     async def get(self, timeout: Duration | None = None, *, blocking: bool = True) -> bytes:
         """Remove the first item and return it, waiting for one if there is none.
@@ -130,7 +144,7 @@ class _Taking:
         timeout: Duration | None = None,
         ttl: Duration = 60,
         attempts: int | None = None,
-        retry_delay: Duration = 0,
+        retry_delay: Duration | Callable[[int], Duration] = 0,
         blocking: bool = True,
         on_lost: OnLost = "warn",
     ) -> Claim:
@@ -143,8 +157,8 @@ class _Taking:
             timeout: seconds that entering waits for an item, before it raises QueueEmpty.
             ttl: seconds after a worker's death until its item is free.
             attempts: how often an item is delivered before it is set aside; see `failed`.
-            retry_delay: after the block has raised, the item stays hidden for at least this many
-                seconds. Later items are delivered meanwhile.
+            retry_delay: after the block has raised, the item stays hidden for at least this long,
+                and later items pass it. A function gets the number of the attempt that failed.
             blocking: if False, entering raises QueueEmpty at once if no item is free.
             on_lost: what the end of the block does if the claim was lost meanwhile, as for a lock:
                 `"warn"`, `"raise"` LeaseLost, or `"ignore"`.
@@ -161,6 +175,21 @@ class _Taking:
         """Move an item of `failed` back into the queue, with new attempts; False if it is gone."""
         return await self._runner.run(self._queue.put_back(item))
 
+    async def cancel(self, key: Data) -> bool:
+        """Remove the item with this key, in any state; True if it was waiting or delayed.
+
+        A worker that has the item goes on, but has lost its claim.
+        """
+        return await self._runner.run(self._queue.cancel(arguments.key("key", key)))
+
+    async def clear(self) -> int:
+        """Remove all items as `cancel` does, also the failed ones; returns their number."""
+        return await self._runner.run(self._queue.clear())
+
+    async def counts(self) -> QueueCounts:
+        """How many items are waiting, claimed, delayed and failed, all at one revision."""
+        return await self._runner.run(self._queue.counts())
+
 
 class Queue(_Taking):
     """First in, first out; made by `AsyncClient.queue`."""
@@ -173,8 +202,25 @@ class Queue(_Taking):
 
     async def put(self, value: Data, *, delay: Duration = 0) -> bytes:
         """Add an item, which workers get after `delay` at the earliest; returns its key."""
-        data = arguments.data("value", value)
-        return await self._runner.run(self._queue.put(data, self._queue.prefix, delay))
+        return await self._runner.run(self._producer(delay).put(value))
+
+    async def put_many(self, values: Iterable[Data], *, delay: Duration = 0) -> list[bytes]:
+        """Add any number of items, in this order; returns their keys.
+
+        They are written in as few transactions as `AsyncClient.put_many` takes. If one fails, the
+        error has the keys of the earlier ones in `written`.
+        """
+        return await self._runner.run(self._producer(delay).put_many(values))
+
+    def put_operation(self, value: Data, *, delay: Duration = 0) -> ItemPut:
+        """An operation for `txn().then(...)` that adds one item together with other writes.
+
+        Commit it with the client or namespace that has made this queue.
+        """
+        return self._producer(delay).operation(value)
+
+    def _producer(self, delay: Duration) -> Producer:
+        return Producer(self._queue, self._queue.prefix, delay)
 
 
 class PriorityQueue(_Taking):
@@ -188,5 +234,17 @@ class PriorityQueue(_Taking):
 
     async def put(self, value: Data, priority: int, *, delay: Duration = 0) -> bytes:
         """As `Queue.put`, with a priority from 0 (first) to 65535."""
-        data, lane = arguments.data("value", value), self._queue.lane(priority)
-        return await self._runner.run(self._queue.put(data, lane, delay))
+        return await self._runner.run(self._producer(priority, delay).put(value))
+
+    async def put_many(
+        self, values: Iterable[Data], priority: int, *, delay: Duration = 0
+    ) -> list[bytes]:
+        """As `Queue.put_many`, all with one priority."""
+        return await self._runner.run(self._producer(priority, delay).put_many(values))
+
+    def put_operation(self, value: Data, priority: int, *, delay: Duration = 0) -> ItemPut:
+        """As `Queue.put_operation`; within its priority, this host's clock places it."""
+        return self._producer(priority, delay).operation(value)
+
+    def _producer(self, priority: int, delay: Duration) -> Producer:
+        return Producer(self._queue, self._queue.lane(priority), delay)

@@ -15,9 +15,9 @@ from pykvd.client import errors
 from pykvd.client.inputs import arguments
 from pykvd.client.inputs.requests import range_request
 from pykvd.client.recipes.items import Items
-from pykvd.client.recipes.queue import whole_seconds
+from pykvd.client.recipes.queue import DELAYED, whole_seconds
 from pykvd.client.recipes.session import L
-from pykvd.client.recipes.waiting import commit, commit_spare, only, read
+from pykvd.client.recipes.waiting import commit, commit_spare, only, pair_of, read
 from pykvd.client.runtime.log import logger
 from pykvd.client.services import leases
 from pykvd.client.services.cancellation import bounded
@@ -32,7 +32,6 @@ from pykvd.client.txn import (
     put,
     version,
 )
-from pykvd.client.values import PutResult, RangeResult
 from pykvd.pb.writes_pb2 import WriteRequest
 
 if TYPE_CHECKING:
@@ -45,18 +44,21 @@ if TYPE_CHECKING:
     from pykvd.client.values import KeyValue, TxnResult
     from pykvd.common.clocks import Duration
 
+    RetryDelay = Duration | Callable[[int], Duration]
+
 
 class Claim(Generic[L]):
     """One item that stays in the queue, hidden from other claims, until it is done."""
 
     def __init__(
-        self, queue: BaseQueue, session: Session[L], attempts: int | None, retry_delay: Duration
+        self, queue: BaseQueue, session: Session[L], attempts: int | None, retry_delay: RetryDelay
     ) -> None:
         self._queue = queue
         self._engine = queue.engine
         self.session = session
         self._attempts = 0 if attempts is None else arguments.integer("attempts", attempts, 1)
-        self._delay = whole_seconds("retry_delay", retry_delay)
+        self._retry_delay = retry_delay
+        self._delay = 0 if callable(retry_delay) else whole_seconds("retry_delay", retry_delay)
         self._counts_ahead = bool(self._attempts)
         """Whether the write that claims an item counts the attempt."""
         self._has_counts = False
@@ -103,6 +105,11 @@ class Claim(Generic[L]):
             raise
         self.key, self.acquired, self.was_lost = self._item.key, True, False
         return self._item.value
+
+    def choose_delay(self) -> None:
+        """Call the function of `retry_delay`, if this attempt has failed and another follows."""
+        if callable(self._retry_delay) and self.has_item and self.attempt != self._attempts:
+            self._delay = whole_seconds("retry_delay", self._retry_delay(self.attempt))
 
     def end(self, *, done: bool) -> Plan[None]:
         """Delete the item if it is done; else leave it to others, or set it aside."""
@@ -177,7 +184,7 @@ class Claim(Generic[L]):
 
     def _accept(self, done: TxnResult, deadline: float | None) -> Plan[KeyValue | None]:
         """The item that was claimed; None if it had to be given up again."""
-        item, _, count, returns = map(_pair, done.responses)
+        item, _, count, returns = map(pair_of, done.responses)
         assert item is not None
         queue, name = self._queue, item.key.removeprefix(self._queue.prefix)
         self._claim_key, self._count_key = queue.claims + name, queue.attempts + name
@@ -254,7 +261,7 @@ class Claim(Generic[L]):
 
     def _postpone(self, item: KeyValue, seconds: int, deadline: float | None) -> Plan[None]:
         """Hide the item for `seconds`, by moving its claim to a lease that nobody renews."""
-        draft = self._if_ours(item).then(put(self._claim_key, b"", ttl=seconds))
+        draft = self._if_ours(item).then(put(self._claim_key, DELAYED, ttl=seconds))
         self._note((yield from commit_spare(self._engine, draft, bounded(self._engine, deadline))))
 
     def _release(self, item: KeyValue, deadline: float | None, *also: Operation) -> Plan[bool]:
@@ -276,17 +283,9 @@ class Claim(Generic[L]):
         """After an `_if_ours` write, record that our lease is empty, or the claim was lost."""
         if done:
             self.session.emptied()
-        elif not (claim := _pair(done.responses[0])) or claim.lease != self._lease_id:
+        elif not (claim := pair_of(done.responses[0])) or claim.lease != self._lease_id:
             self.was_lost = True
 
 
 def _exists(item: KeyValue) -> Condition:
     return create_revision(item.key) == item.create_revision
-
-
-def _pair(response: object) -> KeyValue | None:
-    """The key that a get has found, or that a put has replaced."""
-    if isinstance(response, PutResult):
-        return response.previous
-    assert isinstance(response, RangeResult)
-    return only(response)

@@ -267,16 +267,27 @@ class Items:
 
     def _oldest(self, deadline: float | None) -> Plan[list[KeyValue]]:
         window = self._hints.window
-        if window and (free := (yield from self._look(window, deadline)).free):
-            return free
+        if window and (seen := (yield from self._look(window, deadline))).free:
+            return (yield from self._in_order(seen, deadline))
         whole = get(self._prefix, prefix=True, sort_by="mod_revision", limit=WINDOW, keys_only=True)
         seen, window = (yield from self._look(whole, deadline)), None
         if keys := [item.key for item in seen.items]:
             end = max(keys) + b"\0"
-            window = get(min(keys), end, sort_by="mod_revision", limit=PAGE, keys_only=True)
+            window = get(self._prefix, end, sort_by="mod_revision", limit=PAGE, keys_only=True)
             window.request_range.max_mod_revision = seen.items[-1].mod_revision
         self._hints.window = window
-        return seen.free
+        return (yield from self._in_order(seen, deadline))
+
+    def _in_order(self, seen: _Look, deadline: float | None) -> Plan[list[KeyValue]]:
+        """The free items. etcd sorts those of one revision anyhow, so a page may lack the first."""
+        free = {(item.mod_revision, item.key): item for item in seen.free}
+        if free and seen.items.more and min(free)[0] == seen.items[-1].mod_revision:
+            revision, key = min(free)
+            before = get(self._prefix, key, limit=PAGE, keys_only=True)
+            before.request_range.min_mod_revision = before.request_range.max_mod_revision = revision
+            earlier = (yield from self._look(before, deadline)).free
+            free |= {(revision, item.key): item for item in earlier}
+        return [free[each] for each in sorted(free)]
 
     def _page(self) -> Operation:
         return get(self._prefix, prefix=True, limit=PAGE, keys_only=True)

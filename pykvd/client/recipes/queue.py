@@ -3,8 +3,9 @@
 `take` deletes an item and returns it: it is delivered once, or never if the caller dies at that
 moment. `claim.Claim` delivers it at least once. For the item `<queue>/<name>` there may be:
 
-- `__claims/<queue>/<name>`, with a lease, while a worker has it or it is delayed;
-- `__delays/<queue>/<name>`, with the same lease, while `put` delays it: `take` ignores claims;
+- `__claims/<queue>/<name>`, with a lease, while a worker has it or it is delayed. A delay is
+  created together with the item, or has the value `DELAYED`;
+- `__delays/<queue>/<name>`, with a lease, while `put` delays it: `take` ignores claims;
 - `__claims/<queue>/attempts/<name>`, whose version counts the attempts;
 - `__claims/<queue>/returns/<name>`, whose version counts the attempts that were given back. It is
   subtracted from the other count, because a version cannot be lowered. Failures of claims without
@@ -22,31 +23,30 @@ from datetime import timedelta
 from functools import partial
 from typing import TYPE_CHECKING, Final, TypeVar
 
-from pykvd.client import errors
-from pykvd.client.core import methods
+from pykvd.client import errors, txn
 from pykvd.client.inputs import arguments
 from pykvd.client.inputs.requests import range_request
 from pykvd.client.recipes.items import Items
 from pykvd.client.recipes.keys import new_keys, next_number, unique_key
-from pykvd.client.recipes.waiting import commit, commit_spare, read
+from pykvd.client.recipes.waiting import commit, commit_spare, pair_of, read
 from pykvd.client.runtime.log import logger
-from pykvd.client.services import expiring
+from pykvd.client.services import batches
 from pykvd.client.services.cancellation import GRACE, UNDO_TIMEOUT, finished
-from pykvd.client.txn import Draft, delete, put, txn_result, version
-from pykvd.client.values import DeleteResult, KeyValue
+from pykvd.client.txn import Draft, delete, get, nested, put, version
+from pykvd.client.values import DeleteResult, KeyValue, QueueCounts, RangeResult
 from pykvd.common.hints import with_hint
 from pykvd.pb.writes_pb2 import WriteRequest
 
 if TYPE_CHECKING:
     from pykvd.client.core.engine import Engine
     from pykvd.client.core.steps import Plan
-    from pykvd.client.txn import Operation
     from pykvd.client.values import TxnResult
     from pykvd.common.clocks import Duration
 
 T = TypeVar("T")
 
 MAX_PRIORITY: Final = 65_535
+DELAYED: Final = b"delayed"
 
 
 def whole_seconds(field: str, delay: Duration) -> int:
@@ -60,7 +60,9 @@ class BaseQueue:
     def __init__(self, engine: Engine, prefix: bytes, order: WriteRequest.Pick) -> None:
         self.engine = engine
         self.order = order
+        self.is_by_key = order == WriteRequest.BY_KEY
         self.prefix = prefix
+        self.name = prefix[:-1].decode(errors="backslashreplace")
         self.claims = b"__claims/" + prefix
         self.delays = b"__delays/" + prefix
         self.attempts = self.claims + b"attempts/"
@@ -87,31 +89,12 @@ class BaseQueue:
             "client.namespace(PREFIX), which keeps all their keys inside it"
         )
 
-    def put(self, value: bytes, lane: bytes, delay: Duration) -> Plan[bytes]:
-        """Add an item, and return its key."""
-        seconds, deadline = whole_seconds("delay", delay), self.engine.deadline(None)
-        (key,) = yield from self._next_keys(lane, 1, deadline)
-        request, timeout = (
-            Draft().then(*self._adding(key, value, seconds)).request,
-            self.engine.left(deadline),
-        )
-        write = expiring.write(self.engine, methods.TXN, request, timeout, one_lease=True)
-        hiding = (self.claims, self.delays) if seconds else ()
-        txn_result(request, (yield from self.explained(write, *hiding)))
-        return key
-
-    def _next_keys(self, lane: bytes, many: int, deadline: float) -> Plan[list[bytes]]:
+    def next_keys(self, lane: bytes, many: int, deadline: float) -> Plan[list[bytes]]:
         """Keys for items that come after all those whose puts have returned."""
-        if self.order != WriteRequest.BY_KEY:
+        if not (self.is_by_key and many):
             return new_keys(lane, many)
         least = yield from self.explained(next_number(self.engine, lane, deadline))
         return new_keys(lane, many, least, numbered=True)
-
-    def _adding(self, key: bytes, value: bytes, delay: int) -> list[Operation]:
-        """A delay hides the item from `get`, and as a claim from any release's `claim`."""
-        name = key.removeprefix(self.prefix)
-        hiding = (self.claims + name, self.delays + name) if delay else ()
-        return [put(key, value), *(put(each, b"", ttl=delay) for each in hiding)]
 
     def take(self, deadline: float | None, *, blocking: bool = True) -> Plan[bytes]:
         """Remove the first item and return it, and wait for one if there is none.
@@ -136,12 +119,64 @@ class BaseQueue:
         if not item.key.startswith(self.aside):
             raise ValueError(f"item: {item.key!r} is not a failed item of this queue")
         lane, deadline = self.prefix, self.engine.deadline(None)
-        if self.order == WriteRequest.BY_KEY:
+        if self.is_by_key:
             lane += item.key.removeprefix(self.aside).partition(b"/")[0] + b"/"
-        (key,) = yield from self._next_keys(lane, 1, deadline)
+        (key,) = yield from self.next_keys(lane, 1, deadline)
         draft = Draft().when(version(item.key) > 0).then(put(key, item.value), delete(item.key))
         move = commit(self.engine, draft, self.engine.left(deadline))
         return (yield from self.explained(move, self.aside)).succeeded
+
+    def cancel(self, key: bytes) -> Plan[bool]:
+        """Delete an item with all that belongs to it; whether it was there and not claimed."""
+        if not key.startswith(self.prefix) or key == self.prefix:
+            raise ValueError(f"key: {key!r} is not an item of this queue")
+        name = key.removeprefix(self.prefix)
+        failed = delete(self.aside + name + b"/0", self.aside + name + b"/:")
+        draft = Draft().then(get(key, keys_only=True), get(self.claims + name))
+        draft.then(delete(key + b"/at-", prefix=True))  # its key after `_restore`
+        draft.then(nested(Draft().when(version(key) == 0).then(failed)))
+        owned = self.prefix, self.claims, self.delays, self.attempts, self.returns
+        write = commit(self.engine, draft.then(*(delete(each + name) for each in owned)))
+        done = yield from self.explained(write, self.claims, self.delays, self.aside)
+        item, claim, restored = done.responses[:3]
+        assert isinstance(restored, DeleteResult)
+        return bool(restored.deleted) or _state(pair_of(item), pair_of(claim)) in (
+            "waiting",
+            "delayed",
+        )
+
+    def clear(self) -> Plan[int]:
+        """Delete all keys of the queue; returns the number of its items, with the failed ones."""
+        others = self.aside, self.claims, self.delays
+        draft = Draft().then(*(delete(each, prefix=True) for each in (self.prefix, *others)))
+        done = yield from self.explained(commit(self.engine, draft), *others)
+        return sum(each.deleted for each in done.responses[:2] if isinstance(each, DeleteResult))
+
+    def counts(self) -> Plan[QueueCounts]:
+        """The numbers of items in each state, at one revision."""
+        deadline = self.engine.deadline(None)
+        while True:
+            try:
+                return (yield from self.explained(self._counts(), self.claims, self.aside))
+            except errors.Compacted:  # between its reads
+                if self.engine.clock() >= deadline:
+                    raise
+
+    def _counts(self) -> Plan[QueueCounts]:
+        draft = Draft().then(
+            *(get(each, prefix=True, count_only=True) for each in (self.prefix, self.aside))
+        )
+        done = yield from txn.commit(
+            self.engine, draft.then(get(self.claims, prefix=True)).request, None
+        )
+        items, failed, marks = (each for each in done.responses if isinstance(each, RangeResult))
+        # A claim may outlive its item.
+        claims = [each for each in marks if each.lease]
+        keys = [self.prefix + each.key.removeprefix(self.claims) for each in claims]
+        hidden = yield from batches.read(self.engine, keys, done.revision, None, keys_only=True)
+        states = list(map(_state, hidden, claims))
+        claimed, delayed = states.count("claimed"), states.count("delayed")
+        return QueueCounts(items.count - claimed - delayed, claimed, delayed, failed.count)
 
     def _take(self, items: Items, deadline: float | None) -> Plan[bytes | None]:
         with contextlib.suppress(errors.Unimplemented):
@@ -193,6 +228,13 @@ class BaseQueue:
             yield from commit_spare(self.engine, draft, UNDO_TIMEOUT)
         except errors.EtcdError as error:
             logger().warning("%r may be lost, as putting it back failed: %s", item.key, error)
+
+
+def _state(item: KeyValue | None, claim: KeyValue | None) -> str:
+    if not (item and claim and claim.lease):
+        return "waiting" if item else "gone"
+    is_delay = claim.create_revision == item.create_revision or claim.value == DELAYED
+    return "delayed" if is_delay else "claimed"
 
 
 class Queue(BaseQueue):

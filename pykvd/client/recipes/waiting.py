@@ -17,7 +17,7 @@ from pykvd.client.inputs import requests
 from pykvd.client.services import expiring
 from pykvd.client.services.cancellation import bounded
 from pykvd.client.txn import txn_result
-from pykvd.client.values import KeyValue, RangeResult
+from pykvd.client.values import KeyValue, PutResult, RangeResult
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -175,3 +175,11 @@ def blocks(key: bytes) -> str:
 def only(result: RangeResult) -> KeyValue | None:
     """The first key of a result, if there is one."""
     return result.kvs[0] if result.kvs else None
+
+
+def pair_of(response: object) -> KeyValue | None:
+    """The key that a get has found, or that a put has replaced."""
+    if isinstance(response, PutResult):
+        return response.previous
+    assert isinstance(response, RangeResult)
+    return only(response)

@@ -165,7 +165,12 @@ def get_many(
 
 
 def read(
-    engine: Engine, keys: Sequence[bytes], revision: int, timeout: Duration | None
+    engine: Engine,
+    keys: Sequence[bytes],
+    revision: int,
+    timeout: Duration | None,
+    *,
+    keys_only: bool = False,
 ) -> Plan[list[KeyValue | None]]:
     """Each key as of a revision; 0 is that of the first answer."""
     found: list[KeyValue | None] = []
@@ -177,6 +182,8 @@ def read(
         for key in keys[some]:
             one = request.success.add().request_range
             one.key, one.revision = key, revision
+            if keys_only:
+                one.keys_only = True
         answer = yield from engine.call(methods.REPEATABLE_TXN, request, timeout)
         if len(answer.responses) != len(request.success):
             raise errors.DataLoss("the server's answer does not belong to the transaction")

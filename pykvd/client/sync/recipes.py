@@ -385,6 +385,9 @@ class Barrier:
         self._engine = engine
         self._name = arguments.key("name", name)
 
+    def __repr__(self) -> str:
+        return f"<Barrier {self._name.decode(errors='backslashreplace')!r}>"
+
     def _new_turn(self) -> Turn[barrier.Barrier]:
         return Turn(self._runner, barrier.Barrier(self._engine, self._name))
 
@@ -417,13 +420,17 @@ class DoubleBarrier:
     ) -> None:
         number = arguments.integer("count", count, 1)
         key = arguments.key("name", name)
+        self._shown = f"{key.decode(errors='backslashreplace')!r} for {number}"
         self._turns = Turns(
             lambda: Turn(runner, barrier.DoubleBarrier(key, number, session.another())),
             thread_local=thread_local,
         )
 
+    def __repr__(self) -> str:
+        return f"<DoubleBarrier {self._shown}>"
+
     def enter(self, timeout: Duration | None = None) -> None:
-        """Wait until all have entered; raises TimeoutError or TooManyClients."""
+        """Wait until all have entered; raises TimeoutError, TooManyClients or LeaseLost."""
         turn = self._turns.new()
         turn.run(self._turns.entering(turn, turn.recipe.enter(arguments.deadline(timeout))))
 

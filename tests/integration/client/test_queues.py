@@ -1,5 +1,6 @@
 """Queues with failing items on real servers: with auth, in a namespace, beside earlier releases."""
 
+import importlib
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
@@ -170,3 +171,99 @@ def test_a_member_checks_form_and_permissions_before_it_picks(tmp_path):
         root.auth.grant_permission("app", "readwrite", "q/")
         with pytest.raises(PermissionDenied):  # not "empty", which would tell something
             pick(app, success=[take])
+
+
+@pytest.mark.parametrize(("which", "rest"), [("queue", ()), ("priority_queue", (7,))])
+def test_a_tenant_needs_a_namespace_and_is_told_so(app, name, which, rest):
+    def calls(queue):
+        key = queue.put("now", *rest)
+        return [
+            ("__delays", lambda: queue.put("later", *rest, delay=600)),
+            ("__delays", lambda: queue.put_many(["later"], *rest, delay=600)),
+            ("__claims", lambda: fail(queue, attempts=1)),
+            ("__failed", queue.failed),
+            ("__claims", queue.counts),
+            ("__claims", lambda: queue.cancel(key)),
+            ("__claims", queue.clear),
+        ]
+
+    for outside, call in calls(getattr(app, which)(f"app/{name}")):
+        with pytest.raises(PermissionDenied, match="namespace") as raised:
+            call()
+        assert f"'{outside}/app/{name}" in str(raised.value)
+        assert raised.value.message == PermissionDenied.text
+    results = [call() for _, call in calls(getattr(app.namespace(f"app/{name}"), which)("q"))]
+    assert results[4:] == [(0, 0, 2, 1), False, 2]
+
+
+def test_get_sees_delays_while_auth_is_off_whatever_the_roles(own_server):
+    with pykvd.Client(own_server.endpoint, user="app", password="secret") as client:
+        client.auth.add_user("app", "secret")
+        client.queue("q").put("later", delay=600)
+        with pytest.raises(pykvd.client.QueueEmpty):
+            client.queue("q").get(blocking=False)
+
+
+def test_a_batch_keeps_its_order_among_items_that_do_not_sort_by_key(client, name):
+    """etcd's sort by revision is not stable."""
+    queue, values = client.queue(name), [b"%d" % number for number in range(300)]
+    client.put(f"{name}/z", "first")
+    queue.put_many(values)
+    client.txn().then(*(put(f"{name}/0{number}", "last") for number in range(100))).commit()
+    assert [queue.get(timeout=30) for _ in range(41)] == [b"first", *values[:40]]
+
+
+def test_put_many_keeps_to_the_limits_of_a_server(kind):
+    with running(kind, ["--max-txn-ops=16"]) as server, pykvd.Client(server.endpoint) as client:
+        queue = client.queue("q")
+        keys = queue.put_many(["a"] * 100) + queue.put_many(["b"] * 100, delay=600)
+        assert [each.key for each in client.range("q/", prefix=True)] == keys
+        assert queue.counts() == (100, 0, 100, 0)
+
+
+def test_queues_and_barriers_show_their_names():
+    with pykvd.Client(user="app", password="secret") as client:
+        queue = client.queue("q")
+        made = queue, client.priority_queue("p"), queue.claim(), client.barrier("b")
+        assert list(map(repr, (*made, client.double_barrier("d", 3)))) == [
+            "<Queue 'q'>",
+            "<PriorityQueue 'p'>",
+            "<Claim of 'q'>",
+            "<Barrier 'b'>",
+            "<DoubleBarrier 'd' for 3>",
+        ]
+
+
+@pytest.mark.parametrize(("side", "start"), [("sync", ""), ("aio", "Async")])
+def test_the_classes_are_public_and_where_0_6_0_had_them(side, start):
+    module = importlib.import_module(f"pykvd.client.{side}.recipes")
+    for name in ("Claim", "Queue", "PriorityQueue"):
+        assert getattr(module, name) is getattr(pykvd.client, start + name)
+
+
+OLD_PRODUCER = """
+import sys, pykvd
+with pykvd.Client(sys.argv[1]) as client:
+    queue = client.priority_queue("ranked" + pykvd.__version__)
+    for line in sys.stdin:
+        queue.put(line.strip(), 1)
+        print(flush=True)
+    print(*(queue.get(30).decode() for _ in range(3)))
+"""
+
+
+@pytest.mark.parametrize("release", ["0.6.0", "0.7.0"])
+def test_an_earlier_release_shares_a_priority_queue(server, tmp_path, release):
+    released(release, tmp_path, ("pykvd",))
+    command, pipe = [sys.executable, "-c", OLD_PRODUCER, server.endpoint], subprocess.PIPE
+    with (
+        pykvd.Client(server.endpoint) as client,
+        subprocess.Popen(command, cwd=tmp_path, stdin=pipe, stdout=pipe, text=True) as old,
+    ):
+        queue = client.priority_queue("ranked" + release)
+        for theirs, ours in ("ab", "cd", "ef"):
+            print(theirs, file=old.stdin, flush=True)
+            old.stdout.readline()
+            queue.put(ours, 1)
+        assert old.communicate()[0] == "a b c\n"
+        assert [queue.get(30) for _ in range(3)] == [b"d", b"e", b"f"]

@@ -62,7 +62,7 @@ def test_headings_have_anchors_of_their_own(page: str) -> None:
 @pytest.mark.parametrize(
     ("name", "part"),
     [
-        ("Client", "timeout: float = 10.0"),
+        ("Client", "timeout: Duration = 10.0"),
         ("Client.range", "[`RangeOptions`](#rangeoptions)"),
         ("Client.mirror", "max_bytes: int = 67108864"),
         ("AsyncClient.lock", "-> AsyncLock"),

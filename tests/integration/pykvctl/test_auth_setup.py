@@ -83,6 +83,25 @@ def test_with_certificates() -> None:
         assert not (home / "users/other").exists()
 
 
+def test_an_application_uses_queues_and_leaves_no_denial(caplog: pytest.LogCaptureFixture) -> None:
+    _, config, here, root = initialised()
+    with pykvd.serve(config, data_dir="data"):
+        ctl(root, "auth", "init")
+        environ = exported(ctl(root, "auth", "app", "shop", "/shop/")[0]) | here
+        caplog.clear()
+        with Client.from_env(environ, timeout=60) as shop:
+            shop.priority_queue("/shop/mail").put("a", 1)
+            assert shop.priority_queue("/shop/mail").get(blocking=False) == b"a"
+            tasks = shop.namespace("/shop/").queue("tasks")
+            tasks.put("later", delay=600)
+            with pytest.raises(errors.QueueEmpty):
+                tasks.get(blocking=False)
+            assert "request denied" not in caplog.text
+            with pytest.raises(errors.PermissionDenied, match="__failed//shop/tasks/"):
+                shop.queue("/shop/tasks").failed()
+            assert "request denied" in caplog.text
+
+
 def test_after_a_leak() -> None:
     home, config, here, root = initialised()
     app = partial(ctl, root, "auth", "app")

@@ -5,11 +5,12 @@ import pytest
 from pykvd.client import errors
 from pykvd.client.aio import turn
 from pykvd.client.core.watching import Progress
-from pykvd.client.recipes import claim, items, line, queue, turns
+from pykvd.client.recipes import barrier, claim, items, line, queue, turns
 from pykvd.client.recipes.waiting import commit
 from pykvd.client.txn import Draft, put, version
 from tests.unit.client.simulated.member import ETCD
 from tests.unit.client.simulated.model import Run
+from tests.unit.client.simulated.recipes.queues import Queueing
 from tests.unit.client.simulated.recipes.scenario import Violation
 
 pytestmark = pytest.mark.slow
@@ -62,6 +63,7 @@ def test_an_item_goes_back_only_if_its_old_key_is_free(monkeypatch):
         yield from commit(self.engine, draft)
 
     monkeypatch.setattr(queue.BaseQueue, "_restore", restore)
+    monkeypatch.setattr(Queueing, "old_producers", 1)
     plan = {"faults": ("interrupts",), "latency": 0.2, "workers": 3, "clients": ("asyncio",) * 2}
     finds("is lost", recipe="priority get", **plan)
 
@@ -81,6 +83,22 @@ def test_a_claim_without_a_lease_hides_its_item(monkeypatch):
     sound = items.Items._look
     monkeypatch.setattr(items.Items, "_look", look)
     finds("does not finish", recipe="queue claim", level=ETCD, workers=1, faults=("meddling",))
+
+
+def test_a_wait_ends_with_its_first_unanswered_read(monkeypatch):
+    monkeypatch.setattr(items, "patiently", lambda _, request, *__: request())
+    plan = {"faults": ("long outage",), "workers": 3}
+    finds("the wait of .* ends with", recipe="queue claim", **plan)
+
+
+def test_a_double_barrier_waits_for_the_next_round(monkeypatch):
+    def leave(self, deadline):
+        self._opened = 2**62
+        return sound(self, deadline)
+
+    sound = barrier.DoubleBarrier._leave
+    monkeypatch.setattr(barrier.DoubleBarrier, "_leave", leave)
+    finds("does not finish", recipe="double barrier", clients=("asyncio",) * 2, rounds=5)
 
 
 def test_a_watch_resumes_after_its_last_event(monkeypatch):

@@ -168,7 +168,7 @@ class Run:
         if isinstance(error, errors.Unavailable):
             return self.troubled(actor)
         is_loss = isinstance(error, errors.LeaseLost | errors.LeaseNotFound)
-        return is_loss and self.plan.has_losses
+        return is_loss and self.scenario.has_losses
 
     def troubled(self, actor, since=0.0, until=float("inf")):
         """Whether a message of the actor's client has met a fault."""

@@ -28,6 +28,7 @@ class Claiming(Queueing):
         self._limited_from = float("inf") if self.rng.random() < 0.3 else 0
         """The revision from which workers give `attempts`."""
         self._delay = self.rng.choice([0, 0, 2])
+        self._grows = self.rng.random() < 0.3
         if any("quota" in each for each in self.plan.faults):
             self.ttl = min(self.ttl, 6)  # it delays an item that cannot be set aside
         self._has_room = False
@@ -57,6 +58,8 @@ class Claiming(Queueing):
     def _make(self, actor, timeout):
         attempts = self._attempts if self._limited_from <= self.history.revision else None
         options = {"ttl": self.ttl, "attempts": attempts, "retry_delay": self._delay}
+        if self._grows:
+            options["retry_delay"] = lambda attempt: self._delay * min(attempt, 3)
         blocking = self.waits() or self.plan.shared
         queue = self.queue(actor)
         claim = queue.claim(timeout=timeout, blocking=blocking, on_lost="raise", **options)
@@ -72,12 +75,15 @@ class Claiming(Queueing):
             await actor.within(claim, job.work, limit=self.limit(10))
         except WorkFailed:
             if self._delay and not (job.was_lost or self.is_disturbed(actor)):
-                job.item.not_before = job.ended + self._delay
+                job.item.not_before = job.ended + self._delay * (
+                    min(job.attempt, 3) if self._grows else 1
+                )
         except errors.LeaseLost:
             require(self.run.troubled(actor) or job.is_lost(), f"{actor.name} has lost nothing")
             raise
         except (GaveUp, TimeoutError, errors.Unavailable) as error:
             if not job.item:
+                self.check_empty(actor, error)
                 self.check_patience(actor, error, job.began, timeout)
             is_late = self.run.now - job.began >= min(timeout or 5, 5)
             if is_late or not isinstance(error, errors.Unavailable):
@@ -100,12 +106,20 @@ class Claiming(Queueing):
             return True  # it may be on its way to another worker
         if self._was_given_up(kv) or self.plan.rounds > 1 or self.edited:
             return True
-        is_delay = any(each.lease == kv.lease for each in self._puts(b"__delays/"))
+        is_delay = any(each.mod_revision == kv.mod_revision for each in self._puts(b"__delays/"))
         return is_delay or any(each.create_revision == kv.create_revision for each in self._told)
 
     def _was_given_up(self, claim):
         time = self.history.time_of(claim.mod_revision)
         return any(began <= time <= ended + 1 for began, ended in self._given_up)
+
+    def is_taken(self, value):
+        """Whether a worker's claim hid the item just before its deletion."""
+        kv = self.puts_of(value)[-1]
+        claims = self.history.at(
+            self.history.end_of(kv) - 1, self.hiding + kv.key[len(self.prefix) :]
+        )
+        return any(each.lease == told.lease for each in claims for told in self._told)
 
     def _puts(self, prefix):
         return [kv for kv in self.history.puts[b""] if kv.key.startswith(self.base + prefix)]
@@ -193,7 +207,8 @@ class _Job:
         self.item, self._kv = scenario.delivered(actor, value), scenario.puts_of(value)[-1]
         self._mine = scenario.told(actor, self._claim, self._kv, self._since)
         self.item.tries += bool(self._attempts)
-        scenario.check_attempt(self._claim.attempt, self._attempts, self._kv)
+        self.attempt = self._claim.attempt
+        scenario.check_attempt(self.attempt, self._attempts, self._kv)
         await actor.sleep(self._rng.uniform(0, self._rng.choice([0.05, 0.5, 0.5, 4])))
         with suppress(errors.Unavailable, errors.NoSpace):
             done = await actor.do(self._fenced().commit)

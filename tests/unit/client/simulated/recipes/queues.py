@@ -3,6 +3,8 @@
 from contextlib import nullcontext, suppress
 from dataclasses import dataclass, field
 from functools import partial
+from itertools import groupby
+from operator import attrgetter
 
 from pykvd.client import errors, mod_revision, put
 from pykvd.common.levels import Level
@@ -30,6 +32,11 @@ class Item:
     tries: int = 0
     """Its deliveries under `attempts` that were not given back."""
     is_done: bool = False
+    key: bytes = b""
+    """What its producer was told."""
+    may_be_removed: bool = False
+    is_cancelled: bool = False
+    """Whether `cancel` has found it waiting."""
 
 
 class Queueing(Scenario):
@@ -38,12 +45,19 @@ class Queueing(Scenario):
     method = "queue"
     frees_room = True
     hidden_by = b"__delays/"
+    old_producers = 0.4
+    """The share of priority queues whose producers reuse keys."""
 
     def __init__(self, run):
         super().__init__(run)
         self.prefix, self.hiding = self.base + b"q/", self.base + self.hidden_by + b"q/"
         self.by_priority = self.method == "priority_queue"
-        self._reuses_keys = self.by_priority and self.base and self.rng.random() < 0.4
+        self._reuses_keys = (
+            self.by_priority and self.base and self.rng.random() < self.old_producers
+        )
+        self._is_supervised = bool(self.base) and self.rng.random() < 0.4
+        self.has_losses |= self._is_supervised
+        self._has_cleared = False
         self.items = {}
         self.has_copies = False
         """Whether there were claims without a lease."""
@@ -52,32 +66,80 @@ class Queueing(Scenario):
         return self.kept(actor, partial(self.make, actor, "q"))
 
     def roles(self):
-        return [self._produce, *super().roles()]
+        return [self._produce, *super().roles(), *[self._supervise] * self._is_supervised]
 
     async def prepare(self, actor):
         for _ in range(self.rng.choice([0, 3, 12])):
             await self._put(actor, actor.do)
 
     async def _produce(self, actor):
+        if "long outage" in self.plan.faults:  # so that it meets workers who wait
+            await actor.sleep(self.rng.uniform(0, 15))
         for _ in range(self.rng.randint(1, 3)):
             await self._put(actor, actor.call)
 
     async def _put(self, actor, call):
-        value = b"item %d" % len(self.items)
-        item = Item(self.rng.randrange(3) * self.by_priority, self.history.revision)
-        self.items[value] = item
+        how = self.rng.choice(["put"] * 4 + ["put_many", "put_operation"])
+        priority = self.rng.randrange(3) * self.by_priority
         delay = self.rng.choice([0] * 7 + [3]) if self.base else 0
-        item.not_before = self.run.now + delay
-        add = partial(self.queue(actor).put, value, *[item.priority] * self.by_priority)
+        items = {}
+        for _ in range(self.rng.randint(2, 4) if how == "put_many" else 1):
+            value = b"item %d" % len(self.items)
+            items[value] = Item(priority, self.history.revision, self.run.now + delay)
+            self.items[value] = items[value]
+        add = getattr(self.queue(actor), how)
+        given = list(items) if how == "put_many" else value
+        add = partial(add, given, *[priority] * self.by_priority, delay=delay)
         try:
-            if self._reuses_keys and not delay and self.run.is_stormy:
-                item.is_put = await self._put_as_before(actor, value, item.priority)
+            if self._reuses_keys and how == "put" and not delay and self.run.is_stormy:
+                items[value].is_put = await self._put_as_before(actor, value, priority)
                 return
-            await call(partial(add, delay=delay))
+            if how == "put_operation":
+                await call(actor.client.txn().then(operation := add(), put("order", value)).commit)
+                keys = [operation.key]
+            else:
+                keys = await call(add) if how == "put_many" else [await call(add)]
         except errors.EtcdError as error:
-            item.is_put = None if error.maybe_applied else False
+            for item in items.values():
+                item.is_put = None if error.maybe_applied else False
             raise
-        item.is_put = True
+        for (value, item), key in zip(items.items(), keys, strict=True):
+            item.is_put, item.key = True, key
+            require(self.puts_of(value)[0].key == self.base + key, f"{value} has not the key {key}")
+
+    async def _supervise(self, actor):
+        await actor.sleep(self.rng.uniform(0, 3))
+        await self.rng.choice([self._count, self._cancel] * 4 + [self._clear])(actor)
+
+    async def _count(self, actor):
+        since = self.history.revision
+        waiting, claimed, delayed, failed = await actor.call(self.queue(actor).counts)
+        true = map(self._counts_at, range(since, self.history.revision + 1))
+        require((waiting, claimed + delayed, failed) in true, "the counts are no revision's")
+
+    def _counts_at(self, revision):
+        claims = self.base + b"__claims/q/"
+        taken = {kv.key[len(claims) :] for kv in self.history.at(revision, claims) if kv.lease}
+        names = {kv.key[len(self.prefix) :] for kv in self.history.at(revision, self.prefix)}
+        failed = self.history.at(revision, self.base + b"__failed/q/")
+        return len(names - taken), len(names & taken), len(failed)
+
+    async def _cancel(self, actor):
+        if known := [value for value, item in self.items.items() if item.key][-5:]:
+            item, keys = self.items[value := self.rng.choice(known)], self.puts_of(value)
+            item.may_be_removed = True
+            was_waiting = await actor.call(partial(self.queue(actor).cancel, item.key))
+            stay = [kv.key for kv in keys if self.history.has(kv)]
+            require(not stay, f"{value} is cancelled, and {stay} stays")
+            if was_waiting:
+                item.is_cancelled = True
+                require(not self.is_taken(value), f"{value} is taken, and was said to be waiting")
+
+    async def _clear(self, actor):
+        items = self.waiting()
+        self._has_cleared = True
+        await actor.call(self.queue(actor).clear)
+        require(not any(map(self.history.has, items)), "the queue is cleared, and items stay")
 
     async def _put_as_before(self, actor, value, priority):
         """As etcd's recipe, and ours up to 0.7.0: the keys of a priority are used again."""
@@ -117,15 +179,27 @@ class Queueing(Scenario):
 
     def puts_of(self, value):
         """The keys that an item has had in the queue."""
-        puts = self.history.puts[value]
-        return [kv for kv in puts if kv.key.startswith(self.prefix) and kv.version == 1]
+        puts = [kv for kv in self.history.puts[value] if kv.key.startswith(self.prefix)]
+        return [next(same) for _, same in groupby(puts, attrgetter("create_revision"))]
 
     def editable(self):
         return [kv for kv in super().editable() if not self.keeps(kv)]
 
     def is_edited(self, kv):
-        """Whether the operator has changed an item, or a key that belongs to it."""
-        return any(key.endswith(kv.key[len(self.prefix) - 1 :]) for key in self.edited)
+        """Whether an item may be cancelled, or the operator has changed one of its keys."""
+        return self._may_be_removed(kv) or any(
+            key.endswith(kv.key[len(self.prefix) - 1 :]) for key in self.edited
+        )
+
+    def _may_be_removed(self, kv):
+        return self._has_cleared or self.items[kv.value].may_be_removed
+
+    def check_empty(self, actor, error):
+        """QueueEmpty needs a recent answer."""
+        if isinstance(error, errors.QueueEmpty):
+            now, outages = self.run.now, self.run.storm.outages
+            is_down = any(went < now - 2 and now < back for went, back, _ in outages)
+            require(not is_down, f"{actor.name} takes an outage for an empty queue")
 
     def delivered(self, actor, value):
         actor.note(f"gets {value}")
@@ -158,6 +232,8 @@ class Queueing(Scenario):
             return first < second
         if self.by_priority and len(self.puts_of(one.value) + self.puts_of(other.value)) > 2:
             return False  # an item that `get` gives back may be anywhere among its priority
+        if one.mod_revision == other.mod_revision:  # of one `put_many`
+            return int(one.value.split()[1]) < int(other.value.split()[1])
         if self.by_priority:  # of puts that overlap, either may be first
             return one.create_revision <= self.items[other.value].since
         return one.mod_revision < other.mod_revision
@@ -166,11 +242,17 @@ class Queueing(Scenario):
         for value, item in self.items.items():
             keys = self.puts_of(value)
             require(item.is_put in (None, bool(keys)), f"the put of {value} has told an untruth")
-            if keys and keys[-1].key not in self.edited:
+            orders = {kv.mod_revision for kv in self.history.puts[value] if self._is_order(kv)}
+            is_whole = not orders or keys[0].mod_revision == min(orders)
+            require(is_whole, f"{value} is not stored together with its order")
+            if keys and not (keys[-1].key in self.edited or self._may_be_removed(keys[-1])):
                 self.check_fate(value, item, keys)
 
+    def _is_order(self, kv):
+        return kv.key == self.base + b"order"
+
     def keeps(self, kv):
-        return kv.key.startswith(self.base + b"__q/")  # older producers number their items there
+        return self._is_order(kv) or kv.key.startswith(self.base + b"__q/")  # of older producers
 
 
 class Getting(Queueing):
@@ -187,13 +269,18 @@ class Getting(Queueing):
             get = partial(self.queue(actor).get, timeout, blocking=self.waits())
             value = await actor.call(get, limit=None if timeout else self.limit(5) or 5)
         except (GaveUp, TimeoutError, errors.EtcdError) as error:
+            self.check_empty(actor, error)
             self.check_patience(actor, error, began, timeout)
             self._calls.append((actor, began, self.run.now))
             raise
         item, kv = self.delivered(actor, value), self.puts_of(value)[-1]
         require(len(item.workers) == 1, f"{value} is delivered twice")
+        require(not item.is_cancelled, f"{value} is delivered, although cancelled")
         require(taken := self.history.end_of(kv), f"{value} is delivered and stays")
         self.check_order(actor, kv, since, taken)
+
+    def is_taken(self, value):
+        return bool(self.items[value].workers)
 
     def check_fate(self, value, item, keys):
         if not item.workers:

@@ -4,9 +4,6 @@ from pykvd.client import delete, errors, mod_revision, put
 from pykvd.client.services.cancellation import GRACE
 from pykvd.common.levels import Level
 
-BEGIN = 4.0
-"""Seconds in which a call with a sound connection has begun to wait."""
-
 
 class Violation(AssertionError):
     """A client has broken a promise of the manual."""
@@ -33,6 +30,7 @@ class Scenario:
     def __init__(self, run):
         self.run, self.plan, self.history, self.rng = run, run.plan, run.history, run.world.rng
         self.base = run.namespace
+        self.has_losses = self.plan.has_losses
         # Where no lease should end, one that is forgotten must not end either.
         self.ttl = self.rng.choice([3, 6]) if self.plan.has_losses else 600
         self.works_when_full = self.frees_room and self.plan.level >= Level.V0_7
@@ -69,7 +67,8 @@ class Scenario:
         """A call that has begun to wait outlasts any outage, until its own timeout."""
         if isinstance(error, errors.Unavailable) and not error.maybe_applied:
             is_late = timeout and self.run.now >= began + timeout
-            has_begun = not self.run.troubled(actor, began - BEGIN, began + BEGIN)
+            seconds = 0.1 + 20 * self.plan.latency  # of the requests that precede a wait
+            has_begun = not self.run.troubled(actor, began - seconds, began + seconds)
             require(is_late or not has_begun, f"the wait of {actor.name} ends with {error!r}")
 
     def may_lag(self, actor):

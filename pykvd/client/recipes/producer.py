@@ -1,0 +1,105 @@
+"""Adds items to a queue; `queue` lists the keys."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from pykvd.client import errors
+from pykvd.client.core import methods
+from pykvd.client.inputs import arguments, requests
+from pykvd.client.recipes.keys import new_keys
+from pykvd.client.recipes.queue import whole_seconds
+from pykvd.client.services import batches, expiring
+from pykvd.client.txn import ItemPut, Operation, txn_result
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+    from pykvd.client.core.steps import Plan
+    from pykvd.client.inputs.arguments import Data
+    from pykvd.client.recipes.queue import BaseQueue
+    from pykvd.common.clocks import Duration
+    from pykvd.pb import rpc_pb2 as rpc
+
+
+class Producer:
+    """Puts items with one delay below `lane`, the prefix of their priority or of the queue."""
+
+    def __init__(self, queue: BaseQueue, lane: bytes, delay: Duration) -> None:
+        self._queue, self._engine, self._lane = queue, queue.engine, lane
+        self._delay = whole_seconds("delay", delay)
+        self._hiding = (queue.claims, queue.delays) if self._delay else ()
+        """A delay hides its item from `get`, and as a claim from any release's `claim`."""
+        self._width = 1 + len(self._hiding)
+        """Keys for each item."""
+
+    def put(self, value: Data) -> Plan[bytes]:
+        """Add an item, and return its key."""
+        data, deadline = arguments.data("value", value), self._engine.deadline(None)
+        (key,) = yield from self._queue.next_keys(self._lane, 1, deadline)
+        request = self._request(self._pairs([key], [data]), batches.MAX_OPS)
+        txn_result(request, (yield from self._write(request, self._engine.left(deadline))))
+        return key
+
+    def put_many(self, values: Iterable[Data]) -> Plan[list[bytes]]:
+        """Add items in order, and return their keys; an error has those that are written."""
+        engine, width, batch = self._engine, self._width, slice(0, 0)
+        data = [arguments.data("values", each) for each in arguments.several("values", values)]
+        keys = yield from self._queue.next_keys(self._lane, len(data), engine.deadline(None))
+        pairs = self._pairs(keys, data)
+
+        def send(some: slice, max_ops: int) -> Plan[None]:
+            nonlocal batch
+            batch, request = (
+                some,
+                self._request(pairs[some.start * width : some.stop * width], max_ops),
+            )
+            yield from self._write(request, None)
+
+        sizes = batches.checked_sizes(engine, "values", pairs)
+        if self._hiding:
+            sizes = [
+                sum(sizes[at : at + width]) + 2 * batches.OP_BYTES
+                for at in range(0, len(sizes), width)
+            ]
+        try:
+            yield from batches.in_batches(
+                engine, sizes, send, lambda most: batches.puts_capacity(most) // width
+            )
+        except errors.EtcdError as error:
+            batches.note_written(error, keys, batch)
+            raise
+        return keys
+
+    def operation(self, value: Data) -> ItemPut:
+        """The put of an item, for the caller's own transaction."""
+        (key,) = new_keys(self._lane, 1, numbered=self._queue.is_by_key)
+        request = self._request(
+            self._pairs([key], [arguments.data("value", value)]), batches.MAX_OPS
+        )
+        return ItemPut(key, Operation(request_txn=request) if self._hiding else request.success[0])
+
+    def _pairs(self, keys: list[bytes], values: list[bytes]) -> list[tuple[bytes, bytes]]:
+        """Each item, followed by the keys that hide it."""
+        items, start = list(zip(keys, values, strict=True)), len(self._queue.prefix)
+        if not self._hiding:
+            return items
+        return [
+            pair
+            for key, value in items
+            for pair in ((key, value), *((each + key[start:], b"") for each in self._hiding))
+        ]
+
+    def _request(self, pairs: list[tuple[bytes, bytes]], max_ops: int) -> rpc.TxnRequest:
+        request = batches.transaction_of(pairs, max_ops)
+        for number, put in enumerate(requests.puts_of(request) if self._delay else ()):
+            if number % self._width:
+                requests.set_ttl(put, self._delay)
+        return request
+
+    def _write(self, request: rpc.TxnRequest, timeout: float | None) -> Plan[rpc.TxnResponse]:
+        if self._delay:
+            write = expiring.write(self._engine, methods.TXN, request, timeout, one_lease=True)
+        else:
+            write = self._engine.call(methods.TXN, request, timeout)
+        return self._queue.explained(write, *self._hiding)

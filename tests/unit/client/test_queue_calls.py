@@ -1,0 +1,327 @@
+"""Batches, cancelling, counts, and what ends with an item; on virtual time."""
+
+import asyncio
+import time
+from contextlib import suppress
+from datetime import timedelta
+
+import pytest
+
+from pykvd.client import LeaseLost, QueueEmpty, Unavailable, put, version
+from pykvd.client.errors import NoSpace
+from pykvd.common import clocks
+from tests.unit.client.simulated.network import Faults
+from tests.unit.client.test_queues import at_level, take, work
+from tests.unit.client.test_tasks import running
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.fixture(params=["etcd", 5])
+def world(request):
+    return at_level(request.param)
+
+
+@pytest.fixture(params=[("queue", ()), ("priority_queue", (7,))], ids=lambda each: each[0])
+def make(request):
+    """Gives a client's queue `q`, and the arguments that follow a value."""
+    kind, priority = request.param
+    return lambda client: (getattr(client, kind)("q"), priority)
+
+
+def test_a_burst_of_one_priority_takes_one_write_for_each_item(world):
+    @running(world)
+    async def _(client):
+        queue = client.priority_queue("q")
+        keys = await asyncio.gather(*(queue.put("", 1) for _ in range(200)))
+        assert (sorted(keys), world.store.writes) == (world.store.keys(b""), 200)
+
+
+def test_a_priority_keeps_its_order_whatever_the_clocks_say(world):
+    @running(world)
+    async def _(client):
+        queue = client.priority_queue("q")
+        await client.put("q/00001/0000000000000007", "0")  # as 0.7.0 has stored it
+        with pytest.MonkeyPatch.context() as patch:
+            for number, seconds in enumerate([0, 0, 5e9, 1e9], 1):
+                patch.setattr(time, "time_ns", lambda seconds=seconds: int(seconds * 1e9))
+                patch.setattr(clocks, "time_ns", time.time_ns, raising=False)
+                await queue.put(str(number), 1)
+        assert [int(await queue.get()) for _ in range(5)] == list(range(5))
+
+
+@pytest.mark.parametrize("fails", [False, True])
+def test_a_job_may_write_to_its_item(world, make, fails):
+    @running(world)
+    async def _(client):
+        queue, rest = make(client)
+        await queue.put("0", *rest)
+        claim, seen = queue.claim(blocking=False, attempts=3, on_lost="raise"), []
+        for _ in range(5):
+            with suppress(QueueEmpty, ZeroDivisionError):
+                async with claim as item:
+                    seen.append(item)
+                    await client.put(claim.key, str(claim.attempt))
+                    _ = 1 / (not fails)
+        assert seen == ([b"0", b"1", b"2"] if fails else [b"0"])
+        assert [each.value for each in await client.range("", prefix=True)] == [b"3"] * fails
+
+
+def test_failures_without_a_limit_use_up_none_of_a_later_one(world, make):
+    @running(world)
+    async def _(client):
+        queue, rest = make(client)
+        await queue.put("a", *rest)
+        for attempts in (None, 3):
+            seen = [await work(queue, fails=True, attempts=attempts) for _ in range(3)]
+            assert seen == [(b"a", 1), (b"a", 2), (b"a", 3)]
+        assert await queue.counts() == (0, 0, 0, 1)
+
+
+@pytest.mark.parametrize("delayed", [0, 70])
+def test_an_idle_worker_deletes_the_counts_of_deleted_items(world, delayed):
+    @running(world)
+    async def _(client):
+        queue, inner = client.queue("q"), client.queue("q/inner")
+        keys = [await queue.put("deleted"), await queue.put("deleted"), await inner.put("stays")]
+        await queue.put_many(["later"] * delayed, delay=600)
+        for each, attempts in ((queue, None), (queue, 5), (inner, 5)):
+            await work(each, fails=True, attempts=attempts, retry_delay=600)
+        for key in keys[:2]:
+            await client.delete(key)
+        with pytest.raises(QueueEmpty):
+            await work(queue, timeout=3)
+        counts = [key for key in world.store.keys(b"__claims/") if b"s/" in key[9:]]
+        assert [key.rpartition(b"/")[0] for key in counts] == [b"__claims/q/inner/attempts"]
+
+
+def test_the_claim_of_a_deleted_item_hides_no_new_one_with_its_key(world):
+    @running(world)
+    async def _(client):
+        await client.put("q/1", "old")
+        await work(client.queue("q"), fails=True, attempts=2, retry_delay=600)
+        await client.delete("q/1")
+        await client.put("q/1", "new")
+        assert await work(client.queue("q"), attempts=2, blocking=False) == (b"new", 1)
+        assert not world.store.keys(b"")
+
+
+async def outage(world, seconds):
+    world.network.after(0, world.store.stop)
+    await asyncio.sleep(seconds)
+    world.network.after(0, world.store.start)
+
+
+@pytest.mark.parametrize("call", ["get", "claim"])
+@pytest.mark.parametrize("timeout", [None, 100])
+def test_a_wait_outlasts_an_outage(world, call, timeout):
+    @running(world)
+    async def _(client):
+        queue = client.queue("q")
+        await queue.put("later", delay=600)
+        waiting = asyncio.ensure_future(take(queue, call, timeout=timeout))
+        await asyncio.sleep(2)
+        await outage(world, 35)
+        await queue.put("job")
+        assert await waiting == b"job"
+
+
+@pytest.mark.parametrize("recipe", ["lock", "election", "double_barrier"])
+def test_a_waiter_outlasts_an_outage_that_begins_as_it_wakes(world, recipe):
+    async def block(client, seconds):
+        async with getattr(client, recipe)("x", *[2] * (recipe == "double_barrier"), ttl=600):
+            await asyncio.sleep(seconds)
+
+    @running(world)
+    async def _(client):
+        blocks = [asyncio.ensure_future(block(client, 5))]
+        await asyncio.sleep(1)
+        blocks.append(asyncio.ensure_future(block(client, 1)))
+        await asyncio.sleep(3)
+        sound, ends = world.network.unary, []
+
+        def unary(endpoint, path, *others):
+            if path.endswith("/Range") and len(world.store.keys(b"x/")) < 2:
+                ends.append(world.loop.time() + 25)
+            if not (path.endswith("/Range") and ends and world.loop.time() < ends[0]):
+                sound(endpoint, path, *others)
+
+        world.network.unary = unary
+        await asyncio.gather(*blocks)
+        assert world.loop.time() > ends[0]
+
+
+def test_a_waiter_of_a_double_barrier_notices_the_loss_of_its_key(world):
+    @running(world)
+    async def _(client):
+        waiting = asyncio.ensure_future(client.double_barrier("x", 2).enter())
+        await asyncio.sleep(1)
+        await client.delete("x/", prefix=True)
+        with pytest.raises(LeaseLost):
+            await waiting
+
+
+@pytest.mark.parametrize("call", ["get", "claim"])
+@pytest.mark.parametrize("server", ["answers", "is far away", "is silent", "is down"])
+def test_only_an_answer_makes_a_queue_empty(call, server):
+    world = at_level(5)
+
+    @running(world)
+    async def _(client):
+        if server == "is far away":
+            world.network.delay = lambda: 0.2
+        waiting = asyncio.ensure_future(take(client.queue("q"), call, timeout=6))
+        await asyncio.sleep(2)
+        if server == "is silent":
+            world.network.cut_off.add(1)
+        elif server == "is down":
+            await outage(world, 10)
+        with pytest.raises(TimeoutError) as raised:
+            await waiting
+        is_away = server in {"is silent", "is down"}
+        assert isinstance(raised.value, Unavailable if is_away else QueueEmpty)
+
+
+@pytest.mark.parametrize("delay", [0, timedelta(seconds=5)])
+def test_put_many_keeps_the_order_across_transactions_and_lost_answers(make, delay):
+    world, values = at_level(5), [b"%d" % number for number in range(40)]
+
+    @running(world)
+    async def _(client):
+        queue, rest = make(client)
+        client._engine._max_request_bytes = 2000
+        assert await queue.put_many([], *rest) == []
+        world.network.faults = Faults(answer_lost=0.3)
+        keys = await queue.put_many(iter(values), *rest, delay=delay)
+        world.network.faults = Faults()
+        assert keys == world.store.keys(b"q/")
+        assert 1 < world.store.history.revision - 1 < 20
+        assert await queue.counts() == ((0, 0, 40, 0) if delay else (40, 0, 0, 0))
+        await asyncio.sleep(10)
+        assert [await queue.get() for _ in values] == values
+
+
+def test_a_failed_put_many_says_which_items_are_written(make):
+    world = at_level(5)
+
+    @running(world)
+    async def _(client):
+        queue, rest = make(client)
+        client._engine._max_request_bytes = 2000
+        await client.quotas.set("q/", max_keys=30)
+        with pytest.raises(NoSpace) as raised:
+            await queue.put_many(["job"] * 50, *rest)
+        assert raised.value.written == world.store.keys(b"q/") != []
+
+
+@pytest.mark.parametrize("delay", [0, 5])
+def test_an_item_is_stored_with_other_writes_or_not_at_all(world, make, delay):
+    @running(world)
+    async def _(client):
+        queue, rest = make(client)
+        for value in ("first", "second"):
+            job = queue.put_operation(value, *rest, delay=delay)
+            await client.txn().when(version("order") == 0).then(put("order", job.key), job).commit()
+        assert world.store.keys(b"q/") == [(await client.get("order")).value]
+        assert await queue.counts() == (not delay, 0, bool(delay), 0)
+        assert await work(queue) == (b"first", 1)
+        assert world.loop.time() > delay
+
+
+async def one_in_each_state(queue, rest):
+    """The keys by state, and the claim that is in its block."""
+    states = ("failed", "retried", "claimed", "waiting")
+    keys = dict(zip(states, await queue.put_many(states, *rest), strict=True))
+    keys["delayed"] = await queue.put("delayed", *rest, delay=600)
+    await work(queue, fails=True, attempts=1)
+    await work(queue, fails=True, retry_delay=600)
+    await (claim := queue.claim(attempts=2, on_lost="raise")).__aenter__()
+    return keys, claim
+
+
+def test_cancel_removes_an_item_in_any_state(world, make):
+    @running(world)
+    async def _(client):
+        queue, rest = make(client)
+        keys, claim = await one_in_each_state(queue, rest)
+        assert await queue.counts() == (1, 1, 2, 1)
+        for state, was_waiting, counts in [
+            ("waiting", True, (0, 1, 2, 1)),
+            ("waiting", False, (0, 1, 2, 1)),
+            ("delayed", True, (0, 1, 1, 1)),
+            ("retried", True, (0, 1, 0, 1)),
+            ("claimed", False, (0, 0, 0, 1)),
+            ("failed", False, (0, 0, 0, 0)),
+        ]:
+            assert (await queue.cancel(keys[state]), await queue.counts()) == (was_waiting, counts)
+        assert not world.store.keys(b"")
+        with pytest.raises(LeaseLost):
+            await claim.__aexit__(None, None, None)
+
+
+def test_cancel_finds_an_item_that_get_has_put_back(world, make):
+    @running(world)
+    async def _(client):
+        queue, rest = make(client)
+        key = await queue.put("a", *rest)
+        getting = asyncio.ensure_future(queue.get())
+        world.store.changed.append(lambda: world.loop.call_soon(getting.cancel))
+        await asyncio.sleep(5)
+        assert world.store.keys(b"q/") not in ([], [key])
+        assert (await queue.cancel(key), world.store.keys(b"")) == (True, [])
+
+
+def test_clear_removes_all_of_one_queue(world, make):
+    @running(world)
+    async def _(client):
+        queue, rest = make(client)
+        keys, _ = await one_in_each_state(queue, rest)
+        other = await client.queue("q2").put("")
+        await client.delete(keys["delayed"])
+        assert await queue.counts() == (1, 1, 1, 1)
+        assert (await queue.clear(), world.store.keys(b"")) == (4, [other])
+
+
+def test_retry_delay_is_a_function_of_the_attempt(world):
+    @running(world)
+    async def _(client):
+        queue, times = client.queue("q"), []
+        await queue.put("a")
+        for _ in range(3):  # the last attempt needs no delay
+            await work(queue, fails=True, attempts=3, retry_delay={1: 10, 2: timedelta(0, 20)}.pop)
+            times.append(world.loop.time())
+        assert 10 < times[1] - times[0] < 13
+        assert 20 < times[2] - times[1] < 23
+
+
+@pytest.mark.parametrize(("delay", "error"), [({}.pop, KeyError), (str, TypeError)])
+def test_a_broken_retry_delay_raises_and_frees_the_item(world, delay, error):
+    @running(world)
+    async def _(client):
+        await client.queue("q").put("a")
+        with pytest.raises(error):
+            await work(client.queue("q"), fails=True, retry_delay=delay)
+        assert await work(client.queue("q"), blocking=False) == (b"a", 2)
+
+
+@pytest.mark.parametrize(
+    ("call", "text"),
+    [
+        (lambda queue, rest: queue.put_many("abc", *rest), "values: expected a list"),
+        (lambda queue, rest: queue.put_many(["a", 1], *rest), "values: expected str"),
+        (lambda queue, rest: queue.put_many(["a", b"x" * 2**21], *rest), "values: .* limit"),
+        (lambda queue, rest: queue.put_many(["a"], *rest, delay=-1), "delay"),
+        (lambda queue, rest: queue.put_operation(None, *rest), "value: expected str"),
+        (lambda queue, _: queue.cancel("other/1"), "not an item of this queue"),
+        (lambda queue, _: queue.cancel("q/"), "not an item of this queue"),
+        (lambda queue, _: queue.cancel(None), "key: expected str"),
+    ],
+)
+def test_wrong_calls_change_nothing(make, call, text):
+    world = at_level(5)
+
+    @running(world)
+    async def _(client):
+        with pytest.raises((TypeError, ValueError), match=text):
+            await call(*make(client))
+        assert not world.store.writes
