@@ -24,7 +24,7 @@ VALID: dict[str, object] = {
     "function": lambda _: None, "member_id": 1, "peer_urls": ["http://127.0.0.1:1"], "target": 1,
     "role": "r", "password": "p", "priority": 1, "prefix": "p",
     "mapping": {"k": "v"}, "keys": ["k"], "expected": "e", "time": 1.0, "work": print,
-    "n": 2, "item": None,
+    "n": 2, "item": None, "values": ["v"],
 }  # fmt: skip
 KINDS = {"arm": "NOSPACE", "disarm": "NOSPACE"}
 OTHERS = {"prefix": "end", "ignore_value": "value", "ignore_lease": "lease", "ttl": "grace"}
