@@ -103,7 +103,8 @@ def _cpu_times(server: Server, jobs: Jobs) -> Readings:
         yield row, {"CPU time, ms": (server.cpu_seconds() - before) * 1e3}
 
 
-def _lone_caller(server: Server, jobs: Jobs) -> Readings:
+def time_puts_beside(server: Server, jobs: Jobs) -> Readings:
+    """Run the jobs; the readings are the times of a lone caller's Puts meanwhile."""
     # A process of its own, because the jobs' client holds the GIL for long.
     spawn = multiprocessing.get_context("spawn")
     ours, theirs = spawn.Pipe()
@@ -132,4 +133,4 @@ def _lone_caller(server: Server, jobs: Jobs) -> Readings:
 @click.option("--lone-caller", is_flag=True, help="Instead, time another client's Puts meanwhile.")
 def command(name: str, keys: int, lone_caller: bool) -> Readings:
     with lone_server(name) as server, Client(server.endpoint) as client:
-        yield from (_lone_caller if lone_caller else _cpu_times)(server, _jobs(client, keys))
+        yield from (time_puts_beside if lone_caller else _cpu_times)(server, _jobs(client, keys))

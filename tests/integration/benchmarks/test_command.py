@@ -69,6 +69,13 @@ def test_a_lone_caller_is_timed_during_each_job():
     assert "0" not in times
 
 
+@pytest.mark.long
+def test_lists_are_measured():
+    result = run("lists", "--servers=pykvd", "--rounds=1", "--megabytes=1")
+    assert result.exit_code == 0, result.output
+    assert result.stdout.count("| 200 of 0.1 MB |") == 3
+
+
 def test_the_manual_is_written_once_all_rounds_are_there(monkeypatch, tmp_path):
     measured, failing = [], {("outages", 1)}
     rows = {
