@@ -44,7 +44,7 @@ from pykvd.store.apply.validate import (
 )
 from pykvd.store.datadir.sweeper import Sweeper
 from pykvd.store.mvcc.decoding import decode_brief_txn, decode_delete, decode_put, decode_range
-from pykvd.store.mvcc.operations import DeleteOp, Op, RangeOp, TxnOp, range_of
+from pykvd.store.mvcc.operations import Op, RangeOp, TxnOp, range_of
 from pykvd.store.mvcc.reads import check_range, check_revision, encode_range
 
 #: Looking up a member of an enumeration is slow in Python 3.11.
@@ -176,25 +176,22 @@ class KVService:
             raise Failure.EMPTY_KEY.error()
         caller = self._access.permit(call, "delete_range")
         self._admission.check_size(payload, caller)
-        self._propose(Command.DELETE_RANGE, payload, request, call, caller, write, 0)
+        arguments = Command.DELETE_RANGE, payload, request, call, caller, False, write
+        lists = lists_of([request])
+        if lists and self._auth.enabled:
+            try:
+                self._permissions.check_delete(caller, request)
+            except RpcError:
+                lists = []  # it is refused when it is applied, and must make no other answer wait
+        self._with_memory(call, lists, partial(self._proposals.propose, *arguments))
 
-    def _propose(
-        self,
-        command: Command,
-        payload: bytes,
-        request: DeleteOp | TxnOp,
-        call: Call,
-        caller: Caller,
-        write: Envelope,
-        copied: int,
+    def _with_memory(
+        self, call: Call, lists: list[rpc.RangeRequest], propose: Callable[[], None]
     ) -> None:
-        """Propose a write; one that answers with lists waits for their memory first."""
-        arguments = command, payload, request, call, caller, False, write, copied
-        if lists := lists_of([request]):
-            propose = partial(self._proposals.propose, *arguments)
-            self._tasks.run_while_wanted(call, self._long_reads.write(call, lists, propose))
+        if not lists or self._long_reads.are_small(lists):
+            propose()
         else:
-            self._proposals.propose(*arguments)
+            self._tasks.run_while_wanted(call, self._long_reads.write(call, lists, propose))
 
     def txn(self, call: Call, payload: bytes, write: Envelope = None) -> bytes | None:
         """Run a read-only transaction here, and propose any other."""
@@ -290,7 +287,9 @@ class KVService:
         if request.single_keys:
             self._proposals.propose(_TXN, payload, request, call, caller, False, write, copied)
         else:
-            self._propose(_TXN, payload, request, call, caller, write, copied)
+            arguments = _TXN, payload, request, call, caller, False, write, copied
+            propose = partial(self._proposals.propose, *arguments)
+            self._with_memory(call, lists_of([request]), propose)
         return None
 
     def _copied(self, request: TxnOp) -> int:

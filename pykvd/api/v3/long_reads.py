@@ -14,7 +14,7 @@ from functools import partial
 from typing import Self
 
 from pykvd.api.v3.access import Access, Login
-from pykvd.api.v3.answer_memory import SMALL_BYTES, STALL_S, AnswerMemory
+from pykvd.api.v3.answer_memory import LOOK_S, SMALL_BYTES, STALL_S, AnswerMemory
 from pykvd.api.v3.read_scheduler import (
     CHANGED_TEXT,
     ReadScheduler,
@@ -46,16 +46,12 @@ from pykvd.store.mvcc.reads import (
     ranges_of,
     read_in_steps,
 )
-from pykvd.store.mvcc.store import Store
+from pykvd.store.mvcc.store import BRIEF_STEPS, Store
 
 #: Most seconds for which a read keeps its revision, however steadily its client reads.
 HOLD_MAX_S = 300.0
-#: Bytes that all Ranges together read before they measure; one that ends within them saves that.
-AHEAD_BYTES = 16 << 20
 #: What an answer that is written as it is read takes in queue and socket, besides one record.
 WINDOW_BYTES = 1 << 20
-#: Seconds between two checks whether a write has been answered.
-ANSWERED_LOOK_S = 0.005
 
 
 class _Hold:
@@ -108,8 +104,6 @@ class LongReads:
         self._store = applier.store
         self._turns = ReadScheduler(local.machine.stopwatch)
         self._window = WINDOW_BYTES + local.config.max_request_bytes
-        #: The bytes that Ranges have read before their memory is reserved.
-        self._ahead = 0
 
     async def range(self, call: Call, request: rpc.RangeRequest) -> None:
         """Answer a Range from local state, which must be recent enough."""
@@ -118,6 +112,8 @@ class LongReads:
     async def _range(self, call: Call, request: rpc.RangeRequest) -> None:
         caller = self._access.permit(call, "range", self._permissions.check_range, request)
         check = partial(check_still_wanted, self._access, call, caller)
+        # Few clients repeat a call whose answer has begun, so only a lost right ends it then.
+        recheck = partial(self._check_still_readable, call, self._access.login(call), request)
         started, store, revision = perf_counter(), self._store, self._pin(request)
         counted = partial(self._timings.counted, call, request)
         steps = counted(range_in_steps(store, request, revision))
@@ -126,16 +122,17 @@ class LongReads:
         header, sorts = answer.size, is_large_sort(store, request)
         parted = None if sorts else in_parts(call)
         with _Hold(store, revision) as hold, ExitStack() as ahead:
-            if sorts or not await self._turns.run(
-                self._read_ahead(steps, ahead), answer.add, check
-            ):
+            first = self._read_ahead(steps, ahead)
+            if sorts or not await self._turns.run(first, answer.add, check):
                 measuring = counted(measure_range(store, request, revision))
-                size = header + await self._run(measuring, check)
-                await self._reserve(hold, min(size, self._window) if parted else size, check)
+                size = header + await self._turns.run(measuring, _ignore, check)
+                await self.memory.reserve(min(size, self._window) if parted else size, hold.kept)
+                check()
                 ahead.close()
                 if parted and size > SMALL_BYTES:
                     hold.progress = lambda: (answer.size, parted.buffered)
-                    await self._write(call, request, steps, answer, size)
+                    answer.begin(size)
+                    await self._send(steps, answer, recheck, is_newest=request.revision <= 0)
                 else:
                     await self._turns.run(steps, answer.add, check)
             self._timings.ranged(call, request, perf_counter() - started, answer.reply())
@@ -143,44 +140,30 @@ class LongReads:
 
     def _read_ahead(self, steps: Pieces[None], kept: ExitStack) -> Pieces[bool]:
         """The first steps, while little memory is in use; returns whether they were all."""
-        budget = self.memory.budget
-        while self._ahead + budget.used < min(AHEAD_BYTES, budget.limit // 8):
+        while self.memory.may_read_ahead():
             if (pieces := next(steps, None)) is None:
                 return True
-            self._count_ahead(size := sum(map(len, pieces)))
-            kept.callback(self._count_ahead, -size)
+            self.memory.read_ahead(sum(map(len, pieces)), kept)
             yield pieces
         return False
 
-    def _count_ahead(self, size: int) -> None:
-        self._ahead += size
-
-    async def _run(self, measuring: Pieces[int], check: Callable[[], None]) -> int:
-        return await self._turns.run(measuring, lambda _: None, check)
-
-    async def _reserve(self, hold: _Hold, size: int, check: Callable[[], None]) -> None:
-        hold.kept.callback(await self.memory.reserve(size))
-        check()
-
-    async def _write(
+    async def _send(
         self,
-        call: Call,
-        request: rpc.RangeRequest,
         steps: Pieces[None],
         answer: ResponseBuilder,
-        size: int,
+        check: Callable[[], None],
+        *,
+        is_newest: bool,
     ) -> None:
-        """Send the steps as the client takes them. Few clients repeat a call that fails now."""
-        check = partial(self._check_still_readable, call, self._access.login(call), request)
-        answer.begin(size)
+        """Send the remaining steps as the client takes them."""
         try:
             await answer.writable()
             check()
             await self._turns.run(steps, answer.add, check, answer.writable)
         except CompactedError:
-            if request.revision > 0:
-                raise Failure.COMPACTED.error() from None
-            raise RpcError(Code.UNAVAILABLE, CHANGED_TEXT) from None
+            if is_newest:
+                raise RpcError(Code.UNAVAILABLE, CHANGED_TEXT) from None
+            raise Failure.COMPACTED.error() from None
 
     def _check_still_readable(
         self, call: Call, login: Login | None, request: rpc.RangeRequest
@@ -212,32 +195,37 @@ class LongReads:
         answer.add([self._applier.present_header()])
         ranges = [op.message for op in ranges_of(request.success + request.failure)]
         with _Hold(store, oldest_revision(store, request)) as hold:
-            size = await self._run(counted(measure_ranges(store, ranges, revision)), check)
-            await self._reserve(hold, size, check)
+            measuring = counted(measure_ranges(store, ranges, revision))
+            await self.memory.reserve(await self._turns.run(measuring, _ignore, check), hold.kept)
+            check()
             await self._turns.run(steps, answer.add, check)
             self._timings.transaction_read(call, request, perf_counter() - started, answer.reply())
             await asyncio.sleep(0)  # until the connection has counted the answer
 
+    def are_small(self, ranges: list[rpc.RangeRequest]) -> bool:
+        """Whether a few steps show that a write that answers with these ranges need not wait."""
+        steps = measure_ranges(self._store, ranges, self._store.revision)
+        try:
+            for _ in range(BRIEF_STEPS):
+                next(steps)
+        except StopIteration as end:
+            return bool(end.value <= SMALL_BYTES)
+        return False
+
     async def write(
         self, call: Call, ranges: list[rpc.RangeRequest], propose: Callable[[], None]
     ) -> None:
-        """Propose a write that answers with these ranges, once memory for their present size is."""
-        await _repeat_if_overtaken(lambda: self._propose(call, ranges, propose))
-
-    async def _propose(
-        self, call: Call, ranges: list[rpc.RangeRequest], propose: Callable[[], None]
-    ) -> None:
-        store = self._store
-        with store.holding(store.revision):
-            size = await self._run(measure_ranges(store, ranges, store.revision), lambda: None)
-        # Joining the answer takes its size again.
-        release = await self.memory.reserve(2 * size)
-        try:
+        """Reserve memory for the present size of these ranges, and then propose their write."""
+        size, store = 0, self._store
+        with store.holding(store.revision), suppress(CompactedError):
+            size = await self._turns.run(
+                measure_ranges(store, ranges, store.revision), _ignore, _ignore
+            )
+        with ExitStack() as kept:
+            await self.memory.reserve(2 * size, kept)  # joining the answer takes its size again
             propose()
-            while 2 * size > SMALL_BYTES and not call.done:  # noqa: ASYNC110 - calls have no event
-                await asyncio.sleep(ANSWERED_LOOK_S)
-        finally:
-            release()
+            while not call.done:  # noqa: ASYNC110 - calls have no event
+                await asyncio.sleep(LOOK_S)
 
     async def stream(self, stream: AsyncStream, request: rpc.RangeRequest) -> None:
         """Answer a Range in several messages, which together equal the unary answer."""
@@ -254,7 +242,8 @@ class LongReads:
         check = partial(self._access.recheck, caller)
         with _Hold(self._store, revision) as hold:
             hold.progress = lambda: (messages.sent, stream.buffered)
-            await self._reserve(hold, 2 * self._window, check)
+            await self.memory.reserve(2 * self._window, hold.kept)
+            check()
             try:
                 steps = self._store.steps(request, revision)
                 totals = await self._turns.run(steps, messages.add, check, messages.send)
@@ -264,6 +253,10 @@ class LongReads:
                     raise Failure.COMPACTED.error() from None
                 raise
         await messages.finish(header, totals)
+
+
+def _ignore(*_: object) -> None:
+    """Do nothing."""
 
 
 async def _repeat_if_overtaken(read: Callable[[], Awaitable[None]]) -> None:

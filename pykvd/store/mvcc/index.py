@@ -15,7 +15,7 @@ than the id in `live[key]`.
 
 from bisect import bisect_left
 from collections.abc import Iterable, Iterator, Sequence
-from itertools import filterfalse, islice
+from itertools import compress, filterfalse, islice, repeat
 from typing import Final, cast
 
 from pykvd.common.etcd.keyrange import FROM_KEY
@@ -199,13 +199,7 @@ class Index:
         return 0 if record_id & FRESH else self._past_at(key, record_id >> MAIN_SHIFT << MAIN_SHIFT)
 
     def _past_at(self, key: bytes, bound: int) -> int:
-        ids = self.past.get(key)
-        if not ids:
-            return 0
-        position = len(ids) if ids[-1] < bound else bisect_left(ids, bound)
-        if not position or ids[position - 1] & TOMBSTONE:
-            return 0
-        return ids[position - 1]
+        return _last_before(self.past.get(key), bound)
 
     def page(
         self, key: bytes, end: bytes, limit: int, *, reverse: bool = False
@@ -234,18 +228,16 @@ class Index:
             if deleted := _first(self._deleted, key, end, limit + 1, reverse=reverse):
                 names = sorted(names + deleted, reverse=reverse)[: limit + 1]
             rest = _rest(names, limit, key, end, reverse=reverse)
-        found: list[bytes] = []
-        entries: list[LiveEntry] = []
         bound = (revision + 1) << MAIN_SHIFT
-        for name in names:
-            # Inlines `entry_at` for keys that have not changed since.
-            entry = self.live.get(name, bound)
-            if (entry if isinstance(entry, int) else entry[0]) >= bound:
-                entry = self._past_at(name, bound)
-            if entry:
-                found.append(name)
-                entries.append(entry)
-        return (found, entries), rest
+        # `entry_at` in passes of look-ups alone, whose cache misses overlap.
+        entries: list[LiveEntry] = list(map(self.live.get, names, repeat(bound)))
+        changed = [at for at, each in enumerate(ids_of(entries)) if each >= bound]
+        pasts = list(map(self.past.get, [names[at] for at in changed]))
+        for at, ids in zip(changed, pasts, strict=True):
+            entries[at] = _last_before(ids, bound)
+        if changed and not all(entries):
+            names, entries = list(compress(names, entries)), list(filter(None, entries))
+        return (names, entries), rest
 
     def entry_at(self, key: bytes, revision: int) -> LiveEntry:
         """The entry of `live` for the version that was current at `revision`, or 0.
@@ -290,6 +282,17 @@ class Index:
 def ids_of(entries: Iterable[LiveEntry]) -> list[int]:
     """The record ids of entries of `live`."""
     return [entry if isinstance(entry, int) else entry[0] for entry in entries]
+
+
+def _last_before(ids: list[int] | None, bound: int) -> int:
+    """The last of a key's past ids below `bound`; 0 if there is none, or it is a deletion."""
+    if not ids:
+        return 0
+    last = ids[-1]
+    if last >= bound:
+        position = bisect_left(ids, bound)
+        last = ids[position - 1] if position else 0
+    return 0 if last & TOMBSTONE else last
 
 
 def _slice(keys: SortedKeys, key: bytes, end: bytes, *, reverse: bool = False) -> Iterator[bytes]:

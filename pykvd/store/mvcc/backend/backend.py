@@ -51,6 +51,8 @@ DROPPED_TOGETHER = 10_000
 LOOP_CHECK_S = 0.05
 #: Most files that defragmentations have replaced and exports keep on the disk.
 EARLIER_FILES = 4
+#: Results of `size_of` that are kept, 8 kB each: many clients list the same keys at once.
+SIZES_KEPT = 500
 
 
 class Batch:
@@ -112,6 +114,7 @@ class Backend:
         #: The store replaces it when it loads a file.
         self.written_ids = WrittenIds()
         self._recent: dict[int, bytes] = {}
+        self._sizes: dict[tuple[int, ...], int] = {}
         self._pending = Batch()
         self._committing: Batch | None = None
         self._commits = 0
@@ -216,10 +219,17 @@ class Backend:
 
     def size_of(self, record_ids: list[int]) -> int:
         """The bytes of these indexed records; only reading them shows whether they are intact."""
-        ascending = sorted(record_ids)
-        stored = bisect_left(ascending, self._oldest_recent())
-        size = sum(map(len, map(self._recent.__getitem__, ascending[stored:])))
-        return size + (self.environment.size_of(ascending[:stored]) if stored else 0)
+        key = tuple(record_ids)
+        size = self._sizes.get(key)
+        if size is None:
+            ascending = sorted(record_ids)
+            stored = bisect_left(ascending, self._oldest_recent())
+            size = sum(map(len, map(self._recent.__getitem__, ascending[stored:])))
+            size += self.environment.size_of(ascending[:stored]) if stored else 0
+            if len(self._sizes) >= SIZES_KEPT:
+                self._sizes.clear()
+            self._sizes[key] = size
+        return size
 
     def _oldest_recent(self) -> int:
         """Records below this id are only in the file."""
@@ -390,6 +400,7 @@ class Backend:
 
         def forget() -> None:
             self._recent.clear()
+            self._sizes.clear()
             self._committed.clear()
             self._committed_bytes = self.uncommitted_bytes = 0
             self._pending = Batch()
