@@ -34,6 +34,11 @@ def in_txn(request):
 )
 @pytest.mark.parametrize("callers", [2, 8])
 def test_a_read_that_a_snapshot_overtakes_begins_again(method, read, may_fail, callers):
+    reads = read_during_a_snapshot(method, read, callers)
+    assert {each.error for each in reads} <= {"", Failure.COMPACTED.text if may_fail else ""}
+
+
+def read_during_a_snapshot(method, read, callers, head_start=0.0):
     """Leaving the script compares each answer with the model."""
     plan = {"snapshot_count": 5, "snapshot_catchup": 0, "spare_log_bytes": 0}
     with Script(page=1, step_seconds=0.01, pauses=0.5, patience=(30.0,), **plan) as script:
@@ -43,7 +48,6 @@ def test_a_read_that_a_snapshot_overtakes_begins_again(method, read, may_fail, c
         script.isolate(behind)
         script.compact(leader, max(script.put(leader, key) for key in 2 * KEYS))
         script.run(5.0)
-        script.reconnect()
         reads = []
 
         def waiting():
@@ -53,7 +57,11 @@ def test_a_read_that_a_snapshot_overtakes_begins_again(method, read, may_fail, c
             reads.extend(script.ask(behind, method, read) for _ in range(callers - waiting()))
             return behind.installed_at
 
+        if head_start:
+            keep_reading()
+            script.run(head_start)
+        script.reconnect()
         script.until_exactly(keep_reading)
         assert behind.installed_at
         script.until(lambda: not waiting())
-    assert {each.error for each in reads} <= {"", Failure.COMPACTED.text if may_fail else ""}
+    return reads

@@ -5,6 +5,7 @@ import json
 import shutil
 import tracemalloc
 from contextlib import AsyncExitStack, asynccontextmanager
+from itertools import product
 from urllib.request import urlopen
 
 import pytest
@@ -29,7 +30,6 @@ SIZE = KEYS * VALUE_BYTES
 LIMIT = 16 << 20
 ALL = {"key": b"k", "range_end": b"l"}
 OK = Code.OK, ""
-WORKERS = pytest.mark.parametrize("workers", [0, 1], ids=["alone", "worker"])
 
 
 class Unembedded(Server):
@@ -112,7 +112,7 @@ KINDS = (
 )
 
 
-@WORKERS
+@pytest.mark.parametrize("workers", [0, pytest.param(1, marks=pytest.mark.long)])
 async def test_the_bytes_are_those_of_an_answer_that_is_built_whole(member, workers):
     async with member(workers) as (server, client):
         await client.put(b"k0700", bytes(1_200_000))
@@ -125,7 +125,7 @@ async def test_the_bytes_are_those_of_an_answer_that_is_built_whole(member, work
                 assert reader.message == built_whole(server, **options), options
 
 
-@WORKERS
+@pytest.mark.parametrize("workers", [0, 1])
 async def test_a_list_far_above_the_limit_costs_little_memory(member, workers):
     async with member(workers, limit=2 << 20) as (server, _), listing(server) as reader:
         tracemalloc.start()
@@ -139,6 +139,14 @@ async def test_a_list_far_above_the_limit_costs_little_memory(member, workers):
             tracemalloc.stop()
         assert reader.status == OK
         assert received + len(reader.data) > SIZE > 3 * peak
+
+
+async def test_a_put_passes_the_lists_of_a_worker(member):
+    """They wait in the main process, and not in the channel or the worker."""
+    async with member(1, limit=1 << 30) as (server, client), listing(server, **KINDS[-1]) as reader:
+        await reader.take(1)
+        await client.put(b"small")
+        assert server._running.listener.budget.used > SIZE - (1 << 20)
 
 
 async def test_a_sort_above_the_share_of_a_worker(member):
@@ -165,8 +173,13 @@ BURSTS = {
 
 
 @pytest.mark.usefixtures("_patient")
-@pytest.mark.parametrize("workers", [0, pytest.param(1, marks=pytest.mark.long)])
-@pytest.mark.parametrize("kind", BURSTS)
+@pytest.mark.parametrize(
+    ("kind", "workers"),
+    [
+        pytest.param(*case, marks=[] if case in {("sort", 0), ("write", 0)} else pytest.mark.long)
+        for case in product(BURSTS, (0, 1))
+    ],
+)
 async def test_no_reader_is_refused_because_others_read(member, kind, workers):
     async with member(workers, limit=12 << 20) as (server, _), AsyncExitStack() as stack:
         port = server.addresses[-1][1]
