@@ -22,6 +22,9 @@ WINDOWS: Final = sys.platform == "win32"
 if not WINDOWS:
     import fcntl
 
+#: `os.urandom` from its home. Under a test's mock of that name, all writes would have one identity.
+urandom: Callable[[int], bytes] = sys.modules[os.name].urandom
+
 POLLIN: Final = 1
 POLLOUT: Final = 4
 #: On Windows Ctrl-C does not wake a thread that waits for a lock, so it must wake by itself.

@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING
 
 from pykvd.client.runtime.forking import Owner, PerProcess
 from pykvd.client.runtime.log import logger
+from pykvd.common import platforms
 from pykvd.common.forks import close_in_forks
 from pykvd.common.formats import DAEMON_HOLDINGS
 
@@ -76,7 +77,7 @@ class OwnedLocks(PerProcess):
 
 class _File:
     def __init__(self, home: Path) -> None:
-        self._path = home / f"{PREFIX}{os.urandom(8).hex()}"
+        self._path = home / f"{PREFIX}{platforms.urandom(8).hex()}"
         self._owner = Owner()
         self._records: deque[tuple[int, Callable[[], bool]]] = deque()
         self._fd = os.open(self._path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o644)

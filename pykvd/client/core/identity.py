@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import math
-import os
 from collections import deque
 from functools import lru_cache
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
@@ -12,6 +11,7 @@ from pykvd.client import errors
 from pykvd.client.core import retry
 from pykvd.client.core.steps import Send
 from pykvd.client.transport import CallError, decode
+from pykvd.common import platforms
 from pykvd.common.etcd.methods import WRITES_BEGIN
 from pykvd.common.status import FORGOTTEN, Code
 from pykvd.pb import writes_pb2 as pb
@@ -45,7 +45,7 @@ class Writer:
     """The identity of a series of writes, each of which ends before the next begins."""
 
     def __init__(self) -> None:
-        self.id = os.urandom(16)
+        self.id = platforms.urandom(16)
         self.sequence = 0
         self.doubted = False
         """Whether one of its writes has been in doubt, and so may still arrive."""
@@ -148,7 +148,7 @@ def _for_repeat(
     """Mark a failed identified write as not sent if it is safe to repeat from the start."""
     if failure.message == FORGOTTEN and not attempts.in_doubt:
         # It certainly was not applied, so it starts over with a new ticket.
-        writer.id, writer.doubted = os.urandom(16), False
+        writer.id, writer.doubted = platforms.urandom(16), False
         writers.tickets.clear()
         return _unsent(failure)
     # Another endpoint may have the service.

@@ -8,11 +8,11 @@ A write whose outcome is unknown is sent again only if it has an identity; other
 
 from __future__ import annotations
 
-import os
 from enum import Enum, auto
 from typing import TYPE_CHECKING, Final
 
 from pykvd.client import errors
+from pykvd.common import platforms
 from pykvd.common.status import AUDIT_STALLED, Code
 
 if TYPE_CHECKING:
@@ -85,7 +85,7 @@ def pause(failures: int, endpoints: int) -> float:
 
 def after_conflict(conflicts: int, took: float) -> float:
     """A random pause in seconds, which grows with `conflicts` and with the last try's duration."""
-    share = int.from_bytes(os.urandom(2)) / 0xFFFF
+    share = int.from_bytes(platforms.urandom(2)) / 0xFFFF
     return share * min(PAUSE_MAX, took * (1 << min(conflicts, 6)))
 
 

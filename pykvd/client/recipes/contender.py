@@ -13,7 +13,6 @@ candidate's value is the caller's choice, so it also puts its token into `<name>
 
 from __future__ import annotations
 
-import os
 from typing import TYPE_CHECKING
 
 from pykvd.client import errors
@@ -22,6 +21,7 @@ from pykvd.client.recipes.waiting import commit, only, read
 from pykvd.client.services.cancellation import bounded, finished
 from pykvd.client.txn import Draft, create_revision, delete, get, mod_revision, put, value
 from pykvd.client.values import RangeResult
+from pykvd.common import platforms
 from pykvd.pb import rpc_pb2 as rpc
 
 if TYPE_CHECKING:
@@ -34,7 +34,7 @@ if TYPE_CHECKING:
 
 def new_token() -> bytes:
     """A token that is unique to this attempt."""
-    return os.urandom(8).hex().encode()
+    return platforms.urandom(8).hex().encode()
 
 
 class ContenderKey:

@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-import os
 import re
 from itertools import count
 from typing import TYPE_CHECKING
 
 from pykvd.client.inputs.requests import range_request
 from pykvd.client.recipes.waiting import only, read
-from pykvd.common import clocks
+from pykvd.common import clocks, platforms
 
 if TYPE_CHECKING:
     from pykvd.client.core.engine import Engine
@@ -25,7 +24,7 @@ def new_keys(prefix: bytes, many: int, least: int = 0, *, numbered: bool = False
 
     `numbered` adds `/<number>`: etcd's priority queue, and ours up to 0.7.0, count on from there.
     """
-    first, tail = max(_now(), least), b"%015d" % int.from_bytes(os.urandom(6))
+    first, tail = max(_now(), least), b"%015d" % int.from_bytes(platforms.urandom(6))
     numbers = (b"%0*d" % (DIGITS, number) for number in range(first, first + many))
     if numbered:
         return [b"%b%b%b/%b" % (prefix, number, tail, number) for number in numbers]

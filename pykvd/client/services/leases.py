@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import math
-import os
 import sys
 from typing import TYPE_CHECKING, Final
 
@@ -16,6 +15,7 @@ from pykvd.client.runtime.log import logger
 from pykvd.client.services.cancellation import UNDO_TIMEOUT, finished
 from pykvd.client.transport import CallError, decode
 from pykvd.client.values import LeaseInfo
+from pykvd.common import platforms
 from pykvd.common.status import Code
 from pykvd.pb import rpc_pb2 as rpc
 
@@ -94,7 +94,7 @@ def _grant_new(
 
 def new_id() -> int:
     """A random id for a lease."""
-    return int.from_bytes(os.urandom(8)) % arguments.INT64_MAX + 1
+    return int.from_bytes(platforms.urandom(8)) % arguments.INT64_MAX + 1
 
 
 def _revoke_late(engine: Engine, lease_ids: list[int]) -> Plan[None]:

@@ -24,7 +24,7 @@ from tests.unit.client.test_any_argument import KINDS, VALID
 CLOCKS = ("time", "monotonic", "perf_counter")
 PATCHED = (
     *(f"time.{clock}{unit}" for clock in CLOCKS for unit in ("", "_ns")),
-    *("time.sleep", "asyncio.sleep", "uuid.uuid4", "secrets.token_hex"),
+    *("time.sleep", "asyncio.sleep", "uuid.uuid4", "secrets.token_hex", "os.urandom"),
     *(f"random.{each}" for each in ("random", "uniform", "randint", "choice", "shuffle")),
 )
 PACKAGE = Path(pykvd.__file__).parent

@@ -17,7 +17,7 @@ from pykvd.api.v3.guard import Guard
 from pykvd.client import AsyncClient, EtcdError
 from pykvd.client.wire import asynchronous
 from pykvd.client.wire.limits import GONE, KEEPALIVE_PAUSE, SILENT
-from pykvd.common import clocks
+from pykvd.common import clocks, platforms
 from pykvd.common.etcd import methods
 from pykvd.net.transport import Server
 from pykvd.net.transport.client_connection import ClientConnection
@@ -191,6 +191,7 @@ def application(script, members):
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(clocks, "monotonic", app.loop.time)
         patch.setattr(os, "urandom", script.world.rng_for("ids").randbytes)
+        patch.setattr(platforms, "urandom", os.urandom)
         patch.setattr(asynchronous, "dial", app.dial)
         app.client = AsyncClient(app.endpoints)
         try:

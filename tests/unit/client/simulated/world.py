@@ -19,7 +19,7 @@ from pykvd.client import AsyncClient, Client
 from pykvd.client.aio import dialling
 from pykvd.client.recipes import keys
 from pykvd.client.wire.proxy import Router
-from pykvd.common import clocks
+from pykvd.common import clocks, platforms
 from pykvd.common.levels import HIGHEST
 from tests.simulation.simulator.loop import ProcessLoop, Scheduler
 from tests.unit.client.simulated.member import ETCD, Member
@@ -112,7 +112,8 @@ class World:
             self.threads.install(patch)
             patch.setattr(clocks, "monotonic", clock)
             patch.setattr(clocks, "time_ns", self.time_ns)
-            patch.setattr(os, "urandom", self.rng.randbytes)
+            for module in (os, platforms):
+                patch.setattr(module, "urandom", self.rng.randbytes)
             patch.setattr(keys, "_made", itertools.count())
             patch.setattr(dialling, "AsyncioTransport", dial)
             patch.setattr(Router, "transport", dial_blocking)
