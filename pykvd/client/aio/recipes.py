@@ -39,9 +39,9 @@ T = TypeVar("T")
 C = TypeVar("C", bound="mutex.Mutex[Lease] | election.Candidacy[Lease]")
 
 
-async def _abandon(turns: Turns[Turn[Any]]) -> None:
-    """Give up what the caller still holds, after an interrupt has kept its release from running."""
-    if turn := turns.own():
+async def _abandon(turn: Turn[Any] | None) -> None:
+    """Give up a turn that still holds, after an interrupt has kept its release from running."""
+    if turn and turn.active and not turn.waiting:
         await turn.abandon()
 
 
@@ -112,11 +112,10 @@ class _Contest(Generic[C]):
                 turn.checked, is_ending = not self._is_lost(turn.recipe), True
                 with self._turns.within(block):
                     await self._end_for_block()
-                if is_owner and turn.active:  # an override has not passed the call on
-                    await turn.abandon()
+                if is_owner:  # an override may not have passed the call on
+                    await _abandon(turn)
         except BaseException:
-            if block.turn and block.turn.active and not block.turn.waiting:
-                await block.turn.abandon()
+            await _abandon(block.turn)
             raise
         finally:
             if is_ending and not block.turn.checked:
@@ -187,8 +186,8 @@ class Lock(_Contest["mutex.Mutex[Lease]"]):
 
         """
         deadline = arguments.deadline(timeout)
-        # No deadlock if this call runs apart from its caller, who can still release the lock.
         text = f"the {self._kind} is held already"
+        # No deadlock if this call runs apart from its caller, who can still release the lock.
         if len(self._turns.all_own()) >= self._n and not Turn.is_delegated():
             raise RuntimeError(text)
         orphans = self._turns.orphans() if blocking and deadline is None else []
@@ -207,13 +206,14 @@ class Lock(_Contest["mutex.Mutex[Lease]"]):
     @by_caller
     async def release(self) -> None:
         """Release the lock; raises RuntimeError if the caller does not hold it."""
+        turn = None
         try:
             turn = self._turns.ending()
             if turn.waiting or not turn.recipe.key:
                 raise RuntimeError(f"the {self._kind} is not held{self._turns.hint()}")  # noqa: TRY301
             turn.checked &= await turn.run(turn.recipe.release(check=turn.checked))
         except BaseException:
-            await _abandon(self._turns)
+            await _abandon(turn or self._turns.own())
             raise
 
 
@@ -334,11 +334,12 @@ class Election(_Contest["election.Candidacy[Lease]"]):
     @by_caller
     async def resign(self) -> None:
         """Resign as leader or candidate."""
+        turn = None
         try:
             turn = self._turns.ending()
             turn.checked &= await turn.run(turn.recipe.resign(check=turn.checked))
         except BaseException:
-            await _abandon(self._turns)
+            await _abandon(turn or self._turns.own())
             raise
 
     async def leader(self) -> KeyValue:

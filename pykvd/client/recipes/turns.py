@@ -160,8 +160,6 @@ class Turns(Generic[U]):
     def all_own(self) -> list[U]:
         """The caller's turns that hold, the latest first."""
         caller, held = self._caller(), self._holding()[::-1]
-        if (statement := self._statement()) and statement.turn:
-            return [turn for turn in held if turn is statement.turn]
         return [t for t in held if t.owner() is caller and (self._thread_local or t.in_block)]
 
     def orphans(self) -> list[U]:

@@ -113,7 +113,7 @@ def test_a_block_leaves_nothing(client, name, recipe):
 def test_acquire_and_release(client, name):
     lock = client.lock(name, ttl=600)
     for error in everywhere(lambda: lock.acquire(timeout=10) and lock.release()):
-        if error.args in {("Lock.release", 0), ("Lock.release", 2)}:  # as if before the call
+        if error.args in {("Lock.release", line) for line in (0, 2, 3)}:  # before its `try`
             lock.release()
         wait_until(lambda: not client.count(name, prefix=True), f"the release after {error!r}", 10)
 

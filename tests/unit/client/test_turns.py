@@ -1,4 +1,4 @@
-"""Which turn the end of a `with` block ends."""
+"""Which turn a release, or the end of a `with` block, ends."""
 
 import asyncio
 import warnings
@@ -47,6 +47,27 @@ def test_a_block_that_has_resigned_leaves_the_next_leader_alone():
     run(scenario)
 
 
+def fail_next_plan(client):
+    async def fail(_):
+        del client._runner.settle
+        raise Unavailable
+
+    client._runner.settle = fail
+
+
+def test_a_release_that_fails_gives_up_one_place_only():
+    async def scenario(client):
+        places = client.semaphore("x", 2)
+        await places.acquire()
+        await places.acquire()
+        fail_next_plan(client)
+        with pytest.raises(Unavailable):
+            await places.release()
+        assert await client.count("x/", prefix=True) == 1
+
+    run(scenario)
+
+
 def test_a_block_whose_end_fails_gives_up_no_other_turn():
     async def scenario(client):
         lock = client.lock("x")
@@ -54,13 +75,7 @@ def test_a_block_whose_end_fails_gives_up_no_other_turn():
         await asyncio.create_task(lock.__aenter__())
         await client.delete(lock.key)
         await lock.acquire()
-        sound = lock._runner.settle
-
-        async def fail_once(plan):
-            lock._runner.settle = sound
-            raise Unavailable
-
-        lock._runner.settle = fail_once
+        fail_next_plan(client)
         with pytest.raises(Unavailable), warnings.catch_warnings(action="ignore"):
             await leave(None, None, None)
         assert lock.locked
