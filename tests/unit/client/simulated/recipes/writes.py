@@ -88,7 +88,7 @@ class Batching(Writing):
     """An error of `put_many` says which keys are written, and `get_many` sees one revision."""
 
     method = "put_many"
-    keys = tuple(f"{number:02}".encode() for number in range(12))
+    keys = tuple(f"k{number:02}".encode() for number in range(12))
 
     async def prepare(self, actor):
         actor.program.whole._engine._max_request_bytes = 300  # a few keys in each request
