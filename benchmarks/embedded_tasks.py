@@ -1,11 +1,12 @@
 """An application's everyday tasks with `pykvd.open` and with Redis; both sync each write."""
 
+import itertools
 import multiprocessing
 import subprocess
 import sys
 import threading
 import time
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from concurrent.futures import ProcessPoolExecutor
 from contextlib import closing, contextmanager
 from pathlib import Path
@@ -27,6 +28,13 @@ VALUE = b"v" * 256
 SPAWN = multiprocessing.get_context("spawn")
 #: The seconds that are added to each sync.
 DISKS = {"tasks a second, fast disk": 0.0, "tasks a second, syncs of 2 ms": 0.002}
+BATCH = 10_000
+#: Their rates count keys, not calls. Redis gets a pipeline.
+BATCH_ROWS = {
+    "key of a `put_many` of 10 000": ("put_many", 1, 0),
+    "key of a `get_many` of 10 000": ("get_many", 1, 0),
+    "item of a queue's `put_many` of 10 000": ("enqueue_many", 1, 0),
+}
 #: The task, its processes, and the items that wait in its queue.
 ROWS = {
     "get": ("get", 1, 0),
@@ -37,8 +45,13 @@ ROWS = {
     f"job of a queue, {PROCESSES} processes": ("job", PROCESSES, 100),
     "job, with 100 waiting": ("job", 1, 100),
     "job, with 100 000 waiting": ("job", 1, 100_000),
+    **BATCH_ROWS,
 }
 _OPEN = "import pykvd, sys; db = pykvd.open(sys.argv[1]); print(flush=True); sys.stdin.read()"
+
+
+def _keys(batch: int) -> list[str]:
+    return [f"batch/{batch}/{number}" for number in range(BATCH)]
 
 
 class _Pykvd:
@@ -46,6 +59,7 @@ class _Pykvd:
 
     def __init__(self, root: str) -> None:
         self.db = pykvd.open(f"{root}/data")
+        self._batches = itertools.count()
 
     @staticmethod
     @contextmanager
@@ -81,12 +95,22 @@ class _Pykvd:
         with self.db.queue(key).claim(timeout=60):
             pass
 
+    def put_many(self, _: str) -> None:
+        self.db.put_many(dict.fromkeys(_keys(next(self._batches)), VALUE))
+
+    def get_many(self, _: str) -> None:
+        assert len(self.db.get_many(_keys(0))) == BATCH
+
+    def enqueue_many(self, key: str) -> None:
+        self.db.queue(key).put_many([VALUE] * BATCH)
+
 
 class _Redis:
     """The same with redis-py."""
 
     def __init__(self, root: str) -> None:
         self.db = redis.Redis(unix_socket_path=f"{root}/socket")
+        self._batches = itertools.count()
 
     @staticmethod
     @contextmanager
@@ -127,6 +151,21 @@ class _Redis:
         self.db.blmove(key, "claimed", 60)
         self.db.lrem("claimed", 1, VALUE.decode())
 
+    def put_many(self, _: str) -> None:
+        self._pipeline(("SET", key, VALUE) for key in _keys(next(self._batches)))
+
+    def get_many(self, _: str) -> None:
+        self._pipeline(("GET", key) for key in _keys(0))
+
+    def enqueue_many(self, key: str) -> None:
+        self._pipeline([("RPUSH", key, VALUE)] * BATCH)
+
+    def _pipeline(self, commands: Iterable[tuple[str | bytes, ...]]) -> None:
+        with self.db.pipeline(transaction=False) as pipeline:
+            for command in commands:
+                pipeline.pipeline_execute_command(*command)
+            assert all(pipeline.execute())
+
 
 STORES: dict[str, type[_Pykvd | _Redis]] = {"open": _Pykvd, "Redis": _Redis}
 
@@ -140,7 +179,7 @@ def _rate(name: str, root: str, row: str, together: threading.Barrier) -> float:
         while (seconds := time.monotonic() - start) < SECONDS:
             task(row)
             done += 1
-        return done / seconds
+        return done / seconds * (BATCH if row in BATCH_ROWS else 1)
 
 
 def rates(name: str) -> Readings:

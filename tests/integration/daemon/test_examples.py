@@ -1,4 +1,4 @@
-"""The programs in examples/; test_applications.py runs web.py."""
+"""The programs in examples/; test_applications.py runs those with a web server."""
 
 import shutil
 import sys
@@ -12,7 +12,15 @@ from tests.integration.docs.test_samples import NO_ASYNCIO, PYTEST
 
 def test_all_are_short_and_tested():
     lines = {each.stem: len(each.read_text().splitlines()) for each in EXAMPLES.glob("*.py")}
-    assert lines.keys() == {"web", "job", "work_queue", "replicated", "test_partition"}
+    assert lines.keys() == {
+        "web",
+        "shop",
+        "reports",
+        "job",
+        "work_queue",
+        "replicated",
+        "test_partition",
+    }
     assert max(lines.values()) < 60
 
 
