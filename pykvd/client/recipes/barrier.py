@@ -191,9 +191,8 @@ class DoubleBarrier(Generic[L]):
         """Wait for a put of `ready`; if our key is lost, that may never come."""
 
         def opens(pair: KeyValue) -> bool:
-            return (
-                pair.key == self._ready and pair.version > 0 and pair.mod_revision > entry.revision
-            )
+            is_put = pair.key == self._ready and pair.version > 0
+            return is_put and pair.mod_revision > entry.revision
 
         def decides(event: Event) -> bool:
             return opens(event.kv) or (event.key == entry.key and not event.kv.lease)
@@ -203,9 +202,8 @@ class DoubleBarrier(Generic[L]):
         while True:
             try:
                 request = watch_request(*both, start_revision=revision + 1)
-                seen = [
-                    (yield from first_event(self._engine, request, deadline, missed, decides)).kv
-                ]
+                event = yield from first_event(self._engine, request, deadline, missed, decides)
+                seen = [event.kv]
             except errors.Compacted:
                 look = partial(read, self._engine, range_request(*both), deadline)
                 found = yield from patiently(self._engine, look, deadline)
@@ -224,7 +222,8 @@ class DoubleBarrier(Generic[L]):
             is_first = ours[:1] != others[:1]
             if entry and not (is_first and others):
                 also = [delete(self._ready)] if is_first else []
-                yield from entry.leave(bounded(self._engine, deadline), *also)
+                leaving = partial(self._delete, entry, also, deadline)
+                yield from patiently(self._engine, leaving, deadline)
             if not others:
                 return
             key = others[-1 if is_first else 0].key
@@ -245,6 +244,11 @@ class DoubleBarrier(Generic[L]):
             also = [delete(self._ready)] if self._opens else []
             leave = partial(_leave_with, entry, also)
             yield from undo(self._engine, leave, failure, deadline)
+
+    def _delete(
+        self, entry: ContenderKey, also: list[Operation], deadline: float | None
+    ) -> Plan[None]:
+        return entry.leave(bounded(self._engine, deadline), *also)
 
     def _read(self, deadline: float | None) -> Plan[RangeResult]:
         request = range_request(self._waiters, prefix=True, sort_by="create_revision")

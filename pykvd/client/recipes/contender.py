@@ -13,11 +13,12 @@ candidate's value is the caller's choice, so it also puts its token into `<name>
 
 from __future__ import annotations
 
+from functools import partial
 from typing import TYPE_CHECKING
 
 from pykvd.client import errors
 from pykvd.client.inputs.requests import range_request
-from pykvd.client.recipes.waiting import commit, only, read
+from pykvd.client.recipes.waiting import commit, only, patiently, read
 from pykvd.client.services.cancellation import bounded, finished
 from pykvd.client.txn import Draft, create_revision, delete, get, mod_revision, put, value
 from pykvd.client.values import RangeResult
@@ -95,8 +96,9 @@ class ContenderKey:
             TimeoutError: the other contender still had it at the deadline.
 
         """
+        entering = partial(self.enter, deadline, *reads)
         while True:
-            done = yield from self.enter(deadline, *reads)
+            done = yield from patiently(self._engine, entering, deadline, lambda: line.has_waited)
             if done is not None:
                 return done
             yield from line.behind({self.key}, self._changed, deadline)

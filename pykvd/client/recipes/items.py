@@ -49,8 +49,8 @@ CANDIDATES: Final = 8
 CROWD_MAX: Final = 6
 DENIED_S: Final = 60.0
 """Seconds that the delays are not read again if the user may not read them."""
-_COUNTS: Final = re.compile(rb"(\A|/)(?:attempts|returns)/")
-"""What the name of a count has more than that of its item, also in a queue below this one."""
+_COUNTS: Final = re.compile(rb"(?<![^/])(attempts|returns)/")
+"""What the name of a count adds to that of its item; in a queue below this one, in the middle."""
 _MISSED: Final = "no item came in time"
 
 
@@ -226,37 +226,39 @@ class Items:
 
     def _until_put(self, seen: _Look, deadline: float | None) -> Plan[bool]:
         """Wait until an item is put; False if it is time to look again instead."""
-        until = self._engine.clock() + LOOK_PAUSE
+        end, until = deadline or math.inf, self._engine.clock() + LOOK_PAUSE
         if self._are_delays and not seen.items:
-            # One look before the deadline tells an empty queue from a silent server.
-            until = max(until, (deadline or math.inf) - LOOK_PAUSE)
-        end = min(until, deadline) if deadline else None if until == math.inf else until
+            # Only one look, before the deadline: it tells an empty queue from a silent server.
+            until = max(until, end - LOOK_PAUSE)
+        until, revision = min(until, end), seen.revision + 1
         try:
-            yield from until_put(
-                self._engine, self._prefix, seen.revision + 1, end, "", prefix=True
-            )
+            limit = None if until == math.inf else until
+            yield from until_put(self._engine, self._prefix, revision, limit, _MISSED, prefix=True)
         except errors.EtcdError:
             raise
         except TimeoutError:
-            if end == deadline and not seen.items:
+            if until == end and not seen.items:
                 raise errors.QueueEmpty(_MISSED) from None
             return False
         return True
 
     def _sweep(self, seen: _Look, deadline: float | None) -> Plan[bool]:
         """Delete what belonged to deleted items; True if some of it has hidden a new item."""
-        created = {item.key: item.create_revision for item in seen.items}
-        left: list[KeyValue] = []
-        for mark in seen.marks:
+        items, start = seen.items, len(self._prefix)
+        created = {item.key[start:]: item.create_revision for item in items}
+        known_to = max(created, default=b"") if items.more else None
+
+        def is_left(mark: KeyValue) -> bool:
             name = mark.key.removeprefix(self._claims)
-            key = self._prefix + (name if mark.lease else _COUNTS.sub(rb"\1", name, 1))
-            is_gone = not seen.items.more or key < max(created, default=b"")
-            if key in created:
-                is_left = mark.create_revision < created[key]
-            else:  # a lease ends by itself, and `get` may have no right to write
-                is_left = is_gone and not (mark.lease or self._are_delays)
-            if is_left and len(left) < PAGE:
-                left.append(mark)
+            counted = [name[: at.start()] + name[at.end() :] for at in _COUNTS.finditer(name)]
+            names = [name] if mark.lease else counted or [name]
+            if revisions := [created[each] for each in names if each in created]:
+                return mark.create_revision < min(revisions)
+            # A lease ends by itself, and `get` may have no right to write.
+            is_gone = known_to is None or max(names) < known_to
+            return is_gone and not (mark.lease or self._are_delays)
+
+        left = list(filter(is_left, seen.marks))[:PAGE]
         if left:
             draft = Draft().when(*(mod_revision(each.key) == each.mod_revision for each in left))
             draft.then(*(delete(each.key) for each in left))
@@ -279,7 +281,7 @@ class Items:
         return (yield from self._in_order(seen, deadline))
 
     def _in_order(self, seen: _Look, deadline: float | None) -> Plan[list[KeyValue]]:
-        """The free items. etcd sorts those of one revision anyhow, so a page may lack the first."""
+        """The free items. etcd's sort is not stable, so a page may lack the first of a batch."""
         free = {(item.mod_revision, item.key): item for item in seen.free}
         if free and seen.items.more and min(free)[0] == seen.items[-1].mod_revision:
             revision, key = min(free)
@@ -297,7 +299,7 @@ class Items:
         draft = Draft().then(read)
         if self._claims:
             draft.then(get(self._claims, prefix=True, limit=CLAIMS_PAGE))
-        if self._hints.has_many_claims:  # the counts lie behind that page
+        if self._hints.has_many_claims and not self._are_delays:  # the counts lie behind that page
             draft.then(get(self._claims + b"attempts/", self._claims + b"returns0", limit=PAGE))
         while True:
             timeout = bounded(self._engine, deadline)

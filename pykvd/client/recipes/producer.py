@@ -37,7 +37,7 @@ class Producer:
         """Add an item, and return its key."""
         data, deadline = arguments.data("value", value), self._engine.deadline(None)
         (key,) = yield from self._queue.next_keys(self._lane, 1, deadline)
-        request = self._request(self._pairs([key], [data]), batches.MAX_OPS)
+        request = self._request(self._pairs([key], [data]))
         txn_result(request, (yield from self._write(request, self._engine.left(deadline))))
         return key
 
@@ -50,22 +50,18 @@ class Producer:
 
         def send(some: slice, max_ops: int) -> Plan[None]:
             nonlocal batch
-            batch, request = (
-                some,
-                self._request(pairs[some.start * width : some.stop * width], max_ops),
-            )
-            yield from self._write(request, None)
+            batch, part = some, pairs[some.start * width : some.stop * width]
+            yield from self._write(self._request(part, max_ops), None)
+
+        def capacity(max_ops: int) -> int:
+            return batches.puts_capacity(max_ops) // width
 
         sizes = batches.checked_sizes(engine, "values", pairs)
         if self._hiding:
-            sizes = [
-                sum(sizes[at : at + width]) + 2 * batches.OP_BYTES
-                for at in range(0, len(sizes), width)
-            ]
+            more = len(self._hiding) * batches.OP_BYTES
+            sizes = [sum(sizes[at : at + width]) + more for at in range(0, len(sizes), width)]
         try:
-            yield from batches.in_batches(
-                engine, sizes, send, lambda most: batches.puts_capacity(most) // width
-            )
+            yield from batches.in_batches(engine, sizes, send, capacity)
         except errors.EtcdError as error:
             batches.note_written(error, keys, batch)
             raise
@@ -74,9 +70,7 @@ class Producer:
     def operation(self, value: Data) -> ItemPut:
         """The put of an item, for the caller's own transaction."""
         (key,) = new_keys(self._lane, 1, numbered=self._queue.is_by_key)
-        request = self._request(
-            self._pairs([key], [arguments.data("value", value)]), batches.MAX_OPS
-        )
+        request = self._request(self._pairs([key], [arguments.data("value", value)]))
         return ItemPut(key, Operation(request_txn=request) if self._hiding else request.success[0])
 
     def _pairs(self, keys: list[bytes], values: list[bytes]) -> list[tuple[bytes, bytes]]:
@@ -90,7 +84,9 @@ class Producer:
             for pair in ((key, value), *((each + key[start:], b"") for each in self._hiding))
         ]
 
-    def _request(self, pairs: list[tuple[bytes, bytes]], max_ops: int) -> rpc.TxnRequest:
+    def _request(
+        self, pairs: list[tuple[bytes, bytes]], max_ops: int = batches.MAX_OPS
+    ) -> rpc.TxnRequest:
         request = batches.transaction_of(pairs, max_ops)
         for number, put in enumerate(requests.puts_of(request) if self._delay else ()):
             if number % self._width:

@@ -1,7 +1,6 @@
 """Batches, cancelling, counts, and what ends with an item; on virtual time."""
 
 import asyncio
-import time
 from contextlib import suppress
 from datetime import timedelta
 
@@ -44,8 +43,7 @@ def test_a_priority_keeps_its_order_whatever_the_clocks_say(world):
         await client.put("q/00001/0000000000000007", "0")  # as 0.7.0 has stored it
         with pytest.MonkeyPatch.context() as patch:
             for number, seconds in enumerate([0, 0, 5e9, 1e9], 1):
-                patch.setattr(time, "time_ns", lambda seconds=seconds: int(seconds * 1e9))
-                patch.setattr(clocks, "time_ns", time.time_ns, raising=False)
+                patch.setattr(clocks, "time_ns", lambda seconds=seconds: int(seconds * 1e9))
                 await queue.put(str(number), 1)
         assert [int(await queue.get()) for _ in range(5)] == list(range(5))
 
@@ -82,7 +80,7 @@ def test_failures_without_a_limit_use_up_none_of_a_later_one(world, make):
 def test_an_idle_worker_deletes_the_counts_of_deleted_items(world, delayed):
     @running(world)
     async def _(client):
-        queue, inner = client.queue("q"), client.queue("q/inner")
+        queue, inner = client.queue("q"), client.queue("q/returns")
         keys = [await queue.put("deleted"), await queue.put("deleted"), await inner.put("stays")]
         await queue.put_many(["later"] * delayed, delay=600)
         for each, attempts in ((queue, None), (queue, 5), (inner, 5)):
@@ -91,8 +89,8 @@ def test_an_idle_worker_deletes_the_counts_of_deleted_items(world, delayed):
             await client.delete(key)
         with pytest.raises(QueueEmpty):
             await work(queue, timeout=3)
-        counts = [key for key in world.store.keys(b"__claims/") if b"s/" in key[9:]]
-        assert [key.rpartition(b"/")[0] for key in counts] == [b"__claims/q/inner/attempts"]
+        counts = [kv.key for kv in world.store.history.now(b"__claims/") if not kv.lease]
+        assert [key.rpartition(b"/")[0] for key in counts] == [b"__claims/q/returns/attempts"]
 
 
 def test_the_claim_of_a_deleted_item_hides_no_new_one_with_its_key(world):
@@ -104,6 +102,18 @@ def test_the_claim_of_a_deleted_item_hides_no_new_one_with_its_key(world):
         await client.put("q/1", "new")
         assert await work(client.queue("q"), attempts=2, blocking=False) == (b"new", 1)
         assert not world.store.keys(b"")
+
+
+def test_get_reads_no_other_keys_after_a_claim_has_met_many_delays(world):
+    @running(world)
+    async def _(client):
+        queue = client.queue("q")
+        await queue.put_many(["later"] * 70, delay=600)
+        for call in ("claim", "get"):
+            world.store.reads.clear()
+            with pytest.raises(QueueEmpty):
+                await take(queue, call, blocking=False)
+        assert {each.key for each in world.store.reads} == {b"q/", b"__delays/q/"}
 
 
 async def outage(world, seconds):
