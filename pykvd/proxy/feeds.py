@@ -15,6 +15,7 @@ import asyncio
 from typing import TYPE_CHECKING, Final, Protocol
 
 from pykvd.api.v3.guard import REQUIRE_LEADER
+from pykvd.common.cycles import drop_cancellation
 from pykvd.common.etcd.errors import Code, Failure, RpcError
 from pykvd.common.etcd.methods import RANGE, WATCH
 from pykvd.common.shield import shield
@@ -121,6 +122,7 @@ class Feeds:
         task = asyncio.get_running_loop().create_task(work)
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
+        task.add_done_callback(drop_cancellation)
         return task
 
     async def report_progress(self) -> None:

@@ -11,6 +11,7 @@ from itertools import compress
 from typing import TYPE_CHECKING, Final
 
 from pykvd.api.v3.decode import decode
+from pykvd.common.cycles import drop_cancellation
 from pykvd.common.etcd.errors import Code, RpcError
 from pykvd.common.etcd.methods import (
     LEASE_KEEP_ALIVE,
@@ -137,6 +138,7 @@ class _Renewer:
         self._wanted: asyncio.Queue[int] = asyncio.Queue()
         self._stream: Sending | None = None
         self._task = asyncio.get_running_loop().create_task(self._run())
+        self._task.add_done_callback(drop_cancellation)
 
     @property
     def ended(self) -> bool:
@@ -156,6 +158,7 @@ class _Renewer:
         try:
             stream = await self._upstream.stream(LEASE_KEEP_ALIVE.path, self._metadata)
             sending = asyncio.get_running_loop().create_task(self._send(stream))
+            sending.add_done_callback(drop_cancellation)
             try:
                 while (message := await stream.receive()) is not None:
                     lease = rpc.LeaseKeepAliveResponse.FromString(message).ID

@@ -267,10 +267,12 @@ class _WatchStream:
         """The stream has ended."""
         if self._creating:
             self._creating.leave()
+            self._creating = None
         for watch in self._watches.values():
             watch.leave()
         self._feeds.clients -= len(self._watches)
         self._watches.clear()
+        self.paused.clear()
         self._requests.clear()
         if self._reporting:
             self._reporting.cancel()

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 from pykvd.api.v3.in_process import ForkedError, new_peer
 from pykvd.client.transport import CallError
 from pykvd.client.wire.carrying import ours
-from pykvd.common import clocks
+from pykvd.common import clocks, cycles
 from pykvd.common.hints import with_hint
 from pykvd.common.status import Code, RpcError
 
@@ -85,11 +85,11 @@ class LoopTransport(InProcessTransport):
             self._peer,
         )
         if answer.done():
-            return answer.result()
+            return await cycles.outcome(answer)
         self._calls[answer] = None
         timer = services.loop.call_later(left, _expire, answer, call)
         try:
-            return await answer
+            return await cycles.outcome(answer)
         finally:
             timer.cancel()
             self._calls.pop(answer, None)

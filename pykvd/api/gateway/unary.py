@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from pykvd.api.gateway.context import SUCCESS_HEADERS, CallContext
@@ -14,6 +15,7 @@ from pykvd.net.http import Response
 
 if TYPE_CHECKING:
     from pykvd.api.gateway.codec import Codec
+    from pykvd.net.http import Exchange
 
 #: Larger replies are converted in pieces of about a millisecond, so that other calls need not wait.
 PIECE_BYTES: Final = 32 << 10
@@ -25,7 +27,7 @@ class GatewayCall(LocalCall):
     """A unary call that is answered on HTTP."""
 
     def __init__(self, context: CallContext, codec: Codec) -> None:
-        super().__init__(context, self._respond)
+        super().__init__(context, partial(_respond, context.exchange, codec))
         self._context = context
         self._exchange = context.exchange
         self._codec = codec
@@ -42,30 +44,31 @@ class GatewayCall(LocalCall):
         self._end(Code.OK, len(message))
         self._exchange.respond(Response(200, SUCCESS_HEADERS, body))
 
-    def _respond(self, answer: bytes | RpcError) -> None:
-        """Send an error, or a large reply."""
-        if isinstance(answer, RpcError):
-            self._exchange.respond(error_response(answer.code, answer.message))
-        else:
-            task = asyncio.get_running_loop().create_task(self._reply_in_pieces(answer))
-            _tasks.add(task)
-            task.add_done_callback(_tasks.discard)
-
-    async def _reply_in_pieces(self, message: bytes) -> None:
-        exchange = self._exchange
-        room = asyncio.Event()
-        exchange.on_writable = exchange.on_gone = room.set
-        exchange.begin(200, SUCCESS_HEADERS)
-        exchange.hold(len(message))
-        for piece in Pieces(self._codec, message, PIECE_BYTES):
-            exchange.write(piece)
-            await asyncio.sleep(0)
-            while exchange.congested and not exchange.done:
-                room.clear()
-                await room.wait()
-            if exchange.done:
-                return
-        exchange.end()
-
     def _explain(self) -> str:
         return self._context.explain()
+
+
+def _respond(exchange: Exchange, codec: Codec, answer: bytes | RpcError) -> None:
+    """Send an error, or a large reply."""
+    if isinstance(answer, RpcError):
+        exchange.respond(error_response(answer.code, answer.message))
+    else:
+        task = asyncio.get_running_loop().create_task(_reply_in_pieces(exchange, codec, answer))
+        _tasks.add(task)
+        task.add_done_callback(_tasks.discard)
+
+
+async def _reply_in_pieces(exchange: Exchange, codec: Codec, message: bytes) -> None:
+    room = asyncio.Event()
+    exchange.on_writable = exchange.on_gone = room.set
+    exchange.begin(200, SUCCESS_HEADERS)
+    exchange.hold(len(message))
+    for piece in Pieces(codec, message, PIECE_BYTES):
+        exchange.write(piece)
+        await asyncio.sleep(0)
+        while exchange.congested and not exchange.done:
+            room.clear()
+            await room.wait()
+        if exchange.done:
+            return
+    exchange.end()

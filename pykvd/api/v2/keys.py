@@ -166,8 +166,6 @@ class Watch:
             query.request.recursive,
             query.stream,
             query.wait_index or self._index + 1,
-            self._deliver,
-            self._recheck,
         )
 
     def begin(self) -> None:
@@ -177,6 +175,7 @@ class Watch:
         sent, if the history does not go back far enough.
         """
         past = self._watches.past(self._watcher, self._index)
+        self._watcher.deliver, self._watcher.recheck = self._deliver, self._recheck
         exchange = self._exchange
         exchange.begin(200, (("Content-Type", JSON), *self._headers))
         exchange.on_gone = exchange.on_drain = self._end
@@ -199,4 +198,5 @@ class Watch:
 
     def _end(self) -> None:
         self._watches.remove(self._watcher)
+        self._watcher.deliver, self._watcher.recheck = lambda _: None, lambda: None  # no cycle
         self._exchange.end()

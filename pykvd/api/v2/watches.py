@@ -32,7 +32,7 @@ class Watcher:
     recursive: bool
     stream: bool
     since: int
-    deliver: Callable[[Event], None]
+    deliver: Callable[[Event], None] = lambda _: None
     recheck: Callable[[], None] = lambda: None
 
 

@@ -16,6 +16,7 @@ from pykvd.api.v2.errors import RAFT_INTERNAL, V2Error
 from pykvd.api.v2.nodes import to_bytes
 from pykvd.cluster.node.responder import IGNORED
 from pykvd.cluster.node.write.proposal import COMMAND_COST
+from pykvd.common.cycles import drop_traceback, outcome
 from pykvd.common.etcd.errors import Failure, RpcError
 from pykvd.common.etcd.keyrange import prefix_end
 from pykvd.common.fairqueue import Client, FairQueue
@@ -97,7 +98,7 @@ class Writer:
         if not self._is_writing:
             self._is_writing = True
             self._store.run(self._write_all())
-        return await asked.answer
+        return await outcome(asked.answer)
 
     async def _write_all(self) -> None:
         try:
@@ -147,6 +148,7 @@ class Writer:
                 # The topmost node that changes; the others are below it.
                 path = change.puts[0].path if change.puts else change.removed
             except V2Error as error:
+                drop_traceback(error)
                 refusal, path = error, asked.request.path
             if any(_is_related(path, other) for other in touched):
                 continue

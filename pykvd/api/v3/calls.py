@@ -172,7 +172,7 @@ class BaseStream(BaseCall):
         """As `Stream.finish`."""
         if not self.done:
             self._requests.clear()
-            self.failure = message
+            self.failure, self._receiver = message, None  # the receiver refers to this stream
             self._end(code)
             self._send_end(RpcError(code, message) if code else None)
 
@@ -188,7 +188,8 @@ class BaseStream(BaseCall):
         self._guarded(partial(self._begin, handler))
 
     def _begin(self, handler: StreamHandler) -> None:
-        self._receiver = handler(cast("Stream", self))
+        receiver = handler(cast("Stream", self))
+        self._receiver = None if self.done else receiver
 
     def cancel(self, code: int = Code.CANCELLED) -> None:
         """End the call without an answer, and notify the service."""

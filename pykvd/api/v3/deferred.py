@@ -5,6 +5,7 @@ from collections import deque
 from collections.abc import Awaitable, Callable
 
 from pykvd.common import memory
+from pykvd.common.cycles import drop_cancellation
 from pykvd.common.etcd.errors import Code, RpcError
 from pykvd.common.logs import get_logger
 from pykvd.net.transport import Stream, StreamHandler, StreamReceiver
@@ -30,6 +31,7 @@ class DeferredStream:
         self._half_closed = False
         self._receiver: StreamReceiver | None = None
         self._task = asyncio.get_running_loop().create_task(self._start(ready))
+        self._task.add_done_callback(drop_cancellation)
 
     async def _start(self, ready: Callable[[], Awaitable[None]]) -> None:
         try:

@@ -9,6 +9,7 @@ from pykvd.cluster.node.local_member import LocalMember
 from pykvd.cluster.node.peers import CALLS_AT_ONCE, Peers
 from pykvd.cluster.node.read.local_reads import LocalReads
 from pykvd.common import memory
+from pykvd.common.cycles import drop_cancellation
 from pykvd.common.etcd.errors import Code, RpcError
 from pykvd.common.etcd.protowire import LEASE_ID_FIELD, LEASE_TTL_FIELD, varint
 from pykvd.common.logs import get_logger
@@ -94,6 +95,7 @@ class KeepAliveStream:
 
     def _ask_next(self, ended: asyncio.Task[None]) -> None:
         self._tasks.discard(ended)
+        drop_cancellation(ended)
         if self._unasked and not self._stream.done:
             self._ask(*self._unasked.popleft())
             if not self._unasked:

@@ -157,7 +157,7 @@ class LeaseService:
 
         later = FutureResponder()
         fields = self._reads.between_writes(later, read)
-        steps = _with_keys(await later.future if fields is None else fields, keys)
+        steps = _with_keys(await later.wait() if fields is None else fields, keys)
         return await self._read_scheduler.run(steps, lambda _: None, lambda: None)
 
     async def _look_again(self, lease_id: int) -> None:
@@ -200,7 +200,7 @@ class LeaseService:
             Command.LEASE_CHECKPOINT, payload, command, recorded, as_leader=True
         )
         try:
-            await recorded.future
+            await recorded.wait()
         except RpcError as error:
             if error.code == Failure.NOT_LEADER.code:
                 raise Failure.NO_LEADER.error() from None

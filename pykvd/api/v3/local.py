@@ -13,6 +13,7 @@ from typing import TypeVar
 from google.protobuf.message import Message
 
 from pykvd.api.v3.calls import ClientEvent, LocalCall, LocalStream
+from pykvd.common import cycles
 from pykvd.common.etcd import methods
 from pykvd.common.etcd.errors import Code, RpcError
 from pykvd.net.transport import StreamHandler, UnaryHandler
@@ -101,7 +102,7 @@ async def call_handler(
     call = LocalCall(caller, partial(_settle, answer))
     call.run(handler, request.SerializeToString())
     try:
-        return reply.FromString(await answer)
+        return reply.FromString(await cycles.outcome(answer))
     finally:
         call.abandon()
 

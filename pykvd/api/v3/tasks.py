@@ -6,6 +6,7 @@ from functools import partial
 
 from pykvd.cluster.node.responder import refuse
 from pykvd.common import memory
+from pykvd.common.cycles import drop_cancellation, drop_traceback
 from pykvd.common.etcd.errors import Code, RpcError
 from pykvd.common.logs import get_logger
 from pykvd.net.transport import Call
@@ -36,6 +37,7 @@ class CallTasks:
         task = asyncio.get_running_loop().create_task(work)
         self._tasks.add(task)
         task.add_done_callback(partial(self._ended, call))
+        task.add_done_callback(drop_cancellation)
         return task
 
     def _ended(self, call: Call, task: asyncio.Task[None]) -> None:
@@ -46,6 +48,7 @@ class CallTasks:
             task.result()
         except RpcError as error:
             refuse(call, error.code, error.message)
+            drop_traceback(error)
         except Exception:  # noqa: BLE001  # the caller needs an answer in any case
             text = memory.explain(_log, "background work of a call failed", "pykvd: internal error")
             refuse(call, Code.UNKNOWN, text)

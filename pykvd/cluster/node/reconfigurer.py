@@ -96,7 +96,7 @@ class Reconfigurer:
         responder = self._waiting[change.sequence] = _Responder(change)
         try:
             await self._propose(as_conf_change(change), responder, check)
-            return await responder.future
+            return await responder.wait()
         finally:
             responder.future.cancel()  # or asyncio logs an error that came after the caller left
 

@@ -3,6 +3,7 @@
 import asyncio
 from typing import Protocol
 
+from pykvd.common.cycles import outcome
 from pykvd.common.etcd.errors import RpcError
 from pykvd.common.logs import get_logger
 
@@ -47,6 +48,10 @@ class FutureResponder:
     def done(self) -> bool:
         """Whether the coroutine was answered or cancelled, or its client has left."""
         return self.future.done() or (self._call is not None and self._call.done)
+
+    async def wait(self) -> bytes:
+        """The serialized response. Raises RpcError."""
+        return await outcome(self.future)
 
     def reply(self, message: bytes) -> None:
         """Resolve the future."""

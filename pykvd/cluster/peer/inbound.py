@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 from pykvd.cluster.peer import wire
 from pykvd.cluster.peer.handler import peer_fields
 from pykvd.common import memory
+from pykvd.common.cycles import drop_cancellation
 from pykvd.common.etcd.errors import Code, RpcError
 from pykvd.common.hints import hint_field
 from pykvd.common.logs import get_logger
@@ -243,6 +244,7 @@ class CallServer:
         task = asyncio.get_running_loop().create_task(self._serve(call, kind, payload))
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
+        task.add_done_callback(drop_cancellation)
 
         def abandon() -> None:
             task.cancel()

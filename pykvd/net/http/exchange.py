@@ -131,7 +131,8 @@ class Exchange:
     def respond(self, response: Response) -> None:
         """Answer in one piece."""
         if not self.done and not self.started:
-            self.done = self.started = True
+            self.started = True
+            self._finish()
             self._channel.answer(response, self._extra)
 
     def begin(self, status: int, headers: Headers) -> None:
@@ -157,7 +158,7 @@ class Exchange:
     def end(self) -> None:
         """End the body."""
         if not self.done:
-            self.done = True
+            self._finish()
             last = b"0\r\n\r\n" if self._chunked and self.head.method != "HEAD" else b""
             self._channel.end(last)
 
@@ -168,6 +169,11 @@ class Exchange:
     def gone(self) -> None:
         """Handle the client's disconnect (called by the connection)."""
         if not self.done:
-            self.done = True
-            if self.on_gone is not None:
-                self.on_gone()
+            on_gone = self.on_gone
+            self._finish()
+            if on_gone is not None:
+                on_gone()
+
+    def _finish(self) -> None:
+        self.done = True
+        self.on_gone = self.on_writable = self.on_drain = None  # they refer to this exchange

@@ -29,7 +29,16 @@ _BODILESS: Final = frozenset({204, 304})
 class HttpStream(Http2Stream):
     """One request and its answer; `head.target` is the HTTP server."""
 
-    __slots__ = ("_body", "_exchange", "_kept", "_received", "_request", "_server", "congested")
+    __slots__ = (
+        "_body",
+        "_exchange",
+        "_kept",
+        "_received",
+        "_request",
+        "_served",
+        "_server",
+        "congested",
+    )
 
     def __init__(
         self, connection: ServerConnection, stream_id: int, head: RequestHead, timeout: str | None
@@ -40,7 +49,9 @@ class HttpStream(Http2Stream):
         self._request = _make_head(head, timeout)
         self._body = bytearray()
         self._received = self._kept = 0
+        #: Until its answer is complete: it refers to this stream.
         self._exchange: Exchange | None = None
+        self._served = False
 
     # For the exchange.
 
@@ -61,6 +72,7 @@ class HttpStream(Http2Stream):
 
     def answer(self, response: Response, extra: Headers) -> None:
         """Send a whole answer."""
+        self._exchange = None
         status, headers, body = response
         if status not in _BODILESS:
             headers = (*headers, ("Content-Length", str(len(body))))
@@ -87,6 +99,7 @@ class HttpStream(Http2Stream):
 
     def end(self, last: bytes) -> None:
         """End a long answer."""
+        self._exchange = None
         del last
         self.hold(0)
         self.send_trailers(b"")
@@ -125,7 +138,7 @@ class HttpStream(Http2Stream):
         A body that is too large is read to its end, within limits, before it is refused: clients
         treat the early end of a stream as a failure of the connection.
         """
-        if self._exchange is not None:
+        if self._served:
             return
         size = stop - start
         connection = self.connection
@@ -155,6 +168,7 @@ class HttpStream(Http2Stream):
 
     def _make_exchange(self, body: bytes) -> Exchange:
         self._let_go_of_body()
+        self._served = True
         self._exchange = exchange = Exchange(self, self._request, body)
         return exchange
 
@@ -183,11 +197,11 @@ class HttpStream(Http2Stream):
     @property
     def answered(self) -> bool:
         """As `Http2Stream.answered`."""
-        return self._exchange is not None and (self._exchange.started or self._exchange.done)
+        return self._served and (self._exchange is None or self._exchange.started)
 
     def give_up(self, reason: str) -> None:
         """Refuse a request that is not complete; cut an answer."""
-        if self._exchange is None:
+        if not self._served:
             refusal = self._server.refusal(503, reason, self._request)
             self._make_exchange(b"").respond(refusal)
         else:
@@ -206,7 +220,7 @@ class HttpStream(Http2Stream):
         exchange = self._exchange
         if exchange is not None and exchange.on_drain is not None:
             exchange.on_drain()
-        return exchange is None or not exchange.done
+        return not self._served or self._exchange is not None
 
     def deadline_passed(self) -> None:
         """Do nothing: the handler enforces the deadline of such requests."""
@@ -215,8 +229,9 @@ class HttpStream(Http2Stream):
         """Handle a reset by the client, or a lost connection."""
         self._let_go_of_body()
         self.hold(0)
-        if self._exchange is not None:
-            self._exchange.gone()
+        exchange, self._exchange = self._exchange, None
+        if exchange is not None:
+            exchange.gone()
 
 
 def _make_head(head: RequestHead, timeout: str | None) -> Head:

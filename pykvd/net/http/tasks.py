@@ -5,6 +5,7 @@ import logging
 from collections.abc import Awaitable, Callable
 
 from pykvd.common import memory
+from pykvd.common.cycles import drop_cancellation
 from pykvd.net.http.application import Handler
 from pykvd.net.http.exchange import Exchange
 from pykvd.net.http.message import Response, text_response
@@ -33,5 +34,6 @@ def async_handler(answer: Callable[[Exchange], Awaitable[Response | None]]) -> H
         exchange.on_gone = task.cancel
         _tasks.add(task)
         task.add_done_callback(_tasks.discard)
+        task.add_done_callback(drop_cancellation)
 
     return handle

@@ -66,7 +66,7 @@ class WebSocket:
         self._in_line = False
         self.exchange = Exchange(self, self._open(request.head), b"")
         request.started = True
-        request.on_gone = self.exchange.gone
+        request.on_gone = self._gone
         request.on_writable = self._writable
         request.on_drain = self._drain
 
@@ -91,7 +91,7 @@ class WebSocket:
 
     def _take_event(self) -> bool:
         """Handle one frame or a part of it; returns whether more may follow."""
-        if self.waits():
+        if self._request.done or self.waits():
             return False
         match next(self._events, None):
             case None:
@@ -177,5 +177,11 @@ class WebSocket:
     def _close(self, event: events.CloseConnection) -> None:
         self._message.clear()
         self._write(event)
-        self.exchange.gone()
+        self._gone()
         self._request.end()
+
+    def _gone(self) -> None:
+        """End the call, and drop what refers back to this socket."""
+        exchange, self.exchange = self.exchange, self._request
+        self.on_message, self.waits = lambda _: None, lambda: False
+        exchange.gone()

@@ -11,6 +11,7 @@ from collections import deque
 from typing import TYPE_CHECKING
 
 from pykvd.common import memory
+from pykvd.common.cycles import drop_cancellation, drop_traceback
 from pykvd.common.status import Code, RpcError
 
 if TYPE_CHECKING:
@@ -121,12 +122,14 @@ class _Receiver:
         self._raw = stream
         self._stream = AsyncStream(stream)
         self._task = asyncio.get_running_loop().create_task(self._run())
+        self._task.add_done_callback(drop_cancellation)
 
     async def _run(self) -> None:
         try:
             await self._handler(self._stream)
         except RpcError as error:
             self._raw.finish(error.code, error.message)
+            drop_traceback(error)
         except asyncio.CancelledError:
             self._raw.finish(Code.CANCELLED, "context canceled")
             raise

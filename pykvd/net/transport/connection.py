@@ -170,6 +170,10 @@ class ServerConnection(ControlFrames):
         if position < len(data):
             tail += memoryview(data)[position:]
 
+    def drop_buffers(self) -> None:
+        """Free input and output once the socket is gone; the rest waits for the collector."""
+        self._tail, self._out = bytearray(), []
+
     def _start(self, data: bytes) -> int:
         """Check the client preface (RFC 9113 3.4): 24 fixed bytes, then a SETTINGS frame."""
         preface = frames.CLIENT_PREFACE

@@ -192,6 +192,8 @@ class Http2Protocol(asyncio.Protocol):
         if self._cut_handle is not None:
             self._cut_handle.cancel()
         self._let_go()
+        self._rest = b""
+        self._connection.drop_buffers()
 
     # Called by the server.
 

@@ -41,7 +41,6 @@ def frame_message(message: bytes) -> bytes:
     return _PREFIX.pack(0, len(message)) + message
 
 
-@lru_cache(_REMEMBERED_TIMEOUTS)
 def unframed(framed: bytes, count: int) -> list[bytes]:
     """The `count` messages in the argument of `Stream.send_shared`."""
     messages, end = [], 0
@@ -52,6 +51,7 @@ def unframed(framed: bytes, count: int) -> list[bytes]:
     return messages
 
 
+@lru_cache(_REMEMBERED_TIMEOUTS)
 def parse_timeout(value: str) -> float:
     """Seconds in a `grpc-timeout` header.
 

@@ -46,7 +46,8 @@ class ClientQueue:
     """Notices requests that queue in a client, by following a recent one at a time."""
 
     def __init__(self) -> None:
-        self._followed: Http2Stream | None = None
+        #: The id of its stream.
+        self._followed = 0
         self._bytes = 0
 
     def is_long(self, connection: ServerConnection, received: int) -> bool:
@@ -54,10 +55,10 @@ class ClientQueue:
         self._bytes += received
         if self._bytes < QUEUE_BYTES:
             return False
-        before, self._bytes = self._followed, 0
+        before, self._bytes = connection.streams.get(self._followed), 0
         recent = islice(reversed(connection.streams.values()), AT_A_TIME)
         unary = (each for each in recent if not isinstance(each, StreamCall))
-        self._followed = next(filter(_is_open, unary), None)
+        self._followed = next((each.stream_id for each in unary if _is_open(each)), 0)
         return before is not None and _is_open(before)
 
 

@@ -126,8 +126,7 @@ class Http2Stream:
         connection.append_data(self.stream_id, quota, *parts)
         if not self.queue and self.trailers is not None:
             self._end()
-        else:
-            self.output_drained()
+        self.output_drained()
         return bool(self.queue) and self.send_window > 0
 
     def _end(self) -> None:

@@ -41,12 +41,13 @@ class StreamCall(GrpcStream):
 
     def _start(self) -> None:
         handler = cast("StreamHandler", self.head.target)
-        self._receiver = handler(self)
+        receiver = handler(self)
+        self._receiver = None if self.done else receiver
 
     def _fail_from_handler(self, code: int, text: str) -> None:
         """End the stream and notify the receiver, which has to release its resources."""
         if not self.done:
-            self.fail(code, text)
+            self._end_with(code, text, by_service=True)
             self._abandoned()
 
     def server_stops(self) -> bool:
@@ -128,6 +129,7 @@ class StreamCall(GrpcStream):
     def finish(self, code: int = 0, message: str = "") -> None:
         """As `Stream.finish`."""
         self.fail(code, message)
+        self._receiver = None  # it refers to this stream
 
     def output_drained(self) -> None:
         """Notify a receiver that waits until it can send again."""

@@ -120,7 +120,7 @@ class Link:
     def _gone(self, number: int, _extra: int, _payload: bytes) -> None:
         if call := self.forget(number):
             call.abandon()
-        elif stream := self._streams.pop(number, None):
+        elif stream := self._pop_stream(number):
             stream.cancel()
 
     # Streams
@@ -151,9 +151,15 @@ class Link:
             self._message = framed
             self.channel.send(kind.MESSAGE, number, count, framed)
 
+    def _pop_stream(self, number: int) -> RelayedStream | None:
+        stream = self._streams.pop(number, None)
+        if self._message and not self._streams:
+            self.message(0, b"", 0)  # to no stream: both sides forget the last message
+        return stream
+
     def finished(self, number: int, end: RpcError | None) -> None:
         """End a stream, with OK or an error."""
-        self._streams.pop(number, None)
+        self._pop_stream(number)
         code, text = (end.code, end.message) if end else (0, "")
         self.channel.send(kind.FINISH, number, code, text.encode())
 

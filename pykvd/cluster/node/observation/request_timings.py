@@ -215,6 +215,10 @@ class RequestTimings:
                 share = max(0.0, seconds) * each.cost / cost
                 self.usage.add(each.peer, _user(each), first_key(each.request), seconds=share)
 
+    def batch_answered(self) -> None:
+        """Forget the calls of a slow batch, which hold their requests."""
+        self._late[0].clear()
+
     def steps_of(self, call: object, seconds: float) -> dict[str, float] | None:
         """Break down the `seconds` of a call, if it is a write of the last slow batch."""
         calls, replicating, applying = self._late

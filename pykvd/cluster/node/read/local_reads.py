@@ -61,7 +61,7 @@ class LocalReads:
         if not self.can_read:
             responder = FutureResponder()
             self.read_later(responder, lambda: b"")
-            await responder.future
+            await responder.wait()
 
     def between_writes(self, responder: Responder, read: Read) -> bytes | None:
         """Run a read of the index, the keys of leases or the timeline, which have no past.

@@ -162,6 +162,7 @@ class Batches:
             for proposal in flight.proposals[answered:]:
                 why = memory.reason_to_stop(sys.exception())
                 refuse(proposal.responder, why.code, why.text)
+        self._timings.batch_answered()
         self._tell_applied(index, time_ns)
 
     def _tell_applied(self, index: int, time_ns: int) -> None:
@@ -236,7 +237,7 @@ class Batches:
                 raise  # not a refusal: the other members carry the command out
             except RpcError as error:
                 failed += each.command is Command.PUT
-                outcomes.append(error)
+                outcomes.append(RpcError(error.code, error.message))  # no traceback, no cycle
         return failed
 
     def _finish(self, work: Work[T]) -> Work[T]:

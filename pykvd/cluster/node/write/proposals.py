@@ -153,7 +153,7 @@ class Proposals:
         """
         responder = FutureResponder(call)
         self.propose(command, request.SerializeToString(), request, responder, caller, as_leader)
-        return await responder.future
+        return await responder.wait()
 
     def arm(self) -> None:
         """Propose the gathered commands at the end of this loop iteration."""

@@ -81,14 +81,12 @@ class Pipe(io.BufferedIOBase):
         self._check()
         wanted = self._left if size is None or size < 0 else min(size, self._left)
         self._left -= wanted
-        cause = None
         try:
             taken = self._take(wanted)
-            is_sound = len(taken) == wanted and (self._left > 0 or not self._take(1))
+            if len(taken) != wanted or (not self._left and self._take(1)):
+                self._error = self._failed(None)
         except Exception as error:  # noqa: BLE001 - `failed` makes an OSError of it
-            cause, is_sound = error, False
-        if not is_sound:
-            self._error = self._failed(cause)
+            self._error = self._failed(error)
         self._check()
         return taken
 
@@ -96,10 +94,13 @@ class Pipe(io.BufferedIOBase):
         """Drop the source, whose errors no longer count."""
         super().close()
         self._pieces, self._failed = iter(()), _ended
+        self._error = None  # its traceback refers to this pipe
 
     def _check(self) -> None:
-        if self._error or self.closed:
-            raise self._error or _ended(None)
+        if self.closed:
+            raise _ended(None)
+        if self._error:
+            raise self._error
 
     def _take(self, size: int) -> bytes:
         parts = []
