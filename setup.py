@@ -37,7 +37,6 @@ COMPILED = [
     "pykvd/cluster/node/raft_events.py",
     "pykvd/cluster/node/read/reads.py",
     "pykvd/cluster/node/observation/request_timings.py",
-    "pykvd/cluster/node/write/space_quota.py",
     "pykvd/cluster/peer/batching.py",
     "pykvd/cluster/peer/channel.py",
     "pykvd/cluster/peer/inbound.py",

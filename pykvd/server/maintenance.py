@@ -20,8 +20,7 @@ from pykvd.server.machine_memory import memory_use
 from pykvd.server.wiring import (
     make_autopilot,
     make_monitor,
-    make_quota,
-    make_space_keeper,
+    make_space,
     source_of,
 )
 from pykvd.store.auth.tokens import SimpleTokens
@@ -51,10 +50,9 @@ class MaintenanceTasks:
         self._node = node
         self._config = config
         gates = config.feature_gates
-        self.quota = make_quota(node, config.quota_backend_bytes)
-        self._space = make_space_keeper(
+        self.space = make_space(
             node,
-            self.quota,
+            config.quota_backend_bytes,
             auto_disarm=config.auto_disarm,
             defragments=config.compaction_retention > 0,
         )
@@ -64,7 +62,7 @@ class MaintenanceTasks:
             node.proposals,
             config.auto_compaction_mode,
             config.compaction_retention,
-            is_urgent=self._space.is_short,
+            is_urgent=self.space.is_short,
         )
         self._prober = Prober(node.local, node.peers, node.clock)
         tokens = node.applier.tokens
@@ -143,7 +141,7 @@ class MaintenanceTasks:
         if self._token_uses:
             await self._token_uses.start()
         self._compactor.start()
-        self._space.start()
+        await self.space.start()
         self._monitor.start()
         self._scrubber.start()
         self.autopilot.start()
@@ -159,7 +157,7 @@ class MaintenanceTasks:
     def stop(self) -> None:
         """Stop everything but the archiver."""
         self._compactor.stop()
-        self._space.stop()
+        self.space.stop()
         self._prober.stop()
         if self._token_uses:
             self._token_uses.stop()

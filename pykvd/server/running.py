@@ -150,7 +150,7 @@ class RunningMember:
         )
         unattended = None
         if self._unattended:
-            unattended = UnattendedTasks(self._unattended, node, storage.wal, maintenance.quota)
+            unattended = UnattendedTasks(self._unattended, node, storage.wal, maintenance.space)
             self._refusing.callback(unattended.stop)
         self._make_services(node, maintenance)
         guard = make_split_brain_guard(
@@ -259,7 +259,7 @@ class RunningMember:
         self._refusing.callback(maintenance.stop)
         self._closing.push_async_callback(maintenance.send_last_spans)
         self.services = services = maintenance.traced(
-            make_services(node, config, node.local.directory, maintenance.quota, self._budget)
+            make_services(node, config, node.local.directory, maintenance.space, self._budget)
         )
         self._refusing.callback(services.stop)
         if _listens(config):

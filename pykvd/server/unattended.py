@@ -6,17 +6,15 @@ import asyncio
 from typing import TYPE_CHECKING, NamedTuple
 
 from pykvd.cluster.maintenance.periodic import PeriodicTask
-from pykvd.cluster.maintenance.room import RoomKeeper
 from pykvd.server.table_keeper import TableKeeper
 from pykvd.store.datadir.lease_file import LeaseFile
-from pykvd.store.datadir.reserve import Reserve
 
 if TYPE_CHECKING:
     from collections.abc import Callable
     from pathlib import Path
 
     from pykvd.cluster.node.node import Node
-    from pykvd.cluster.node.write.space_quota import SpaceQuota
+    from pykvd.cluster.space.owner import Space
     from pykvd.store.change_table import TableWriter
     from pykvd.store.wal import Wal
 
@@ -39,25 +37,16 @@ class Unattended(NamedTuple):
 class UnattendedTasks(PeriodicTask):
     """That work for one run of the member."""
 
-    def __init__(self, options: Unattended, node: Node, wal: Wal, quota: SpaceQuota) -> None:
+    def __init__(self, options: Unattended, node: Node, wal: Wal, space: Space) -> None:
         super().__init__()
         self._options = options
         self._node = node
         self._leases: LeaseFile | None = None
         self._table = options.table and TableKeeper(options.table, node.local, node.applier)
-        quota.room = self._room = RoomKeeper(
-            node.local,
-            node.applier,
-            node.proposals,
-            node.sweeper,
-            Reserve(wal, node.store.backend),
-            limit=quota.limit,
-            drops_history=options.drops_history,
-        )
+        space.reserve_disk(wal, drops_history=options.drops_history)
 
     async def start(self) -> None:
         """Call it after the node has started, and before clients can see or renew a lease."""
-        await self._room.start()
         if self._table:
             self._table.start()
         node = self._node
@@ -84,6 +73,5 @@ class UnattendedTasks(PeriodicTask):
         super().stop()
         if self._table:
             self._table.stop()
-        self._room.stop()
         if self._leases:
             self._leases.stop()

@@ -8,8 +8,7 @@ from pykvd.cluster.archiver.source import Source
 from pykvd.cluster.maintenance.autopilot import Autopilot
 from pykvd.cluster.maintenance.checksums import Checksums
 from pykvd.cluster.maintenance.consistency import INTERVAL, ConsistencyMonitor
-from pykvd.cluster.maintenance.space import SpaceKeeper
-from pykvd.cluster.node.write.space_quota import SpaceQuota
+from pykvd.cluster.space.owner import Space
 from pykvd.server.split_brain_guard import Controls, SplitBrainGuard
 
 if TYPE_CHECKING:
@@ -18,23 +17,18 @@ if TYPE_CHECKING:
     from pykvd.net.tls import TlsClient
 
 
-def make_quota(node: Node, limit: int) -> SpaceQuota:
-    """The limit of the store's file."""
-    return SpaceQuota(node.local.member_id, node.applier, node.proposals, limit)
-
-
-def make_space_keeper(
-    node: Node, quota: SpaceQuota, *, auto_disarm: bool, defragments: bool
-) -> SpaceKeeper:
-    """The task that frees space and lifts NOSPACE."""
-    return SpaceKeeper(
+def make_space(
+    node: Node, limit: int, *, auto_disarm: bool = False, defragments: bool = False
+) -> Space:
+    """The owner of the quota and of the alarm NOSPACE."""
+    return Space(
         node.local,
         node.applier,
         node.proposals,
         node.peers,
-        quota,
         committer=node.committer,
         sweeper=node.sweeper,
+        limit=limit,
         auto_disarm=auto_disarm,
         defragments=defragments,
     )

@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from pykvd.cluster.maintenance.space import SpaceKeeper
 from pykvd.cluster.node.leader.leader_transfer import LeaderTransfer
+from pykvd.cluster.space.owner import Space
 from pykvd.common.etcd.errors import Failure
 from pykvd.pb import pykvd_pb2 as pb
 from pykvd.pb import rpc_pb2 as rpc
@@ -92,7 +92,7 @@ def test_an_alarm_that_stays_though_there_is_room(monkeypatch: pytest.MonkeyPatc
     async def forget(*_: object) -> None:
         pass
 
-    monkeypatch.setattr(SpaceKeeper, "_end_alarms", forget)
+    monkeypatch.setattr(Space, "_end_alarms", forget)
     settings = {"quota_bytes": 80_000, "value_bytes": 1000, "compaction": True, "users": ()}
     often = {"weights": {"put": 3.0, "compact": 1.0}, "think_seconds": 0.1, "membership": False}
     assert "its alarm NOSPACE stays" in first_failure((), **settings, **often)

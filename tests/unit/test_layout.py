@@ -32,7 +32,7 @@ LAYERS = {
     ),
     "server": ("*", "workers"),
     "api": ("http", "metrics v2 gateway", "v3", "console"),
-    "cluster": ("archiver", "maintenance", "discovery", "node", "peer", "autopilot"),
+    "cluster": ("archiver space", "maintenance", "discovery", "node", "peer", "autopilot"),
     "store": ("etcdfiles", "apply", "datadir watch archive auth", "*", "mvcc wal"),
     "net": ("http", "transport", "tls", "*"),
 }

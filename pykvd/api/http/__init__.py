@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from pykvd.api.v2.store import V2Store
     from pykvd.api.v3.services import Services
     from pykvd.cluster.node.node import Node
-    from pykvd.cluster.node.write.space_quota import SpaceQuota
+    from pykvd.cluster.space.owner import Space
     from pykvd.config import Config
     from pykvd.config.urls import URL
     from pykvd.net.http import HttpServer
@@ -64,7 +64,7 @@ class Endpoints:
         self._serving = False
         self._standing_in: asyncio.Task[None] | None = None
         self._v2 = (
-            make_v2_store(node, services.quota)
+            make_v2_store(node, services.space)
             if config.enable_v2 or config.discovery_service
             else None
         )
@@ -187,7 +187,7 @@ class Endpoints:
             await self._servers.close()
 
 
-def make_v2_store(node: Node, quota: SpaceQuota) -> V2Store:
+def make_v2_store(node: Node, space: Space) -> V2Store:
     """The v2 data of `node`."""
     from pykvd.api.v2.store import V2Store  # noqa: PLC0415 - few ask for it
 
@@ -201,7 +201,7 @@ def make_v2_store(node: Node, quota: SpaceQuota) -> V2Store:
         node.hub,
         node.audit,
         node.timings,
-        quota,
+        space,
     )
 
 

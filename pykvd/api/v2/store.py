@@ -38,7 +38,7 @@ if TYPE_CHECKING:
     from pykvd.cluster.node.peers import Peers
     from pykvd.cluster.node.read.local_reads import LocalReads
     from pykvd.cluster.node.write.proposals import Proposals
-    from pykvd.cluster.node.write.space_quota import SpaceQuota
+    from pykvd.cluster.space.owner import Space
     from pykvd.raft import RawNode
     from pykvd.store.apply.applier import Applier
     from pykvd.store.watch.hub import Hub
@@ -72,7 +72,7 @@ class V2Store:
         hub: Hub,
         audit: Audit,
         timings: RequestTimings,
-        quota: SpaceQuota,
+        space: Space,
     ) -> None:
         self.local = local
         self._applier = applier
@@ -83,7 +83,7 @@ class V2Store:
         self._hub = hub
         self._audit = audit
         self.timings = timings
-        self._quota = quota
+        self._space = space
         self._loop = asyncio.get_running_loop()
         self.state = State(self._loop.time, self.stamp)
         self.started = self.stamp()
@@ -248,8 +248,8 @@ class V2Store:
         """Make a change for the client at `peer` and return its event. Raises V2Error."""
         audited = peer and self.local.config.audit_writes
         try:
-            if not self._quota.admit(len(request.value)):
-                await self._quota.make_room(len(request.value))
+            if not self._space.admit(len(request.value)):
+                await self._space.make_room(len(request.value))
             if audited:
                 check_log()
         except RpcError as error:

@@ -13,14 +13,13 @@ from pykvd.api.v3.answer_memory import SMALL_BYTES
 from pykvd.api.v3.decode import decode, malformed
 from pykvd.api.v3.long_reads import LongReads
 from pykvd.api.v3.read_scheduler import ReadScheduler, check_connected
-from pykvd.api.v3.room import write_with_room
 from pykvd.api.v3.tasks import CallTasks
 from pykvd.cluster.node.feature_level import FeatureLevel
 from pykvd.cluster.node.observation.request_timings import RequestTimings
 from pykvd.cluster.node.read.local_reads import LocalReads
 from pykvd.cluster.node.write.entry_limit import ENTRY_COST_MAX
 from pykvd.cluster.node.write.proposals import Proposals
-from pykvd.cluster.node.write.space_quota import SpaceQuota
+from pykvd.cluster.space.owner import Space
 from pykvd.common.clocks import perf_counter
 from pykvd.common.etcd import methods
 from pykvd.common.etcd.errors import Failure, RpcError
@@ -73,7 +72,7 @@ class KVService:
         proposals: Proposals,
         reads: LocalReads,
         timings: RequestTimings,
-        quota: SpaceQuota,
+        space: Space,
         access: Access,
         *,
         long_reads: LongReads,
@@ -92,7 +91,7 @@ class KVService:
         self._auth = applier.auth
         self._permissions = applier.permissions
         self._cluster = applier.cluster
-        self._quota = quota
+        self._space = space
         self._access = access
         self._store = applier.store
         self._header = applier.header
@@ -152,7 +151,7 @@ class KVService:
         except DecodeError as error:
             raise malformed(error) from None
         cost = PUT_OVERHEAD + len(request.key) + len(request.value)
-        if not (fits or self._quota.has_room(cost) or self._quota.admit(cost)):
+        if not (fits or self._space.has_room(cost) or self._space.admit(cost)):
             self._with_room(call, cost, partial(self.put, call, payload, write, True))
             return
         check_put(request)
@@ -164,7 +163,7 @@ class KVService:
     def _with_room(
         self, call: Call, cost: int, write: Callable[[], object], spare: bool = False
     ) -> None:
-        self._tasks.run(call, write_with_room(self._quota, call, cost, write, spare=spare))
+        self._tasks.run(call, self._space.write_later(call, cost, write, spare=spare))
 
     def delete_range(self, call: Call, payload: bytes, write: Envelope = None) -> None:
         """Propose a DeleteRange."""
@@ -268,10 +267,10 @@ class KVService:
         fits: bool = False,
     ) -> bytes | None:
         """Run a transaction whose permissions were checked just now."""
-        if not (fits or self._quota.has_room(len(payload) * COST_FACTOR)):
+        if not (fits or self._space.has_room(len(payload) * COST_FACTOR)):
             cost = max(_put_cost(request.success), _put_cost(request.failure))
             spare = write is not None and write.spare_room
-            if not self._quota.admit(cost, spare=spare):
+            if not self._space.admit(cost, spare=spare):
                 # It writes, so its permissions are checked again when it is applied.
                 again = partial(self._run_txn, call, request, payload, write, caller, valid, True)
                 self._with_room(call, cost, again, spare)

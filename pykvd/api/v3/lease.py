@@ -9,14 +9,13 @@ from pykvd.api.v3.access import Access, Caller
 from pykvd.api.v3.decode import decode
 from pykvd.api.v3.keep_alive import KEEP_ALIVE, KeepAliveStream
 from pykvd.api.v3.read_scheduler import ReadScheduler, ResponseBuilder, check_still_wanted
-from pykvd.api.v3.room import write_with_room
 from pykvd.api.v3.tasks import CallTasks
 from pykvd.cluster.node.local_member import LocalMember
 from pykvd.cluster.node.peers import Peers
 from pykvd.cluster.node.read.local_reads import LocalReads
 from pykvd.cluster.node.responder import FutureResponder
 from pykvd.cluster.node.write.proposals import Proposals
-from pykvd.cluster.node.write.space_quota import SpaceQuota
+from pykvd.cluster.space.owner import Space
 from pykvd.common.etcd import methods
 from pykvd.common.etcd.errors import Failure, RpcError
 from pykvd.common.etcd.protowire import (
@@ -60,7 +59,7 @@ class LeaseService:
         proposals: Proposals,
         reads: LocalReads,
         peers: Peers,
-        quota: SpaceQuota,
+        space: Space,
         access: Access,
     ) -> None:
         self._local = local
@@ -70,7 +69,7 @@ class LeaseService:
         self._peers = peers
         self._access = access
         self._permissions = applier.permissions
-        self._quota = quota
+        self._space = space
         self._lessor = applier.lessor
         self._new_id = LeaseIds(local.member_id, local.first_number)
         self._now = asyncio.get_running_loop().time
@@ -97,9 +96,9 @@ class LeaseService:
     ) -> None:
         """Propose a lease; id 0 is replaced with a new one. It `fits` if it has waited."""
         request = decode(rpc.LeaseGrantRequest, payload)
-        if not (fits or self._quota.has_room(LEASE_COST) or self._quota.admit(LEASE_COST)):
+        if not (fits or self._space.has_room(LEASE_COST) or self._space.admit(LEASE_COST)):
             again = partial(self.grant, call, payload, write, True)
-            self._tasks.run(call, write_with_room(self._quota, call, LEASE_COST, again))
+            self._tasks.run(call, self._space.write_later(call, LEASE_COST, again))
             return
         caller = self._access.require_user(call, "lease_grant")
         while request.ID == 0 or (not payload and request.ID in self._lessor.leases):

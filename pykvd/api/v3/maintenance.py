@@ -19,7 +19,7 @@ from pykvd.api.v3.tasks import CallTasks
 from pykvd.cluster.node.leader.leader_transfer import LeaderTransfer
 from pykvd.cluster.node.local_member import LocalMember
 from pykvd.cluster.node.write.proposals import Proposals
-from pykvd.cluster.node.write.space_quota import SpaceQuota
+from pykvd.cluster.space.owner import Space
 from pykvd.common import open_files
 from pykvd.common.etcd import methods
 from pykvd.common.etcd.errors import Code, Failure, RpcError
@@ -61,7 +61,7 @@ class MaintenanceService:
         local: LocalMember,
         applier: Applier,
         proposals: Proposals,
-        quota: SpaceQuota,
+        space: Space,
         access: Access,
         *,
         raft: RawNode,
@@ -77,7 +77,7 @@ class MaintenanceService:
         self._proposals = proposals
         self._access = access
         self._backend = applier.store.backend
-        self._quota = quota
+        self._space = space
         self._raft = raft
         self._committer = committer
         self._sweeper = sweeper
@@ -135,7 +135,7 @@ class MaintenanceService:
             dbSizeInUse=self._backend.size_in_use,
             isLearner=self._local.is_learner,
             storageVersion=STORAGE_VERSION,
-            dbSizeQuota=max(0, self._quota.limit),
+            dbSizeQuota=self._space.quota,
             downgradeInfo=self._downgrade_info(),
         )
         return self._applier.present_header() + response.SerializeToString()

@@ -5,7 +5,7 @@ from pykvd.api.v3.decode import decode
 from pykvd.api.v3.tasks import CallTasks
 from pykvd.cluster.node.feature_level import FeatureLevel
 from pykvd.cluster.node.write.proposals import Proposals
-from pykvd.cluster.node.write.space_quota import SpaceQuota
+from pykvd.cluster.space.owner import Space
 from pykvd.common.etcd import methods
 from pykvd.common.levels import Level
 from pykvd.common.logs import get_logger
@@ -33,13 +33,13 @@ class MigrationService:
         applier: Applier,
         proposals: Proposals,
         feature_level: FeatureLevel,
-        quota: SpaceQuota,
+        space: Space,
         access: Access,
     ) -> None:
         self._applier = applier
         self._proposals = proposals
         self._feature_level = feature_level
-        self._quota = quota
+        self._space = space
         self._access = access
         self._tasks = CallTasks()
         self._migration = applier.migration
@@ -56,14 +56,14 @@ class MigrationService:
         request = decode(FillRequest, payload)
         caller = self._access.require_admin(call, "fill")
         self._feature_level.require(Level.V0_3)
-        fits = self._quota.admit(len(request.data))
+        fits = self._space.admit(len(request.data))
         self._proposals.admission.check_size(payload, caller)
         most = self._proposals.admission.largest
         response = FillResponse(max_data_bytes=max(most // 2, most - _ENVELOPE_BYTES))
 
         async def work() -> None:
             if not fits:
-                await self._quota.make_room(len(request.data))
+                await self._space.make_room(len(request.data))
             header = await self._proposals.execute(Command.FILL, request, caller, call)
             call.reply(header + response.SerializeToString())
 

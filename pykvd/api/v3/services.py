@@ -37,7 +37,7 @@ if TYPE_CHECKING:
 
     from pykvd.api.v3.health import HealthService
     from pykvd.cluster.node.node import Node
-    from pykvd.cluster.node.write.space_quota import SpaceQuota
+    from pykvd.cluster.space.owner import Space
     from pykvd.config import Config
     from pykvd.net.transport import StreamHandler, UnaryHandler
 
@@ -50,7 +50,7 @@ class Services:
     streams: Mapping[str, StreamHandler]
     guard: Guard
     passwords: Passwords
-    quota: SpaceQuota
+    space: Space
     watch: WatchService
 
     @property
@@ -66,7 +66,7 @@ class Services:
 
 
 def make_services(
-    node: Node, config: Config, scratch: Path, quota: SpaceQuota, budget: MemoryBudget | None = None
+    node: Node, config: Config, scratch: Path, space: Space, budget: MemoryBudget | None = None
 ) -> Services:
     """The services of `node`; `scratch` is a directory for temporary files."""
     local, applier, peers, timings = node.local, node.applier, node.peers, node.timings
@@ -75,11 +75,11 @@ def make_services(
     timings.user_of = access.user
     node.scheduler.identify = access.client
     passwords = Passwords(config.bcrypt_cost, clock=asyncio.get_running_loop().time)
-    kv = make_kv(node, quota, access, config.max_txn_ops, budget or MemoryBudget())
-    lease = LeaseService(local, applier, proposals, reads, peers, quota, access)
+    kv = make_kv(node, space, access, config.max_txn_ops, budget or MemoryBudget())
+    lease = LeaseService(local, applier, proposals, reads, peers, space, access)
     interval = config.watch_progress_notify_interval
     watch = WatchService(local, applier, node.hub, timings, access, progress_interval=interval)
-    maintenance = make_maintenance(node, quota, access, scratch, config.snapshot_format)
+    maintenance = make_maintenance(node, space, access, scratch, config.snapshot_format)
     auth = AuthService(
         applier, proposals, reads, access, passwords, audit=node.audit, machine=local.machine
     )
@@ -106,7 +106,7 @@ def make_services(
     timeline = TimelineService(applier, reads, local.machine, access)
     tree = TreeService(applier, reads, access)
     load = LoadService(local.member_id, applier, peers, timings, access, watch)
-    migration = MigrationService(applier, proposals, node.feature_level, quota, access)
+    migration = MigrationService(applier, proposals, node.feature_level, space, access)
     quotas = QuotaService(applier, proposals, reads, node.feature_level, access)
     writes = WritesService(applier, kv, lease, config.max_request_bytes)
     unary = load.unary() | migration.unary() | quotas.unary() | writes.unary()
@@ -123,11 +123,11 @@ def make_services(
     # Outside the guard: reflection and tickets need neither a leader nor permissions.
     reflection = _reflection((*unary, *streams))
     unary = guard.unary(unary) | ({} if config.discovery_only else {WRITES_BEGIN: writes.begin})
-    return Services(unary, guard.streams(streams) | reflection, guard, passwords, quota, watch)
+    return Services(unary, guard.streams(streams) | reflection, guard, passwords, space, watch)
 
 
 def make_kv(
-    node: Node, quota: SpaceQuota, access: Access, max_txn_ops: int, budget: MemoryBudget
+    node: Node, space: Space, access: Access, max_txn_ops: int, budget: MemoryBudget
 ) -> KVService:
     """The KV service of `node`."""
     return KVService(
@@ -135,7 +135,7 @@ def make_kv(
         node.proposals,
         node.reads,
         node.timings,
-        quota,
+        space,
         access,
         long_reads=LongReads(
             node.local, node.applier, node.reads, node.timings, access, AnswerMemory(budget)
@@ -148,14 +148,14 @@ def make_kv(
 
 
 def make_maintenance(
-    node: Node, quota: SpaceQuota, access: Access, scratch: Path, snapshot_format: str
+    node: Node, space: Space, access: Access, scratch: Path, snapshot_format: str
 ) -> MaintenanceService:
     """The Maintenance service of `node`."""
     return MaintenanceService(
         node.local,
         node.applier,
         node.proposals,
-        quota,
+        space,
         access,
         raft=node.raft,
         committer=node.committer,

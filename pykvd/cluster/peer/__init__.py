@@ -3,7 +3,8 @@
 A member uses only `PeerNetwork`, which has the handlers for its peer listener and sends to each
 peer. `handler` is the interface of the member, `wire` the encoding, `limits` has every bound.
 `outbound` and `inbound` are the two ends of the message stream, `snapshot_sender` and
-`snapshot_receiver` those of a snapshot; `channel` is the client of our transport.
+`snapshot_receiver` those of a snapshot. `batching` decides when messages leave, and `channel` is
+the client of our transport.
 """
 
 from pykvd.cluster.peer.handler import PeerHandler

@@ -84,6 +84,8 @@ class Applier:
         self.header = header
         self.listeners: list[Callable[[int, Events], None]] = []
         self.compacted: Callable[[], None] = lambda: None
+        #: Called before an alarm is raised.
+        self.before_alarm: Callable[[], None] = lambda: None
         #: Called with the mark of a LEVEL command (`cluster/node/lease_comparison.py`).
         self.marked: Callable[[int], None] = lambda _: None
         self.large_changes = LARGE_CHANGES
@@ -109,7 +111,7 @@ class Applier:
             compact=self._compact,
             check_quotas=self.quota_check.events,
         )
-        self._alarmed = self._space_exceeded = self._corrupt = False
+        self._alarmed = self.space_exceeded = self._corrupt = False
         #: The version of an announced downgrade, or empty.
         self.downgrade_target = ""
         self._handlers: dict[Command, Handler] = {
@@ -242,7 +244,7 @@ class Applier:
         """Raise if an alarm forbids the command; this is checked before permissions."""
         if self._corrupt and command not in (Command.ALARM, Command.PUBLISH, Command.LEVEL):
             raise Failure.CORRUPT.error()
-        if not self._space_exceeded or self._is_unmetered(caller):
+        if not self.space_exceeded or self._is_unmetered(caller):
             return
         if self.quota_check.spare is not None:
             return  # the proposing member has checked that its store has the spare room
@@ -439,6 +441,7 @@ class Applier:
                 wanted = (each for each in self.alarms if request.alarm in (rpc.NONE, each[1]))
                 shown = sorted(wanted)
             case rpc.AlarmRequest.ACTIVATE if request.alarm != rpc.NONE:
+                self.before_alarm()
                 self.alarms.add(alarm)
                 self.store.backend.set(ALARM_TABLE, ALARM.pack(*alarm), b"")
                 shown = [alarm]
@@ -455,9 +458,9 @@ class Applier:
 
     def _alarms_changed(self) -> None:
         kinds = {kind for _, kind in self.alarms}
-        self._space_exceeded = rpc.NOSPACE in kinds
+        self.space_exceeded = rpc.NOSPACE in kinds
         self._corrupt = rpc.CORRUPT in kinds
-        self._alarmed = self._space_exceeded or self._corrupt
+        self._alarmed = self.space_exceeded or self._corrupt
 
     def _downgrade(self, request: rpc.DowngradeRequest) -> bytes:
         """Announce a downgrade to a version, or cancel it."""

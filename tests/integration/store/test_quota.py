@@ -7,10 +7,10 @@ import grpc
 import grpc.aio
 import pytest
 
-from pykvd.cluster.maintenance import space
+from pykvd.cluster.space import owner
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.server.member import Server
-from pykvd.server.wiring import make_quota, make_space_keeper
+from pykvd.server.wiring import make_space
 from pykvd.store.mvcc.backend.backend import Backend
 from tests.harness import eventually, methods
 from tests.integration.store.serving import Client, config, connected, refused, serving
@@ -107,9 +107,7 @@ async def test_an_alarm_that_a_client_raised_stays(tmp_path: Path) -> None:
         node = server._node
         assert node
         await client.alarm(rpc.AlarmRequest.ACTIVATE, rpc.NOSPACE, node.local.member_id)
-        keeper = make_space_keeper(
-            node, make_quota(node, QUOTA), auto_disarm=True, defragments=True
-        )
+        keeper = make_space(node, QUOTA, auto_disarm=True, defragments=True)
         await keeper.look()
         assert await client.alarm(rpc.AlarmRequest.GET) == [rpc.NOSPACE]
 
@@ -124,8 +122,8 @@ async def test_retention_makes_room_alone(tmp_path: Path, monkeypatch: pytest.Mo
         await defragment(backend)
 
     monkeypatch.setattr(Backend, "defragment", failing)
-    monkeypatch.setattr(space, "INTERVAL", 0.1)
-    monkeypatch.setattr(space, "PAUSE_AFTER_FAILURE", 0.0)
+    monkeypatch.setattr(owner, "INTERVAL", 0.1)
+    monkeypatch.setattr(owner, "PAUSE_AFTER_FAILURE", 0.0)
     retention = {"auto_compaction_retention": "200ms"}
     async with serving(tmp_path, quota_backend_bytes=QUOTA, **retention) as client:
         for _ in range(100):
@@ -134,7 +132,7 @@ async def test_retention_makes_room_alone(tmp_path: Path, monkeypatch: pytest.Mo
 
         async def has_room() -> bool:
             size = (await client.status()).dbSize
-            return size < space.SHORT * QUOTA and await is_writable(client)
+            return size < owner.SHORT * QUOTA and await is_writable(client)
 
         await eventually(has_room, "room")
     assert not failures

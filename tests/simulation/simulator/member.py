@@ -276,7 +276,7 @@ class Process:
             if self.stopping:
                 return
             if self.world.plan.quota_bytes:
-                self.offered.space.start()
+                await self.offered.space.start()
             if self.world.plan.autopilot:
                 self.autopilot.start()
             self.serving = True

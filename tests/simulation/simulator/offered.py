@@ -21,7 +21,7 @@ from pykvd.common.etcd.methods import WATCH, WRITES_BEGIN
 from pykvd.net.transport import Server
 from pykvd.net.transport.budget import MemoryBudget
 from pykvd.net.transport.request import OVERDUE
-from pykvd.server.wiring import make_quota, make_space_keeper
+from pykvd.server.wiring import make_space
 from tests.simulation.simulator.call import InjectedError
 from tests.simulation.simulator.operation import METHODS, Method, Operation
 from tests.simulation.simulator.passwords import SimulatedPasswords
@@ -45,12 +45,11 @@ class Offered:
     def __init__(self, process: Process) -> None:
         node, world = process.node, process.world
         local, applier, proposals, reads = node.local, node.applier, node.proposals, node.reads
-        quota = make_quota(node, world.plan.quota_bytes)
-        access = Access(applier, node.committer, node.audit)
-        self.space = make_space_keeper(
-            node, quota, auto_disarm=True, defragments=world.plan.compaction
+        self.space = space = make_space(
+            node, world.plan.quota_bytes, auto_disarm=True, defragments=world.plan.compaction
         )
-        lease = LeaseService(local, applier, proposals, reads, node.peers, quota, access)
+        access = Access(applier, node.committer, node.audit)
+        lease = LeaseService(local, applier, proposals, reads, node.peers, space, access)
         watch = WatchService(
             local,
             applier,
@@ -61,14 +60,14 @@ class Offered:
             congested_bytes=WINDOW_BYTES,
         )
         self.watch = watch.watch
-        kv = make_kv(node, quota, access, 128, MemoryBudget())
+        kv = make_kv(node, space, access, 128, MemoryBudget())
         logins = SimulatedPasswords(world.rng)
         writes = WritesService(applier, kv, lease, node.proposals.admission.largest)
         services = (
             writes,
             kv,
             lease,
-            make_maintenance(node, quota, access, Path("/scratch"), "pykvd"),
+            make_maintenance(node, space, access, Path("/scratch"), "pykvd"),
             AuthService(
                 applier, proposals, reads, access, logins, audit=node.audit, machine=local.machine
             ),
@@ -82,7 +81,7 @@ class Offered:
         self._unary = guard.unary(unary) | {WRITES_BEGIN: writes.begin}
         self._streams = guard.streams(lease.streams() | kv.streams())
         passwords: Any = None
-        self._overdue = Services(unary, {}, guard, passwords, quota, watch).overdue
+        self._overdue = Services(unary, {}, guard, passwords, space, watch).overdue
 
     def listener(self, scheduler: Scheduler) -> Server:
         """The real transport in front of the services."""

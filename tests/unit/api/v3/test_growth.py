@@ -13,7 +13,7 @@ from pykvd.pb import pykvd_pb2 as pb
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.pb.migration_pb2 import FillRequest
 from pykvd.pb.writes_pb2 import BeginRequest, WriteRequest
-from pykvd.server.wiring import make_quota
+from pykvd.server.wiring import make_space
 from pykvd.store.apply.commands import Command
 from tests.harness.steps import counting
 from tests.simulation.simulator.call import ClientCall
@@ -68,7 +68,7 @@ class Member:
     def __init__(self, node: Node, directory: Path, size: int) -> None:
         self.node, self.size, self.token = node, size, ""
         config = Config(max_txn_ops=10_000, bcrypt_cost=4)
-        self.services = make_services(node, config, directory, make_quota(node, 0))
+        self.services = make_services(node, config, directory, make_space(node, 0))
         apply = node.applier.apply
         for number in range(size):
             lease, name = number + 1, f"{number:06}"

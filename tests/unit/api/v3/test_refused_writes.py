@@ -10,14 +10,14 @@ from urllib.error import HTTPError
 import pytest
 
 from pykvd import Config, Server
-from pykvd.cluster.maintenance import room
+from pykvd.cluster.space import owner
+from pykvd.cluster.space.reserve import CREDIT_BYTES, SPARE_BYTES
 from pykvd.common.etcd import methods
 from pykvd.common.etcd.errors import Code, Failure
 from pykvd.common.logs import background
 from pykvd.common.status import AUDIT_STALLED
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.server.unattended import Unattended
-from pykvd.store.datadir.reserve import SPARE_BYTES
 from tests.unit.api.v3.secured import OK, Member, verdict
 
 PUT = {"key": b"k", "value": bytes(1000)}
@@ -85,7 +85,7 @@ async def test_a_full_disk(tmp_path, fill_disk, monkeypatch, drops_history):
 @pytest.mark.parametrize("code", [errno.ENOSPC, errno.EDQUOT])
 async def test_a_disk_that_shows_room_and_gives_none(tmp_path, monkeypatch, code):
     async with serving(tmp_path, drops_history=True) as member:
-        monkeypatch.setattr("pykvd.store.datadir.reserve._fallocate", lambda: lambda *_: code)
+        monkeypatch.setattr("pykvd.cluster.space.reserve._fallocate", lambda: lambda *_: code)
         await assert_refused(member, GROWING, Failure.NO_SPACE.text)
 
 
@@ -110,7 +110,7 @@ async def test_history_gives_way_only_if_it_may(tmp_path, drops_history):
 
 
 async def test_the_writes_that_wait_for_room_are_bounded(tmp_path, monkeypatch):
-    monkeypatch.setattr(room, "WAITING_BYTES_MAX", 0)
+    monkeypatch.setattr(owner, "WAITING_BYTES_MAX", 0)
     async with serving(tmp_path, drops_history=True) as member:
         answers = await asyncio.gather(*(member.start("", "KV.Put", **PUT) for _ in range(2)))
         assert [*map(verdict, answers)] == [OK, Failure.TOO_MANY_REQUESTS.text]
@@ -123,7 +123,7 @@ async def test_a_write_whose_client_leaves_while_it_waits_for_room(tmp_path):
         call = member.services.call(methods.PUT.path, request, {}, None, lambda _: None)
         await asyncio.sleep(0)
         call.fail(Code.CANCELLED, "")
-        await member.root("KV.Put", key=b"k", value=bytes(room.CREDIT_BYTES))  # waits behind it
+        await member.root("KV.Put", key=b"k", value=bytes(CREDIT_BYTES))  # waits behind it
         assert not (await member.root("KV.Range", key=b"left")).kvs
 
 

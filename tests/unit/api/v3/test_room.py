@@ -4,13 +4,13 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
-from pykvd.api.v3.room import write_with_room
+from pykvd.cluster.space.owner import Space
 from pykvd.common.etcd.errors import RpcError
 
 
 async def test_it_is_not_made_if_its_client_has_left_meanwhile():
     call, write = Mock(done=False), Mock()
-    quota = Mock(make_room=AsyncMock(side_effect=lambda *_, **__: setattr(call, "done", True)))
+    space = Mock(make_room=AsyncMock(side_effect=lambda *_, **__: setattr(call, "done", True)))
     with pytest.raises(RpcError, match="canceled"):
-        await write_with_room(quota, call, 1, write)
+        await Space.write_later(space, call, 1, write)
     write.assert_not_called()

@@ -17,7 +17,7 @@ from pykvd.pb import rpc_pb2 as rpc
 from pykvd.pb.pykvd_pb2 import LevelRequest
 from pykvd.pb.writes_pb2 import WriteRequest
 from pykvd.server.running import node_config
-from pykvd.server.wiring import make_quota
+from pykvd.server.wiring import make_space
 from pykvd.store.apply.commands import Command
 from pykvd.store.apply.validate import is_read_only
 from pykvd.store.datadir.storage import Bootstrap, Identity
@@ -107,7 +107,7 @@ class Member:
         node.timings.charge = lambda *_: None  # it measures real time, which must not steer a run
         node.applier.listeners.append(self._note)
         self._note_expiries(node.lease_keeper)
-        self._services = make_services(node, CONFIG, self._directory, make_quota(node, self._limit))
+        self._services = make_services(node, CONFIG, self._directory, make_space(node, self._limit))
         self._services.passwords._work = _at_once
         await node.start()
         self.calls = InProcessServices(self._services, max_message_bytes=1 << 20)
@@ -136,7 +136,8 @@ class Member:
 
     def fill(self, *, is_full):
         """Make the store's quota as small as the store is, or lift it."""
-        self._limit = self._services.quota.limit = self._node.store.backend.size * is_full
+        self._limit = self._node.store.backend.size * is_full
+        self._services.space._limit = self._limit or float("inf")
 
     # Calls
 

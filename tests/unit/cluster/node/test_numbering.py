@@ -12,7 +12,7 @@ from pykvd.common.etcd.methods import LEASE_GRANT
 from pykvd.config import Config
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.raft import ConfChange, EntryKind
-from pykvd.server.wiring import make_quota
+from pykvd.server.wiring import make_space
 from pykvd.store.apply.commands import decode_batch_head
 from pykvd.store.membership import Action, Member, MemberChange
 from pykvd.store.wal import EntryRecord
@@ -52,7 +52,7 @@ async def numbers(directory, seed):
             done()
 
     node, _ = await start_node(directory, KeptLog, machine=machine(10**18, seed))
-    services = make_services(node, Config(), directory, make_quota(node, 0))
+    services = make_services(node, Config(), directory, make_space(node, 0))
     try:
         granted = FutureResponder()
         calls = InProcessServices(services, max_message_bytes=100)

@@ -14,6 +14,9 @@ from contextlib import suppress
 from functools import cache
 from pathlib import Path
 
+from pykvd.common.etcd.errors import Failure
+from pykvd.common.logs import get_logger
+from pykvd.common.logs.repeats import Repeats
 from pykvd.common.threads import ThreadPool
 from pykvd.store.mvcc.backend.backend import Backend
 from pykvd.store.wal import Wal
@@ -24,7 +27,11 @@ SPARE_BYTES = 4 << 20
 COPIED_BYTES_MAX = 128 << 20
 #: A record takes at most this many times its size in pages.
 PAGE_FACTOR = 2
+#: Disk space is reserved for this many bytes of writes at a time.
+CREDIT_BYTES = 256 << 10
 _KEEP_SIZE = 1
+
+_log = get_logger("quota")
 
 
 class Reserve:
@@ -35,10 +42,49 @@ class Reserve:
         self._backend = backend
         #: What `wal.written_bytes` will be when the accepted writes are in the log.
         self._promised = 0
+        #: Bytes that writes may take without waiting for the disk.
+        self._credit = 0
+        self._reserved_at = (0, 0)
+        self.is_disk_full = False
+        self._lock, self._repeats = asyncio.Lock(), Repeats()
         self._thread = ThreadPool(1, "pykvd-reserve")
         wal.may_cut = lambda: free_bytes(wal.directory) >= 2 * SPARE_BYTES
 
-    async def take(self, size: int, *, spare: bool = False) -> bool:
+    def take(self, cost: int) -> bool:
+        """Take disk space for a write; returns False if it has to `wait`."""
+        if cost > self._credit:
+            return False
+        self._credit -= cost
+        return True
+
+    async def wait(self, cost: int, waiting: Callable[[], int], *, spare: bool) -> None:
+        """As `take`, but waits for the disk, and may use the `spare` part. Raises RpcError.
+
+        If the disk has the room, one turn of the thread serves all `waiting` bytes.
+        """
+        async with self._lock:
+            if self.take(cost):
+                return
+            for credit in sorted({CREDIT_BYTES + waiting() - cost, CREDIT_BYTES}, reverse=True):
+                if await self._reserve(cost + credit):
+                    self._credit, self.is_disk_full = credit, False
+                    return
+            self._credit, self.is_disk_full = 0, True
+            if spare and await self._reserve(cost, spare=True):
+                return
+        if self._repeats.wants(text := "no space left on device; refusing writes"):
+            _log.warn(text, path=self._wal.directory.parent)
+        raise Failure.NO_SPACE.error()
+
+    async def refresh(self, revision: int) -> None:
+        """Forget accepted writes that never came, and renew the spare part."""
+        async with self._lock:
+            self._promised, self._credit = 0, min(self._credit, CREDIT_BYTES)
+            # Deletions and other members' writes use the spare part; a defragmented file has none.
+            if self._reserved_at != (state := (revision, self._backend.size)):
+                self._reserved_at = state if await self._reserve(0) else (0, 0)
+
+    async def _reserve(self, size: int, *, spare: bool = False) -> bool:
         """Reserve room for `size` more bytes of writes; returns whether the disk has it."""
         backend, written = self._backend, self._wal.written_bytes
         coming = max(0, self._promised - written) + size
@@ -58,10 +104,6 @@ class Reserve:
             return False
         self._promised = written + coming
         return True
-
-    def settle(self) -> None:
-        """Forget accepted writes that never came, as some are refused for other reasons."""
-        self._promised = 0
 
 
 def free_bytes(path: Path) -> int:

@@ -1,0 +1,1 @@
+"""A member's space: `owner` keeps the quota and the alarm NOSPACE, `reserve` takes disk space."""

@@ -1,0 +1,87 @@
+"""A full store has one spare room, whichever member is asked and whatever has happened to it."""
+
+import asyncio
+from contextlib import suppress
+
+import pytest
+
+import pykvd
+from pykvd.client.errors import NoSpace
+from tests.harness import wait_until
+
+QUOTA, SPARE = 2 << 20, 1 << 20
+NAME = "x" * 20_000
+#: Pages that the last write, and a commit, take beside the bytes that are counted.
+SLACK = 300_000
+
+
+def use_up(member):
+    """Take locks until they are refused; returns how many there were, and the size in use."""
+    with member.client() as client:
+        for count in range(200):
+            client.maintenance.hash()  # commits, so that the size is exact
+            try:
+                with client.lock(NAME):
+                    pass
+            except NoSpace:
+                return count, client.maintenance.status().db_size_in_use
+    raise AssertionError("locks are never refused")
+
+
+def restart(cluster):
+    for member in cluster:
+        member.restart()
+
+
+def move_the_lead(cluster):
+    leader = cluster.leader()
+    with (
+        leader.client() as client,
+        next(it for it in cluster if it is not leader).client() as other,
+    ):
+        client.maintenance.move_leader(other.maintenance.status().member_id)
+
+
+def disarm(cluster):
+    with cluster.leader().client() as client:
+        for alarm in client.maintenance.alarms():
+            client.maintenance.disarm(alarm.member_id)
+
+
+@pytest.mark.parametrize(
+    "event",
+    [restart, *(pytest.param(it, marks=pytest.mark.long) for it in (move_the_lead, disarm))],
+)
+def test_only_a_compaction_renews_it(event):
+    with pykvd.serve_cluster(3, pykvd.Config(quota_backend_bytes=QUOTA)) as cluster:
+        first = cluster.leader()
+        with first.client() as client:
+            with suppress(NoSpace):
+                for number in range(200):
+                    client.put(f"fill/{number}", bytes(50_000))
+            wait_until(client.maintenance.alarms, "the alarm")
+        count, size = use_up(first)
+        assert count > 10
+        assert size < QUOTA + SPARE + SLACK
+        event(cluster)
+        for member in cluster:
+            assert use_up(member)[1] < size + SLACK
+        with cluster.leader().client() as client:
+            client.compact(client.range("fill/0").revision, physical=True)
+        assert use_up(cluster.leader())[0] > 10
+
+
+async def test_it_begins_where_writes_in_flight_have_ended(tmp_path):
+    with pykvd.serve(pykvd.Config(quota_backend_bytes=QUOTA), data_dir=tmp_path, port=0) as server:
+        async with pykvd.AsyncClient(server.endpoint, timeout=60) as client:
+            with suppress(NoSpace):
+                for turn in range(20):
+                    # Such values take twice their size in pages.
+                    puts = (client.put(f"{turn}/{each}", bytes(2100)) for each in range(500))
+                    await asyncio.gather(*puts, return_exceptions=True)
+                    await client.put("probe", "")
+            await client.maintenance.hash()
+            full = (await client.maintenance.status()).db_size_in_use
+        count, size = await asyncio.to_thread(use_up, server)
+        assert count > 10
+        assert size < full + SPARE + SLACK
