@@ -29,3 +29,8 @@ def test_a_planted_fault_is_found_soon(name: str) -> None:
 @pytest.mark.parametrize("name", FAULTS)
 def test_every_planted_fault_is_found(name: str) -> None:
     assert find(name).seeds
+
+
+@pytest.mark.long
+def test_the_snapshot_that_a_deferred_ready_lost_is_found_within_100_seeds() -> None:
+    assert "No such file" in find("snapshot removed early", most=100).failure
