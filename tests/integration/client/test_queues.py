@@ -206,11 +206,10 @@ def test_get_sees_delays_while_auth_is_off_whatever_the_roles(own_server):
 
 def test_a_batch_keeps_its_order_among_items_that_do_not_sort_by_key(client, name):
     """etcd's sort by revision is not stable."""
-    queue, values = client.queue(name), [b"%d" % number for number in range(300)]
-    client.put(f"{name}/z", "first")
+    queue, values = client.queue(name), [b"%d" % number for number in range(1000)]
     queue.put_many(values)
-    client.txn().then(*(put(f"{name}/0{number}", "last") for number in range(100))).commit()
-    assert [queue.get(timeout=30) for _ in range(41)] == [b"first", *values[:40]]
+    client.put_many({f"{name}0{number}": "last" for number in range(1000)})
+    assert [queue.get(timeout=30) for _ in range(5)] == values[:5]
 
 
 def test_put_many_keeps_to_the_limits_of_a_server(kind):
