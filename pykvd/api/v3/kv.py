@@ -136,7 +136,7 @@ class KVService:
         started, store = perf_counter(), self._store
         if request.revision > 0:
             check_revision(store, request.revision)
-        response = encode_range(store, self._header.at(store.revision), request)
+        response = encode_range(store, self._header.at(store.revision), request, alone=True)
         if response is None or (len(response) > SMALL_BYTES and self._memory.is_crowded):
             self._tasks.run_while_wanted(call, self._long_reads.range(call, request.message))
             return None

@@ -79,6 +79,7 @@ class Worker:
             overdue=setup.overdue,
             scheduler=self._scheduler,
         )
+        server.budget.reason = server.budget.reason.replace("--", "a worker's share of --")
         server.counters.copy_from(setup.counters)
         self._dropped_before = setup.counters.log_lines_dropped
         server.counters.certificates.connections.clear()  # they ended with the last worker

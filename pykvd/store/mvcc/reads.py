@@ -63,11 +63,13 @@ def check_revision(store: Store, revision: int) -> None:
         raise Failure.COMPACTED.error() from None
 
 
-def encode_range(store: Store, header: bytes, request: RangeOp) -> bytes | None:
+def encode_range(
+    store: Store, header: bytes, request: RangeOp, alone: bool = False
+) -> bytes | None:
     """Answer a Range whose revision is checked; None if its range takes more than a step."""
     revision = request.revision
     if request.options is not None:
-        result = store.brief_range(request.options, revision)
+        result = store.brief_range(request.options, revision, alone)
         if result is None:
             return None
         return b"".join([header, *result.kvs, encode_totals(result.more, result.count)])

@@ -273,14 +273,21 @@ class Store:
                 more, count = end.value
                 return RangeResult(kvs, more, count)
 
-    def brief_range(self, request: RangeRequest, revision: int = 0) -> RangeResult | None:
-        """As `range`, but None if that takes more than about a step."""
+    def brief_range(
+        self, request: RangeRequest, revision: int = 0, alone: bool = False
+    ) -> RangeResult | None:
+        """As `range`, but None if that takes more than about a step.
+
+        An old revision is tried only for a Range that is `alone`: a Txn could not count that work.
+        """
         revision = self._read_at(revision)
         if not request.range_end:
             if revision < self.newest or request.keys_only or not is_by_key_unfiltered(request):
                 return self.range(request, revision)
         elif revision < self.newest:
-            return None
+            # An attempt that fails is wasted, so only few keys get one.
+            is_short = alone and self.index.count(request.key, request.range_end) < self.step // 16
+            return self._few(request, revision) if is_short else None
         if request.keys_only or not is_by_key_unfiltered(request):
             return self._few(request, revision)
         result = self._plain(request)
