@@ -258,6 +258,12 @@ class Limiting(Locking):
 class Electing(Contest):
     method = "election"
 
+    def __init__(self, run):
+        super().__init__(run)
+        # A win replaces the lost turns, so a helper that resigns for one would end the new lead.
+        if self.plan.way == "pool releases" and self.plan.has_losses:
+            self.plan = self.plan._replace(shared=False)
+
     def take(self, election, timeout):
         return election.campaign("elected", timeout=timeout)
 
