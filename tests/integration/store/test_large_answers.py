@@ -1,6 +1,7 @@
 """Large answers are written as their readers take them, or wait for their memory."""
 
 import asyncio
+import gc
 import json
 import shutil
 import tracemalloc
@@ -11,13 +12,14 @@ from urllib.request import urlopen
 import pytest
 
 from pykvd.api.v3 import answer_memory, long_reads
-from pykvd.api.v3.read_scheduler import CHANGED_TEXT
+from pykvd.api.v3.read_scheduler import CHANGED_TEXT, ResponseBuilder
 from pykvd.client import AsyncClient
 from pykvd.common.etcd.errors import Code, Failure
 from pykvd.common.etcd.methods import RANGE_STREAM
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.server.member import Server
 from pykvd.server.workers.processes import Workers
+from pykvd.server.workers.relayed_call import RelayedCall
 from pykvd.store.mvcc.errors import CORRUPT_TEXT
 from pykvd.store.mvcc.reads import encode_totals
 from tests.harness import eventually, methods
@@ -323,6 +325,28 @@ async def test_only_the_loss_of_its_own_right_ends_an_answer(member):
         await root.auth.revoke_role("loses", "loses")
         assert await readers[0].take() == (Code.PERMISSION_DENIED, Failure.PERMISSION_DENIED.text)
         assert await readers[1].take() == OK
+
+
+@pytest.mark.usefixtures("_patient")
+async def test_an_answer_that_ends_early_leaves_no_reference_cycle(member):
+    def answers():
+        return [each for each in gc.get_objects() if type(each) in {ResponseBuilder, RelayedCall}]
+
+    async with member(1) as (server, client), AsyncExitStack() as stack:
+        gc.collect()
+        gc.disable()
+        stack.callback(gc.enable)
+        for options in ({}, KINDS[-1]):
+            async with listing(server, **options) as leaving:
+                await leaving.take(1)
+                assert answers()
+        async with listing(server) as failing:
+            await failing.take(1)
+            await delete_and_compact(server, client)
+            await install(server, client)
+            assert await failing.take() != OK
+        await eventually(lambda: not answers())
+        assert server._running.listener.budget.recount() == 0
 
 
 async def test_the_client_repeats_a_list_that_ends_in_its_middle(member, monkeypatch):
