@@ -58,7 +58,9 @@ class Crowd(Client):
 
     def stepped(self, process: Process) -> None:
         """Visit a member if its state is new."""
-        if not process.serving or self._world.healed:
+        # Also after the healing, when most members that lag get their snapshots.
+        world = self._world
+        if not process.serving or world.scheduler.now > world.end - world.plan.quiet_seconds / 2:
             return
         state = state_of(process)
         if self._states.get(process) == state:
