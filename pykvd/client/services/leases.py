@@ -240,6 +240,8 @@ class Keeper:
         self._renewals: dict[int, Renewal] = {}
         self._failures = 0
         """Consecutive failures."""
+        self._round_s = 0.0
+        """How long the slowest of the recent successful rounds took."""
 
     def add(self, lease_id: int, ttl: int, on_lost: Callable[[], None], since: float) -> Renewal:
         """Renew a lease that lives at least `ttl` seconds from `since`.
@@ -289,7 +291,10 @@ class Keeper:
         try:
             metadata = yield from self._engine.metadata(expires)
             now = self._engine.clock()
-            yield from self._renew(batch, metadata, now + _patience(expires - now))
+            # On a slow link, ever shorter timeouts would all end before the answer.
+            patience = max(_patience(expires - now), min(2 * self._round_s, (expires - now) / 2))
+            yield from self._renew(batch, metadata, now + patience)
+            self._round_s = max(self._engine.clock() - now, 0.75 * self._round_s)
         except (CallError, TimeoutError, errors.EtcdError) as failure:
             stale = isinstance(failure, CallError) and failure.message in retry.NO_LOGIN
             if stale and metadata is not None:

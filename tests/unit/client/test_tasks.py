@@ -120,6 +120,19 @@ def test_a_lease_that_is_kept_late_is_renewed_in_time(world, way):
         assert await lease.refresh() == 30
 
 
+def test_leases_outlast_a_slow_link(world):
+    @running(world)
+    async def _(client):
+        world.network.delay = lambda: 0.2
+        leases = []
+        for number in range(8):  # a renewal then waits for the round before it
+            leases.append(await client.lease(3))
+            leases[-1].keep_alive()
+            await asyncio.sleep(0.03 * number)
+        await asyncio.sleep(30)
+        assert all(lease.alive for lease in leases)
+
+
 @pytest.mark.parametrize("shares_lease", [False, True])
 def test_the_end_of_a_block_notices_a_deleted_key(world, shares_lease):
     async def hold(client):
