@@ -51,7 +51,8 @@ def test_oversized_reads_fail_alone(limit):
         member.stop()
         member.start()
         leave(member, limit, 32 * MIB)
-        reads = [rpc.RangeRequest(**everything, sort_target=each) for each in ("KEY", "VALUE")]
+        # Sorted, or they would be written as they are read.
+        reads = [rpc.RangeRequest(**everything, sort_target=each) for each in ("MOD", "VALUE")]
         with ThreadPoolExecutor(4) as pool:
             answers = pool.map(lambda each: member.ask(RANGE, each, 60), reads * 3)
             for _ in range(20):
