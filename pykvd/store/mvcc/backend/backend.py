@@ -17,9 +17,10 @@ from bisect import bisect_left
 from collections import deque
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import AbstractAsyncContextManager
+from functools import partial
 from itertools import compress
 from pathlib import Path
-from typing import TypeVar
+from typing import Any, TypeVar
 
 from pykvd.common.clocks import perf_counter
 from pykvd.common.histogram import timing
@@ -480,30 +481,20 @@ class Backend:
     async def read(self, work: Callable[[Environment], T]) -> T:
         """Run long work on the committed state on the writer thread."""
         future: asyncio.Future[T] = asyncio.get_running_loop().create_future()
-
-        def job() -> None:
-            try:
-                result = work(self.environment)
-            except Exception as error:  # noqa: BLE001  # raised where it is awaited
-                failure = error
-                self._post(lambda: fail(failure))
-            else:
-                self._post(lambda: finish(result))
-
-        def finish(result: T) -> None:
-            if not future.done():
-                future.set_result(result)
-
-        def fail(error: Exception) -> None:
-            if not future.done():
-                future.set_exception(error)
-
-        self._jobs.put(job)
+        self._jobs.put(partial(self._read_now, work, future))
         self.reading += 1
         try:
             return await future
         finally:
             self.reading -= 1
+
+    def _read_now(self, work: Callable[[Environment], T], future: asyncio.Future[T]) -> None:
+        try:
+            result = work(self.environment)
+        except Exception as error:  # noqa: BLE001  # raised where it is awaited
+            self._post(partial(_settle, future, None, error))
+        else:
+            self._post(partial(_settle, future, result, None))
 
     async def scrub(self) -> tuple[int, bool]:
         """As `Environment.scrub`."""
@@ -576,3 +567,12 @@ class Backend:
 def _load_digest(environment: Environment) -> Digest:
     found = dict(environment.table(META_TABLE)).get(DIGEST_KEY)
     return Digest.decode(found) if found else Digest()
+
+
+def _settle(future: asyncio.Future[Any], result: object, error: Exception | None) -> None:
+    if future.done():
+        return
+    if error is None:
+        future.set_result(result)
+    else:
+        future.set_exception(error)
