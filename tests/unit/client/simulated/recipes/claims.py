@@ -171,12 +171,11 @@ class Claiming(Queueing):
         claims = [each for each in self.claims_of(kv) if each.mod_revision > self._limited_from]
         return self._attempts and (len(claims) >= self._attempts or self.is_edited(kv))
 
-    async def conclude(self):
-        self._has_room, actor = True, self.run.programs[0].actor()
-        await actor.start(self.finish(actor, self.round))
+    async def drain(self, actor):
+        self._has_room = True
+        await super().drain(actor)
         with suppress(TimeoutError):  # an idle worker deletes what deleted items have left
-            await actor.start(self.take(actor, 2.0))
-        await super().conclude()
+            await self.take(actor, 2.0)
 
     def _aside(self):
         return self.history.now(self.base + b"__failed/q/")

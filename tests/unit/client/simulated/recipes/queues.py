@@ -156,12 +156,15 @@ class Queueing(Scenario):
                 await self.take(actor, 2.0)
 
     async def again(self, actor, role):
-        await self.rush(actor)
-
-    async def rush(self, actor):
         with suppress(errors.NoSpace) if self.run.storm.was_full else nullcontext():
             await self._put(actor, actor.do)
         await self.finish(actor, self.round)
+
+    async def rush(self, actor):
+        """`conclude` takes what is left."""
+        await self._put(actor, actor.do)
+        with suppress(TimeoutError):
+            await self.take(actor, 10.0)
 
     async def round(self, actor):
         await self.take(actor, self.timeout())
@@ -238,7 +241,11 @@ class Queueing(Scenario):
             return one.create_revision <= self.items[other.value].since
         return one.mod_revision < other.mod_revision
 
+    async def drain(self, actor):
+        await self.finish(actor, self.round)
+
     async def conclude(self):
+        await (actor := self.run.programs[0].actor()).start(self.drain(actor))
         for value, item in self.items.items():
             keys = self.puts_of(value)
             require(item.is_put in (None, bool(keys)), f"the put of {value} has told an untruth")
