@@ -4,6 +4,7 @@ import asyncio
 import zlib
 from collections import deque
 from collections.abc import Callable, Iterable
+from contextlib import suppress
 
 from pykvd.api.metrics.exposition import Family, render
 from pykvd.doctor.windows import COUNTED, ELECTION_WINDOWS, WINDOW_S, Snapshots, lengths
@@ -34,7 +35,8 @@ class MetricsHistory:
 
     def _keep(self) -> None:
         self.start()
-        self._kept.append((self._loop.time(), zlib.compress(self._take(), 1)))
+        with suppress(OSError):  # a late import finds no descriptor; the next snapshot makes up
+            self._kept.append((self._loop.time(), zlib.compress(self._take(), 1)))
 
     def _take(self) -> bytes:
         # Most counters stay 0. An empty bucket is kept, since its bound tells a quantile.
