@@ -16,7 +16,6 @@ from pykvctl.terminal.fancy import present
 from pykvd.client.errors import EmptyKey
 from pykvd.client.services.history import history as history_of
 from pykvd.client.values import History, KeyChange
-from pykvd.common.etcd.methods import RANGE
 from pykvd.common.flags.values import BOOL, INT
 from pykvd.common.gotext.quoting import quote
 
@@ -47,7 +46,7 @@ def history(session: Session, args: list[str], limit: int, keys_only: bool, deco
     if not key:
         raise CommandError(EmptyKey.text)
     plan = history_of(session.client.engine, key, max(limit, 0), seconds(session.timeout_s))
-    found = session.client.run_logged(plan, RANGE.path)
+    found = session.client.run(plan)
     view = _View(found, keys_only, decode)
     present(
         session,

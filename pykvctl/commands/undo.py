@@ -14,7 +14,6 @@ from pykvd.client import errors
 from pykvd.client.core.steps import Plan
 from pykvd.client.services.undoing import Undo
 from pykvd.client.values import UndoResult
-from pykvd.common.etcd.methods import RANGE
 from pykvd.common.flags.values import BOOL, INT
 from pykvd.common.gotext.quoting import quote
 
@@ -51,7 +50,7 @@ def undo(
     if not (key or prefix):
         raise CommandError(errors.EmptyKey.text)
     undoing = Undo(session.client.engine, without_lease, dry_run, seconds(session.timeout_s))
-    result = session.client.run_logged(_explained(undoing, key, rev, prefix=prefix), RANGE.path)
+    result = session.client.run(_explained(undoing, key, rev, prefix=prefix))
     head = f"{'would undo' if dry_run else 'undid'} revision {result.revision}:"
     if prefix:
         lines, fields = _of_prefix(head, key, result)
