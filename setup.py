@@ -162,8 +162,9 @@ if os.environ.get("PYKVD_COMPILE") == "1":
     from mypyc.build import mypycify
 
     require_compiler()
+    level = os.environ.get("MYPYC_OPT_LEVEL", "2")
     extensions = mypycify(
-        COMPILED, opt_level="2", debug_level="0", multi_file=True, group_name="pykvd"
+        COMPILED, opt_level=level, debug_level="0", multi_file=True, group_name="pykvd"
     )
     if sys.platform == "linux":
         # Or every call between two compiled functions would go through the dynamic linker's table.

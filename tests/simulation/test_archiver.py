@@ -35,6 +35,7 @@ if TYPE_CHECKING:
     from pykvd.store.archive.changes import Changes
 
 
+@pytest.mark.one_in_ci
 @pytest.mark.parametrize("seed", seeds(160, short=3))
 def test_every_restore_equals_the_model_or_is_refused(seed: int) -> None:
     assert run_archive(seed).counts["restored"]

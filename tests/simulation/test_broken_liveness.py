@@ -15,6 +15,7 @@ def nothing(*_):
     return None
 
 
+@pytest.mark.one_in_ci
 @pytest.mark.parametrize(
     ("trouble", "name", "value", "finding"),
     [

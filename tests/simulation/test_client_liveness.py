@@ -56,6 +56,7 @@ async def hold_lease(client):
     return await client.lease(6).__aenter__()
 
 
+@pytest.mark.one_in_ci
 @faults
 @seeds
 def test_a_caller_is_delayed_once(fault, seed):
@@ -68,6 +69,7 @@ def test_a_caller_is_delayed_once(fault, seed):
             assert len(slow(app.calls)) <= 1
 
 
+@pytest.mark.one_in_ci
 @faults
 @seeds
 def test_calls_watches_and_leases_leave_a_broken_minority(fault, seed):

@@ -87,6 +87,7 @@ def count(seed, *, forgets=False):
         return len(errors)
 
 
+@pytest.mark.one_in_ci
 @pytest.mark.parametrize("seed", seeds(60, short=2))
 def test_a_counter_equals_its_acknowledged_increments(seed):
     count(seed)

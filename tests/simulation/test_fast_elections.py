@@ -85,6 +85,7 @@ def test_so_is_a_leader_that_is_back_before_any_refusal(may_campaign):
         assert (seconds < AT_ONCE, winner) == (True, 1 if may_campaign else 2)
 
 
+@pytest.mark.one_in_ci
 @sizes
 @pytest.mark.parametrize("seed", range(3))
 def test_silence_takes_the_timeout_and_a_heartbeat(size, seed):
@@ -136,6 +137,7 @@ def test_a_frozen_favourite_costs_two_heartbeats():
         assert next_election(script)[0] < 2 * HEARTBEAT_SECONDS + AT_ONCE
 
 
+@pytest.mark.one_in_ci
 @sizes
 @pytest.mark.parametrize(("sync", "delay"), [(0.02, 0.002), (0.2, 0.002), (0.002, 0.1), (0.2, 0.1)])
 def test_slow_disks_and_links_split_no_votes(size, sync, delay):
@@ -240,6 +242,7 @@ def renewed_at_both(script, leader):
     script.do(script.leader, Method.KEEP_ALIVE, RENEWAL)
 
 
+@pytest.mark.one_in_ci
 @pytest.mark.parametrize(
     ("event", "previous"),
     [

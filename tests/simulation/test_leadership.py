@@ -107,6 +107,7 @@ def test_the_highest_priority_gets_the_lead_after_a_pause_and_keeps_it() -> None
         assert elections(script) == [first.id, preferred.id]
 
 
+@pytest.mark.one_in_ci
 @pytest.mark.parametrize("trouble", ["slow", "hung", "behind"])
 def test_priority_does_not_count_for_a_member_in_trouble(trouble: str) -> None:
     with Script(priorities=(1, 1, 5), snapshot_count=5, snapshot_catchup=0) as script:
@@ -125,6 +126,7 @@ def test_priority_does_not_count_for_a_member_in_trouble(trouble: str) -> None:
         script.world.plan.quiet_seconds = 30.0
 
 
+@pytest.mark.one_in_ci
 @pytest.mark.parametrize("seed", range(3))
 def test_priority_0_lets_the_others_lead(seed: int) -> None:
     with Script(seed=seed, priorities=(0, 1, 1)) as script:

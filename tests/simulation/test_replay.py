@@ -21,6 +21,7 @@ def test_a_seed_gives_the_same_run_again(seed: int) -> None:
     assert run_seed(seed).lines(messages=True) == run_seed(seed).lines(messages=True)
 
 
+@pytest.mark.one_in_ci
 @pytest.mark.parametrize("hash_seed", ["0", "1"])
 def test_a_seed_gives_the_same_run_in_another_process(hash_seed: str) -> None:
     """Whatever order sets of str and bytes have there."""

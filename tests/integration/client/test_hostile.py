@@ -59,6 +59,7 @@ client.close()
 """
 
 
+@pytest.mark.one_in_ci
 @pytest.mark.parametrize("child", ["client.close()", "watch.close()", "client.__exit__()"])
 def test_a_forked_child_does_not_touch_its_parents_connection(server: Server, child: str) -> None:
     done = run(FORK.format(child=child), server.endpoint)
@@ -173,6 +174,7 @@ def test_servers_that_talk_nonsense(make: Making, reply: bytes) -> None:
             assert failure.maybe_applied
 
 
+@pytest.mark.one_in_ci
 def test_a_server_that_hangs(make: Making, own_server: Server) -> None:
     """Whatever is asked of it ends in time, as Unavailable."""
 

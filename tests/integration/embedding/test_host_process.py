@@ -28,6 +28,7 @@ WAITING = """
 STOPPED = "RuntimeError: the server was stopped before it was ready"
 
 
+@pytest.mark.one_in_ci
 @pytest.mark.parametrize(
     ("how", "error"),
     [
@@ -110,6 +111,7 @@ def test_closed_standard_streams_are_refused():
     assert "open /dev/null in its place" in line
 
 
+@pytest.mark.one_in_ci
 @pytest.mark.parametrize("patches", ["", "thread=False"])
 def test_gevent_is_refused(patches):
     program = f"""
@@ -178,6 +180,7 @@ def test_gevent_that_leaves_threads_alone():
     assert host(program) == ["2 3"]
 
 
+@pytest.mark.one_in_ci
 @pytest.mark.parametrize(
     "freeze",
     ["freezegun.freeze_time('2001-01-01')", "time_machine.travel(1e9, tick=False)"],
@@ -204,6 +207,7 @@ def test_timeouts_and_leases_keep_real_time(freeze, at_first):
     assert host(program) == ["False", "False", "None True", "TimeoutError"]
 
 
+@pytest.mark.one_in_ci
 @pytest.mark.parametrize(
     "patch",
     [

@@ -32,6 +32,7 @@ def families(port: int) -> list[str]:
     return found
 
 
+@pytest.mark.one_in_ci
 @pytest.mark.parametrize(
     ("hosts", "workers"),
     [
