@@ -6,14 +6,13 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from pykvctl.connection.client import seconds
-from pykvctl.errors import BadArgumentsError, CommandError
+from pykvctl.errors import BadArgumentsError
 from pykvctl.options.command import command, flag
 from pykvctl.output.differences import INDENT, STYLES
 from pykvctl.output.json import base64, pair_to_json
 from pykvctl.output.values import described, readable
 from pykvctl.session import Session
 from pykvctl.terminal.fancy import present
-from pykvd.client.errors import EmptyKey
 from pykvd.client.services.history import history as history_of
 from pykvd.client.values import History, KeyChange
 from pykvd.common.flags.values import BOOL, INT
@@ -43,8 +42,7 @@ def history(session: Session, args: list[str], limit: int, keys_only: bool, deco
     if len(args) != 1:
         raise BadArgumentsError("history command needs one argument as key")
     key = os.fsencode(args[0])
-    if not key:
-        raise CommandError(EmptyKey.text)
+    session.client.check_readable(key, session.timeout_s)
     plan = history_of(session.client.engine, key, max(limit, 0), seconds(session.timeout_s))
     found = session.client.run(plan)
     view = _View(found, keys_only, decode)

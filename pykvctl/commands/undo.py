@@ -14,8 +14,11 @@ from pykvd.client import errors
 from pykvd.client.core.steps import Plan
 from pykvd.client.services.undoing import Undo
 from pykvd.client.values import UndoResult
+from pykvd.common.etcd.keyrange import FROM_KEY
 from pykvd.common.flags.values import BOOL, INT
 from pykvd.common.gotext.quoting import quote
+
+LEASE_ENDED = "its lease has ended; --without-lease restores it without one"
 
 
 @command(
@@ -47,8 +50,7 @@ def undo(
     if rev < 0 or (rev and not prefix):
         raise BadArgumentsError("`--rev` needs `--prefix`, and the revision of a deletion")
     key = os.fsencode(args[0])
-    if not (key or prefix):
-        raise CommandError(errors.EmptyKey.text)
+    session.client.check_readable(key or FROM_KEY * prefix, session.timeout_s)
     undoing = Undo(session.client.engine, without_lease, dry_run, seconds(session.timeout_s))
     result = session.client.run(_explained(undoing, key, rev, prefix=prefix))
     head = f"{'would undo' if dry_run else 'undid'} revision {result.revision}:"
@@ -88,7 +90,9 @@ def _of_key(
 
 def _of_prefix(head: str, prefix: bytes, result: UndoResult) -> tuple[list[str], dict[str, object]]:
     keys = [change.before.key for change in result.changes if change.before]
-    total = len(keys) + len(result.skipped)
+    total = len(keys) + len(result.skipped) + len(result.lease_ended)
     lines = [f"{head} {len(keys)} of {total} keys below {quote(prefix)} restored"]
-    lines += [f"skipped {quote(key)}: changed since, or its lease ended" for key in result.skipped]
-    return lines, {"keys": list(map(base64, keys)), "skipped": list(map(base64, result.skipped))}
+    lines += [f"skipped {quote(key)}: it has changed since" for key in result.skipped]
+    lines += [f"skipped {quote(key)}: {LEASE_ENDED}" for key in result.lease_ended]
+    named = {"keys": keys, "skipped": result.skipped, "leaseEnded": result.lease_ended}
+    return lines, {name: list(map(base64, each)) for name, each in named.items()}

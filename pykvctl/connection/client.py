@@ -26,7 +26,7 @@ from pykvd.client.inputs.requests import puts_of, ttl_of
 from pykvd.client.sync.runner import Runner
 from pykvd.client.transport import CallError, Metadata, decode
 from pykvd.client.wire.proxy import Router
-from pykvd.common.etcd.methods import AUTHENTICATE, Method, Req, Resp
+from pykvd.common.etcd.methods import AUTHENTICATE, RANGE, Method, Req, Resp
 from pykvd.common.gotext.durations import SECOND
 from pykvd.pb import rpc_pb2 as rpc
 
@@ -203,6 +203,10 @@ class Client:
             answer = self._run(plan, attempts)
             _check_answer(request, answer)
             return answer
+
+    def check_readable(self, key: bytes, timeout_s: float | None) -> None:
+        """Fail as `get` would, with its log line, before a plan whose calls log nothing."""
+        self.unary(RANGE, rpc.RangeRequest(key=key, count_only=True), timeout_s)
 
     def ask_once(
         self, method: Method[Req, Resp], request: Req, timeout_s: float, extra: Metadata = ()

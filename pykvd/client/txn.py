@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, Self, overload
 
 from pykvd.client import errors
 from pykvd.client.core import methods
+from pykvd.client.core.engine import prefix_of
 from pykvd.client.core.steps import mapped
 from pykvd.client.inputs import arguments, requests
 from pykvd.client.services import expiring
@@ -24,6 +25,8 @@ from pykvd.client.values import TxnResult
 from pykvd.pb import rpc_pb2 as rpc
 
 if TYPE_CHECKING:
+    from collections.abc import Sequence
+
     from pykvd.client.core.engine import Engine
     from pykvd.client.core.steps import Plan
     from pykvd.client.inputs.arguments import Data, HasId
@@ -211,6 +214,8 @@ class ItemPut(NamedTuple):
     """The key that the item gets."""
     operation: Operation
     """Its response is a PutResult; with a delay, a TxnResult."""
+    namespace: bytes = b""
+    """The prefix of the queue's client, which alone may commit it."""
 
 
 class Draft:
@@ -218,6 +223,8 @@ class Draft:
 
     `nested` takes a draft. The drafts of `Client.txn` and `AsyncClient.txn` can also be committed.
     """
+
+    _engine: Engine | None = None
 
     def __init__(self) -> None:
         self.request = rpc.TxnRequest()
@@ -240,26 +247,34 @@ class Draft:
 
     def then(self, *operations: Operation | ItemPut) -> Self:
         """Add operations for the case that the conditions hold."""
-        self.request.success.extend(_checked("then", operations, rpc.RequestOp))
+        self.request.success.extend(self._operations("then", operations))
         return self
 
     def otherwise(self, *operations: Operation | ItemPut) -> Self:
         """Add operations for the case that they do not hold."""
-        self.request.failure.extend(_checked("otherwise", operations, rpc.RequestOp))
+        self.request.failure.extend(self._operations("otherwise", operations))
         return self
 
+    def _operations(self, field: str, given: tuple[Operation | ItemPut, ...]) -> list[Operation]:
+        found = list(given)
+        for at, item in enumerate(given):
+            if type(item) is ItemPut:
+                if self._engine and item.namespace != prefix_of(self._engine):
+                    raise ValueError(f"{field}: the queue of {item.key!r} is in another namespace")
+                found[at] = item.operation
+        return _checked(field, found, rpc.RequestOp)
+
 
 @overload
-def _checked(field: str, given: tuple[object, ...], kind: type[Condition]) -> list[Condition]: ...
+def _checked(field: str, given: Sequence[object], kind: type[Condition]) -> list[Condition]: ...
 @overload
-def _checked(field: str, given: tuple[object, ...], kind: type[Operation]) -> list[Operation]: ...
-def _checked(field: str, given: tuple[object, ...], kind: type[Any]) -> list[Any]:
-    found = [item.operation if type(item) is ItemPut else item for item in given]
-    for item in found:
+def _checked(field: str, given: Sequence[object], kind: type[Operation]) -> list[Operation]: ...
+def _checked(field: str, given: Sequence[object], kind: type[Any]) -> list[Any]:
+    for item in given:
         if not isinstance(item, kind):
             what = "a condition" if kind is rpc.Compare else "an operation"
             raise TypeError(f"{field}: expected {what}, got {type(item).__name__}")
-    return found
+    return list(given)
 
 
 def reads_only(request: rpc.TxnRequest) -> bool:

@@ -224,7 +224,9 @@ class UndoResult(NamedTuple):
     changes: list[KeyChange]
     """These changes, one for each key. The key is again as in `before`."""
     skipped: list[bytes]
-    """Deleted keys of a prefix that were not put back: they changed later, or their lease ended."""
+    """Keys of a prefix that were not put back, because they have changed since the deletion."""
+    lease_ended: list[bytes]
+    """Keys of a prefix that only `without_lease` would put back."""
 
 
 class LeaseInfo(NamedTuple):

@@ -542,7 +542,8 @@ class AsyncClient:
             prefix: undo a deletion of all keys that begin with `key`.
             revision: with `prefix`, undo the deletions of this revision instead.
             without_lease: the keys become permanent. By default each gets its old lease; if that
-                has ended, a key raises LeaseNotFound, and a prefix skips the key.
+                has ended, a key raises LeaseNotFound, and a prefix skips the key. In pykvd the
+                lease of a `ttl` ends as soon as its key is deleted or written again.
             dry_run: only return what would be done.
             timeout: for each request.
 
@@ -871,6 +872,8 @@ class AsyncClient:
 
 class Txn(Draft):
     """A transaction that can be committed; made by `AsyncClient.txn`."""
+
+    _engine: Engine
 
     def __init__(self, runner: Runner, engine: Engine) -> None:
         super().__init__()

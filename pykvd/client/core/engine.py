@@ -280,6 +280,11 @@ class Engine(PerProcess):
         self._token = yield from attempts.run(attempt, logs_in=False)
 
 
+def prefix_of(engine: Engine) -> bytes:
+    """What an engine puts before every key."""
+    return engine.namespace.prefix if engine.namespace else b""
+
+
 def _first(stream: Stream | AsyncStream, deadline: float) -> Plan[bytes | None]:
     try:
         message: bytes | None = yield Receive(stream, deadline)

@@ -8,6 +8,7 @@ The failures without a limit are counted apart, and use up none of a later limit
 from __future__ import annotations
 
 import contextlib
+import inspect
 from functools import partial
 from typing import TYPE_CHECKING, Generic
 
@@ -57,6 +58,8 @@ class Claim(Generic[L]):
         self._engine = queue.engine
         self.session = session
         self._attempts = 0 if attempts is None else arguments.integer("attempts", attempts, 1)
+        if inspect.iscoroutinefunction(retry_delay):
+            raise TypeError("retry_delay: expected a plain function")
         self._retry_delay = retry_delay
         self._delay = 0 if callable(retry_delay) else whole_seconds("retry_delay", retry_delay)
         self._counts_ahead = bool(self._attempts)

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from typing import TYPE_CHECKING
 
 from pykvd.client import errors
 from pykvd.client.core import methods
+from pykvd.client.core.engine import prefix_of
 from pykvd.client.inputs import arguments, requests
 from pykvd.client.recipes.keys import new_keys
 from pykvd.client.recipes.queue import whole_seconds
@@ -43,6 +45,8 @@ class Producer:
 
     def put_many(self, values: Iterable[Data]) -> Plan[list[bytes]]:
         """Add items in order, and return their keys; an error has those that are written."""
+        if isinstance(values, Mapping):
+            raise TypeError(f"values: expected a list, got {type(values).__name__}")
         engine, width, batch = self._engine, self._width, slice(0, 0)
         data = [arguments.data("values", each) for each in arguments.several("values", values)]
         keys = yield from self._queue.next_keys(self._lane, len(data), engine.deadline(None))
@@ -71,7 +75,8 @@ class Producer:
         """The put of an item, for the caller's own transaction."""
         (key,) = new_keys(self._lane, 1, numbered=self._queue.is_by_key)
         request = self._request(self._pairs([key], [arguments.data("value", value)]))
-        return ItemPut(key, Operation(request_txn=request) if self._hiding else request.success[0])
+        operation = Operation(request_txn=request) if self._hiding else request.success[0]
+        return ItemPut(key, operation, prefix_of(self._engine))
 
     def _pairs(self, keys: list[bytes], values: list[bytes]) -> list[tuple[bytes, bytes]]:
         """Each item, followed by the keys that hide it."""

@@ -24,6 +24,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Final, TypeVar
 
 from pykvd.client import errors, txn
+from pykvd.client.core.engine import prefix_of
 from pykvd.client.inputs import arguments
 from pykvd.client.inputs.requests import range_request
 from pykvd.client.recipes.items import Items
@@ -62,7 +63,7 @@ class BaseQueue:
         self.order = order
         self.is_by_key = order == WriteRequest.BY_KEY
         self.prefix = prefix
-        self.name = prefix[:-1].decode(errors="backslashreplace")
+        self.name = prefix[:-1]
         self.claims = b"__claims/" + prefix
         self.delays = b"__delays/" + prefix
         self.attempts = self.claims + b"attempts/"
@@ -79,7 +80,7 @@ class BaseQueue:
 
     def remedy(self, *prefixes: bytes) -> str:
         """Advice for a user who may not use the items or these prefixes."""
-        outer = self.engine.namespace.prefix if self.engine.namespace else b""
+        outer = prefix_of(self.engine)
         names = ", ".join(
             repr((outer + each).decode(errors="backslashreplace"))
             for each in (self.prefix, *prefixes)

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Final, TypeVar
 
 from pykvd.client import errors
 from pykvd.client.core import methods
+from pykvd.client.core.engine import prefix_of
 from pykvd.client.inputs import arguments, requests
 from pykvd.client.services import calls, expiring
 from pykvd.client.values import KeyValue
@@ -48,7 +49,7 @@ def in_batches(
         capacity: the most items in one request, given the same.
 
     """
-    extra = OP_BYTES + (len(engine.namespace.prefix) if engine.namespace else 0)
+    extra = OP_BYTES + len(prefix_of(engine))
     offsets = [0, *accumulate(size + extra for size in sizes)]
     start, max_ops, max_bytes = 0, MAX_OPS, engine.max_request_bytes * BYTES_SHARE
     while start < len(sizes):
@@ -132,7 +133,7 @@ def put_many(
 def checked_sizes(engine: Engine, field: str, pairs: Sequence[tuple[bytes, bytes]]) -> list[int]:
     """The bytes of each pair; raises ValueError if one alone is too large for a request."""
     sizes = [len(key) + len(value) for key, value in pairs]
-    limit = engine.max_request_bytes - (len(engine.namespace.prefix) if engine.namespace else 0)
+    limit = engine.max_request_bytes - len(prefix_of(engine))
     if (largest := max(sizes, default=0)) + OP_BYTES > limit:
         key = pairs[sizes.index(largest)][0]
         raise ValueError(f"{field}: {key[:80]!r} with {largest} bytes is above the request limit")

@@ -56,7 +56,8 @@ def _put_if(
 
 def time_left(engine: Engine, key: Data, timeout: Duration | None) -> Plan[float | None]:
     """The seconds until a key expires: infinity without a lease, None without the key."""
-    request, deadline = requests.range_request(key, keys_only=True), engine.deadline(timeout)
+    # With the value, since etcd 3.7 leaves the lease out of a `keys_only` answer.
+    request, deadline = requests.range_request(key), engine.deadline(timeout)
     ended = 0
     while found := (yield from calls.get(engine, request, engine.left(deadline))):
         if not found.lease:

@@ -141,7 +141,7 @@ def _moment(time_ns: int) -> datetime:
 def nanoseconds(time: object) -> int:
     """Since the epoch, of a datetime, a timestamp or an age; raises TypeError or ValueError."""
     if isinstance(time, timedelta):
-        seconds = clocks.wall() - time.total_seconds()
+        seconds = clocks.wall() - (arguments.seconds("time", time) if time else 0)
     elif isinstance(time, datetime):
         seconds = time.timestamp()
     elif isinstance(time, int | float) and not isinstance(time, bool):
@@ -149,8 +149,8 @@ def nanoseconds(time: object) -> int:
     else:
         kind = type(time).__name__
         raise TypeError(f"time: expected a datetime, a timestamp or a timedelta, got {kind}")
-    if not 0 <= seconds * 1e9 < arguments.INT64_MAX:
-        raise ValueError(f"time: {time} is not between the years 1970 and 2262")
+    if not 1e9 <= seconds < 9e9:  # a small number is meant as an age
+        raise ValueError(f"time: {time} is not between 2001 and 2255; an age is a timedelta")
     return round(seconds * 1e6) * 1000
 
 

@@ -6,6 +6,7 @@ from itertools import groupby
 from typing import TYPE_CHECKING, NamedTuple
 
 from pykvd.client import errors, txn
+from pykvd.client.core.engine import prefix_of
 from pykvd.client.inputs import arguments, requests
 from pykvd.client.services import batches, calls, history, leases
 from pykvd.client.values import KeyChange, TxnResult, UndoResult
@@ -41,7 +42,7 @@ class Undo(NamedTuple):
         change = yield from self.last_change(key)
         if not self.dry_run:
             yield from self.write_back(key, change)
-        return UndoResult(change.revision, [change], [])
+        return UndoResult(change.revision, [change], [], [])
 
     def last_change(self, key: bytes) -> Plan[KeyChange]:
         """The last change of a key; raises NothingToUndo or Compacted."""
@@ -65,7 +66,12 @@ class Undo(NamedTuple):
     def write_back(self, key: bytes, change: KeyChange) -> Plan[None]:
         """Undo a change; raises KeyChanged if the key is not as that change left it."""
         request = self._reversal(key, change).request
-        if not (yield from txn.commit(self.engine, request, self.timeout)):
+        try:
+            done = yield from txn.commit(self.engine, request, self.timeout)
+        except errors.LeaseNotFound as error:
+            error.add_note("hint: without_lease=True restores the key; touch() then gives it a ttl")
+            raise
+        if not done:
             text = f"{quote(key)} has changed in the meantime; nothing was written"
             raise errors.KeyChanged(text)
 
@@ -80,12 +86,17 @@ class Undo(NamedTuple):
         revision, keys, changed_later = yield from self._deletion(prefix, wanted)
         unchanged = [key for key in keys if key not in changed_later]
         found = yield from batches.read(self.engine, unchanged, revision - 1, self.timeout)
-        pairs = yield from self._with_live_leases([kv for kv in found if kv])
+        pairs = [kv for kv in found if kv]
+        ended = yield from self._ended_leases(pairs)
+        lease_ended = [kv.key for kv in pairs if kv.lease in ended]
+        pairs = [kv for kv in pairs if kv.lease not in ended]
         if not self.dry_run:
             pairs = yield from self._restore(revision, pairs)
-        restored = {kv.key for kv in pairs}
+        others = {*lease_ended, *(kv.key for kv in pairs)}
         changes = [KeyChange(revision, kv, None) for kv in pairs]
-        return UndoResult(revision, changes, [key for key in keys if key not in restored])
+        return UndoResult(
+            revision, changes, [key for key in keys if key not in others], lease_ended
+        )
 
     def _deletion(self, prefix: bytes, wanted: int) -> Plan[tuple[int, list[bytes], set[bytes]]]:
         """The revision of a deletion, its keys, and the keys that have changed since.
@@ -108,14 +119,13 @@ class Undo(NamedTuple):
         which = f"at revision {wanted} below" if wanted else "of all keys below"
         raise errors.NothingToUndo(f"no deletion {which} {quote(prefix)} is left in the history")
 
-    def _with_live_leases(self, pairs: list[KeyValue]) -> Plan[list[KeyValue]]:
-        """Leave out the keys whose lease has ended: they were not meant to stay."""
+    def _ended_leases(self, pairs: list[KeyValue]) -> Plan[set[int]]:
         ended = set()
         for lease in () if self.without_lease else {kv.lease for kv in pairs} - {0}:
             info = yield from leases.time_to_live(self.engine, lease, self.timeout, keys=False)
             if info.ttl <= 0:
                 ended.add(lease)
-        return [kv for kv in pairs if kv.lease not in ended]
+        return ended
 
     def _restore(self, revision: int, pairs: list[KeyValue]) -> Plan[list[KeyValue]]:
         """Put those of the keys that are still absent, and return them."""
@@ -130,7 +140,7 @@ class Undo(NamedTuple):
                 if isinstance(result, TxnResult) and result.succeeded:
                     restored.append(kv)
 
-        prefix = self.engine.namespace.prefix if self.engine.namespace else b""
+        prefix = prefix_of(self.engine)
         # The condition has the key too.
         sizes = [len(prefix) + 2 * len(kv.key) + len(kv.value) for kv in pairs]
         yield from batches.in_batches(self.engine, sizes, send, lambda max_ops: max_ops - 1)

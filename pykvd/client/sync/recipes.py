@@ -387,7 +387,7 @@ class Barrier:
         self._name = arguments.key("name", name)
 
     def __repr__(self) -> str:
-        return f"<Barrier {self._name.decode(errors='backslashreplace')!r}>"
+        return f"<Barrier {self._name!r}>"
 
     def _new_turn(self) -> Turn[barrier.Barrier]:
         return Turn(self._runner, barrier.Barrier(self._engine, self._name))
@@ -421,7 +421,7 @@ class DoubleBarrier:
     ) -> None:
         number = arguments.integer("count", count, 1)
         key = arguments.key("name", name)
-        self._shown = f"{key.decode(errors='backslashreplace')!r} for {number}"
+        self._shown = f"{key!r} for {number}"
         self._turns = Turns(
             lambda: Turn(runner, barrier.DoubleBarrier(key, number, session.another())),
             thread_local=thread_local,

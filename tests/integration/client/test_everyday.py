@@ -1,12 +1,17 @@
 """Conditional writes, expiry, many keys at once and the past: both clients, and both servers."""
 
+import asyncio
 import math
 import time
 from datetime import UTC, datetime, timedelta
+from types import SimpleNamespace
 
 import pytest
 
+import pykvd
 from pykvd.client import Client, Compacted, LeaseNotFound, NothingToUndo, PermissionDenied, errors
+from pykvd.common.etcd import methods
+from pykvd.pb import rpc_pb2 as rpc
 from tests.harness import PYKVD, running, wait_until
 
 MIB = 1 << 20
@@ -179,8 +184,8 @@ def test_undo_of_a_prefix_overwrites_no_later_change(db):
         db.delete("p/001")
         db.delete("outside")
         done = db.undo("p/", prefix=True)
-        assert (done.revision, done.skipped) == (deletion, [b"p/000", b"p/001", b"p/ended"])
-        assert len(done.changes) == 299
+        assert (done.revision, done.skipped) == (deletion, [b"p/000", b"p/001"])
+        assert (len(done.changes), done.lease_ended) == (299, [b"p/ended"])
         del mapping["p/001"]
         assert values(db) == mapping | {"p/000": "later", "p/leased": "lives"}
         assert db.get("p/leased").lease == lease.id
@@ -192,7 +197,7 @@ def test_undo_of_a_prefix_overwrites_no_later_change(db):
     db.put("outside", "", lease=0)
     with db.lease(600) as lease:
         db.put("outside", "", lease=lease.id)
-    with pytest.raises(LeaseNotFound):
+    with pytest.raises(LeaseNotFound, match="without_lease"):
         db.undo("outside")
 
 
@@ -223,3 +228,36 @@ def test_the_revision_of_a_time():
         for given in (age, then, datetime.fromtimestamp(then, UTC), datetime.fromtimestamp(then)):  # noqa: DTZ006
             assert db.revision_at(given) == first
         assert db.revision_at(time.time() + 2) == second
+        for slip in (600, timedelta(minutes=-10)):
+            with pytest.raises(ValueError, match=r"^time: "):
+                db.revision_at(slip)
+
+
+def test_ttl_where_keys_only_has_no_lease():
+    """As in etcd 3.7."""
+
+    def unary(path, request, *rest):
+        answer = inner.unary(path, request, *rest)
+        if path == methods.RANGE.path and rpc.RangeRequest.FromString(request).keys_only:
+            (found := rpc.RangeResponse.FromString(answer)).kvs[0].lease = 0
+            return found.SerializeToString()
+        return answer
+
+    with pykvd.serve(port=None) as server:
+        inner = server.transport()
+        with Client(
+            transport=SimpleNamespace(unary=unary, stream=inner.stream, close=inner.close)
+        ) as db:
+            db.put("k", "v", ttl=600)
+            assert db.ttl("k") <= 600
+
+
+def test_slips_with_a_queue_are_refused(client, db):
+    queue = db.queue("q")
+    with pytest.raises(ValueError, match=r"^then: .* another namespace"):
+        client.txn().then(queue.put_operation("v"))
+    with pytest.raises(TypeError, match=r"^values: "):
+        queue.put_many({"k": "v"})
+    with pytest.raises(TypeError, match=r"^retry_delay: "):
+        queue.claim(retry_delay=asyncio.sleep)
+    assert db.txn().then(queue.put_operation("v")).commit()

@@ -226,11 +226,11 @@ def test_queues_and_barriers_show_their_names():
         queue = client.queue("q")
         made = queue, client.priority_queue("p"), queue.claim(), client.barrier("b")
         assert list(map(repr, (*made, client.double_barrier("d", 3)))) == [
-            "<Queue 'q'>",
-            "<PriorityQueue 'p'>",
-            "<Claim of 'q'>",
-            "<Barrier 'b'>",
-            "<DoubleBarrier 'd' for 3>",
+            "<Queue b'q'>",
+            "<PriorityQueue b'p'>",
+            "<Claim of b'q'>",
+            "<Barrier b'b'>",
+            "<DoubleBarrier b'd' for 3>",
         ]
 
 

@@ -251,7 +251,7 @@ def test_undo_of_a_prefix(cli: Cli) -> None:
         cli(*words.split())
     assert cli.fails("undo", "/app/")[0].endswith('type `pykvctl undo --prefix "/app/"`')
     report = """revision 4: 1 of 2 keys below "/app/" restored
-skipped "/app/b": changed since, or its lease ended
+skipped "/app/b": it has changed since
 """
     assert cli("undo", "/app/", "--prefix", "--dry-run") == f"would undo {report}"
     assert cli("undo", "/app/", "--prefix") == f"undid {report}"
