@@ -169,7 +169,7 @@ class Claiming(Queueing):
 
     def _has_used_all(self, kv):
         claims = [each for each in self.claims_of(kv) if each.mod_revision > self._limited_from]
-        return self._attempts and (len(claims) >= self._attempts or self.is_edited(kv))
+        return self._attempts and (len(claims) >= self._attempts or self.is_meddled_with(kv))
 
     async def drain(self, actor):
         self._has_room = True

@@ -190,9 +190,10 @@ class Queueing(Scenario):
 
     def is_edited(self, kv):
         """Whether an item may be cancelled, or the operator has changed one of its keys."""
-        return self._may_be_removed(kv) or any(
-            key.endswith(kv.key[len(self.prefix) - 1 :]) for key in self.edited
-        )
+        return self._may_be_removed(kv) or self.is_meddled_with(kv)
+
+    def is_meddled_with(self, kv):
+        return any(key.endswith(kv.key[len(self.prefix) - 1 :]) for key in self.edited)
 
     def _may_be_removed(self, kv):
         return self._has_cleared or self.items[kv.value].may_be_removed
