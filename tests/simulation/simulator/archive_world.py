@@ -182,6 +182,7 @@ class ArchiveWorld(worlds.World):
             watchers=0,
             readers=0,
             crowd=False,
+            greedy=0,
         )
         if right_clocks:
             plan = replace(plan, wrong_clock=Plan().wrong_clock)

@@ -56,6 +56,8 @@ QUOTAS_SHARE = 0.25
 """Of the runs have quotas for prefixes."""
 
 CROWD_SHARE = 0.5
+#: The share of runs with a client that fills the backlog of proposals.
+GREEDY_SHARE = 0.04
 """Of the runs without lasting faults or rot have a crowd of readers."""
 
 DAY_SECONDS = 86400.0
@@ -244,6 +246,9 @@ def draw_plan(rng: Random) -> Plan:
         _crowd(plan, rng)
     plan.batches = rng.random() < 0.7
     plan.iteration_seconds = rng.choice((0.0, 0.0005, 0.002))
+    # Its 3 MB at a time would use up a quota, or the time that a slow link has for healing.
+    has_bounds = plan.lasting or plan.rot or plan.quota_bytes or plan.prefix_quotas
+    plan.greedy = int(not (has_bounds or plan.network.bandwidth) and rng.random() < GREEDY_SHARE)
     return plan
 
 
