@@ -18,7 +18,9 @@ from typing import TYPE_CHECKING
 
 from pykvd.client import errors
 from pykvd.client.inputs.requests import range_request
+from pykvd.client.recipes.line import LOOK_S
 from pykvd.client.recipes.waiting import commit, only, patiently, read
+from pykvd.client.services import leases
 from pykvd.client.services.cancellation import bounded, finished
 from pykvd.client.txn import Draft, create_revision, delete, get, mod_revision, put, value
 from pykvd.client.values import RangeResult
@@ -65,6 +67,8 @@ class ContenderKey:
         self._left: list[bool] = []
         self._changed = 0
         """The revision that changed it last."""
+        self._is_unleased = False
+        """Whether another contender has the key, and a put has taken it off the lease."""
         self._token = new_token() if shared else b""
         self._void = name + b"\0" + self._token if shared else b""
         """The marker key, whose presence turns our create requests into no-ops."""
@@ -94,6 +98,7 @@ class ContenderKey:
 
         Raises:
             TimeoutError: the other contender still had it at the deadline.
+            SessionExpired: a put has taken the key off the lease, and the lease has ended.
 
         """
         entering = partial(self.enter, deadline, *reads)
@@ -101,7 +106,17 @@ class ContenderKey:
             done = yield from patiently(self._engine, entering, deadline, lambda: line.has_waited)
             if done is not None:
                 return done
-            yield from line.behind({self.key}, self._changed, deadline)
+            look = None
+            if self._is_unleased:  # it outlives the lease, whose end then causes no event
+                yield from patiently(self._engine, partial(self._check_lease, deadline), deadline)
+                look = self._engine.clock() + LOOK_S
+            yield from line.behind({self.key}, self._changed, deadline, look)
+
+    def _check_lease(self, deadline: float | None) -> Plan[None]:
+        timeout = bounded(self._engine, deadline)
+        info = yield from leases.time_to_live(self._engine, self._lease_id, timeout, keys=False)
+        if info.ttl < 0:
+            raise errors.SessionExpired
 
     def put_request(self) -> rpc.PutRequest:
         """The request that creates it, for a write that is applied once."""
@@ -194,7 +209,7 @@ class ContenderKey:
                 self.revision = self._changed = done.revision
                 return done
             found = _first(done)
-            self._changed = done.revision
+            self._changed, self._is_unleased = done.revision, bool(found and not found.lease)
             if found is None or not self._doubtful or found.value != self._content:
                 return None
             if self._signature and getattr(_first(done, -1), "value", b"") != self._token:

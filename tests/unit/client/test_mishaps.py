@@ -168,3 +168,25 @@ def test_a_contender_whose_key_is_deleted_before_its_first_look_does_not_win(
             await operator.delete("x/", prefix=True)
         with pytest.raises(SessionExpired):
             await taking
+
+
+@pytest.mark.parametrize("recipe", ["lock", "election"])
+def test_a_wait_behind_a_rewritten_key_ends_with_the_shared_lease(world, recipe):
+    """That key outlives the lease, so no event tells of its end."""
+
+    @running(world)
+    async def _(client):
+        lease = await client.lease(600)
+
+        def compete():
+            made = getattr(client, recipe)("x", lease=lease)
+            return made.acquire(timeout=100) if recipe == "lock" else made.campaign(timeout=100)
+
+        await compete()
+        second = asyncio.ensure_future(compete())
+        await asyncio.sleep(1)
+        await client.put(f"x/{lease.id:x}", "")
+        await asyncio.sleep(1)
+        await lease.revoke()
+        with pytest.raises(SessionExpired):
+            await second
