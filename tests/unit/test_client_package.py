@@ -14,7 +14,12 @@ from tests.unit.test_layout import imports
 ROOT = Path(__file__).parents[2]
 CLIENT = tomllib.loads((ROOT / "packaging/client/pyproject.toml").read_text())
 SETUPTOOLS = CLIENT["tool"]["setuptools"]
-DISTRIBUTIONS = {"google": "protobuf", "grpc": "grpcio", "yaml": "PyYAML"}
+DISTRIBUTIONS = {
+    "google": "protobuf",
+    "grpc": "grpcio",
+    "yaml": "PyYAML",
+    "opentelemetry": "opentelemetry-api",
+}
 #: The modules that import parts of the server. Their commands say to install pykvd.
 NEED_THE_SERVER = {
     "pykvctl/commands/backup.py",
@@ -64,7 +69,8 @@ def test_imported_libraries_are_required(imported) -> None:
     tops = {name.partition(".")[0] for names in imported.values() for name in names}
     libraries = tops - sys.stdlib_module_names - PACKAGES.keys()
     project = CLIENT["project"]
-    required = project["dependencies"] + project["optional-dependencies"]["pykvctl"]
+    extras = project["optional-dependencies"]
+    required = project["dependencies"] + extras["pykvctl"] + extras["tracing"]
     assert {DISTRIBUTIONS.get(name, name) for name in libraries} == {
         re.split("[<>=]", each)[0] for each in required
     }
