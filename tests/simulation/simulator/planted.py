@@ -150,7 +150,7 @@ def _skip_what_fails(patch: pytest.MonkeyPatch) -> None:
     def not_applied(self: Node, entry: Entry, _: Exception) -> None:
         self.applying._waiting.popleft()
         self.raft.applied_to(entry.index)
-        self.committer.applied(entry.index, entry.term)
+        self.committer.applied(entry.index, entry.term, len(entry.data))
 
     patch.setattr(Node, "_not_applied", not_applied)
 

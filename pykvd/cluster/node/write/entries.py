@@ -72,6 +72,6 @@ class Entries:
     def applied(self, entry: Entry) -> None:
         """Note that an entry is whole, before any part of the next."""
         self._raft.applied_to(entry.index)
-        self._committer.applied(entry.index, entry.term)
+        self._committer.applied(entry.index, entry.term, len(entry.data))
         if self._on_applied:
             self._on_applied(entry)

@@ -15,7 +15,7 @@ def disk() -> Iterator[Disk]:
     disk.remove()
 
 
-def released(disk: Disk, *, entries: int, value_bytes: int) -> list[int]:
+def released(disk: Disk, *, entries: int, value_bytes: int, refused: bool = False) -> list[int]:
     """The indexes up to which the log is released, if every tenth entry asks for it."""
     marks: list[int] = []
 
@@ -29,8 +29,9 @@ def released(disk: Disk, *, entries: int, value_bytes: int) -> list[int]:
             advanced=lambda index, _term: marks.append(index),
         )
         for index in range(1, entries + 1):
-            put_alone(disk.store, b"k", bytes(value_bytes))
-            committer.applied(index, 1)
+            if not refused:
+                put_alone(disk.store, b"k", bytes(value_bytes))
+            committer.applied(index, 1, value_bytes)
             await committer.flush()
 
     disk.run(apply())
@@ -41,6 +42,7 @@ def test_small_entries_are_released_by_their_number(disk: Disk) -> None:
     assert released(disk, entries=25, value_bytes=1) == [10, 20]
 
 
-def test_large_entries_are_released_by_their_size(disk: Disk) -> None:
+@pytest.mark.parametrize("refused", [False, True])
+def test_large_entries_are_released_by_their_size(disk: Disk, refused: bool) -> None:
     """An entry is a batch of requests, so ten thousand of them can be gigabytes."""
-    assert released(disk, entries=5, value_bytes=RELEASE_BYTES // 2) == [2, 4]
+    assert released(disk, entries=5, value_bytes=RELEASE_BYTES // 2, refused=refused) == [2, 4]
