@@ -5,6 +5,9 @@ from enum import IntEnum
 #: Text of a refusal with UNAVAILABLE that has changed nothing; another member may take the call.
 AUDIT_STALLED = "pykvd: the audit log of this member cannot be written"
 
+#: Begins the text of RESOURCE_EXHAUSTED for a call that was cut, perhaps after its write.
+BUFFERS_FULL = "too many unfinished requests and unread replies"
+
 # Texts of the Writes service (ADR 20).
 FORGOTTEN = "pykvd: the cluster no longer knows whether it has applied this write"
 ANSWER_DROPPED = "pykvd: this write was carried out before, and its answer is not available"

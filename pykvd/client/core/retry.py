@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final
 
 from pykvd.client import errors
 from pykvd.common import platforms
-from pykvd.common.status import AUDIT_STALLED, Code
+from pykvd.common.status import AUDIT_STALLED, BUFFERS_FULL, Code
 
 if TYPE_CHECKING:
     from pykvd.client.transport import CallError
@@ -91,6 +91,8 @@ def after_conflict(conflicts: int, took: float) -> float:
 
 def may_be_applied(failure: CallError) -> bool:
     """Whether a server may have carried out the call, or still may, if it changes anything."""
+    if failure.message.startswith(BUFFERS_FULL):
+        return True
     # A call that the server refused with its own text was not carried out.
     words = errors.BY_TEXT.get(failure.message)
     worded = words is not None and not issubclass(words, errors.Unavailable | errors.Cancelled)

@@ -13,6 +13,7 @@ from __future__ import annotations
 import logging
 from typing import TYPE_CHECKING, Final, Protocol
 
+from pykvd.common.status import BUFFERS_FULL
 from pykvd.net.transport.cutoffs import Cutoffs
 
 if TYPE_CHECKING:
@@ -49,9 +50,7 @@ class MemoryBudget:
     def __init__(self, limit: int = DEFAULT_BYTES) -> None:
         self.limit = limit
         self.used = 0
-        self.reason = (
-            f"too many unfinished requests and unread replies: --connection-memory-bytes is {limit}"
-        )
+        self.reason = f"{BUFFERS_FULL}: --connection-memory-bytes is {limit}"
         self._known: dict[Holder, int] = {}
         self._freeing = False
         #: The connections that any limit has ended; here, because all listeners share the budget.

@@ -14,6 +14,7 @@ import pytest
 from pykvd.api.v3 import answer_memory, long_reads
 from pykvd.api.v3.read_scheduler import CHANGED_TEXT, ResponseBuilder
 from pykvd.client import AsyncClient
+from pykvd.client.errors import ResourceExhausted
 from pykvd.common.etcd.errors import Code, Failure
 from pykvd.common.etcd.methods import RANGE_STREAM
 from pykvd.pb import rpc_pb2 as rpc
@@ -200,6 +201,13 @@ async def test_json_waits_for_its_memory(member):
     async with member() as (server, _):
         lists = (asyncio.to_thread(listed, server.addresses[-1][1]) for _ in range(4))
         assert await asyncio.gather(*lists) == [KEYS] * 4
+
+
+async def test_a_write_whose_answer_is_cut_is_reported_as_maybe_applied(member):
+    async with member(limit=SIZE // 4) as (server, _), AsyncClient(server.endpoint) as client:
+        with pytest.raises(ResourceExhausted, match="unread replies") as cut:
+            await client.delete("k", prefix=True, prev_kv=True, timeout=60)
+        assert (cut.value.maybe_applied, await client.count("k", prefix=True)) == (True, 0)
 
 
 @pytest.mark.usefixtures("_patient")
