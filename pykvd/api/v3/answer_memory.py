@@ -63,7 +63,8 @@ class AnswerMemory:
         while self._reserved + self._budget.used - self._stalled > most:
             await asyncio.sleep(LOOK_S)
             used = self._budget.recount()
-            if self._reserved > most or used < lowest - SMALL_BYTES:
-                lowest, since = used, now()
+            unread = used - self._budget.passed_on
+            if self._reserved > most or unread < lowest - SMALL_BYTES:
+                lowest, since = unread, now()
             is_stalled = now() - since > STALL_S
             self._stalled = used if is_stalled else min(self._stalled, used)

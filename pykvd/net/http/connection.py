@@ -268,6 +268,8 @@ class HttpConnection(asyncio.Protocol):
 
     def send(self, data: bytes) -> None:
         """Send a part of a long answer."""
+        if self._kept:
+            self._server.budget.passed_on += len(data)
         self._transport.write(data)
 
     def end(self, last: bytes) -> None:

@@ -50,6 +50,8 @@ class MemoryBudget:
     def __init__(self, limit: int = DEFAULT_BYTES) -> None:
         self.limit = limit
         self.used = 0
+        #: The bytes that were sent of HTTP answers which count whole until their end.
+        self.passed_on = 0
         self.reason = f"{BUFFERS_FULL}: --connection-memory-bytes is {limit}"
         self._known: dict[Holder, int] = {}
         self._freeing = False

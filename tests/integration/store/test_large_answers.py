@@ -201,6 +201,7 @@ async def test_json_waits_for_its_memory(member):
     async with member() as (server, _):
         lists = (asyncio.to_thread(listed, server.addresses[-1][1]) for _ in range(4))
         assert await asyncio.gather(*lists) == [KEYS] * 4
+        assert server._running.listener.budget.passed_on > 4 * SIZE
 
 
 async def test_a_write_whose_answer_is_cut_is_reported_as_maybe_applied(member):
