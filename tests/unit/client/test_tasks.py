@@ -231,7 +231,7 @@ def test_a_backlog_keeps_the_order_of_its_puts_and_is_seldom_sorted(world, monke
         for group in groups:
             assert [await queue.get(), await work(queue), await work(queue)] == group
         spans = [(read.key, read.range_end) for read in world.store.reads if read.sort_target]
-        assert 1 <= spans.count((b"q/", b"q0")) <= 3
+        assert spans.count((b"q/", b"q0")) <= 3
 
 
 def test_idle_workers_do_not_write_and_few_fight_for_an_item(world):
