@@ -64,7 +64,9 @@ class AnswerMemory:
             await asyncio.sleep(LOOK_S)
             used = self._budget.recount()
             unread = used - self._budget.passed_on
-            if self._reserved > most or unread < lowest - SMALL_BYTES:
+            if self._reserved > most:  # what is being built will raise `used`
+                lowest, since = inf, now()
+            elif unread < lowest - SMALL_BYTES:
                 lowest, since = unread, now()
             is_stalled = now() - since > STALL_S
             self._stalled = used if is_stalled else min(self._stalled, used)

@@ -28,9 +28,13 @@ class JsonReader:
 async def test_a_reader_of_json_is_waited_for_while_it_reads(monkeypatch):
     monkeypatch.setattr(answer_memory, "STALL_S", 20 * answer_memory.LOOK_S)
     budget = MemoryBudget(LIMIT)
-    budget.note(reader := JsonReader(budget))
+    memory = answer_memory.AnswerMemory(budget)
     with ExitStack() as kept:
-        waiting = asyncio.create_task(answer_memory.AnswerMemory(budget).reserve(LIMIT // 2, kept))
+        with ExitStack() as building:
+            await memory.reserve(LIMIT // 2, building)
+            waiting = asyncio.create_task(memory.reserve(LIMIT // 2, kept))
+            await asyncio.wait([waiting], timeout=3 * answer_memory.LOOK_S)
+            budget.note(reader := JsonReader(budget))
         await eventually(lambda: reader.pieces > 30 or waiting.done())
         assert not waiting.done()
         reader.reads = False
