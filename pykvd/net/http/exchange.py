@@ -9,6 +9,7 @@ if TYPE_CHECKING:
 
     from pykvd.net.http.limits import HttpLimits
     from pykvd.net.http.message import Head, Headers, Response
+    from pykvd.net.transport.budget import MemoryBudget
 
 _CHUNKED = ("Transfer-Encoding", "chunked")
 
@@ -55,6 +56,7 @@ class Site(Protocol):
     """The server's interface for a request, on HTTP/1.1 or HTTP/2."""
 
     limits: HttpLimits
+    budget: MemoryBudget
     refusal: Callable[[int, str, Head | None], Response]
 
     @property
