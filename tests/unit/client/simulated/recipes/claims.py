@@ -6,7 +6,6 @@ from functools import partial
 from pykvd.client import errors, nested, put, version
 from pykvd.client import value as value_of
 from pykvd.client.txn import Draft
-from pykvd.common.levels import Level
 from tests.unit.client.simulated.actors import GaveUp
 from tests.unit.client.simulated.plan import BLOCKS, TENANTS
 from tests.unit.client.simulated.recipes.queues import Queueing
@@ -98,7 +97,7 @@ class Claiming(Queueing):
 
     def hides(self, kv):
         if not kv.lease:
-            return self.plan.level < Level.V0_7  # there its item comes when no other is free
+            return super().hides(kv)
         if (
             len(self.plan.clients) * self.plan.workers + self.plan.burst > 1
             or self.run.storm.was_full

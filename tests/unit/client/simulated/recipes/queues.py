@@ -175,7 +175,8 @@ class Queueing(Scenario):
 
     def hides(self, kv):
         """Whether a key below `hiding` rightly keeps its item from workers."""
-        return bool(kv.lease)
+        # Below level 5 the server counts it, and its item comes when no other is free.
+        return bool(kv.lease) or self.plan.level < Level.V0_7
 
     def waiting(self):
         return self.history.now(self.prefix)
