@@ -131,7 +131,7 @@ def test_a_cancelled_block_uses_an_attempt(world, jobs):
 def test_a_lost_claim_is_reported_as_a_lost_lock_is(world, ending, on_lost):
     options = {"delay": {"retry_delay": 5}, "aside": {"attempts": 1}}.get(ending, {})
     fails = ending not in {"done", "give_back"}
-    told = nullcontext() if on_lost == "ignore" else pytest.warns(LeaseLostWarning, match="of 'q'")
+    told = nullcontext() if on_lost == "ignore" else pytest.warns(LeaseLostWarning, match="of b'q'")
     if on_lost == "raise" and not fails:
         told = pytest.raises(LeaseLost)
 
