@@ -2,11 +2,13 @@
 
 import asyncio
 import os
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, contextmanager
 from importlib import import_module
 from pkgutil import iter_modules
+from unittest import mock
 
 from pykvd import pb
+from pykvd.api.v3 import read_scheduler
 from pykvd.common.etcd.errors import Failure, RpcError
 from pykvd.config import Config
 from pykvd.pb import auth_pb2
@@ -108,3 +110,24 @@ async def secured(directory, port=None, **options):
             login = await member.root("Auth.Authenticate", name=name, password="secret")
             member.metadata[name] = {"token": login.token}
         yield member
+
+
+@contextmanager
+def paused_reads():
+    """Long reads that begin in the block take one step, and go on only after it."""
+    is_over = False
+
+    class Pause:
+        slice_s = 0
+
+        def begin(self, _):
+            pass
+
+        def lasts(self, _):
+            return not is_over
+
+    try:
+        with mock.patch.object(read_scheduler, "Pause", Pause):
+            yield
+    finally:
+        is_over = True

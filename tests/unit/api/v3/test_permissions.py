@@ -5,7 +5,7 @@ from unittest.mock import AsyncMock
 
 import pytest
 
-from pykvd.api.v3 import auth, lease, passwords, read_scheduler
+from pykvd.api.v3 import auth, lease, passwords
 from pykvd.common.etcd.errors import Failure
 from pykvd.common.etcd.methods import WATCH
 from pykvd.common.status import NOT_A_NUMBER
@@ -19,6 +19,7 @@ from tests.unit.api.v3.secured import (
     READ,
     WRITE,
     all_but,
+    paused_reads,
     secured,
     verdict,
 )
@@ -314,11 +315,10 @@ async def test_a_stream_gets_new_watches_without_its_token_until_the_user_change
 
 
 @pytest.mark.parametrize("method", ["KV.Range", "KV.RangeStream"])
-async def test_a_long_read_ends_when_permissions_change(member, monkeypatch, method):
+async def test_a_long_read_ends_when_permissions_change(member, method):
     await member.grant(EVERYTHING)
     member.node.applier.store.step = 1
-    with monkeypatch.context() as patch:
-        patch.setattr(read_scheduler, "READ_SLICE_S", 0)  # it begins, and gets no further
+    with paused_reads():
         answer = member.start("user", method, **FROM)
         await turn()
         await member.grant([])

@@ -4,13 +4,22 @@ import asyncio
 
 import pytest
 
-from pykvd.api.v3 import maintenance, read_scheduler, watch
+from pykvd.api.v3 import maintenance, watch
 from pykvd.common.etcd import methods
 from pykvd.common.etcd.errors import Code, Failure
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.store.apply.commands import REQUEST_TYPES, Command
 from pykvd.store.auth.identity import ITSELF
-from tests.unit.api.v3.secured import DENIED, NO_LOGIN, OK, READ, WRITE, secured, verdict
+from tests.unit.api.v3.secured import (
+    DENIED,
+    NO_LOGIN,
+    OK,
+    READ,
+    WRITE,
+    paused_reads,
+    secured,
+    verdict,
+)
 from tests.unit.cluster.node.running import turn
 
 INVALID, OLD = Failure.INVALID_TOKEN.text, Failure.AUTH_OLD_REVISION.text
@@ -177,8 +186,7 @@ async def test_a_download(member, monkeypatch, method, change, fields, reason):
     if change == "AuthEnable":
         await member.root("Auth.AuthDisable")
     path, request = DOWNLOADS[method]
-    with monkeypatch.context() as patch:
-        patch.setattr(read_scheduler, "READ_SLICE_S", 0)  # a range begins, and gets no further
+    with paused_reads():
         stream = Stream(member, path, "" if change == "AuthEnable" else "user")
         stream.send(request)
         await (turn() if method == "KV.RangeStream" else stream.read())
