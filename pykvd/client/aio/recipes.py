@@ -83,7 +83,7 @@ class _Contest(Generic[C]):
     def _is_lost(self, recipe: C) -> bool: ...
 
     def _holds(self) -> bool:
-        return any([turn.recipe.holds for turn in self._turns.possible()])  # noqa: C419 - see `Turns`
+        return any([each.recipe.holds for each in self._turns.possible() if not each.abandoned])  # noqa: C419 - see `Turns`
 
     def _winning(self, turn: Turn[C], plan: Plan[bool]) -> Plan[bool]:
         """Once the plan has won, watch the contender's key."""

@@ -10,7 +10,7 @@ from pykvd.client import AsyncClient, SessionExpired, Unavailable
 from pykvd.client.transport import CallError
 from pykvd.common.status import Code
 from tests.unit.client.simulated.actors import Interrupt
-from tests.unit.client.simulated.threads import Thread
+from tests.unit.client.simulated.threads import Event, Thread
 from tests.unit.client.simulated.world import MEMBERS
 
 
@@ -190,3 +190,26 @@ def test_a_wait_behind_a_rewritten_key_ends_with_the_shared_lease(world, recipe)
         await lease.revoke()
         with pytest.raises(SessionExpired):
             await second
+
+
+def test_an_interrupted_acquire_never_counts_as_locked(world):
+    """On a slow link its last call wins after the caller has left, just before it is undone."""
+    seen = []
+
+    def acquire():
+        with world.blocking_client() as client:
+            strand, lock = world.threads.current, client.lock("x")
+            for step in range(1, 9):
+                world.network.after(step / 10, lambda: world.threads.interrupt(strand, Interrupt()))
+                with suppress(Interrupt), lock:
+                    Event(world.threads).wait(10)
+                for _ in range(250):
+                    seen.append(lock.locked)
+                    Event(world.threads).wait(0.004)
+
+    @running(world)
+    async def _(_client):
+        world.network.faults = world.network.faults._replace(latency=0.5)
+        Thread(world.threads, target=acquire).start()
+        await asyncio.sleep(30)
+        assert seen == [False] * 2000

@@ -179,7 +179,7 @@ async def test_an_allowed_watch_outlasts_its_token_and_other_changes(member):
         ("RoleAdd", {"name": "unrelated"}, OK),
     ],
 )
-async def test_a_download(member, monkeypatch, method, change, fields, reason):
+async def test_a_download(member, method, change, fields, reason):
     await member.root("Auth.UserGrantRole", user="user", role="root")
     for key in range(4):
         await member.root("KV.Put", key=b"%d" % key, value=bytes(maintenance.SNAPSHOT_READ))
