@@ -100,7 +100,7 @@ class Space(PeriodicTask):
         self._dropping = asyncio.Lock()
         #: The bytes of the writes that wait.
         self._waiting = 0
-        #: Size of the file when this member last raised the alarm; 0 if it never did.
+        #: `_size` when this member last raised the alarm; 0 if it never did.
         self._alarmed_at = 0.0
         #: The least size in use since the store became full, and since history was last dropped.
         self._full_at = self._dropped_to = 0
@@ -227,13 +227,12 @@ class Space(PeriodicTask):
         that came from a large request, which did not fit although the file is small, stays until
         the file shrinks. So does an alarm that a client has raised.
         """
-        has_shrunk = self._backend.size < self._alarmed_at
-        return has_shrunk and self._size < SHORT * self._limit and self._is_alarmed()
+        return self._size < min(self._alarmed_at, SHORT * self._limit) and self._is_alarmed()
 
     def _raise_alarm(self) -> None:
         if self._is_alarmed():
             return
-        self._alarmed_at = self._backend.size
+        self._alarmed_at = self._size
         _log.warn(
             "database space exceeded: `pykvctl doctor` says how to make room",
             size=self._size,
