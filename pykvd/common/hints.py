@@ -56,7 +56,6 @@ HINTS = {
         "an argument that begins with a dash must follow --, as in `pykvctl put n -- -5`"
     ),
     "bad number of arguments$": "type `pykvctl watch KEY`, or `pykvctl watch PREFIX --prefix`",
-    'no change of (".*") is left': r"if it is a deleted prefix, type `pykvctl undo --prefix \1`",
     "unsupported output format": "the formats are simple, json, table, fields and protobuf",
     r"bad TTL \(": "the TTL is a whole number of seconds, as in `pykvctl lease grant 10`",
     # Connections; the words about TLS are pykvctl's, as a server has other flags

@@ -2,12 +2,29 @@
 
 #: Private names that have changed, such as {"pykvd.daemon.users": "pykvd.daemon.callers"}. The
 #: words are replaced in the old tests, which then run as before.
-RENAMED: dict[str, str] = {}
+RENAMED: dict[str, str] = {
+    "STREAM_HOLD_S": "STALL_S",
+    "long_reads import STALL_S": "answer_memory import STALL_S",
+    "commands.undo import last_change, write_back": "commands import undo",
+    "make_quota": "make_space",
+    "make_space_keeper": "make_space",
+    "_services.quota.limit": "_services.space._limit",
+}
 
 #: Tests that must fail, each with its reason: `FILE::TEST`, `FILE::TEST[CASE]`, or a `FILE` that
 #: cannot be imported. No program that was right may notice the difference.
-ACCEPTED: dict[str, str] = {}
+ACCEPTED: dict[str, str] = {
+    "tests/integration/pykvctl/test_past.py::test_undo_refuses_what_changed_meanwhile": (
+        "it calls two private functions, which have moved into the client"
+    ),
+}
 
 #: For a difference in one step of a test whose other steps should run: a file, a text in it, and
 #: what to put behind that text.
-INSERTED: list[tuple[str, str, str]] = []
+INSERTED: list[tuple[str, str, str]] = [
+    (
+        "tests/unit/client/simulated/member.py",
+        "self._node.store.backend.size * is_full",
+        '\n        self._services.space._limit = self._limit or float("inf")',
+    ),
+]

@@ -195,9 +195,7 @@ def test_undo_goes_back_one_change(cli: Cli) -> None:
     assert cli("get", "other") == ""
     assert cli("undo", "other") == 'undid revision 11: "other" = "x"\n'
     assert json.loads(cli("undo", "other", "-w", "json"))["undone"] == 12
-    _, err, status = run_cli(["undo", "nosuch"], cli.environ)
-    assert err.startswith(b'Error: no change of "nosuch" is left in the history\n')
-    assert status == 1
+    assert cli.fails("undo", "nosuch") == ('Error: no change of "nosuch" is left in the history', 1)
     assert cli.fails("undo")[1] == 128
 
 
@@ -249,7 +247,7 @@ def test_undo_refuses_what_changed_meanwhile(cli: Cli, monkeypatch: pytest.Monke
 def test_undo_of_a_prefix(cli: Cli) -> None:
     for words in ("put /app/a 1", "put /app/b 2", "del /app/ --prefix", "put /app/b later"):
         cli(*words.split())
-    assert cli.fails("undo", "/app/")[0].endswith('type `pykvctl undo --prefix "/app/"`')
+    assert cli.fails("undo", "/app/") == ('Error: no change of "/app/" is left in the history', 1)
     report = """revision 4: 1 of 2 keys below "/app/" restored
 skipped "/app/b": it has changed since
 """
