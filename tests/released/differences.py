@@ -14,6 +14,9 @@ RENAMED: dict[str, str] = {
 #: Tests that must fail, each with its reason: `FILE::TEST`, `FILE::TEST[CASE]`, or a `FILE` that
 #: cannot be imported. No program that was right may notice the difference.
 ACCEPTED: dict[str, str] = {
+    "tests/integration/daemon/test_reads.py::test_the_memory_is_bounded": (
+        "it patches a private constant, which has become the argument cache_bytes"
+    ),
     "tests/integration/pykvctl/test_past.py::test_undo_refuses_what_changed_meanwhile": (
         "it calls two private functions, which have moved into the client"
     ),
@@ -22,6 +25,14 @@ ACCEPTED: dict[str, str] = {
 #: For a difference in one step of a test whose other steps should run: a file, a text in it, and
 #: what to put behind that text.
 INSERTED: list[tuple[str, str, str]] = [
+    # The `try` of `release` is one line further down.
+    ("tests/integration/client/test_interrupts.py", '("Lock.release", 2)', ', ("Lock.release", 3)'),
+    # The test finds the new methods too, and needs values for them.
+    (
+        "tests/unit/client/test_any_argument.py",
+        '"item": None,',
+        '**dict(mapping={"k": "v"}, keys=["k"], expected="e", time=2e9, n=2, values=["v"]),',
+    ),
     (
         "tests/unit/client/simulated/member.py",
         "self._node.store.backend.size * is_full",
