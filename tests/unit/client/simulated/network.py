@@ -234,6 +234,9 @@ class Stream:
 
     def _deliver(self, event):
         self._network.note(_Message(self._name, "Response", event))
+        if isinstance(event, bytes) and self._served:
+            # The window is unbounded; without this the server would stop after HIGH_WATER bytes.
+            self._served.consumed(len(event))
         if not (self._broken or self._meets_fault()):
             self._carry("down", partial(self._receive, _seen(event)))
 
