@@ -10,6 +10,7 @@ from datetime import UTC, datetime, timedelta
 from typing import TYPE_CHECKING, Final
 
 from pykvd.client import errors
+from pykvd.client.core.watch_multiplexer import Watches
 from pykvd.client.core.watching import Watcher
 from pykvd.client.inputs import arguments, requests
 from pykvd.client.services import calls
@@ -86,6 +87,8 @@ class _Replay(Watcher):
 
     def __init__(self, engine: Engine, request: rpc.WatchCreateRequest, *, values: bool) -> None:
         super().__init__(engine, request, None)
+        # Its own stream: a watch of a future revision on the shared one would stop the reports.
+        self._watches = Watches(engine, engine.watches.signal)
         self._engine = engine
         self._values = values
         self._reported = 0
@@ -116,7 +119,7 @@ class _Replay(Watcher):
                 elif engine.clock() >= deadline:
                     raise errors.DeadlineExceeded("the watch is silent") from None
                 self._reported = 0
-                engine.watches.ask_progress()
+                self._watches.ask_progress()
         return [event for event in events if event.revision <= last]
 
 

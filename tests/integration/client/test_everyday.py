@@ -170,6 +170,16 @@ def test_history_and_undo_of_a_key(db, kind):
         db.undo("never")
 
 
+def test_the_past_is_read_beside_a_watch_of_the_future(db):
+    """A server reports no progress on a stream that has such a watch."""
+    db.put("k", "v")
+    db.delete("k")
+    revision = db.put("other", "").revision
+    with db.watch("other", start_revision=revision + 1000):
+        assert len(db.history("k", timeout=5)) == 2
+        assert db.undo("k", prefix=True, timeout=5).changes[0].before.value == b"v"
+
+
 def test_undo_of_a_prefix_overwrites_no_later_change(db):
     mapping = {f"p/{number:03}": str(number) for number in range(300)}
     db.put_many({**mapping, "p/deleted before": "", "outside": ""})
