@@ -121,7 +121,10 @@ class Run:
 
     async def _await(self, work, text):
         """Raises Violation if that takes too long, and at once what a worker raises."""
-        seconds = 2 * self.plan.seconds + LONG_OUTAGE + PATIENCE + 4 * self.plan.burst
+        plan = self.plan
+        # The work of each further round takes longer on a slow network.
+        rounds = 100 * plan.latency * (plan.rounds - 1)
+        seconds = 2 * plan.seconds + LONG_OUTAGE + PATIENCE + 4 * plan.burst + rounds
         future, until = asyncio.ensure_future(work), self.now + seconds
         while not future.done():
             require(self.now < until, f"{text}: {self.scenario.state()}")
