@@ -8,7 +8,13 @@ import pytest
 import pykvd
 from tests.harness.releases import RELEASES, REPOSITORY
 
-ADDED_NONE = {"0.4.0": {"name"}, "0.5.0": {"route"}, "0.6.0": {"route"}, "0.7.0": {"flag", "route"}}
+ADDED_NONE = {
+    "0.4.0": {"name"},
+    "0.5.0": {"route"},
+    "0.6.0": {"route"},
+    "0.7.0": {"flag", "route"},
+    "0.8.0": {"route"},
+}
 
 
 @pytest.fixture(scope="module")
