@@ -124,8 +124,10 @@ class _Kept:
             if self.slots[slot] <= revision and self.check(now):
                 yield Pause(0)  # or a loop of reads would starve the other tasks and greenlets
                 return found
+        # Not with the answer, which may be late or never come: the next read needs this time.
+        self.read_at = now
         response = yield from call
-        self.read_at, self._trusted_until = now, now + TRUST_S
+        self._trusted_until = now + TRUST_S
         kvs = response.kvs
         found = KeyValue.of(kvs[0]) if kvs else None
         whole = namespace.prefix + key if namespace else key

@@ -198,8 +198,8 @@ class World:
     def stop_clock(self):
         """As faketime does. The first look at a clock cannot show that it has stopped."""
         self.stopped_at = self.stopped_at or self.now
-        for _ in range(10):
-            self.get()
+        for client in self.clients:
+            self.get(client)
 
     def attach(self, client):
         if (daemon := self.daemon) is not client.daemon:
@@ -209,8 +209,8 @@ class World:
                 table.has_writer = lambda: daemon.lives
             client.cache.follow(table)
 
-    def get(self):
-        client, key = self.rng.choice(self.clients), self.rng.choice(KEYS)
+    def get(self, client=None):
+        client, key = client or self.rng.choice(self.clients), self.rng.choice(KEYS)
         prefix = key[: self.rng.choice([0, 0, 2])] if len(key) > 2 else b""
         engine = in_namespace(client.engine, prefix) if prefix else client.engine
         inner = key.removeprefix(prefix)
@@ -338,3 +338,21 @@ def test_a_read_at_a_revision_goes_to_the_server_although_the_key_is_in_memory()
         assert [get(old), get(0), get(old), get(0)] == [b"old", b"new", b"old", b"new"]
         assert client.cache.find(client.engine, b"k", 0, False, None)
         assert not client.cache.find(client.engine, b"k", old, False, None)
+
+
+def test_a_read_that_gets_no_answer_shows_a_stopped_clock_too():
+    world = World(0, code_with())
+    with closing(world.machine):
+        client = world.clients[0]
+        world.attach(client)
+
+        def get(key):
+            return client.cache.get(client.engine, key_request(key, 0, serializable=False), 1e6)
+
+        answered = get(b"kept")
+        with pytest.raises(StopIteration):
+            answered.send(world.answer(next(answered).request))
+        assert client.cache.find(client.engine, b"kept", 0, False, None)
+        world.stopped_at = world.now + 0.1
+        next(get(b"another"))
+        assert not client.cache.find(client.engine, b"kept", 0, False, None)
