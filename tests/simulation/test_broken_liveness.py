@@ -15,7 +15,6 @@ def nothing(*_):
     return None
 
 
-@pytest.mark.one_in_ci
 @pytest.mark.parametrize(
     ("trouble", "name", "value", "finding"),
     [

@@ -25,6 +25,7 @@ from tests.simulation.simulator.raft_checks import Violation
 from tests.simulation.simulator.world import ELECTION_SECONDS, HEARTBEAT_SECONDS, World
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
     from random import Random
 
     from tests.simulation.simulator.member import Process
@@ -77,6 +78,7 @@ class Caller(Client):
         self._process = process
         self._methods = cycle((Method.PUT, Method.RANGE, Method.PUT, Method.KEEP_ALIVE))
         self._lease = 1
+        self.is_paused = False
 
     def begin(self) -> None:
         """Make a call, and plan the next."""
@@ -84,7 +86,7 @@ class Caller(Client):
         if world.healed:
             return
         world.scheduler.after(self._rng.uniform(0.0, 0.3), self.begin)
-        if not self._process.serving:
+        if self.is_paused or not self._process.serving:
             return
         if self._maybe(0.05):
             self._lease = self.grant(TTL)
@@ -199,16 +201,30 @@ class LivenessWorld(World):
 
     def _broken_connections(self) -> None:
         for _ in range(3):
-            began, pair = self.scheduler.now, [self.leader(), self._follower()]
+            pair = [self.leader(), self._follower()]
             self._rng.shuffle(pair)
-            self.note("the connection from m%d to m%d breaks", pair[0].id, pair[1].id)
-            self.network.cut([pair[0].id], [pair[1].id])
-            pair[0].links.reset(pair[1])
-            self._pass(self._rng.uniform(0.05, 0.4))
-            self.faults.reconnect(pair)
-            back = self.scheduler.now
-            self._pass(1.0)
-            self._check_calls(began, back, BREAK_SECONDS)
+            self._break(*pair)
+        # A later write would show the leader the gap. The follower must ask about its last one.
+        for client in self.clients:
+            client.is_paused = True
+        follower = self._follower()
+        request = rpc.PutRequest(key=b"k0", value=b"%d" % self.next_number)
+        put = partial(self.clients[0].start, follower, Method.PUT, request)
+        self._break(follower, self.leader(), meanwhile=put)
+
+    def _break(
+        self, sender: Process, receiver: Process, meanwhile: Callable[[], object] = lambda: None
+    ) -> None:
+        began = self.scheduler.now
+        self.note("the connection from m%d to m%d breaks", sender.id, receiver.id)
+        self.network.cut([sender.id], [receiver.id])
+        sender.links.reset(receiver)
+        meanwhile()
+        self._pass(self._rng.uniform(0.05, 0.4))
+        self.faults.reconnect([sender, receiver])
+        back = self.scheduler.now
+        self._pass(1.0)
+        self._check_calls(began, back, BREAK_SECONDS)
 
     def _slow_leader(self) -> None:
         # The renewal of a lease that the leader has not applied yet waits in its queue three times:
