@@ -42,8 +42,12 @@ def connections(*, is_peer: bool = False) -> int:
     """The most connections of a listener; peers leave most to clients. Raises OSError."""
     if _limit() <= TOO_FEW:
         raise OSError("file descriptor limit of the process is too low; please set higher")
-    free = _for_connections(is_peer=is_peer)
-    return min(PEERS_MAX, free // 8) if is_peer else min(CLIENTS_MAX, free)
+    return min(PEERS_MAX, _for_connections(is_peer=True) // 8) if is_peer else client_budget()
+
+
+def client_budget() -> int:
+    """A process that has so many descriptors open may refuse clients."""
+    return max(FEW, min(CLIENTS_MAX, _for_connections(is_peer=False)))
 
 
 def may_keep(transport: BaseTransport, others: int, *, is_peer: bool = False) -> bool:

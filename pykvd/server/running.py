@@ -400,6 +400,7 @@ class RunningMember:
             http=self._clients_http(),
             tls=self._tls and self._tls.clients,
             counters=maintenance.metrics.clients,
+            pids=maintenance.metrics.worker_pids,
         )
         workers = self._workers_type(self._config, parts)
         self._add(workers)

@@ -51,6 +51,7 @@ class Metrics:
     ) -> None:
         self._memory = memory
         self.clients: list[Counters] = []
+        self.worker_pids: set[int] = set()
         self.health = HealthCounts()
         #: The archiver's state, if there is one.
         self.backups = backups
@@ -123,7 +124,7 @@ class Metrics:
         yield from certificates.of_clients(self.clients)
         yield from settings.families(self._config, has_auth=self._node.applier.auth.enabled)
         yield from process.resources(self._config, self._memory())
-        yield from process.families()
+        yield from process.families(self.worker_pids)
         yield from self.health.families()
 
     def _comparisons(self) -> Iterator[Family]:

@@ -4,13 +4,14 @@ import asyncio
 import os
 import resource
 import time
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from functools import cache
 from pathlib import Path
 
 from pykvd.api.metrics.exposition import Family, counter, gauge, gauges, histogram, labels
 from pykvd.common.histogram import REQUEST_BOUNDS, Histogram
+from pykvd.common.open_files import client_budget
 from pykvd.common.timer_coalescing import on_beat
 from pykvd.config import Config
 
@@ -76,7 +77,7 @@ def _thread_cpu() -> tuple[float, float]:
     return time.thread_time(), waited_ns / 1e9
 
 
-def families() -> Iterator[Family]:
+def families(worker_pids: Iterable[int] = ()) -> Iterator[Family]:
     """Yield metrics of memory, CPU time and file descriptors; none without /proc."""
     try:
         fields = (_PROC / "stat").read_bytes().rpartition(b")")[2].split()
@@ -92,6 +93,11 @@ def families() -> Iterator[Family]:
     yield counter("process_cpu_seconds_total", "CPU time in seconds.", (user + system) / tick)
     yield gauge("process_open_fds", "Open file descriptors.", descriptors)
     yield gauge("process_max_fds", "Limit on open file descriptors.", limit)
+    # Each worker inherits the limit, and has a budget of its own.
+    most = max([descriptors, *map(_descriptors_of, worker_pids)])
+    yield gauge("pykvd_descriptors_used", "Open descriptors of the process with the most.", most)
+    text = "Open descriptors at which a process refuses clients."
+    yield gauge("pykvd_descriptors_budget", text, client_budget())
     yield gauge("os_fd_used", "Open file descriptors.", descriptors)
     yield gauge("os_fd_limit", "Limit on open file descriptors.", limit)
     yield gauge("process_virtual_memory_bytes", "Virtual memory, mapped files too.", virtual)
@@ -106,6 +112,13 @@ def families() -> Iterator[Family]:
     yield gauge(
         "process_start_time_seconds", "Start, in seconds since the epoch.", booted + started / tick
     )
+
+
+def _descriptors_of(pid: int) -> int:
+    try:
+        return len(os.listdir(_PROC.with_name(str(pid)) / "fd"))
+    except OSError:  # it has just ended
+        return 0
 
 
 def _virtual_limit() -> int:

@@ -4,6 +4,7 @@ from collections.abc import Iterator
 from statistics import median_high
 
 from pykvd.common.gotext.numbers import human_bytes
+from pykvd.common.open_files import CLIENTS_MAX
 from pykvd.doctor.facts import Facts, MemberFacts
 from pykvd.doctor.findings import CHECK_DNS, Finding, Severity, lately, names, span
 from pykvd.doctor.windows import Window
@@ -28,7 +29,7 @@ SLOW_DISK = (
 UNCOMMITTED = 128 << 20
 #: The median round-trip time at which a link counts as slow: the default heartbeat interval.
 SLOW_LINK_S = 0.1
-#: The share of the limit on open files that may be used. Of 1024, clients get less than 80 %.
+#: The share of its budget of descriptors that a member may use; beyond all it refuses clients.
 DESCRIPTORS = 0.7
 #: Seconds by which clocks may differ, as in `ClusterClock`.
 CLOCK_S = 10
@@ -180,12 +181,20 @@ def logs(facts: Facts) -> Iterator[Finding]:
 
 
 def descriptors(facts: Facts) -> Iterator[Finding]:
-    """Members that are about to run out of file descriptors."""
+    """Members that are about to refuse clients for lack of file descriptors."""
     for each in facts.members:
-        used, limit = (each.metrics.value(name) for name in ("process_open_fds", "process_max_fds"))
-        if used and limit and 0 < DESCRIPTORS * limit <= used:
+        value = each.metrics.value
+        limit = value("process_max_fds")
+        # etcd and releases up to 0.8 report no budget.
+        used = value("pykvd_descriptors_used") or value("process_open_fds")
+        budget = value("pykvd_descriptors_budget") or limit
+        if used and limit and budget and 0 < DESCRIPTORS * budget <= used:
             text = f"{each.name} has {used:.0f} of {limit:.0f} files and connections open"
+            if budget < limit:
+                text += f", and refuses clients from {budget:.0f}"
             advice = "raise its limit (`LimitNOFILE`), or have clients close their connections"
+            if budget == CLIENTS_MAX:
+                advice = "have clients close their connections, or spread them with `--workers`"
             yield Finding(Severity.WARNING, text, advice)
 
 

@@ -64,6 +64,8 @@ class Parts(NamedTuple):
     http: Http | None
     tls: TlsServer | None
     counters: list[Counters]
+    pids: set[int]
+    """Those of the running workers, for the metrics."""
 
 
 class Workers:
@@ -202,9 +204,11 @@ class Workers:
                 command = module_command("pykvd.server.workers", str(theirs.fileno()), VERSION)
                 # Not by the loop: uvloop 0.24 calls setgroups, for which hardened units kill.
                 process = Popen(command, pass_fds=inherited, stdin=DEVNULL)  # noqa: ASYNC220
+            self._parts.pids.add(process.pid)
             try:
                 return f"process {process.pid} ended with {await in_thread(process.wait)}"
             finally:
+                self._parts.pids.remove(process.pid)
                 process.kill()
                 await in_thread(process.wait)
         finally:

@@ -1,15 +1,13 @@
 """Trouble with what the members run on: doctor names the cause, and forgets it when it is over."""
 
 import os
-import resource
-import socket
 import subprocess
-from contextlib import ExitStack, closing, suppress
+from contextlib import closing, suppress
 
 import pytest
 
 from pykvd.doctor.samples import Samples
-from tests.harness import PYKVD, running, wait_until
+from tests.harness import wait_until
 from tests.integration.cluster.cluster import clustered
 from tests.integration.cluster.requests import put
 from tests.integration.doctor.faults import Link, make_fallible
@@ -106,16 +104,3 @@ def test_clocks_a_day_behind(names, text):
             wait_until(lambda m=member: "clock of n1" in texts(page(m.url)), "the same verdict")
         (cluster["n1"].home / "yesterday").unlink()
         doctor.is_content("clocks")
-
-
-def test_descriptors_that_run_out():
-    with running(PYKVD) as server, ExitStack() as connections:
-        limits = resource.prlimit(server.pid, resource.RLIMIT_NOFILE)
-        used = len(os.listdir(f"/proc/{server.pid}/fd"))
-        resource.prlimit(server.pid, resource.RLIMIT_NOFILE, (used + 220, limits[1]))
-        for _ in range(200):
-            connections.enter_context(socket.create_connection(("127.0.0.1", server.client_port)))
-        doctor = Doctor(server)
-        assert "raise its limit" in doctor.finds("descriptors", f"of {used + 220} files")["advice"]
-        resource.prlimit(server.pid, resource.RLIMIT_NOFILE, limits)
-        doctor.is_content("descriptors")

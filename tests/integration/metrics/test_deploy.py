@@ -58,6 +58,7 @@ OF_ETCD = {
 CONSTANT = {
     "etcd_server_quota_backend_bytes",
     "process_max_fds",
+    "pykvd_descriptors_budget",
     "etcd_server_id",
     "pykvd_backup_interval_seconds",
     "pykvd_backup_allowed_age_seconds",

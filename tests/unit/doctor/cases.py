@@ -112,6 +112,9 @@ SICK = {
     "warning requests 30 requests took long": lately(2, "etcd_server_slow_apply_total 30"),
     "warning elections 4 elections in the last 15m": lately(2, f"{ELECTED} 4", seconds=900),
     "warning descriptors n2 has 70 of 100": member(2, "process_open_fds 70\nprocess_max_fds 100"),
+    "warning descriptors n2 has 101 of 256": member(
+        2, "pykvd_descriptors_used 101\npykvd_descriptors_budget 144\nprocess_max_fds 256"
+    ),
     "warning clocks the time on n2 is 11s ahead": member(2, f"pykvd_clock_seconds {NOW + 11}"),
     "warning level the feature level is held at 1 by n2: no checksums": member(
         2, "pykvd_feature_level 1\npykvd_feature_level_held 1"

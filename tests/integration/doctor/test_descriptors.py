@@ -1,0 +1,28 @@
+"""The doctor warns of too few descriptors while clients are still served."""
+
+from contextlib import ExitStack
+from dataclasses import replace
+
+import pytest
+
+import pykvd
+from tests.harness import PYKVD, running
+from tests.integration.doctor.visits import Doctor
+
+LIMIT = 256
+#: What the limit leaves for a process's connections.
+BUDGET = 144
+
+
+@pytest.mark.parametrize("workers", [0, 1])
+def test_descriptors_that_run_out(workers):
+    limited = ("sh", "-c", f'ulimit -n {LIMIT} && exec "$@"', "sh", *PYKVD.command)
+    with running(replace(PYKVD, command=limited), [f"--workers={workers}"]) as server:
+        doctor = Doctor(server)
+        doctor.is_content("descriptors")
+        with ExitStack() as clients:
+            for _ in range(int(0.7 * BUDGET)):
+                clients.enter_context(pykvd.Client(server.endpoint, timeout=60)).get("k")
+            finding = doctor.finds("descriptors", f"of {LIMIT} files.*clients from {BUDGET}")
+            assert "raise its limit" in finding["advice"]
+        doctor.is_content("descriptors")
