@@ -168,7 +168,7 @@ groups:
         annotations:
           check: alarms
           summary: "Member {{ $labels.server_id }} has reached its quota."
-          description: Puts are refused everywhere. pykvctl doctor says whether to defragment, to compact or to delete keys; or raise --quota-backend-bytes. If the alarm then stays, run pykvctl alarm disarm.
+          description: Puts are refused everywhere. pykvctl doctor says whether to defragment, to compact or to delete keys; or raise --quota-backend-bytes. If the alarm then stays, run pykvctl alarm disarm. --auto-compaction-retention keeps history from filling the store again.
 
       - alert: PykvdQuotaLow
         expr: etcd_mvcc_db_total_size_in_bytes / (etcd_server_quota_backend_bytes > 0) > 0.8
@@ -186,7 +186,7 @@ groups:
         annotations:
           check: quota
           summary: "The store of {{ $labels.instance }} uses {{ $value | humanizePercentage }} of its quota."
-          description: Writes are about to be refused. pykvctl doctor says whether to defragment, to compact or to delete keys.
+          description: Writes are about to be refused. pykvctl doctor says whether to defragment, to compact or to delete keys. --auto-compaction-retention limits the history.
 
       - alert: PykvdPrefixQuotaLow
         expr: >-
@@ -347,14 +347,15 @@ groups:
           summary: "{{ $labels.instance }} cannot write its log lines."
           description: Nobody reads its stderr, or the disk of --log-outputs hangs or is full.
 
+      # The second half is for releases up to 0.8, which report no budget.
       - alert: PykvdFewDescriptors
-        expr: process_open_fds / process_max_fds > 0.7
+        expr: pykvd_descriptors_used / pykvd_descriptors_budget > 0.7 or process_open_fds / process_max_fds > 0.7
         for: 10m
         labels: { severity: warning }
         annotations:
           check: descriptors
           summary: "{{ $labels.instance }} has used {{ $value | humanizePercentage }} of its descriptors."
-          description: Clients that open connections without closing them, or a low limit (LimitNOFILE).
+          description: At 100 % it refuses clients. Clients that open connections without closing them, or a low limit (LimitNOFILE).
 
       - alert: PykvdDiskLow
         expr: >-

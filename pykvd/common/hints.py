@@ -94,10 +94,12 @@ HINTS = {
     r"(alarm:|Alarm\(s\): .*)NOSPACE": (
         "NOSPACE: the store is at its quota and refuses writes; `pykvctl doctor` says whether "
         "`pykvctl defrag --cluster` is enough, or history or keys must go first; if the alarm "
-        "then stays, `pykvctl alarm disarm`"
+        "then stays, `pykvctl alarm disarm`; the server's --auto-compaction-retention keeps "
+        "history from filling the store again"
     ),
     r"(?s)database space exceeded(?!.*\n(way out|No room in the quota))": (
-        "`pykvctl doctor` says what is full, and how to make room"
+        "`pykvctl doctor` says what is full, and how to make room; if it is history, start the "
+        "servers with --auto-compaction-retention"
     ),
     # Starting a server
     "is not a valid flag|--config is ignored": (

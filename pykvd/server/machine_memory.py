@@ -40,6 +40,14 @@ def memory_use(cgroups: Path = CGROUPS, membership: Path = MEMBERSHIP) -> tuple[
     return used, max(0, left)
 
 
+def memory_use_within_limits() -> tuple[int, int] | None:
+    """As `memory_use`, but no more is left than the limits of the process allow (`ulimit -d`)."""
+    if not (memory := memory_use()):
+        return None
+    used, left = memory
+    return used, max(0, min(left, usable_memory() - used))
+
+
 def _physical() -> int:
     return os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
 

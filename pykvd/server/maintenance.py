@@ -12,11 +12,12 @@ from pykvd.cluster.maintenance.prober import Prober
 from pykvd.cluster.maintenance.scrubber import Scrubber
 from pykvd.cluster.maintenance.token_uses import TokenUses
 from pykvd.cluster.node.node import Node
+from pykvd.cluster.space.history_warning import HistoryWarning
 from pykvd.common.logs import get_logger
 from pykvd.common.threads import in_thread
 from pykvd.config import Config, ConfigError
 from pykvd.server.addresses import Addresses
-from pykvd.server.machine_memory import memory_use
+from pykvd.server.machine_memory import memory_use, memory_use_within_limits
 from pykvd.server.wiring import (
     make_autopilot,
     make_monitor,
@@ -63,6 +64,13 @@ class MaintenanceTasks:
             config.auto_compaction_mode,
             config.compaction_retention,
             is_urgent=self.space.is_short,
+        )
+        self._history_warning = HistoryWarning(
+            node.local,
+            node.applier,
+            node.sweeper,
+            quota=self.space.quota,
+            memory=memory_use_within_limits,
         )
         self._prober = Prober(node.local, node.peers, node.clock)
         tokens = node.applier.tokens
@@ -141,6 +149,8 @@ class MaintenanceTasks:
         if self._token_uses:
             await self._token_uses.start()
         self._compactor.start()
+        if not self._config.compaction_retention:
+            self._history_warning.start()
         await self.space.start()
         self._monitor.start()
         self._scrubber.start()
@@ -157,6 +167,7 @@ class MaintenanceTasks:
     def stop(self) -> None:
         """Stop everything but the archiver."""
         self._compactor.stop()
+        self._history_warning.stop()
         self.space.stop()
         self._prober.stop()
         if self._token_uses:

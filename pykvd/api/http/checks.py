@@ -31,7 +31,8 @@ ADVICE: Final = {
     "NOSPACE": (
         "The database of member {member:x} has reached its quota, and writes are refused. "
         "pykvctl doctor says whether pykvctl defrag --cluster is enough, or history or keys must "
-        "go first; or raise --quota-backend-bytes. If the alarm then stays: pykvctl alarm disarm."
+        "go first; or raise --quota-backend-bytes. If the alarm then stays: pykvctl alarm disarm. "
+        "--auto-compaction-retention keeps history from filling the store again."
     ),
     "CORRUPT": (
         "The data of member {member:x} differs from that of the others, and writes are refused. "

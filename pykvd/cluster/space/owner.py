@@ -234,7 +234,8 @@ class Space(PeriodicTask):
             return
         self._alarmed_at = self._size
         _log.warn(
-            "database space exceeded: `pykvctl doctor` says how to make room",
+            "database space exceeded: `pykvctl doctor` says how to make room, and "
+            "--auto-compaction-retention limits the history",
             size=self._size,
             quota=self.quota,
         )

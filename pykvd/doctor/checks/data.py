@@ -34,6 +34,7 @@ LIVE_KEYS = (
     "delete keys (`pykvctl del --prefix PREFIX`) and run doctor again, or restart the members "
     "with a higher `--quota-backend-bytes`"
 )
+RETENTION = "`--auto-compaction-retention` keeps history from filling the store"
 REPLACE = "replace the member that `pykvctl alarm list` names (its log has the commands)"
 
 
@@ -44,7 +45,8 @@ def alarms(facts: Facts) -> Iterator[Finding]:
         if name == "NOSPACE":
             worst = _fullest(facts) or facts.answering[0]
             has_room = worst.size < _writable_size(worst)
-            advice = f"{'there is room now' if has_room else _way_to_room(worst)}; {_disarm(facts)}"
+            way = "there is room now" if has_room else _way_to_room(worst)
+            advice = f"{way}; {RETENTION}; {_disarm(facts)}"
         elif name == "CORRUPT":
             advice = f"{REPLACE}; {_disarm(facts)}"
         yield Finding(Severity.CRITICAL, f"alarm {name} is active: writes are refused", advice)
@@ -79,7 +81,10 @@ def quota(facts: Facts) -> Iterator[Finding]:
         yield Finding(Severity.OK, text)
     else:
         severity = Severity.CRITICAL if share >= FULL else Severity.WARNING
-        yield Finding(severity, f"{worst.name} has {text}", _way_to_room(worst))
+        advice = _way_to_room(worst)
+        if worst.metrics.value("pykvd_store_keys_with_history") != 0:
+            advice += f"; {RETENTION}"
+        yield Finding(severity, f"{worst.name} has {text}", advice)
 
 
 def _fullest(facts: Facts) -> MemberFacts | None:

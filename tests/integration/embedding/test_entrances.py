@@ -1,5 +1,6 @@
 """The rules of a member's life hold at every entrance. A new rule gets a test here."""
 
+import re
 import shutil
 import warnings
 
@@ -101,6 +102,21 @@ def test_a_full_store_is_read_and_takes_writes_when_it_has_room_again(run, path)
             db.maintenance.defragment()
         wait_until(lambda: not db.maintenance.alarms(), "the alarm's end", 20, pause=0.05)
         db.put("k", "v")
+
+
+@at_every_entrance()
+def test_history_is_warned_of_before_it_fills_the_store_and_the_advice_helps(run, path, caplog):
+    def advice():
+        files = (path.with_name("log"), path / "daemon" / "server.log")
+        log = caplog.text + "".join(each.read_text() for each in files if each.exists())
+        return re.findall(r"auto-compaction-retention.*`pykvctl compaction (\d+)`", log)
+
+    with run(path, {"quota_backend_bytes": 8 << 20, "auto_compaction_retention": "0"}) as (db, _):
+        for _ in range(55):
+            db.put("k", bytes(100_000))
+        wait_until(advice, "the warning")
+        db.compact(int(advice()[-1]), physical=True)
+        wait_until(lambda: db.maintenance.status().db_size_in_use < 2 << 20, "room")
 
 
 @pytest.mark.parametrize("name", ["serve", "Server", "open"])

@@ -242,5 +242,6 @@ def test_keys_are_deleted_only_if_nothing_else_ends_nospace(size, in_use, is_com
     found = verdict(member(1, metrics, errors=["alarm:NOSPACE"], **sizes))["findings"]
     given = {each["check"]: each["advice"] for each in found}
     assert given["alarms"].startswith(advice)
+    assert "--auto-compaction-retention" in given["alarms"]
     assert ("delete" in given["alarms"]) == advice.startswith("live")
     assert size < 2048 or given["quota"].startswith(advice)

@@ -206,7 +206,7 @@ export function advice(alarm, name, admin, again) {
       "div",
       { class: "alarm", role: "alert" },
       h("h2", {}, `${name} is full, and the cluster refuses writes`),
-      h("p", {}, "Its store has reached the quota (--quota-backend-bytes). Free space by these steps; if much of the file is unused, the last two are enough. Only if they free too little, delete keys and repeat them, or start the members with a higher quota."),
+      h("p", {}, "Its store has reached the quota (--quota-backend-bytes). Free space by these steps; if much of the file is unused, the last two are enough. Only if they free too little, delete keys and repeat them, or start the members with a higher quota. --auto-compaction-retention keeps history from filling the store again."),
       admin &&
         h("div", { class: "actions" }, button("1. Compact …", () => compact(again)), button("2. Defragment …", () => defragment(name, again)), disarm),
     );
