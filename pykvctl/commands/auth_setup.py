@@ -16,7 +16,7 @@ from pykvctl.options.command import command, flag
 from pykvctl.provisioning.hosts import check_user
 from pykvctl.session import Session
 from pykvd.common.etcd import methods
-from pykvd.common.files import durable
+from pykvd.common.files import durable, owners
 from pykvd.common.files.oserrors import opening
 from pykvd.common.flags.values import STRING
 from pykvd.common.gotext.quoting import quote
@@ -197,6 +197,7 @@ def _password(file: Path) -> str:
         if not os.path.lexists(file):
             # In place: a rename could replace the password that a concurrent run has set.
             with open(file, "x", opener=partial(open_descriptor, mode=0o600)) as new:
+                owners.give_file(new.fileno(), file.parent)
                 print(os.urandom(16).hex(), file=new)
             durable.sync(file)
             durable.sync(file.parent)

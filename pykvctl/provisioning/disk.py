@@ -5,7 +5,7 @@ from collections.abc import Mapping
 from importlib.resources import files
 from pathlib import Path
 
-from pykvd.common.files import durable
+from pykvd.common.files import durable, owners
 
 #: By suffix. Other files are for their owner alone: settings, too, may get credentials.
 _MODES = {".crt": 0o644, ".service": 0o644, ".sh": 0o755}
@@ -39,8 +39,10 @@ def write(path: Path, data: bytes) -> None:
 
 def write_folder(path: Path, contents: Mapping[str, bytes]) -> None:
     """Write a new folder, whole or not at all."""
-    durable.make_directory(path.parent.absolute(), 0o700, 0o700)
+    owner = owners.owner_for(path)
+    durable.make_directory(path.parent.absolute(), 0o700, 0o700, owner=owner)
     with durable.scratch(path) as unfinished:
         for name, data in contents.items():
             write(unfinished / name, data)
+        owners.give_directory(unfinished, owner)
         durable.rename(unfinished, path)

@@ -27,7 +27,7 @@ from pykvctl.provisioning import disk, history, settings
 from pykvctl.provisioning.authority import Authority, read_certificates
 from pykvctl.provisioning.hosts import MEMBER, REQUIRE_AUTH, own_settings, url
 from pykvctl.provisioning.settings import Settings
-from pykvd.common.files import durable
+from pykvd.common.files import durable, owners
 from pykvd.net.tls.issuing import certificate_pem
 
 #: Members' certificates also serve clients on the same machine.
@@ -125,7 +125,7 @@ class ClusterFolder:
         if shared:
             folders[self.path] = {"shared.conf": os.fsencode(shared)}
         for each in folders:
-            durable.make_directory(each.absolute(), 0o700, 0o700)
+            self._make_directory(each)
         self._replace({at / name: data for at in folders for name, data in folders[at].items()})
         self._change_endpoints(known, self.hosts)
         for host in set(known) - homes.keys():
@@ -153,7 +153,7 @@ class ClusterFolder:
             self._change_endpoints(known, [each for each in known if each != host])
             kept = self.path / "removed" / host
             shutil.rmtree(kept, ignore_errors=True)
-            durable.make_directory(kept.parent.absolute(), 0o700)
+            self._make_directory(kept.parent)
             durable.rename(self.home(host), kept)
         self.refresh()
 
@@ -330,13 +330,18 @@ class ClusterFolder:
         own = {"pykvd.conf": os.fsencode(configuration)} | self._issue(self.path / "hosts" / host)
         return own | {name: disk.packaged(name) for name in ("pykvd.service", "install.sh")}
 
+    def _make_directory(self, path: Path) -> None:
+        # A new folder stays root's, whoever owns its parent: it has the key of the CA.
+        owner = owners.owner_for(self.path) if self.path.exists() else None
+        durable.make_directory(path.absolute(), 0o700, 0o700, owner=owner)
+
     def _replace(self, new: Mapping[Path, bytes]) -> None:
         """Copy the old files to `replaced`, write the new ones in order, and record the state."""
         places = (self.path / "replaced" / str(number) for number in count(1))
         kept = next(each for each in places if not each.exists())
         for path in filter(Path.exists, new):
             copy = kept / path.relative_to(self.path)
-            durable.make_directory(copy.parent.absolute(), 0o700, 0o700)
+            self._make_directory(copy.parent)
             disk.write(copy, path.read_bytes())
         for path, data in new.items():
             disk.write(path, data)

@@ -130,6 +130,11 @@ def host_name() -> str:
     return os.environ.get("COMPUTERNAME", "") if WINDOWS else os.uname().nodename
 
 
+def is_root() -> bool:
+    """Whether the process may give files to other users; never on Windows."""
+    return not WINDOWS and os.geteuid() == 0
+
+
 def has_ended(pid: int) -> bool:
     """Whether a process is known to have ended."""
     if WINDOWS:  # signal 0 is Ctrl-C there

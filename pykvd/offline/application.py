@@ -8,7 +8,9 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from pykvd.common import clocks
+from pykvd.common.files import owners
 from pykvd.common.formats import NewerFormatError
+from pykvd.common.platforms import is_root
 from pykvd.common.version import VERSION
 from pykvd.config.member import DEFAULT_PEER_URLS
 from pykvd.daemon.location import check_owner
@@ -48,9 +50,12 @@ def application_stopped(data_dir: Path) -> Iterator[Path | None]:
     hello = Hello("application", VERSION)
     attachment = Attachment(str(data_dir), hello)
     files = attachment.files
+    for name in (files.lock, files.settings):
+        owners.check_links(Path(name))
     with open(files.lock, "r+b") as lock:
         try:
-            check_owner(files.home)
+            if not is_root():
+                check_owner(files.home)
             deadline = clocks.monotonic() + STOP_S
             attachment.wait_stopped(STOP_S)
             _lock(lock.fileno(), deadline)
@@ -59,9 +64,20 @@ def application_stopped(data_dir: Path) -> Iterator[Path | None]:
             raise RestoreError(f"{data_dir} is open: stop its application first") from None
         except (OpenError, NewerFormatError) as error:
             raise RestoreError(f"cannot restore into {data_dir}: {error}") from None
+        owner = owners.owner_for(Path(files.home))
+        # The user's settings can point anywhere, as a link can.
+        if owner and wal_dir and _user_of(Path(wal_dir)) != owner.user:
+            raise RestoreError(
+                f"cannot restore into {data_dir}: its wal_dir {wal_dir} does not belong to user "
+                f"{owner.user}: use sudo -u '#{owner.user}'"
+            )
         yield Path(wal_dir) if wal_dir else None
         for name in (files.stopped, files.leases):  # they count for the old store's leases
             Path(name).unlink(missing_ok=True)
+
+
+def _user_of(path: Path) -> int:
+    return owners.nearest_present(path).stat().st_uid
 
 
 def _lock(descriptor: int, deadline: float) -> None:

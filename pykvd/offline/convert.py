@@ -5,7 +5,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from pykvd.common.files import durable
+from pykvd.common.files import durable, owners
 from pykvd.common.files.modes import make_private
 from pykvd.common.files.oserrors import reason
 from pykvd.offline.snapshot_file import (
@@ -68,12 +68,14 @@ def convert_snapshot(
 def appearing(target: Path) -> Iterator[Path]:
     """Yield a temporary file; on success append its digest and rename it to `target`."""
     try:
+        owners.check_links(target)
         with durable.scratch(target) as scratch:
             part = scratch / "data.mdb"
             yield part
             with part.open("r+b") as file:
                 file.write(digest_of(file, part.stat().st_size))
-            make_private(part, 0o600)
+                make_private(part, 0o600)
+                owners.give_file(file.fileno(), target)
             durable.publish(part, target)
     except OSError as error:
         raise RestoreError(f"write {target}: {reason(error)}") from None

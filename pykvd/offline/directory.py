@@ -2,12 +2,14 @@
 
 import time
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 
 import lmdb
 
+from pykvd.common.files import owners
 from pykvd.common.files.oserrors import opening
 from pykvd.offline.snapshot_file import RestoreError, opened
 from pykvd.store.mvcc.backend.environment import latest
@@ -54,9 +56,12 @@ class Defragmented:
 def stopped_member(data_dir: Path, wal_dir: Path | None = None) -> Iterator[MemberDirectory]:
     """Lock the directory of a member; raises OfflineError if it is in use or has no member."""
     member = data_dir / "member"
-    if not member.is_dir():
-        raise MissingError(f"stat {member}: no such file or directory")
     try:
+        with suppress(FileNotFoundError, NotADirectoryError):
+            member.stat()  # `is_dir` may hide a lack of rights
+        if not member.is_dir():
+            raise MissingError(f"stat {member}: no such file or directory")
+        check_links_in(member)
         lock = DataDirLock(member)
     except DataDirLocked as error:
         raise InUseError(f"{error}; stop the server first") from None
@@ -67,6 +72,12 @@ def stopped_member(data_dir: Path, wal_dir: Path | None = None) -> Iterator[Memb
         yield MemberDirectory(
             member, wal_dir or member / "wal", latest(db) if db.is_dir() else None
         )
+
+
+def check_links_in(member: Path) -> None:
+    """Raise OSError if a link would lead root out of the files of a member's user."""
+    for path in (member, *member.glob("*"), *member.glob("*/*"), *member.glob("db/*/*")):
+        owners.check_links(path)
 
 
 @contextmanager
@@ -80,6 +91,8 @@ def unused(path: Path) -> Iterator[Path]:
     if member is None:
         yield file
         return
+    owners.check_links(file)
+    owners.check_links(member / LOCK_NAME)
     try:
         lock = DataDirLock(member)
     except DataDirLocked as error:
@@ -114,7 +127,9 @@ def defragment(
             size_before, used_before = environment.sizes()
             started(file, size_before, used_before)
             began = time.monotonic_ns()
-            successor = environment.successor(environment.copy_to)
+            # The member's owner, because an earlier release may have left a store of root's.
+            give = partial(owners.give_directory, owner=owners.owner_for(member.path))
+            successor = environment.successor(environment.copy_to, finish=give)
             environment.remove()
     except (RestoreError, lmdb.Error, OSError) as error:
         raise OfflineError(f"{file}: {error}") from None

@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from pykvd.common.corruption import DamagedError
-from pykvd.common.files import durable, pinned_paths
+from pykvd.common.files import durable, owners, pinned_paths
 from pykvd.common.logs import get_logger
 from pykvd.store.datadir.directory import ASIDE, LEFT, Directory
 from pykvd.store.wal import DataDirLock
@@ -56,7 +56,7 @@ def move_aside(directory: Directory) -> tuple[Path, Path]:
     with DataDirLock(directory.member):
         segments = segment_paths(directory.wal) if directory.has_own_log_directory else ()
         for segment in segments:
-            durable.make_directory(kept_log, 0o700)
+            durable.make_directory(kept_log, 0o700, owner=owners.owner_for(segment))
             pinned_paths.release(segment)
             durable.rename(segment, kept_log / segment.name)
         pinned_paths.release(directory.wal)

@@ -16,6 +16,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import BinaryIO
 
+from pykvd.common.files import owners
 from pykvd.common.platforms import has_ended, host_name, open_descriptor, sync_everything
 from pykvd.common.system import sync_path
 
@@ -121,6 +122,7 @@ def atomic_write(target: Path, mode: int = 0o666, part: Path | None = None) -> I
     part = part or part_for(target)
     descriptor = open_descriptor(part, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode)
     with publishing(part, target), open(descriptor, "wb") as file:
+        owners.give_file(descriptor, target)
         yield file
 
 
@@ -130,13 +132,16 @@ def write_file(target: Path, data: bytes, mode: int = 0o666) -> None:
         file.write(data)
 
 
-def make_directory(path: Path, mode: int = 0o777, parents_mode: int = 0o777) -> None:
+def make_directory(
+    path: Path, mode: int = 0o777, parents_mode: int = 0o777, *, owner: owners.Owner | None = None
+) -> None:
     """Make a directory and its parents unless they exist, and sync the name of each new one."""
     if path.is_dir():
         return
     try:
         path.mkdir(mode, exist_ok=True)
     except FileNotFoundError:
-        make_directory(path.parent, parents_mode, parents_mode)
+        make_directory(path.parent, parents_mode, parents_mode, owner=owner)
         path.mkdir(mode, exist_ok=True)
+    owners.give_directory(path, owner)
     sync(path.parent)

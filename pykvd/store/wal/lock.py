@@ -6,7 +6,7 @@ import fcntl
 import os
 from typing import TYPE_CHECKING, Self
 
-from pykvd.common.files import durable, pinned_paths
+from pykvd.common.files import durable, owners, pinned_paths
 from pykvd.common.forks import close_in_forks
 from pykvd.store.wal.errors import DataDirLocked
 
@@ -29,7 +29,12 @@ class DataDirLock:
         durable.make_directory(data_dir, 0o700)
         self.path = data_dir / LOCK_NAME
         self._owner = os.getpid()
-        self._fd = os.open(self.path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
+        try:
+            self._fd = os.open(self.path, os.O_RDWR | os.O_CREAT | os.O_EXCL, 0o600)
+        except FileExistsError:
+            self._fd = os.open(self.path, os.O_RDWR | os.O_CREAT, 0o600)
+        else:
+            owners.give_file(self._fd, data_dir)
         close_in_forks(self)
         try:
             fcntl.flock(self._fd, fcntl.LOCK_EX | fcntl.LOCK_NB)

@@ -390,10 +390,12 @@ class Environment:
         self,
         fill: Callable[[Path], None],
         meta: Mapping[tuple[str, bytes], bytes | None] | None = None,
+        finish: Callable[[Path], object] = lambda _: None,
     ) -> "Environment":
         """Create the environment with the next sequence number, switch to it on disk and open it.
 
-        `meta` has table entries that are written to the new file before the switch.
+        `meta` has table entries that are written to the new file before the switch, and `finish`
+        gets its directory after that.
         """
         parent = self.path.parent
         target = parent / str(int(self.path.name) + 1)
@@ -410,6 +412,7 @@ class Environment:
             shutil.rmtree(temporary, ignore_errors=True)
             raise
         try:
+            finish(temporary)
             # The rename must not supersede a store that was put there meanwhile.
             pinned_paths.verify(parent)
             durable.publish(temporary, target)
@@ -447,7 +450,8 @@ class Environment:
         file = data_file(leftover).open("r+b")
         size = os.fstat(file.fileno()).st_size
         shutil.rmtree(leftover, ignore_errors=True)  # NFS keeps a name for an open file
-        if size > SHRINK_BYTES:
+        # A file that still has a name, such as a hard link in a backup, must keep its content.
+        if size > SHRINK_BYTES and not os.fstat(file.fileno()).st_nlink:
             Thread(target=_shrink, args=(file, size), name="pykvd-shrink", daemon=True).start()
         else:
             file.close()
