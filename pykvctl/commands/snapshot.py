@@ -3,12 +3,10 @@
 import os
 import shlex
 import shutil
-import stat
 import tempfile
 import time
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
-from hashlib import sha256
+from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING, BinaryIO
 
@@ -19,12 +17,13 @@ from pykvctl.session import Session
 from pykvctl.terminal.fancy import progress_of_bytes
 from pykvctl.terminal.interrupts import interruptible
 from pykvd.common.etcd.methods import SNAPSHOT
-from pykvd.common.files import durable
+from pykvd.common.files import durable, owners
+from pykvd.common.files.directories import path_meant
 from pykvd.common.flags.values import STRING
 from pykvd.common.gotext.durations import format_duration
 from pykvd.common.gotext.numbers import human_bytes
 from pykvd.common.gotext.quoting import quote
-from pykvd.common.platforms import open_descriptor, require_unix
+from pykvd.common.platforms import require_unix
 from pykvd.pb import rpc_pb2 as rpc
 
 if TYPE_CHECKING:
@@ -47,10 +46,6 @@ snapshot = Group(
 )
 
 _CALLER = "pykvctl/commands/snapshot.py"
-
-DIGEST_BYTES = sha256().digest_size
-#: The size of a store is a multiple of this; the remainder is the checksum.
-SECTOR_BYTES = 512
 
 
 @snapshot.command(
@@ -76,14 +71,12 @@ def save(session: Session, /, args: list[str], format: str) -> None:  # noqa: A0
             f"snapshot must be requested to one selected node, not multiple [{texts}]",
             ExitCode.INTERRUPTED,
         )
-    name = args[0]
+    name = path_meant(args[0])
     if is_stream(session, name):
         with stream_output(session, name) as out:
             version = _save_stream(session, out, format)
     else:
-        version = _save_file(
-            session, os.path.realpath(name) if os.path.islink(name) else name, format
-        )
+        version = _save_file(session, name, format)
     _log(session, "saved", path=name)
     if not _is_stdout(session, name):
         session.streams.line(f"Snapshot saved at {name}")
@@ -93,20 +86,19 @@ def save(session: Session, /, args: list[str], format: str) -> None:  # noqa: A0
 
 def _save_file(session: Session, path: str, wanted: str) -> str:
     """Download to a temporary file, sync it, and rename it; returns what `fetch` does."""
-    shown = f"{path}.part"  # errors keep etcdctl's words
-    part = str(durable.part_for(Path(shown)))
-    with _worded(lambda why: f"could not open {shown} (open {shown}: {why})"):
-        descriptor = open_descriptor(part, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
-    with (
-        interruptible(),
-        _worded(lambda why: f"write {shown}: {why}"),
-        durable.publishing(part, path),
-    ):
-        with os.fdopen(descriptor, "wb") as file:
-            _log(session, "created temporary db file", path=part)
-            version = fetch(session, session.client, file)
-        if wanted:
-            _convert(session, part, wanted)
+    from pykvd.client.services.saving import SnapshotFile  # noqa: PLC0415 - help needs no client
+
+    with closing(SnapshotFile(path)) as output:
+        shown = f"{output.target}.part"  # errors keep etcdctl's words
+        with _worded(lambda why: f"could not open {shown} (open {shown}: {why})"):
+            file = output.open()
+        with interruptible(), _worded(lambda why: f"write {shown}: {why}"):
+            with file:
+                _log(session, "created temporary db file", path=str(output.part))
+                version = fetch(session, session.client, file)
+            if wanted:
+                _convert(session, str(output.part), wanted)
+            output.publish()
     return version
 
 
@@ -123,11 +115,12 @@ def _save_stream(session: Session, out: BinaryIO, wanted: str) -> str:
 
 def is_stream(session: Session, name: str) -> bool:
     """Whether an output is written in place, because a rename would replace it with a file."""
-    try:
-        mode = os.stat(name).st_mode
-    except OSError:
-        mode = stat.S_IFREG
-    return _is_stdout(session, name) or not (stat.S_ISREG(mode) or stat.S_ISDIR(mode))
+    from pykvd.client.services.saving import is_special  # noqa: PLC0415 - help needs no client
+
+    if _is_stdout(session, name):
+        return True
+    owners.check_links(Path(name))
+    return is_special(name)
 
 
 def _is_stdout(session: Session, name: str) -> bool:
@@ -190,11 +183,11 @@ def _log(session: Session, message: str, *, logger: str = "", **fields: object) 
 
 def fetch(session: Session, client: "Client", file: BinaryIO) -> str:
     """Write a snapshot to `file`; returns the storage version from the server, if any."""
-    from pykvd.client.services.snapshots import Freshness  # noqa: PLC0415 - help needs no client
+    from pykvd.client.services.snapshots import Checksum, Freshness  # noqa: PLC0415 - as above
 
     endpoint, freshness = client.endpoints[0], Freshness(client.engine)
     started = time.monotonic_ns()
-    version, size, checksum = "", 0, _Checksum()
+    version, size, checksum = "", 0, Checksum()
     # The file grows with the store, so only an explicit timeout applies.
     timeout_s = session.timeout_s if "command_timeout" in session.given else None
     try:
@@ -218,7 +211,8 @@ def fetch(session: Session, client: "Client", file: BinaryIO) -> str:
         text = "streamer failed to create ClientStream"
         session.log("error", text, logger="client", caller=_CALLER, error=error.grpc_text)
         raise CommandError(str(error), ExitCode.INTERRUPTED) from None
-    checksum.check(size)
+    if fault := checksum.fault():
+        raise CommandError(fault, ExitCode.INTERRUPTED)
     if freshness.warning:
         session.warn(freshness.warning)
     _log(session, "completed snapshot read; closing", logger="client")
@@ -230,27 +224,3 @@ def fetch(session: Session, client: "Client", file: BinaryIO) -> str:
         took=format_duration(time.monotonic_ns() - started),
     )
     return version
-
-
-class _Checksum:
-    """Compares the SHA-256 at the end of a stream of bytes with that of what precedes it."""
-
-    def __init__(self) -> None:
-        self._digest = sha256()
-        self._tail = b""
-
-    def add(self, blob: bytes) -> None:
-        """Add the next bytes."""
-        data = self._tail + blob
-        self._digest.update(data[:-DIGEST_BYTES])
-        self._tail = data[-DIGEST_BYTES:]
-
-    def check(self, size: int) -> None:
-        """Raise if the received `size` bytes have no checksum or a wrong one."""
-        if size % SECTOR_BYTES != DIGEST_BYTES:
-            raise CommandError(f"sha256 checksum not found [bytes: {size}]", ExitCode.INTERRUPTED)
-        if self._digest.digest() != self._tail:
-            expected, got = (
-                " ".join(map(str, digest)) for digest in (self._tail, self._digest.digest())
-            )
-            raise CommandError(f"expected sha256 [{expected}], got [{got}]", ExitCode.INTERRUPTED)

@@ -1,4 +1,4 @@
-"""Backups from Python: the commands of `pykvctl backup`.
+"""Backups from Python: the commands of `pykvctl backup`, and `pykvctl snapshot restore`.
 
     import pykvd.backup
 
@@ -10,7 +10,7 @@
 Errors are ArchiveError, and RestoreError for a target that cannot be made.
 
 Start reading at `operations`. A restore goes through `restore_point`, `time_lookup` and
-`rebuilding`; `selection` chooses the keys of a partial one.
+`rebuilding`; `selection` chooses the keys of a partial one. `snapshots` restores a snapshot file.
 """
 
 from pykvd.backup.operations import (
@@ -22,6 +22,7 @@ from pykvd.backup.operations import (
     verify,
 )
 from pykvd.backup.restore_point import Restored
+from pykvd.backup.snapshots import restore_snapshot
 from pykvd.common.formats import BUMP_REVISION
 from pykvd.offline.restore import RestoreError, Target
 from pykvd.store.archive import ArchiveError, StoreError
@@ -40,5 +41,6 @@ __all__ = [
     "prune",
     "read",
     "restore",
+    "restore_snapshot",
     "verify",
 ]

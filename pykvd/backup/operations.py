@@ -118,9 +118,10 @@ def restore(
         return bump
 
     def warn(text: str) -> None:
-        found[0] = replace(found[0], warnings=(*found[0].warnings, text + ", not --exact" * exact))
+        found[0] = replace(found[0], warnings=(*found[0].warnings, text))
 
-    make_member(target, fill, source=place, report=report, warn=warn)
+    with_bump = ", not --exact" if exact else ""
+    make_member(target, fill, source=place, report=report, warn=warn, with_bump=with_bump)
     return found[0]
 
 

@@ -20,6 +20,7 @@ from pykvd.client.core import methods
 from pykvd.client.core.engine import prefix_of
 from pykvd.client.core.steps import mapped
 from pykvd.client.inputs import arguments, requests
+from pykvd.client.runtime.reminders import Reminder
 from pykvd.client.services import expiring
 from pykvd.client.values import TxnResult
 from pykvd.pb import rpc_pb2 as rpc
@@ -227,32 +228,43 @@ class Draft:
     _engine: Engine | None = None
 
     def __init__(self) -> None:
-        self.request = rpc.TxnRequest()
+        self._request = rpc.TxnRequest()
+        self._unsent = Reminder()
+
+    @property
+    def request(self) -> rpc.TxnRequest:
         """The protobuf message that a commit sends."""
+        self._unsent.text = ""  # whoever has the message can send it
+        return self._request
+
+    @request.setter
+    def request(self, request: rpc.TxnRequest) -> None:
+        self._request = request
 
     def __repr__(self) -> str:
-        request = self.request
+        request = self._request
         branches = f"then {len(request.success)}, otherwise {len(request.failure)}"
         return f"<{type(self).__name__} when {len(request.compare)}, {branches}>"
 
     def __bool__(self) -> bool:
         text = "a transaction is always true, and does nothing until commit(): test its result"
+        self._unsent.text = ""  # one warning is enough
         warnings.warn(text, RuntimeWarning, stacklevel=2)
         return True
 
     def when(self, *conditions: Condition) -> Self:
         """Add conditions, which all have to hold."""
-        self.request.compare.extend(_checked("when", conditions, rpc.Compare))
+        self._request.compare.extend(_checked("when", conditions, rpc.Compare))
         return self
 
     def then(self, *operations: Operation | ItemPut) -> Self:
         """Add operations for the case that the conditions hold."""
-        self.request.success.extend(self._operations("then", operations))
+        self._request.success.extend(self._operations("then", operations))
         return self
 
     def otherwise(self, *operations: Operation | ItemPut) -> Self:
         """Add operations for the case that they do not hold."""
-        self.request.failure.extend(self._operations("otherwise", operations))
+        self._request.failure.extend(self._operations("otherwise", operations))
         return self
 
     def _operations(self, field: str, given: tuple[Operation | ItemPut, ...]) -> list[Operation]:
@@ -262,7 +274,12 @@ class Draft:
                 if self._engine and item.namespace != prefix_of(self._engine):
                     raise ValueError(f"{field}: the queue of {item.key!r} is in another namespace")
                 found[at] = item.operation
-        return _checked(field, found, rpc.RequestOp)
+        checked = _checked(field, found, rpc.RequestOp)
+        if self._engine and checked:
+            self._unsent.text = (
+                "a transaction was never sent, so it has done nothing: call commit()"
+            )
+        return checked
 
 
 @overload

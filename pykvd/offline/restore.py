@@ -11,12 +11,13 @@ from contextlib import AbstractContextManager, ExitStack, contextmanager
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-from pykvd.common.files import durable
-from pykvd.common.files.directories import foreign_folder
+from pykvd.common.files import durable, owners
+from pykvd.common.files.directories import data_dir_meant, foreign_folder, path_meant
 from pykvd.common.formats import BUMP_REVISION
 from pykvd.config.urls import parse_members, parse_urls
 from pykvd.config.values import quote
 from pykvd.offline.application import application_stopped, is_applications
+from pykvd.offline.directory import check_links_in
 from pykvd.offline.last_revision import last_revision
 from pykvd.offline.snapshot_file import (
     RestoreError,
@@ -94,6 +95,11 @@ class Target:
     replaces: bool = False
     """Whether a stopped member in `data_dir` is set aside, instead of being refused."""
 
+    def __post_init__(self) -> None:
+        object.__setattr__(self, "data_dir", Path(data_dir_meant(self.data_dir)))
+        if self.wal_dir:
+            object.__setattr__(self, "wal_dir", Path(path_meant(self.wal_dir)))
+
     @property
     def wal(self) -> Path:
         """The directory of the log."""
@@ -125,7 +131,8 @@ def restore(
     `bump_revision` is added to the newest revision, and everything up to there counts as compacted.
     Clients of the old cluster may have seen revisions that the snapshot does not have; this way
     their watches are cancelled instead of missing events. It requires `mark_compacted`.
-    `warn` gets a text if revisions of the replaced store will be used again.
+    `warn` gets a text if nothing was replaced, or if revisions of the replaced store will be used
+    again.
 
     The directory is created atomically. Raises RestoreError, OSError.
     """
@@ -147,7 +154,8 @@ def restore(
         fill,
         source=str(snapshot),
         report=report,
-        warn=lambda text: warn(f"{text} --mark-compacted"),
+        warn=warn,
+        with_bump=" --mark-compacted",
     )
 
 
@@ -158,18 +166,27 @@ def make_member(
     source: str,
     report: RestoreReport = _silent,
     warn: Warn = _silent,
+    with_bump: str = "",
 ) -> Bootstrap:
     """Make the data directory of a member; `fill` makes the store in a given directory.
 
     It returns the `bump_revision` of `restore`. `source` names the data's origin for `report`.
-    The text for `warn` ends with a flag, so that the caller can add its own.
+    `with_bump` is added to the advice to use --bump-revision.
     """
     with application_stopped(target.data_dir) as wal_dir:
-        return _make(replace(target, wal_dir=target.wal_dir or wal_dir), fill, source, report, warn)
+        target = replace(target, wal_dir=target.wal_dir or wal_dir)
+        check_links_in(target.data_dir / "member")
+        owners.check_links(target.wal)
+        return _make(target, fill, source, report, warn, with_bump)
 
 
 def _make(
-    target: Target, fill: Callable[[Path], int], source: str, report: RestoreReport, warn: Warn
+    target: Target,
+    fill: Callable[[Path], int],
+    source: str,
+    report: RestoreReport,
+    warn: Warn,
+    with_bump: str,
 ) -> Bootstrap:
     bootstrap = _bootstrap(target)
     _check_vacant(target)
@@ -180,7 +197,8 @@ def _make(
         "snap_dir": str(target.data_dir / "member" / "db"),
     }
     report("restoring snapshot", **fields)
-    with _appearing(target) as (member_dir, wal_dir):
+    owner = _owner_of(target.data_dir)
+    with _appearing(target, owner) as (member_dir, wal_dir):
         store = member_dir / "db" / "1"
         bump_revision = fill(store)
         with opened(store, (store / "data.mdb").stat().st_size) as environment:
@@ -204,8 +222,15 @@ def _make(
                 added_peer_peer_urls=list(member.peer_urls),
                 added_peer_is_learner=member.is_learner,
             )
-        warning = _reuse(target, revision, bump_revision) if target.replaces else ""
+        # With their temporary parents, so that a link in the place of those is not followed.
+        if not wal_dir.is_relative_to(member_dir):
+            owners.give_directory(wal_dir.parent, owner)
+        owners.give_directory(member_dir.parent, owner)
+        warning = ""
         if target.replaces:
+            warning = _nothing_replaced(target) or _reuse(
+                target, revision, bump_revision, with_bump
+            )
             _move_old_data(target, report)  # last, so that a bad backup changes nothing
     report("restored snapshot", **fields)
     if warning:
@@ -213,7 +238,24 @@ def _make(
     return bootstrap
 
 
-def _reuse(target: Target, revision: int, bump: int) -> str:
+def _owner_of(data_dir: Path) -> owners.Owner | None:
+    """Whose member it will be. The directory itself comes last: a volume may be root's."""
+    earlier = sorted(data_dir.glob(f"member.{ASIDE}*"), key=os.path.getctime, reverse=True)
+    parts = (data_dir / "member", data_dir / "daemon", *earlier)
+    return owners.owner_for(next((each for each in parts if each.exists()), data_dir))
+
+
+def _nothing_replaced(target: Target) -> str:
+    """A warning if the target has no member, as when its path is mistyped."""
+    if Directory.of(target.data_dir, target.wal_dir).examine().state is not State.EMPTY:
+        return ""
+    return (
+        f"replaced nothing: {target.data_dir.absolute()} held no member. If you meant to replace "
+        "a member's data, restore again into the directory that it uses"
+    )
+
+
+def _reuse(target: Target, revision: int, bump: int, with_bump: str) -> str:
     """A warning if the member in the target has given out revisions that the new one will."""
     old = last_revision(target.data_dir, target.wal_dir)
     if old is None and not bump:
@@ -226,6 +268,7 @@ def _reuse(target: Target, revision: int, bump: int) -> str:
     return (
         f"{found}, and the restored one is at {revision + bump}: fencing tokens may repeat, and "
         f"watches miss changes. Before you start it, restore again with --bump-revision {enough}"
+        f"{with_bump}"
     )
 
 
@@ -291,7 +334,7 @@ def _move_old_data(target: Target, report: RestoreReport) -> None:
 
 
 @contextmanager
-def _appearing(target: Target) -> Iterator[tuple[Path, Path]]:
+def _appearing(target: Target, owner: owners.Owner | None) -> Iterator[tuple[Path, Path]]:
     """Yield temporary directories for `member` and the log; rename them on success.
 
     A kill between the two renames leaves an incomplete member, which cannot be started.
@@ -310,10 +353,10 @@ def _appearing(target: Target) -> Iterator[tuple[Path, Path]]:
         # Moving the log would replace that of a restore which has finished first.
         if Directory.of(target.data_dir, target.wal_dir).examine().state is not State.EMPTY:
             raise RestoreError(f"{target.data_dir} or its log got other data during the restore")
-        durable.make_directory(target.data_dir, 0o700)
+        durable.make_directory(target.data_dir, 0o700, owner=owner)
         moves = _log_moves(new_wal, target.wal) if apart else {}
         for source, destination in moves.items():
-            durable.make_directory(destination.parent, 0o700)
+            durable.make_directory(destination.parent, 0o700, owner=owner)
             durable.rename(source, destination)
         try:
             durable.publish(new_member, member_dir)

@@ -95,7 +95,7 @@ PAGES = {
         "pykvd.backup",
         "These are the commands of [`pykvctl backup`](../backups.md). `place` is a directory or "
         "the URL of an object store, and `key_file` is the server's `--backup-key-file`. Every "
-        "function raises [`ArchiveError`](#archiveerror) if it cannot use the archive.",
+        "function with a `place` raises [`ArchiveError`](#archiveerror) if it cannot use it.",
     ),
     "testing.md": Page(
         "pytest fixtures", "pykvd.testing.plugin", "[Testing](../testing.md) is the guide."

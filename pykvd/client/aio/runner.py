@@ -71,6 +71,12 @@ class Runner(PerProcess):
             self._unsettled.discard(settled)
             settled.cancel()
 
+    async def run_blocking(self, work: Callable[..., T], *arguments: object) -> T:
+        """Call a function that may wait for a disk, in a thread."""
+        from pykvd.common.threads import off_loop  # noqa: PLC0415 - other programs start sooner
+
+        return await off_loop(work, *arguments)
+
     async def _drive(self, plan: Plan[T]) -> T:
         try:
             step = next(plan)

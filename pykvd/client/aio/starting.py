@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Generic, Protocol, Self, TypeVar
 
+from pykvd.client.runtime.reminders import Reminder
+
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Generator
 
@@ -24,6 +26,10 @@ class AwaitableContext(Generic[T]):
     def __init__(self, start: Callable[[], Awaitable[T]]) -> None:
         self._start = start
         self._used = False
+        self._unused = Reminder(
+            "the result of a call of pykvd was never awaited or entered, so it has done nothing: "
+            "use `await` or `async with`"
+        )
         self._started: T | None = None
 
     def __await__(self) -> Generator[object, None, T]:
@@ -33,7 +39,7 @@ class AwaitableContext(Generic[T]):
         """Start once; raises RuntimeError the second time."""
         if self._used:
             raise RuntimeError("can be awaited or entered only once: keep the result of that")
-        self._used = True
+        self._used, self._unused.text = True, ""
         return self._start()
 
     async def __aenter__(self) -> T:

@@ -11,6 +11,7 @@ from pykvd.client.core.engine import later_message
 from pykvd.client.core.retry import translate
 from pykvd.client.core.steps import REQUIRE_LEADER, Send
 from pykvd.client.errors import DataLoss, EtcdError
+from pykvd.client.inputs.arguments import MAX_SECONDS
 from pykvd.client.runtime.log import logger
 from pykvd.client.transport import CallError, decode
 from pykvd.pb import rpc_pb2 as rpc
@@ -22,6 +23,10 @@ if TYPE_CHECKING:
     from pykvd.common.clocks import Duration
 
 DIGEST_BYTES = 32
+#: The size of a store is a multiple of this; the remainder is the checksum.
+SECTOR_BYTES = 512
+#: Bytes to gather for one write to a file, which may take a thread.
+BATCH_BYTES = 4 << 20
 #: Seconds in which a member must confirm that it is up to date.
 CONFIRM_S = 2.0
 
@@ -51,22 +56,59 @@ class Freshness:
             )
 
 
+class Checksum:
+    """Compares the SHA-256 at the end of a stream of bytes with that of what precedes it."""
+
+    def __init__(self) -> None:
+        import hashlib  # noqa: PLC0415 - other programs start sooner
+
+        self._digest = hashlib.sha256()
+        self._tail = b""
+        self.size = 0
+
+    def add(self, blob: bytes) -> None:
+        """Add the next bytes."""
+        data = self._tail + blob
+        self._digest.update(memoryview(data)[:-DIGEST_BYTES])
+        self._tail = data[-DIGEST_BYTES:]
+        self.size += len(blob)
+
+    def fault(self) -> str:
+        """What is wrong with the bytes so far, in etcd's words; empty if they are a whole file."""
+        if self.size % SECTOR_BYTES != DIGEST_BYTES:
+            return f"sha256 checksum not found [bytes: {self.size}]"
+        if self._digest.digest() == self._tail:
+            return ""
+        expected, got = (" ".join(map(str, each)) for each in (self._tail, self._digest.digest()))
+        return f"expected sha256 [{expected}], got [{got}]"
+
+
 class Snapshot:
     """The chunks of the file; the last one is the SHA-256 of the others."""
 
-    def __init__(self, engine: Engine, endpoint: str | None, timeout: Duration | None) -> None:
+    def __init__(
+        self,
+        engine: Engine,
+        endpoint: str | None,
+        timeout: Duration | None,
+        reach: float | None = None,
+    ) -> None:
+        """For `reach` see `Engine.download`."""
+        if not isinstance(endpoint, str | None):
+            raise TypeError(
+                f"endpoint: expected a member's address, got {type(endpoint).__name__}; "
+                "save_snapshot(path) writes a file"
+            )
         self._engine = engine
         self._timeout = timeout
         self.source = endpoint or str(engine.pool)
         self._freshness = Freshness(engine)
+        request, check = rpc.SnapshotRequest(), self._freshness.check
         self._start = engine.download(
-            methods.SNAPSHOT, rpc.SnapshotRequest(), timeout, endpoint, before=self._freshness.check
+            methods.SNAPSHOT, request, timeout, endpoint, reach, before=check
         )
         self._stream: Stream | AsyncStream | None = None
-        import hashlib  # noqa: PLC0415 - other programs start sooner
-
-        self._digest = hashlib.sha256()
-        self._complete = False
+        self.checksum = Checksum()
         self.closed = False
 
     def next(self) -> Plan[bytes | None]:
@@ -84,6 +126,20 @@ class Snapshot:
         except EtcdError:
             self.close()
             raise
+
+    @classmethod
+    def for_saving(cls, engine: Engine, endpoint: str | None, timeout: Duration | None) -> Snapshot:
+        """Without `timeout` only the search for a member is limited: it may take long to begin."""
+        if timeout is not None:
+            return cls(engine, endpoint, timeout)
+        return cls(engine, endpoint, MAX_SECONDS, reach=engine.left(engine.deadline(None)))
+
+    def batch(self) -> Plan[list[bytes]]:
+        """The next chunks, about BATCH_BYTES of them; none at the end. Raises as `next` does."""
+        chunks, enough = [], self.checksum.size + BATCH_BYTES
+        while self.checksum.size < enough and (chunk := (yield from self.next())) is not None:
+            chunks.append(chunk)
+        return chunks
 
     def close(self) -> None:
         """Cancel the download."""
@@ -104,16 +160,12 @@ class Snapshot:
     def _check(self, data: bytes | None) -> bytes | None:
         if data is None:
             self.close()
-            if not self._complete:
-                raise DataLoss("the snapshot ended before its checksum")
+            if fault := self.checksum.fault():
+                raise DataLoss(f"the snapshot does not end with its checksum: {fault}")
             return None
         try:
             blob = decode(rpc.SnapshotResponse, data).blob
         except CallError as failure:
             raise translate(failure, repeatable=True) from None
-        if len(blob) == DIGEST_BYTES and blob == self._digest.digest():
-            self._complete = True
-        elif self._complete:
-            raise DataLoss("the snapshot has more data after its checksum")
-        self._digest.update(blob)
+        self.checksum.add(blob)
         return blob

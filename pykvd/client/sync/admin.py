@@ -7,14 +7,18 @@
 
 from __future__ import annotations
 
+from contextlib import closing
 from typing import TYPE_CHECKING, Self
 
 from pykvd.client.inputs import requests
 from pykvd.client.runtime.forking import Owner
+from pykvd.client.runtime.reminders import Reminder
 from pykvd.client.services import calls, quotas
 from pykvd.client.services.snapshots import Snapshot
+from pykvd.common.files.directories import path_meant
 
 if TYPE_CHECKING:
+    import os
     from collections.abc import Iterable
 
     from pykvd.client.core.engine import Engine
@@ -118,12 +122,37 @@ class Maintenance(_Service):
         """Disarm an alarm; returns the disarmed ones."""
         return self._runner.run(calls.disarm(self._engine, member_id, kind, timeout))
 
+    def save_snapshot(
+        self,
+        path: str | os.PathLike[str],
+        *,
+        endpoint: str | None = None,
+        timeout: Duration | None = None,
+    ) -> int:
+        """Save a snapshot of a member's store, as `pykvctl snapshot save` does; returns its bytes.
+
+        The file gets mode 0600, and replaces `path` only when it is complete, checked and synced.
+        `timeout` applies to each chunk; without one the download may take any time. Gives a
+        RuntimeWarning if the member cannot confirm that it is up to date. Raises OSError, and
+        DataLoss for a wrong checksum. `pykvd.backup.restore_snapshot` restores the file.
+        """
+        from pykvd.client.services.saving import SnapshotFile  # noqa: PLC0415 - seldom needed
+
+        snapshot = Snapshot.for_saving(self._engine, endpoint, timeout)
+        with closing(snapshot), closing(SnapshotFile(path_meant(path))) as output:
+            file = self._runner.run_blocking(output.open)
+            while chunks := self._runner.run(snapshot.batch()):
+                self._runner.run_blocking(file.writelines, chunks)
+            self._runner.run_blocking(output.publish)
+        return snapshot.checksum.size
+
     def snapshot(
         self, endpoint: str | None = None, *, timeout: Duration | None = None
     ) -> SnapshotReader:
         """Download a snapshot of a member's store in chunks; `timeout` applies to each chunk.
 
-        Gives a RuntimeWarning if the member cannot confirm that it is up to date.
+        `save_snapshot` writes a file. Gives a RuntimeWarning if the result is never read, or if the
+        member cannot confirm that it is up to date.
         """
         return SnapshotReader(self._runner, Snapshot(self._engine, endpoint, timeout))
 
@@ -135,6 +164,10 @@ class SnapshotReader:
         self._runner = runner
         self._snapshot = snapshot
         self._owner = Owner()
+        self._unread = Reminder(
+            "the result of snapshot() was never read, so nothing was downloaded or saved: "
+            "maintenance.save_snapshot(path) writes a file"
+        )
 
     def __repr__(self) -> str:
         return f"<SnapshotReader of {self._snapshot.source}>"
@@ -148,6 +181,7 @@ class SnapshotReader:
         return self
 
     def __next__(self) -> bytes:
+        self._unread.text = ""
         self._owner.check("snapshot")
         piece = self._runner.run(self._snapshot.next())
         if piece is None:

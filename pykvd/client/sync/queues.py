@@ -13,6 +13,7 @@ from pykvd.client.inputs import arguments
 from pykvd.client.recipes import claim, queue
 from pykvd.client.recipes.acquisitions import Acquisitions, Block
 from pykvd.client.recipes.producer import Producer
+from pykvd.client.runtime.reminders import Reminder
 from pykvd.client.runtime.statements import Statement, with_statement
 from pykvd.client.sync.acquisition import Acquisition
 
@@ -59,6 +60,10 @@ class Claim:
         self._blocking = arguments.flag("blocking", blocking)
         self._name = items.name
         self._block = Block(f"the claim of an item of {items.name!r}", None, on_lost)
+        self._unused = Reminder(
+            "the result of claim() was never entered, so no item was claimed: use it as a context "
+            "manager"
+        )
 
     def __repr__(self) -> str:
         return f"<Claim of {self._name!r}>"
@@ -94,6 +99,7 @@ class Claim:
             self._block.lost(failed=False)
 
     def __enter__(self) -> bytes:
+        self._unused.text = ""
         deadline = arguments.deadline(self._timeout)
         use = self._acquisitions.new(self)
         claiming = use.recipe.begin(deadline, blocking=self._blocking)

@@ -89,6 +89,10 @@ class Runner(PerProcess):
         finally:
             self._unsettled.discard(plan)
 
+    def run_blocking(self, work: Callable[..., T], *arguments: object) -> T:
+        """Call a function that may wait for a disk; the asyncio runner needs a thread for that."""
+        return work(*arguments)
+
     def _drive(self, plan: Plan[T]) -> T:
         try:
             step = next(plan)

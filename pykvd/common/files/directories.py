@@ -1,4 +1,4 @@
-"""Which data directory a name means, and names that cannot be meant."""
+"""Which file or data directory a name means, and names that cannot be meant."""
 
 import os
 import re
@@ -30,6 +30,31 @@ def directory_meant(argument: str, name: str) -> str:
             "the name of a directory"
         )
     return os.path.expanduser(name)
+
+
+def path_meant(path: str | os.PathLike[str]) -> str:
+    """Expand `~`, unless a file or a directory with files has that very name.
+
+    Earlier releases took the name as it was, and what they wrote there must still be found.
+    """
+    name = os.fsdecode(path)
+    with suppress(OSError):
+        if name.startswith("~") and (os.path.isfile(name) or os.listdir(name)):
+            return os.path.abspath(name)
+    return _expanded(name)
+
+
+def data_dir_meant(path: str | os.PathLike[str]) -> str:
+    """Expand `~`, unless a store has that very name."""
+    name = os.fsdecode(path)
+    if name.startswith("~") and _has(name, "member", "daemon"):
+        return os.path.abspath(name)
+    return _expanded(name)
+
+
+def _expanded(name: str) -> str:
+    # `Path` would drop the `./` that keeps a name from being expanded.
+    return os.path.abspath(name) if name.startswith("./~") else os.path.expanduser(name)
 
 
 def is_member_folder(path: str) -> bool:

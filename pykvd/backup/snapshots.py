@@ -1,0 +1,46 @@
+"""Restore a snapshot file."""
+
+import os
+from functools import partial
+from pathlib import Path
+
+from pykvd.client.inputs.arguments import integer
+from pykvd.common.caller_warnings import warn_caller
+from pykvd.common.files.directories import path_meant
+from pykvd.common.formats import UNPACKED_BYTES
+from pykvd.offline.restore import Target, restore
+from pykvd.offline.source import plain_snapshot
+
+
+def restore_snapshot(
+    path: str | os.PathLike[str],
+    target: Target,
+    *,
+    bump_revision: int = 0,
+    skip_hash_check: bool = False,
+    max_unpacked_bytes: int = UNPACKED_BYTES,
+) -> None:
+    """Make the data directory of one member of a new cluster, as `pykvctl snapshot restore` does.
+
+    Gives a RuntimeWarning if `target.replaces` replaced nothing, or if revisions of the replaced
+    store will be used again. Raises RestoreError or OSError, and then leaves the old data in place.
+
+    Args:
+        path: a snapshot of pykvd or etcd, which may be compressed.
+        target: the member to make.
+        bump_revision: added to the newest revision; all before counts as compacted. Give
+            `BUMP_REVISION` if clients have seen later revisions than the snapshot has.
+        skip_hash_check: accept a copied data file, which has no checksum.
+        max_unpacked_bytes: the most bytes to take from a compressed file.
+
+    """
+    name, bump = path_meant(path), integer("bump_revision", bump_revision)
+    with plain_snapshot(Path(name), name, max_unpacked_bytes, near=target.data_dir) as file:
+        restore(
+            file,
+            target,
+            skip_hash_check=skip_hash_check,
+            bump_revision=bump,
+            mark_compacted=bump > 0,
+            warn=partial(warn_caller, may_raise=False),
+        )

@@ -1,0 +1,166 @@
+"""`save_snapshot`, `restore_snapshot`, and results that do nothing until they are used."""
+
+import asyncio
+import gzip
+import os
+import re
+import warnings
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import pytest
+
+import pykvd
+from pykvd.backup import BUMP_REVISION, RestoreError, Target, restore_snapshot
+from pykvd.client import errors, txn
+from pykvd.client.services.snapshots import Checksum
+
+
+@pytest.fixture(scope="module")
+def server():
+    with pykvd.serve() as server:
+        with server.client() as client:
+            client.put("k", "v")
+            for number in range(5):  # more than one batch
+                client.put(f"large/{number}", bytes(1 << 20))
+        yield server
+
+
+@pytest.fixture
+def client(server):
+    with pykvd.Client(server.endpoint) as client:
+        yield client
+
+
+@pytest.fixture(params=["blocking", "asyncio"])
+def save(request, server, client):
+    async def awaited(path, **options):
+        async with pykvd.AsyncClient(server.endpoint) as other:
+            return await other.maintenance.save_snapshot(path, **options)
+
+    if request.param == "blocking":
+        return client.maintenance.save_snapshot
+    return lambda path, **options: asyncio.run(awaited(path, **options))
+
+
+def value_in(data_dir):
+    with pykvd.serve(data_dir=data_dir) as server, server.client() as client:
+        return client.get_text("k"), client.put("other", "").revision
+
+
+def test_a_saved_snapshot_is_private_and_can_be_restored(save, tmp_path):
+    file = tmp_path / "backup.db"
+    file.write_text("the last one")
+    assert save(file) == file.stat().st_size
+    assert (file.stat().st_mode & 0o777, os.listdir(tmp_path)) == (0o600, ["backup.db"])
+    restore_snapshot(file, Target(data_dir=tmp_path / "new"))
+    assert value_in(tmp_path / "new")[0] == "v"
+
+
+def test_a_wrong_byte_leaves_the_last_backup(save, tmp_path, monkeypatch):
+    add = Checksum.add
+    monkeypatch.setattr(Checksum, "add", lambda self, blob: add(self, b"?" + blob[1:]))
+    (tmp_path / "backup.db").write_text("the last one")
+    with pytest.raises(errors.DataLoss, match="expected sha256"):
+        save(tmp_path / "backup.db")
+    assert [each.read_text() for each in tmp_path.iterdir()] == ["the last one"]
+
+
+def test_a_missing_directory_and_a_full_disk_raise(save, tmp_path):
+    with pytest.raises(FileNotFoundError):
+        save(tmp_path / "missing" / "backup.db")
+    with pytest.raises(OSError, match="No space"):
+        save("/dev/full")
+
+
+def test_a_link_and_a_fifo_stay(save, tmp_path):
+    link, fifo = tmp_path / "link", tmp_path / "fifo"
+    link.symlink_to("backup.db")
+    assert save(link) == (tmp_path / "backup.db").stat().st_size
+    os.mkfifo(fifo)
+    with ThreadPoolExecutor() as pool:
+        read = pool.submit(fifo.read_bytes)
+        assert save(fifo) == len(read.result())
+    assert (link.is_symlink(), fifo.is_fifo()) == (True, True)
+
+
+def test_restoring_unpacks_bumps_and_warns_as_the_command_does(client, tmp_path):
+    file, packed = tmp_path / "backup.db", tmp_path / "backup.db.gz"
+    client.maintenance.save_snapshot(file)
+    packed.write_bytes(gzip.compress(file.read_bytes(), 1))
+    target = Target(data_dir=tmp_path / "new", replaces=True)
+    with pytest.warns(RuntimeWarning, match="replaced nothing: .*new held no member"):
+        restore_snapshot(packed, target, bump_revision=BUMP_REVISION)
+    assert value_in(target.data_dir)[1] > BUMP_REVISION
+    with pytest.warns(RuntimeWarning, match="fencing tokens may repeat"):
+        restore_snapshot(file, target)
+    os.truncate(file, file.stat().st_size // 2)
+    with pytest.raises(RestoreError, match="cut short"):
+        restore_snapshot(file, target)
+    assert value_in(target.data_dir)[0] == "v"
+
+
+def entered(result):
+    with result:
+        pass
+
+
+@pytest.mark.parametrize(
+    ("call", "advice"),
+    [
+        (lambda client: client.maintenance.snapshot("backup.db"), "save_snapshot(path)"),
+        (lambda client: entered(client.maintenance.snapshot()), "save_snapshot(path)"),
+        (lambda client: client.txn().then(txn.put("k", "x")), "call commit()"),
+        (lambda client: client.queue("q").claim(), "context manager"),
+    ],
+)
+def test_an_unused_result_warns_at_the_callers_line(client, call, advice):
+    with pytest.warns(RuntimeWarning, match=re.escape(advice)) as caught:
+        call(client)
+    assert [each.filename for each in caught] == [__file__]
+
+
+@pytest.mark.parametrize(
+    ("call", "advice"),
+    [
+        (lambda client: client.maintenance.snapshot("backup.db"), "save_snapshot"),
+        (lambda client: client.txn().then(txn.put("k", "x")), "commit"),
+        (lambda client: client.queue("q").claim(), "context manager"),
+        (lambda client: client.lease(5), "await"),
+        (lambda client: client.watch("k"), "await"),
+        (lambda client: client.mirror("k"), "await"),
+        (lambda client: client.register("k", "v"), "await"),
+        (lambda _: pykvd.open_async("never-made"), "await"),
+    ],
+)
+def test_an_unused_result_of_asyncio_warns(server, call, advice):
+    async def main():
+        async with pykvd.AsyncClient(server.endpoint) as client:
+            with pytest.warns(RuntimeWarning, match=advice):
+                call(client)
+
+    asyncio.run(main())
+
+
+def test_used_results_are_quiet(client):
+    with warnings.catch_warnings(record=True) as caught:
+        warnings.simplefilter("always")
+        client.txn()
+        client.txn().then(txn.nested(client.txn().then(txn.put("job", "")))).commit()
+        client.queue("jobs").put("one")
+        entered(client.queue("jobs").claim())
+        with client.maintenance.snapshot() as pieces:
+            next(pieces)
+    assert caught == []
+
+
+def test_where_warnings_are_errors_it_is_logged(client, caplog):
+    with warnings.catch_warnings():
+        warnings.simplefilter("error")
+        client.maintenance.snapshot()
+    assert "save_snapshot" in caplog.text
+
+
+def test_a_path_is_no_endpoint(client):
+    with pytest.raises(TypeError, match="save_snapshot"):
+        client.maintenance.snapshot(Path("backup.db"))
