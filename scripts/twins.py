@@ -41,7 +41,6 @@ PASSAGES = {
         "import asyncio": "import threading",
         "asyncio.Event": "threading.Event",
         ", for coroutines of one event loop.": ". Any number of threads may share one.",
-        "Any, Self,": "Any, Literal, Self,",
         "import Watcher": "import Watcher\nfrom pykvd.client.wire.proxy import Router",
         "times: Times | None = None,": """times: Times | None = None,
         proxy: Literal["auto", "always", "never"] = "auto",""",

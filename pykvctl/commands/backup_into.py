@@ -13,14 +13,27 @@ from pykvctl.connection.ranges import is_beside, key_range
 from pykvctl.errors import CommandError, RequestError
 from pykvctl.output.differences import Difference, differences, show_differences
 from pykvctl.session import Session
+from pykvctl.tasks.delayed_jobs import warn_of_freed
 from pykvctl.tasks.guarded_writer import GuardedWriter
 from pykvd.backup.operations import reading
 from pykvd.backup.restore_point import Moment
 from pykvd.backup.selection import Selection
+from pykvd.client.services.recipe_keys import delayed_item, is_mark, queue_of
 from pykvd.common.etcd.methods import RANGE
 from pykvd.common.gotext.quoting import quote
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.pb.kv_pb2 import KeyValue
+
+
+class _WithMarks(Selection):
+    """A selection and the marks of all queues, which lie outside the queues' prefixes."""
+
+    def __init__(self, selection: Selection) -> None:
+        super().__init__()
+        self._selection = selection
+
+    def __contains__(self, key: bytes) -> bool:
+        return key in self._selection or is_mark(key)
 
 
 class WriteBack:
@@ -48,6 +61,9 @@ class WriteBack:
         self._start = self._client.unary(RANGE, count, session.full_timeout_s).header
         self._writer = GuardedWriter(self._client, session.full_timeout_s, on_skip=self._skip)
         self._skipped = self._refused = self._leased = self._neighbours = 0
+        self._delayed: set[bytes] = set()
+        """The jobs that are delayed in the archive."""
+        self._added_jobs: set[bytes] = set()
 
     def run(
         self, url: str, moment: Moment, key_file: str, *, dry_run: bool, keys_only: bool
@@ -55,10 +71,11 @@ class WriteBack:
         """Print each difference after it is written; a dry run only prints."""
         session, cluster_id = self._session, self._start.cluster_id
         moment = replace(moment, cluster_id=cluster_id)
+        selection = _WithMarks(self._selection)
         with (
             explained(),
             progress_of_objects(session, "reading") as progress,
-            reading(url, self._selection, moment, key_file=key_file, progress=progress) as found,
+            reading(url, selection, moment, key_file=key_file, progress=progress) as found,
         ):
             restored, archived = found
             progress(0, 0)
@@ -70,10 +87,15 @@ class WriteBack:
                     f"the keys are from cluster {restored.history.cluster_id:x}, and this is "
                     f"cluster {cluster_id:x}"
                 )
-            wanted = self._wanted(archived)
+            wanted = self._wanted(self._selected(archived))
             shown = wanted if dry_run else self._write_all(wanted)
             heads = {"from": self._start.revision, "to": restored.revision, "dry_run": dry_run}
-            show_differences(session, shown, heads, keys_only=keys_only)
+            try:
+                show_differences(session, self._noting_jobs(shown), heads, keys_only=keys_only)
+            finally:
+                # Also after a failure: the next run finds these jobs in place.
+                self._delayed.update(delayed_item(mark) for mark in archived if mark.lease)
+                warn_of_freed(session, self._added_jobs & self._delayed, dry_run=dry_run)
         self._sum_up(restored.revision, dry_run=dry_run)
 
     def _sum_up(self, revision: int, *, dry_run: bool) -> None:
@@ -102,6 +124,19 @@ class WriteBack:
             bounds = key_range(prefix, prefix=True)
             pages = Pages(self._client, bounds, timeout_s, keys_only=keys_only, pinned=False)
             yield from (each for each in pages if each.key in self._selection)
+
+    def _selected(self, archived: Iterable[KeyValue]) -> Iterator[KeyValue]:
+        for pair in archived:
+            if pair.lease and (item := delayed_item(pair)):
+                self._delayed.add(item)
+            if pair.key in self._selection:
+                yield pair
+
+    def _noting_jobs(self, changes: Iterable[Difference]) -> Iterator[Difference]:
+        for change in changes:
+            if change.before is None and queue_of(change.key):
+                self._added_jobs.add(change.key)
+            yield change
 
     def _wanted(self, archived: Iterable[KeyValue]) -> Iterator[Difference]:
         for change in differences(self._present(), iter(archived), lambda pair: pair.value):

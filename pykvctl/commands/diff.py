@@ -1,6 +1,8 @@
 """diff: what changed between two revisions."""
 
 import os
+import time
+from contextlib import suppress
 
 from pykvctl.connection.paging import Pages
 from pykvctl.connection.ranges import key_range
@@ -8,8 +10,11 @@ from pykvctl.errors import BadArgumentsError
 from pykvctl.options.command import command, flag
 from pykvctl.output.differences import differences, show_differences
 from pykvctl.session import Session
+from pykvctl.tasks.timeline import parse_time, revision_at
 from pykvd.common.flags.values import BOOL
 from pykvd.common.gotext.numbers import parse_int
+
+_BY_REVISION = "name a revision"
 
 
 @command(
@@ -18,7 +23,8 @@ from pykvd.common.gotext.numbers import parse_int
     short_help="Shows what changed between two revisions",
     help="One line a key: + added, - removed, ~ changed (value before, value after). Revision 0\n"
     "is the newest one. Without a key all keys are compared. A key that was written again with\n"
-    "the same value counts as changed.",
+    "the same value counts as changed. In place of a revision it takes a time, as `get --at`\n"
+    "does: 10m or 2d ago, 2026-01-01T10:00.",
 )
 @flag("--prefix", type=BOOL, default=False, help="Compare keys with matching prefix")
 @flag("--from-key", type=BOOL, default=False, help="Compare keys from the given key on")
@@ -35,16 +41,20 @@ def diff(
     """Compare two revisions."""
     if not 2 <= len(args) <= 4:
         raise BadArgumentsError("diff command needs two revisions, an optional key and range_end")
-    try:
-        first, second = parse_int(args[0]), parse_int(args[1])
-    except ValueError as error:
-        raise BadArgumentsError(f"bad revision ({error})") from None
+    now_ns = time.time_ns()
+    moments = [_moment(text, now_ns) for text in args[:2]]
     if len(args) > 3 and (prefix or from_key):
         raise BadArgumentsError("range_end cannot be given with `--prefix` or `--from-key`")
     key = os.fsencode(args[2]) if len(args) > 2 else b""
     end = os.fsencode(args[3]) if len(args) > 3 else b""
     bounds = key_range(key, end, prefix=prefix or not key, from_key=from_key)
     client, timeout_s = session.client, session.timeout_s
+    first, second = (
+        each
+        if isinstance(each, int)
+        else revision_at(client, each, now_ns, timeout_s, _BY_REVISION)
+        for each in moments
+    )
     old = Pages(client, bounds, timeout_s, revision=first)
     new = Pages(client, bounds, timeout_s, revision=second)
     found = differences(iter(old), iter(new), lambda pair: pair.mod_revision)
@@ -55,3 +65,15 @@ def diff(
         keys_only=keys_only,
         decode=decode,
     )
+
+
+def _moment(text: str, now_ns: int) -> int | str:
+    """A revision, or the text of a time; checked before a server is asked."""
+    try:
+        return parse_int(text)
+    except ValueError as error:
+        with suppress(BadArgumentsError):
+            parse_time(text, now_ns)
+            return text
+        hint = "name a revision, an age as 10m or 2d, or a time as 2026-01-01T10:00"
+        raise BadArgumentsError(f"bad revision ({error})", hint) from None

@@ -1,4 +1,4 @@
-"""history: every change of a key that the store still holds."""
+"""history: every change of a key, or below a prefix, that the store still holds."""
 
 import os
 from collections.abc import Callable, Iterator
@@ -10,11 +10,15 @@ from pykvctl.errors import BadArgumentsError
 from pykvctl.options.command import command, flag
 from pykvctl.output.differences import INDENT, STYLES
 from pykvctl.output.json import base64, pair_to_json
+from pykvctl.output.prefix_history import show_prefix_history
 from pykvctl.output.values import described, readable
 from pykvctl.session import Session
+from pykvctl.tasks.timeline import progress_of_search
 from pykvctl.terminal.fancy import present
 from pykvd.client.services.history import history as history_of
+from pykvd.client.services.history import prefix_history
 from pykvd.client.values import History, KeyChange
+from pykvd.common.etcd.keyrange import FROM_KEY
 from pykvd.common.flags.values import BOOL, INT
 from pykvd.common.gotext.quoting import quote
 
@@ -27,8 +31,11 @@ if TYPE_CHECKING:
     usage="history [options] <key>",
     short_help="Lists the changes of a key that are still held",
     help="One line a change: revision, time (- if the server does not know it), PUT or DELETE,\n"
-    "version, what changed, value. A line that starts with # says what is compacted.",
+    "version, what changed, value. A line that starts with # says what is compacted.\n"
+    "With --prefix, one line a revision: revision, time, the numbers of created, updated and\n"
+    "deleted keys, and what these keys begin with.",
 )
+@flag("--prefix", type=BOOL, default=False, help="List the revisions of all keys with this prefix")
 @flag("--limit", type=INT, default=0, help="Number of newest changes to show (0: all)")
 @flag("--keys-only", type=BOOL, default=False, help="Leave out the values")
 @flag(
@@ -37,14 +44,21 @@ if TYPE_CHECKING:
     default=False,
     help="Decode values in a pipe too, and show objects in full",
 )
-def history(session: Session, args: list[str], limit: int, keys_only: bool, decode: bool) -> None:
-    """Print the changes of a key, oldest first."""
+def history(
+    session: Session, args: list[str], prefix: bool, limit: int, keys_only: bool, decode: bool
+) -> None:
+    """Print the changes of a key or a prefix, oldest first."""
     if len(args) != 1:
         raise BadArgumentsError("history command needs one argument as key")
-    key = os.fsencode(args[0])
-    session.client.check_readable(key, session.timeout_s)
-    plan = history_of(session.client.engine, key, max(limit, 0), seconds(session.timeout_s))
-    found = session.client.run(plan)
+    key, client, timeout = os.fsencode(args[0]), session.client, seconds(session.timeout_s)
+    client.check_readable(key or FROM_KEY * prefix, session.timeout_s)
+    if prefix:
+        with progress_of_search(session) as progress:
+            below = client.run(prefix_history(client.engine, key, max(limit, 0), timeout, progress))
+        show_prefix_history(session, key, below)
+        return
+    with progress_of_search(session) as progress:
+        found = client.run(history_of(client.engine, key, max(limit, 0), timeout, progress))
     view = _View(found, keys_only, decode)
     present(
         session,

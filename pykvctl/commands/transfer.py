@@ -1,6 +1,7 @@
 """export and import: keys as files that people can read and keep in git."""
 
 import os
+import time
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import closing, contextmanager, nullcontext, suppress
@@ -19,12 +20,15 @@ from pykvctl.errors import BadArgumentsError, CommandError, ExitCode, RequestErr
 from pykvctl.options.command import Command, command, flag
 from pykvctl.output.differences import Difference, show_differences
 from pykvctl.session import Session
+from pykvctl.tasks.delayed_jobs import delayed_at, warn_of_freed
 from pykvctl.tasks.dumps import Dump
 from pykvctl.tasks.filetext import MAX_REQUEST_BYTES, KeyFileError, Pair
 from pykvctl.tasks.importing import Import, Wanted, moved
 from pykvctl.tasks.keyfiles import FORMATS, READ_FORMATS, read_pairs, write_pairs
+from pykvctl.tasks.timeline import revision_at
 from pykvctl.terminal.fancy import progress_of_keys
 from pykvctl.terminal.interrupts import interruptible
+from pykvd.client.services.recipe_keys import queue_of
 from pykvd.common.files import durable
 from pykvd.common.files.oserrors import reason
 from pykvd.common.flags.values import BOOL, INT, STRING
@@ -55,18 +59,25 @@ def _check_format(form: str, known: tuple[str, ...]) -> None:
     help="json, jsonl or yaml (default: by the file's name, else yaml)",
 )
 @flag("--rev", type=INT, default=0, help="Revision to read (0: the newest)")
+@flag("--at", type=STRING, default="", help="Read as of a time; 10m or 2d ago, 2026-01-01T10:00")
 @flag("--with-leased", type=BOOL, default=False, help="Include keys that have a lease")
-def export(session: Session, args: list[str], form: str, rev: int, with_leased: bool) -> None:
+def export(
+    session: Session, args: list[str], form: str, rev: int, at: str, with_leased: bool
+) -> None:
     """Write a file."""
     if len(args) not in {1, 2}:
         raise BadArgumentsError("export command needs a prefix ('' for all) and an optional file")
     _check_format(form, FORMATS)
+    if at and rev:
+        raise BadArgumentsError("`--at` and `--rev` cannot be set at the same time, choose one")
+    if at:
+        rev = revision_at(session.client, at, time.time_ns(), session.timeout_s)
     name = args[1] if len(args) > 1 else "-"
     suffix = name.rpartition(".")[2].lower()
     form = form or next((f for f in (suffix, session.flags.write_out) if f in FORMATS), "yaml")
     bounds = key_range(os.fsencode(args[0]), prefix=True)
     pages = Pages(session.client, bounds, session.full_timeout_s, revision=rev)
-    left_out = 0
+    left_out, jobs = 0, set[bytes]()
     shown = name == "-" and session.streams.stdout.isatty()
     with (
         _output(session, name) as out,
@@ -80,10 +91,16 @@ def export(session: Session, args: list[str], form: str, rev: int, with_leased: 
                 if pair.lease and not with_leased:
                     left_out += 1
                 else:
+                    if queue_of(pair.key):
+                        jobs.add(pair.key)
                     yield Pair(pair.key, pair.value)
 
         out.writelines(piece.encode() for piece in write_pairs(pairs(), form))
         out.flush()
+        delayed = delayed_at(session.client, jobs, pages.revision, session.full_timeout_s)
+    for key in sorted(delayed):
+        text = f"Warning: the job {quote(key)} is delayed, and an import will free it at once"
+        session.streams.error_line(text)
     if left_out:
         text = f"Warning: keys with a lease were left out: {left_out}; --with-leased exports them"
         session.streams.error_line(text)
@@ -171,6 +188,7 @@ def _import(
         if not wanted.count:  # as from a pipe whose first command has failed
             session.streams.error_line(f"Warning: {args[0]} has no keys")
         job = Import(client, wanted, session.full_timeout_s)
+        _warn_of_jobs(session, job, dry_run=dry_run)
         signs: Counter[str] = Counter()
         hidden = session.streams.stdout.isatty()  # there the differences show the progress
         with progress_of_keys(session, "importing", hidden=hidden) as progress:
@@ -192,6 +210,16 @@ def _import(
         same = wanted.count - signs["+"] - signs["~"]
         text = f"{signs['+']} added, {signs['~']} changed, {signs['-']} deleted, {same} unchanged"
         session.streams.line(f"{text} (dry run: nothing was written)" if dry_run else text)
+
+
+def _warn_of_jobs(session: Session, job: Import, *, dry_run: bool) -> None:
+    delayed, unknown = job.added_jobs()
+    warn_of_freed(session, delayed, dry_run=dry_run)
+    for queue, count in sorted(Counter(map(queue_of, unknown)).items()):
+        session.streams.error_line(
+            f"Warning: a file has no delays, so all jobs that it adds to {quote(queue)} are free "
+            f"at once: {count}"
+        )
 
 
 def _prefixes(

@@ -10,10 +10,13 @@ from pykvctl.output.differences import INDENT
 from pykvctl.output.json import base64, pair_to_json
 from pykvctl.output.values import described, readable
 from pykvctl.session import Session
+from pykvctl.tasks.delayed_jobs import warn_of_freed
+from pykvctl.tasks.timeline import progress_of_search
 from pykvctl.terminal.fancy import is_fancy
 from pykvd.client import errors
 from pykvd.client.core.steps import Plan
 from pykvd.client.services.undoing import Undo
+from pykvd.client.services.undoing_prefix import listing
 from pykvd.client.values import UndoResult
 from pykvd.common.etcd.keyrange import FROM_KEY
 from pykvd.common.flags.values import BOOL, INT
@@ -28,8 +31,9 @@ LEASE_ENDED = "its lease has ended; --without-lease restores it without one"
     short_help="Writes back what a key held before its last change",
     help="A key that was created is deleted, one that was deleted is put again. It is one\n"
     "transaction, which does nothing if the key changes meanwhile. To undo it is to redo.\n"
-    "--prefix puts back the keys of the last deletion that left no key below the prefix. It\n"
-    "skips those that have changed since, and those whose lease has ended.",
+    "--prefix puts back the keys of the last deletion that left no key below the prefix; what\n"
+    "locks, queues and expiring keys delete does not count. If several could be meant, it lists\n"
+    "them for --rev. It skips keys that have changed since, and those whose lease has ended.",
 )
 @flag("--prefix", type=BOOL, default=False, help="Undo the deletion of all keys with this prefix")
 @flag("--rev", type=INT, default=0, help="With --prefix, undo the deletions of this revision")
@@ -52,42 +56,68 @@ def undo(
         raise BadArgumentsError("`--rev` needs `--prefix`, and the revision of a deletion")
     key = os.fsencode(args[0])
     session.client.check_readable(key or FROM_KEY * prefix, session.timeout_s)
-    undoing = Undo(session.client.engine, without_lease, dry_run, seconds(session.timeout_s))
-    result = session.client.run(_explained(undoing, key, rev, prefix=prefix))
+    with progress_of_search(session) as progress:
+        timeout = seconds(session.timeout_s)
+        undoing = Undo(session.client.engine, without_lease, dry_run, timeout, progress)
+        result = session.client.run(_explained(undoing, key, rev, prefix=prefix))
     head = f"{'would undo' if dry_run else 'undid'} revision {result.revision}:"
     if prefix:
         lines, fields = _of_prefix(head, key, result)
     else:
         lines, fields = _of_key(session, head, key, result, keys_only=keys_only)
+    fields["freedEarly"] = list(map(base64, result.freed_early))
     session.printer.report(lines, {"undone": result.revision, "dryRun": dry_run, **fields})
+    warn_of_freed(session, result.freed_early, dry_run=dry_run)
+    if result.other_deletions:
+        session.streams.error_line(
+            f"Warning: keys of other deletions are still missing; {_by_revision(key)}:\n"
+            + listing(result.other_deletions)
+        )
 
 
 def _explained(undoing: Undo, key: bytes, revision: int, *, prefix: bool) -> Plan[UndoResult]:
+    choose = f"{_by_revision(key)}, and `pykvctl history {_word(key)} --prefix` lists all revisions"
     try:
         return (yield from undoing.run(key, revision, prefix=prefix))
     except errors.NothingToUndo as error:
-        hint = "" if prefix else (yield from _prefix_hint(undoing, key))
+        hint = choose if prefix else (yield from _prefix_hint(undoing, key))
         raise CommandError(str(error), hint=hint) from None
-    except (errors.Compacted, errors.KeyChanged) as error:
-        raise CommandError(str(error)) from None
-    except errors.LeaseNotFound:
+    except (errors.AmbiguousUndo, errors.Compacted, errors.KeyChanged) as error:
+        raise CommandError(str(error), hint=choose if prefix else "") from None
+    except errors.LeaseNotFound as error:
+        if prefix:
+            raise CommandError(f"{error}; --without-lease restores them without one") from None
         raise CommandError(
             f"the lease of {quote(key)} has ended; --without-lease restores the key without one"
         ) from None
 
 
+def _word(key: bytes) -> str:
+    return visible(shlex.quote(os.fsdecode(key)))
+
+
+def _by_revision(prefix: bytes) -> str:
+    return f"`pykvctl undo {_word(prefix)} --prefix --rev REVISION` undoes one deletion"
+
+
 def _prefix_hint(undoing: Undo, key: bytes) -> Plan[str]:
     """A hint to use --prefix, if keys that begin with `key` were deleted; else empty."""
+    command = f"`pykvctl undo {_word(key)} --prefix`"
     try:
         found = yield from undoing._replace(dry_run=True).run(key, 0, prefix=True)
+    except (errors.AmbiguousUndo, errors.LeaseNotFound):
+        return f"{quote(key)} is no key, but keys below it were deleted; see {command}"
     except errors.EtcdError:
         return ""
-    count = len(found.changes) + len(found.skipped) + len(found.lease_ended)
-    keys = "1 key" if count == 1 else f"{count} keys"
+    keys = "1 key" if _total(found) == 1 else f"{_total(found)} keys"
     return (
         f"{quote(key)} is no key. Revision {found.revision} deleted {keys} below "
-        f"it; bring them back with `pykvctl undo {visible(shlex.quote(os.fsdecode(key)))} --prefix`"
+        f"it; bring them back with {command}"
     )
+
+
+def _total(result: UndoResult) -> int:
+    return len(result.changes) + len(result.skipped) + len(result.lease_ended) + len(result.held)
 
 
 def _of_key(
@@ -108,9 +138,15 @@ def _of_key(
 
 def _of_prefix(head: str, prefix: bytes, result: UndoResult) -> tuple[list[str], dict[str, object]]:
     keys = [change.before.key for change in result.changes if change.before]
-    total = len(keys) + len(result.skipped) + len(result.lease_ended)
-    lines = [f"{head} {len(keys)} of {total} keys below {quote(prefix)} restored"]
+    lines = [f"{head} {len(keys)} of {_total(result)} keys below {quote(prefix)} restored"]
     lines += [f"skipped {quote(key)}: it has changed since" for key in result.skipped]
     lines += [f"skipped {quote(key)}: {LEASE_ENDED}" for key in result.lease_ended]
-    named = {"keys": keys, "skipped": result.skipped, "leaseEnded": result.lease_ended}
-    return lines, {name: list(map(base64, each)) for name, each in named.items()}
+    lines += [f"skipped {quote(key)}: it stood for a lock, claim or delay" for key in result.held]
+    named = {
+        "keys": keys,
+        "skipped": result.skipped,
+        "leaseEnded": result.lease_ended,
+        "held": result.held,
+    }
+    fields: dict[str, object] = {name: list(map(base64, each)) for name, each in named.items()}
+    return lines, fields | {"otherDeletions": [each.revision for each in result.other_deletions]}

@@ -7,8 +7,10 @@ from pykvctl.connection.paging import Pages
 from pykvctl.connection.ranges import is_beside, key_range
 from pykvctl.errors import RequestError
 from pykvctl.output.differences import Difference
+from pykvctl.tasks.delayed_jobs import delayed_at, deleted_while_delayed
 from pykvctl.tasks.filetext import KeyFileError, Pair, too_large
 from pykvctl.tasks.guarded_writer import GuardedWriter, is_too_large, request_bytes
+from pykvd.client.services.recipe_keys import delayed_item, queue_of
 from pykvd.common.etcd.methods import TXN
 from pykvd.common.gotext.quoting import quote
 from pykvd.pb import rpc_pb2 as rpc
@@ -90,6 +92,25 @@ class Import:
                 if not (present and each.after and present.value == each.after.value):
                     yield Difference(present, each.after)
             progress(done := done + len(batch))
+
+    def added_jobs(self) -> tuple[set[bytes], set[bytes]]:
+        """The items of queues that the store lacks: those known to be delayed, and the others."""
+        client, timeout_s = self._client, self._timeout_s
+        items, marked = list[Difference](), set[bytes]()
+        for pair in self._wanted:
+            if queue_of(pair.key):
+                items.append(Difference(None, KeyValue(key=pair.key)))
+            elif item := delayed_item(pair):
+                marked.add(item)
+        added = {
+            each.key
+            for batch in self.writer.batches(items)
+            for each, present in zip(batch, self._read(batch), strict=True)
+            if not present
+        }
+        delayed = (added & marked) | delayed_at(client, added, 0, timeout_s)
+        delayed |= deleted_while_delayed(client, added, timeout_s)
+        return delayed, added - delayed
 
     def _read(self, batch: list[Difference]) -> list[KeyValue | None]:
         reads = [rpc.RequestOp(request_range=rpc.RangeRequest(key=each.key)) for each in batch]

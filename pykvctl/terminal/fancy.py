@@ -90,7 +90,7 @@ def progress_of_bytes(session: Session, text: str) -> Iterator[Callable[[int, in
 
 @contextmanager
 def progress_of_keys(
-    session: Session, text: str, *, hidden: bool = False
+    session: Session, text: str, *, hidden: bool = False, unit: str = "keys"
 ) -> Iterator[Callable[[int, int], None]]:
     """A progress bar for keys; `hidden` if the terminal shows other output meanwhile."""
     stderr = session.streams.stderr
@@ -103,7 +103,7 @@ def progress_of_keys(
         interruptible(),
         console_on(stderr) as console,
         Progress(
-            text, BarColumn(), MofNCompleteColumn(), "keys", console=console, transient=True
+            text, BarColumn(), MofNCompleteColumn(), unit, console=console, transient=True
         ) as progress,
     ):
         task = progress.add_task(text, total=None)

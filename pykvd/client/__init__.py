@@ -38,6 +38,7 @@ if TYPE_CHECKING:
     from pykvd.client.aio.stm import STM as AsyncSTM  # noqa: N811
     from pykvd.client.aio.watch import Watch as AsyncWatch
     from pykvd.client.errors import (
+        AmbiguousUndo,
         AuthFailed,
         ClientClosed,
         Compacted,
@@ -90,10 +91,13 @@ if TYPE_CHECKING:
     )
     from pykvd.client.values import (
         DeleteResult,
+        Deletion,
         Event,
         History,
         KeyChange,
         KeyValue,
+        PrefixChange,
+        PrefixHistory,
         PutResult,
         RangeResult,
         TxnResult,
@@ -105,6 +109,7 @@ if TYPE_CHECKING:
 __all__ = [
     "STM",
     "TLS",
+    "AmbiguousUndo",
     "AsyncBarrier",
     "AsyncClaim",
     "AsyncClient",
@@ -129,6 +134,7 @@ __all__ = [
     "Compacted",
     "DeadlineExceeded",
     "DeleteResult",
+    "Deletion",
     "DoubleBarrier",
     "Election",
     "ElectionNoLeader",
@@ -152,6 +158,8 @@ __all__ = [
     "NothingToUndo",
     "NumberOverflow",
     "PermissionDenied",
+    "PrefixChange",
+    "PrefixHistory",
     "PriorityQueue",
     "PutResult",
     "Queue",
@@ -182,6 +190,7 @@ __all__ = [
 _HOMES = {
     "STM": "sync.stm",
     "TLS": "wire.tls",
+    "AmbiguousUndo": "errors",
     "AsyncBarrier": "aio.recipes:Barrier",
     "AsyncClaim": "aio.queues:Claim",
     "AsyncClient": "aio.client",
@@ -206,6 +215,7 @@ _HOMES = {
     "Compacted": "errors",
     "DeadlineExceeded": "errors",
     "DeleteResult": "values",
+    "Deletion": "values",
     "DoubleBarrier": "sync.recipes",
     "Election": "sync.recipes",
     "ElectionNoLeader": "errors",
@@ -229,6 +239,8 @@ _HOMES = {
     "Lock": "sync.recipes",
     "Mirror": "sync.live",
     "PermissionDenied": "errors",
+    "PrefixChange": "values",
+    "PrefixHistory": "values",
     "PriorityQueue": "sync.queues",
     "PutResult": "values",
     "Queue": "sync.queues",

@@ -8,10 +8,15 @@ code. Wrong arguments are TypeError and ValueError, raised before anything is se
 
 from __future__ import annotations
 
-from typing import ClassVar
+from typing import TYPE_CHECKING, ClassVar
 
 from pykvd.common.hints import note_hint
 from pykvd.common.status import NOT_A_NUMBER, OVERFLOW, Code
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from pykvd.client.values import Deletion
 
 
 class EtcdError(Exception):
@@ -167,7 +172,14 @@ class KeyExists(EtcdError):
 
 
 class KeyChanged(FailedPrecondition):
-    """Another client changed the key during an `undo`, which wrote nothing."""
+    """An `undo` wrote nothing, because another client has changed its keys."""
+
+
+class AmbiguousUndo(FailedPrecondition):
+    """An `undo` of a prefix wrote nothing, because it could mean several deletions."""
+
+    deletions: Sequence[Deletion] = ()
+    """These deletions, the oldest first."""
 
 
 class NothingToUndo(NotFound):

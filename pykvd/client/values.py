@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, NamedTuple
 from pykvd.pb import kv_pb2
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Iterator, Sequence
     from datetime import datetime
 
     from pykvd.pb import rpc_pb2 as rpc
@@ -216,9 +216,56 @@ class History:
         return self.changes[index]
 
 
-class UndoResult(NamedTuple):
-    """What `undo` has done."""
+class PrefixChange(NamedTuple):
+    """What one revision did below a prefix."""
 
+    revision: int
+    """The revision."""
+    time: datetime | None
+    """When it was made, in UTC and at most a second too early; None if that is not known."""
+    created: int
+    """The number of keys that it created."""
+    updated: int
+    """The number of existing keys that it wrote."""
+    deleted: int
+    """The number of keys that it deleted, also by the end of their lease."""
+    common_prefix: bytes
+    """What all these keys begin with; the whole key if there is only one."""
+
+
+@dataclass(frozen=True, slots=True)
+class PrefixHistory:
+    """The revisions below a prefix, the oldest first: iterate it, index it, or take its `len`."""
+
+    changes: list[PrefixChange]
+    """The revisions that are not compacted."""
+    compact_revision: int
+    """The changes up to this revision are compacted; 0 if none is."""
+
+    def __iter__(self) -> Iterator[PrefixChange]:
+        return iter(self.changes)
+
+    def __len__(self) -> int:
+        return len(self.changes)
+
+    def __getitem__(self, index: int) -> PrefixChange:
+        return self.changes[index]
+
+
+class Deletion(NamedTuple):
+    """A revision that deleted keys below a prefix; `undo` takes it as `revision`."""
+
+    revision: int
+    """The revision."""
+    time: datetime | None
+    """When it was made, in UTC and at most a second too early; None if that is not known."""
+    deleted: int
+    """The number of keys that it deleted below the prefix."""
+    missing: int
+    """How many of them were not written since, without those of locks and claims."""
+
+
+class _UndoTuple(NamedTuple):
     revision: int
     """The revision whose changes were undone."""
     changes: list[KeyChange]
@@ -227,6 +274,18 @@ class UndoResult(NamedTuple):
     """Keys of a prefix that were not put back, because they have changed since the deletion."""
     lease_ended: list[bytes]
     """Keys of a prefix that only `without_lease` would put back."""
+
+
+class UndoResult(_UndoTuple):
+    """What `undo` has done."""
+
+    # Programs unpack the tuple, so it cannot grow.
+    held: Sequence[bytes] = ()
+    """Keys of a prefix that were not put back, because they stood for a lock or a claim."""
+    freed_early: Sequence[bytes] = ()
+    """Items of queues that were delayed, and have come back without their delay."""
+    other_deletions: Sequence[Deletion] = ()
+    """Further deletions that the search below a prefix met, whose keys are still missing."""
 
 
 class LeaseInfo(NamedTuple):

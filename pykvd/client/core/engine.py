@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, Final
 from pykvd.client import errors
 from pykvd.client.core import health, identity, methods, retry
 from pykvd.client.core.attempts import Attempts
+from pykvd.client.core.deleted_ranges import DeletedRanges
 from pykvd.client.core.steps import Detach, Open, Pause, Receive, mapped
 from pykvd.client.core.watch_multiplexer import Watches
 from pykvd.client.inputs import arguments
@@ -82,6 +83,7 @@ class Engine(PerProcess):
         """None before the first login; empty while the server has auth switched off."""
         self._sync_interval = sync_interval
         self._sync_due = self.clock() if sync_interval is not None else math.inf
+        self.deleted_ranges = DeletedRanges()
         super().__init__()
 
     def _begin(self) -> None:

@@ -16,12 +16,13 @@ from pykvd.client import errors
 from pykvd.client.inputs import arguments
 from pykvd.client.inputs.requests import range_request
 from pykvd.client.recipes.items import Items
-from pykvd.client.recipes.queue import DELAYED, whole_seconds
+from pykvd.client.recipes.queue import whole_seconds
 from pykvd.client.recipes.session import L
 from pykvd.client.recipes.waiting import commit, commit_spare, only, pair_of, read
 from pykvd.client.runtime.log import logger
 from pykvd.client.services import leases
 from pykvd.client.services.cancellation import bounded
+from pykvd.client.services.recipe_keys import DELAYED
 from pykvd.client.txn import (
     Draft,
     create_revision,

@@ -33,6 +33,7 @@ from pykvd.client.recipes.waiting import commit, commit_spare, pair_of, read
 from pykvd.client.runtime.log import logger
 from pykvd.client.services import batches
 from pykvd.client.services.cancellation import GRACE, UNDO_TIMEOUT, finished
+from pykvd.client.services.recipe_keys import CLAIMS, DELAYED, DELAYS
 from pykvd.client.txn import Draft, delete, get, nested, put, version
 from pykvd.client.values import DeleteResult, KeyValue, QueueCounts, RangeResult
 from pykvd.common.hints import with_hint
@@ -47,7 +48,6 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 MAX_PRIORITY: Final = 65_535
-DELAYED: Final = b"delayed"
 
 
 def whole_seconds(field: str, delay: Duration) -> int:
@@ -64,8 +64,8 @@ class BaseQueue:
         self.is_by_key = order == WriteRequest.BY_KEY
         self.prefix = prefix
         self.name = prefix[:-1]
-        self.claims = b"__claims/" + prefix
-        self.delays = b"__delays/" + prefix
+        self.claims = CLAIMS + prefix
+        self.delays = DELAYS + prefix
         self.attempts = self.claims + b"attempts/"
         self.returns = self.claims + b"returns/"
         self.aside = b"__failed/" + prefix

@@ -186,12 +186,33 @@ def read(
             if keys_only:
                 one.keys_only = True
         answer = yield from engine.call(methods.REPEATABLE_TXN, request, timeout)
-        if len(answer.responses) != len(request.success):
-            raise errors.DataLoss("the server's answer does not belong to the transaction")
+        found.extend(_pairs_of(request, answer))
         revision = revision or answer.header.revision
-        for response in answer.responses:
-            kvs = response.response_range.kvs
-            found.append(KeyValue.of(kvs[0]) if kvs else None)
 
     yield from in_batches(engine, [len(key) for key in keys], send, lambda max_ops: max_ops)
     return found
+
+
+def read_versions(
+    engine: Engine, key: bytes, revisions: Sequence[int], timeout: Duration | None
+) -> Plan[list[KeyValue | None]]:
+    """One key as of each revision."""
+    found: list[KeyValue | None] = []
+
+    def send(some: slice, _: int) -> Plan[None]:
+        request = rpc.TxnRequest()
+        for revision in revisions[some]:
+            one = request.success.add().request_range
+            one.key, one.revision = key, revision
+        answer = yield from engine.call(methods.REPEATABLE_TXN, request, timeout)
+        found.extend(_pairs_of(request, answer))
+
+    yield from in_batches(engine, [len(key)] * len(revisions), send, lambda max_ops: max_ops)
+    return found
+
+
+def _pairs_of(request: rpc.TxnRequest, answer: rpc.TxnResponse) -> list[KeyValue | None]:
+    if len(answer.responses) != len(request.success):
+        raise errors.DataLoss("the server's answer does not belong to the transaction")
+    ranges = (response.response_range.kvs for response in answer.responses)
+    return [KeyValue.of(kvs[0]) if kvs else None for kvs in ranges]

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Final, Literal
 
 from pykvd.client import errors
 from pykvd.client.core import methods, retry
+from pykvd.client.core.engine import prefix_of
 from pykvd.client.core.steps import Pause, mapped
 from pykvd.client.inputs import arguments, requests
 from pykvd.client.services import expiring
@@ -81,7 +82,14 @@ def delete(
     engine: Engine, request: rpc.DeleteRangeRequest, timeout: Duration | None
 ) -> Plan[DeleteResult]:
     """Delete a key or a range."""
-    return mapped(engine.call(methods.DELETE, request, timeout), DeleteResult.of)
+
+    def noted(done: rpc.DeleteRangeResponse) -> DeleteResult:
+        if request.range_end and done.deleted:
+            revision = done.header.revision
+            engine.deleted_ranges.add(prefix_of(engine), request, revision, engine.clock())
+        return DeleteResult.of(done)
+
+    return mapped(engine.call(methods.DELETE, request, timeout), noted)
 
 
 def compact(

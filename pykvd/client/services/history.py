@@ -1,28 +1,31 @@
 """The changes that are not compacted, and their times.
 
-A watch from the oldest revision on returns the changes, also from etcd. Only pykvd has the times.
+pykvd lists the revisions of a key. For a prefix, and at etcd, a watch searches the history. Only
+pykvd has the times.
 """
 
 from __future__ import annotations
 
 import contextlib
+from collections import deque
 from datetime import UTC, datetime, timedelta
 from typing import TYPE_CHECKING, Final
 
 from pykvd.client import errors
-from pykvd.client.core.watch_multiplexer import Watches
-from pykvd.client.core.watching import Watcher
+from pykvd.client.core.engine import prefix_of
 from pykvd.client.inputs import arguments, requests
-from pykvd.client.services import calls
-from pykvd.client.values import History, KeyChange
+from pykvd.client.services import batches, calls
+from pykvd.client.services.replaying import Replay, compact_revision, no_progress
+from pykvd.client.values import History, KeyChange, PrefixChange, PrefixHistory
 from pykvd.common import clocks
 from pykvd.common.etcd import methods
+from pykvd.common.etcd.keyrange import common_prefix
 from pykvd.pb import pykvd_pb2 as pb
-from pykvd.pb import rpc_pb2 as rpc
 
 if TYPE_CHECKING:
     from pykvd.client.core.engine import Engine
     from pykvd.client.core.steps import Plan
+    from pykvd.client.services.replaying import Progress
     from pykvd.client.values import Event
     from pykvd.common.clocks import Duration
 
@@ -32,109 +35,127 @@ REVISION_AT: Final = methods.Method(
 TIMES: Final = methods.Method(
     methods.TIMELINE_TIMES, pb.TimesRequest, pb.TimesResponse, repeatable=True
 )
+HISTORY: Final = methods.Method(
+    methods.TIMELINE_HISTORY, pb.HistoryRequest, pb.HistoryResponse, repeatable=True
+)
 TIMES_AT_ONCE: Final = 10_000
-PROGRESS_S: Final = 0.05
-"""Seconds without an event after which a watch is asked whether it has caught up."""
-SETTLED_REPORTS: Final = 6
-"""How often in a row it must say so: etcd before 3.4.25 does that up to 0.1 s too early."""
 
 _EPOCH: Final = datetime.fromtimestamp(0, UTC)
 _MICROSECOND: Final = timedelta(microseconds=1)
 
 
 def history(
-    engine: Engine, key: arguments.Data, limit: int, timeout: Duration | None
+    engine: Engine,
+    key: arguments.Data,
+    limit: int,
+    timeout: Duration | None,
+    progress: Progress = no_progress,
 ) -> Plan[History]:
     """The newest `limit` changes of a key with their times; 0 for all."""
-    request, limit = requests.range_request(key), arguments.integer("limit", limit)
-    now = yield from calls.range_(engine, request, timeout)
-    last = now[0].mod_revision if now else now.revision
+    name, limit = arguments.key("key", key), arguments.integer("limit", limit)
     while True:
-        request.revision, events = yield from replay(engine, request, 1, last, timeout)
         with contextlib.suppress(errors.Compacted):  # again, just now
-            base = (yield from calls.get(engine, request, timeout)) if request.revision else None
+            try:
+                compacted, revisions = yield from _listed(engine, name, limit, timeout)
+            except errors.Unimplemented:
+                compacted, revisions = yield from _searched(engine, name, limit, timeout, progress)
+            return (yield from _with_values(engine, name, compacted, revisions, timeout))
+
+
+def _listed(
+    engine: Engine, key: bytes, limit: int, timeout: Duration | None
+) -> Plan[tuple[int, list[int]]]:
+    """The compacted revision and those of the changes, from pykvd's index."""
+    request, newest_first = pb.HistoryRequest(key=prefix_of(engine) + key), list[int]()
+    while True:
+        request.limit = limit and limit - len(newest_first)
+        answer = yield from engine.call(HISTORY, request, timeout)
+        newest_first += [change.revision for change in answer.changes]
+        if not answer.more or len(newest_first) == limit:
             break
-    states = [base, *(None if event.deleted else event.kv for event in events)]
-    kept = range(len(events))[-limit:]
-    times = yield from _times(engine, [events[at].revision for at in kept], timeout)
+        request.before_revision = newest_first[-1]
+    # Revision 1 is the empty store.
+    compacted = answer.compact_revision if answer.compact_revision > 1 else 0
+    return compacted, [revision for revision in reversed(newest_first) if revision > compacted]
+
+
+def _searched(
+    engine: Engine, key: bytes, limit: int, timeout: Duration | None, progress: Progress
+) -> Plan[tuple[int, list[int]]]:
+    """As `_listed`, with etcd's calls: each version leads to the one before, up to a creation."""
+    request = requests.range_request(key, keys_only=True)
+    compacted = yield from compact_revision(engine, request, timeout)
+    found = yield from calls.range_(engine, request, timeout)
+    last, newest_first = found[0].mod_revision if found else found.revision, list[int]()
+    while found and found[0].mod_revision > compacted and len(newest_first) < limit:
+        newest_first.append(found[0].mod_revision)
+        request.revision = last = found[0].mod_revision - 1
+        found = yield from calls.range_(engine, request, timeout)
+    older = deque[int](maxlen=limit - len(newest_first) if limit else None)
+    if older.maxlen != 0 and not (found and found[0].mod_revision <= compacted):
+        replay = Replay(engine, request, last, timeout, progress)
+        yield from replay.run(compacted + 1, lambda events: older.append(events[0].revision))
+    return compacted, [*older, *reversed(newest_first)]
+
+
+def _with_values(
+    engine: Engine, key: bytes, compacted: int, revisions: list[int], timeout: Duration | None
+) -> Plan[History]:
+    request = requests.range_request(key, revision=compacted)
+    base = (yield from calls.get(engine, request, timeout)) if compacted else None
+    wanted = [revisions[0] - 1, *revisions] if revisions else []
+    states = yield from batches.read_versions(engine, key, wanted, timeout)
+    known = yield from times(engine, revisions, timeout)
     changes = [
-        KeyChange(events[at].revision, states[at], states[at + 1], times.get(events[at].revision))
-        for at in kept
+        KeyChange(revision, states[at], states[at + 1], known.get(revision))
+        for at, revision in enumerate(revisions)
     ]
-    return History(changes, request.revision, base)
+    return History(changes, compacted, base)
 
 
-def replay(
-    engine: Engine, keys: rpc.RangeRequest, first: int, last: int, timeout: Duration | None
-) -> Plan[tuple[int, list[Event]]]:
-    """The events of a range from revision `first` to `last`; without values for `count_only`.
-
-    Returns the revision after which they begin, too. That is `first - 1` unless it is compacted.
-    """
-    while first <= last:
-        create = rpc.WatchCreateRequest(key=keys.key, range_end=keys.range_end)
-        create.start_revision = first
-        with contextlib.closing(_Replay(engine, create, values=not keys.count_only)) as watcher:
-            try:
-                return first - 1, (yield from watcher.until(last, timeout))
-            except errors.Compacted as error:
-                first = max(first, error.compact_revision) + 1
-    return first - 1, []
-
-
-class _Replay(Watcher):
-    """A watch that ends at a revision, which may have no event for it."""
-
-    def __init__(self, engine: Engine, request: rpc.WatchCreateRequest, *, values: bool) -> None:
-        super().__init__(engine, request, None)
-        # Its own stream: a watch of a future revision on the shared one would stop the reports.
-        self._watches = Watches(engine, engine.watches.signal)
-        self._engine = engine
-        self._values = values
-        self._reported = 0
-        """The revision of a progress report that has come since the last request for one."""
-
-    def read(self, response: rpc.WatchResponse) -> list[Event]:
-        if not (response.events or response.created):
-            self._reported = response.header.revision
-        for event in () if self._values else response.events:
-            event.kv.ClearField("value")
-        return super().read(response)
-
-    def until(self, last: int, timeout: Duration | None) -> Plan[list[Event]]:
-        """All events up to a revision; `timeout` is for a silence of the server."""
-        engine, events = self._engine, list["Event"]()
-        deadline, reports = engine.deadline(timeout), 0
-        while reports < SETTLED_REPORTS and not (events and events[-1].revision >= last):
-            yield from self.start(deadline)
-            try:
-                events += yield from self.fill(engine.clock() + PROGRESS_S)
-                deadline, reports = engine.deadline(timeout), 0
-            except errors.EtcdError:
-                raise
-            except TimeoutError:
-                # Per wait: after a stall, many progress reports may be queued before the events.
-                if self._reported >= last:
-                    deadline, reports = engine.deadline(timeout), reports + 1
-                elif engine.clock() >= deadline:
-                    raise errors.DeadlineExceeded("the watch is silent") from None
-                self._reported = 0
-                self._watches.ask_progress()
-        return [event for event in events if event.revision <= last]
+def prefix_history(
+    engine: Engine,
+    prefix: arguments.Data,
+    limit: int,
+    timeout: Duration | None,
+    progress: Progress = no_progress,
+) -> Plan[PrefixHistory]:
+    """The newest `limit` revisions that changed keys below a prefix; 0 for all."""
+    keys = requests.range_request(prefix, prefix=True, count_only=True)
+    found = deque[PrefixChange](maxlen=arguments.integer("limit", limit) or None)
+    last = (yield from calls.range_(engine, keys, timeout)).revision
+    replay = Replay(engine, keys, last, timeout, progress)
+    while True:
+        compacted = yield from compact_revision(engine, keys, timeout)
+        with contextlib.suppress(errors.Compacted):  # again, just now
+            yield from replay.run(compacted + 1, lambda events: found.append(_summary(events)))
+            break
+        found.clear()
+    known = yield from times(engine, [each.revision for each in found], timeout)
+    changes = [each._replace(time=known.get(each.revision)) for each in found]
+    return PrefixHistory(changes, compacted)
 
 
-def _times(
+def _summary(events: list[Event]) -> PrefixChange:
+    created = sum(event.created for event in events)
+    deleted = sum(event.deleted for event in events)
+    shared = common_prefix([event.key for event in events])
+    updated = len(events) - created - deleted
+    return PrefixChange(events[0].revision, None, created, updated, deleted, shared)
+
+
+def times(
     engine: Engine, revisions: list[int], timeout: Duration | None
 ) -> Plan[dict[int, datetime]]:
     """When revisions were written; unknown ones are left out."""
-    times: dict[int, datetime] = {}
+    found: dict[int, datetime] = {}
     with contextlib.suppress(errors.Unimplemented):
         for start in range(0, len(revisions), TIMES_AT_ONCE):
             batch = revisions[start : start + TIMES_AT_ONCE]
             answer = yield from engine.call(TIMES, pb.TimesRequest(revisions=batch), timeout)
             known = zip(batch, answer.times_ns, strict=True)
-            times |= {revision: _moment(time_ns) for revision, time_ns in known if time_ns}
-    return times
+            found |= {revision: _moment(time_ns) for revision, time_ns in known if time_ns}
+    return found
 
 
 def _moment(time_ns: int) -> datetime:

@@ -1,20 +1,21 @@
-"""Takes back the last change of a key, or the deletion of a prefix. No later change is lost."""
+"""Takes back the last change of a key. No later change is lost."""
 
 from __future__ import annotations
 
-from itertools import groupby
 from typing import TYPE_CHECKING, NamedTuple
 
 from pykvd.client import errors, txn
-from pykvd.client.core.engine import prefix_of
 from pykvd.client.inputs import arguments, requests
-from pykvd.client.services import batches, calls, history, leases
-from pykvd.client.values import KeyChange, TxnResult, UndoResult
+from pykvd.client.services import calls, delays, history
+from pykvd.client.services.replaying import no_progress
+from pykvd.client.services.undoing_prefix import PrefixUndo
+from pykvd.client.values import KeyChange, UndoResult
 from pykvd.common.gotext.quoting import quote
 
 if TYPE_CHECKING:
     from pykvd.client.core.engine import Engine
     from pykvd.client.core.steps import Plan
+    from pykvd.client.services.replaying import Progress
     from pykvd.client.values import KeyValue
     from pykvd.common.clocks import Duration
 
@@ -26,6 +27,7 @@ class Undo(NamedTuple):
     without_lease: bool
     dry_run: bool
     timeout: Duration | None
+    progress: Progress = no_progress
 
     def run(self, key: arguments.Data, revision: int, *, prefix: bool) -> Plan[UndoResult]:
         """See `Client.undo`."""
@@ -33,35 +35,55 @@ class Undo(NamedTuple):
         arguments.flag("dry_run", self.dry_run)
         arguments.integer("revision", revision)
         if arguments.flag("prefix", prefix):
-            return self._prefix(arguments.data("key", key), revision)
+            return PrefixUndo(
+                self.engine,
+                arguments.data("key", key),
+                self.timeout,
+                self.progress,
+                without_lease=self.without_lease,
+                dry_run=self.dry_run,
+            ).run(revision)
         if revision:
             raise ValueError("revision: only together with prefix")
         return self._key(arguments.key("key", key))
 
     def _key(self, key: bytes) -> Plan[UndoResult]:
         change = yield from self.last_change(key)
+        result = UndoResult(change.revision, [change], [], [])
+        if change.after is None:
+            cut_short = delays.cut_short(self.engine, [key], change.revision, self.timeout)
+            result.freed_early = yield from cut_short
         if not self.dry_run:
             yield from self.write_back(key, change)
-        return UndoResult(change.revision, [change], [], [])
+        return result
 
     def last_change(self, key: bytes) -> Plan[KeyChange]:
-        """The last change of a key; raises NothingToUndo or Compacted."""
-        request = requests.range_request(key)
-        current = yield from calls.get(self.engine, request, self.timeout)
+        """The change to undo, with the key of now as `after`; raises NothingToUndo or Compacted."""
+        current = yield from calls.get(self.engine, requests.range_request(key), self.timeout)
         if current is None:
-            changes = (yield from history.history(self.engine, key, 1, self.timeout)).changes
-            if not changes or changes[0].after is not None:
+            found = yield from history.history(self.engine, key, 1, self.timeout, self.progress)
+            if not found or found[0].after is not None:
                 raise errors.NothingToUndo(f"no change of {quote(key)} is left in the history")
-            return changes[0]
-        if current.version == 1:
-            return KeyChange(current.mod_revision, None, current)
-        request.revision = current.mod_revision - 1
-        try:
-            before = yield from calls.get(self.engine, request, self.timeout)
-        except errors.Compacted:
-            text = f"the value of {quote(key)} before revision {current.mod_revision} was compacted"
-            raise errors.Compacted(text) from None
+            return found[0]
+        before = yield from self._before(current)
+        if before and before.value == current.value and current.lease not in {0, before.lease}:
+            # A `touch`. To undo only that would keep the bad value, and for ever.
+            written = before
+            while (older := (yield from self._before(written))) and older.value == current.value:
+                written = older
+            if older:
+                return KeyChange(written.mod_revision, older, current)
         return KeyChange(current.mod_revision, before, current)
+
+    def _before(self, pair: KeyValue) -> Plan[KeyValue | None]:
+        if pair.version == 1:
+            return None
+        request = requests.range_request(pair.key, revision=pair.mod_revision - 1)
+        try:
+            return (yield from calls.get(self.engine, request, self.timeout))
+        except errors.Compacted:
+            text = f"the value of {quote(pair.key)} before revision {pair.mod_revision}"
+            raise errors.Compacted(f"{text} was compacted") from None
 
     def write_back(self, key: bytes, change: KeyChange) -> Plan[None]:
         """Undo a change; raises KeyChanged if the key is not as that change left it."""
@@ -76,72 +98,11 @@ class Undo(NamedTuple):
             raise errors.KeyChanged(text)
 
     def _reversal(self, key: bytes, change: KeyChange) -> txn.Draft:
-        draft = txn.Draft().when(txn.mod_revision(key) == (change.revision if change.after else 0))
-        if (before := change.before) is None:
+        before, after = change.before, change.after
+        draft = txn.Draft().when(txn.mod_revision(key) == (after.mod_revision if after else 0))
+        if before is None:
             return draft.then(txn.delete(key))
-        lease = None if self.without_lease else before.lease
-        return draft.then(txn.put(key, before.value, lease=lease))
-
-    def _prefix(self, prefix: bytes, wanted: int) -> Plan[UndoResult]:
-        revision, keys, changed_later = yield from self._deletion(prefix, wanted)
-        unchanged = [key for key in keys if key not in changed_later]
-        found = yield from batches.read(self.engine, unchanged, revision - 1, self.timeout)
-        pairs = [kv for kv in found if kv]
-        ended = yield from self._ended_leases(pairs)
-        lease_ended = [kv.key for kv in pairs if kv.lease in ended]
-        pairs = [kv for kv in pairs if kv.lease not in ended]
-        if not self.dry_run:
-            pairs = yield from self._restore(revision, pairs)
-        others = {*lease_ended, *(kv.key for kv in pairs)}
-        changes = [KeyChange(revision, kv, None) for kv in pairs]
-        return UndoResult(
-            revision, changes, [key for key in keys if key not in others], lease_ended
-        )
-
-    def _deletion(self, prefix: bytes, wanted: int) -> Plan[tuple[int, list[bytes], set[bytes]]]:
-        """The revision of a deletion, its keys, and the keys that have changed since.
-
-        Unless one is `wanted`, it is the last revision that left no key below the prefix.
-        """
-        request = requests.range_request(prefix, prefix=True, count_only=True)
-        now = yield from calls.range_(self.engine, request, self.timeout)
-        _, events = yield from history.replay(
-            self.engine, request, wanted or 1, now.revision, self.timeout
-        )
-        count, changed_later = now.count, set[bytes]()
-        for revision, group in groupby(reversed(events), lambda event: event.revision):
-            changes = list(group)
-            deleted = sorted(event.key for event in changes if event.deleted)
-            if deleted and (revision == wanted if wanted else not count):
-                return revision, deleted, changed_later
-            count += len(deleted) - sum(event.created for event in changes)
-            changed_later.update(event.key for event in changes)
-        which = f"at revision {wanted} below" if wanted else "of all keys below"
-        raise errors.NothingToUndo(f"no deletion {which} {quote(prefix)} is left in the history")
-
-    def _ended_leases(self, pairs: list[KeyValue]) -> Plan[set[int]]:
-        ended = set()
-        for lease in () if self.without_lease else {kv.lease for kv in pairs} - {0}:
-            info = yield from leases.time_to_live(self.engine, lease, self.timeout, keys=False)
-            if info.ttl <= 0:
-                ended.add(lease)
-        return ended
-
-    def _restore(self, revision: int, pairs: list[KeyValue]) -> Plan[list[KeyValue]]:
-        """Put those of the keys that are still absent, and return them."""
-        restored: list[KeyValue] = []
-
-        def send(some: slice, _: int) -> Plan[None]:
-            drafts = [self._reversal(kv.key, KeyChange(revision, kv, None)) for kv in pairs[some]]
-            whole = txn.Draft().then(*map(txn.nested, drafts)) if len(drafts) > 1 else drafts[0]
-            done = yield from txn.commit(self.engine, whole.request, self.timeout)
-            results = done.responses if len(drafts) > 1 else [done]
-            for kv, result in zip(pairs[some], results, strict=True):
-                if isinstance(result, TxnResult) and result.succeeded:
-                    restored.append(kv)
-
-        prefix = prefix_of(self.engine)
-        # The condition has the key too.
-        sizes = [len(prefix) + 2 * len(kv.key) + len(kv.value) for kv in pairs]
-        yield from batches.in_batches(self.engine, sizes, send, lambda max_ops: max_ops - 1)
-        return restored
+        lease = before.lease
+        if lease and after and after.mod_revision > change.revision:  # a `touch` has replaced it
+            lease = after.lease
+        return draft.then(txn.put(key, before.value, lease=None if self.without_lease else lease))

@@ -45,6 +45,7 @@ if TYPE_CHECKING:
         DeleteResult,
         History,
         KeyValue,
+        PrefixHistory,
         PutResult,
         RangeResult,
         TxnResult,
@@ -509,14 +510,36 @@ class Client:
 
     # The past.
 
-    def history(self, key: Data, *, limit: int = 0, timeout: Duration | None = None) -> History:
+    @overload
+    def history(
+        self,
+        key: Data,
+        *,
+        prefix: Literal[False] = False,
+        limit: int = 0,
+        timeout: Duration | None = None,
+    ) -> History: ...
+    @overload
+    def history(
+        self, key: Data, *, prefix: Literal[True], limit: int = 0, timeout: Duration | None = None
+    ) -> PrefixHistory: ...
+    @overload
+    def history(
+        self, key: Data, *, prefix: bool, limit: int = 0, timeout: Duration | None = None
+    ) -> History | PrefixHistory: ...
+    def history(
+        self, key: Data, *, prefix: bool = False, limit: int = 0, timeout: Duration | None = None
+    ) -> History | PrefixHistory:
         """The changes of a key that are not compacted, or the newest `limit` of them.
 
-        etcd does not know their times. `timeout` is for each request.
+        With `prefix`, one entry for each revision that changed keys which begin with `key`; that
+        searches the whole history. etcd does not know times. `timeout` is for each request.
         """
-        from pykvd.client.services.history import history  # noqa: PLC0415 - starts sooner
+        from pykvd.client.services import history  # noqa: PLC0415 - starts sooner
 
-        return self._runner.run(history(self._engine, key, limit, timeout))
+        if arguments.flag("prefix", prefix):
+            return self._runner.run(history.prefix_history(self._engine, key, limit, timeout))
+        return self._runner.run(history.history(self._engine, key, limit, timeout))
 
     def undo(
         self,
@@ -530,7 +553,10 @@ class Client:
     ) -> UndoResult:
         """Write back what a key held before its last change; a second `undo` redoes the change.
 
-        With `prefix`, put back the keys of the last deletion that left no key below the prefix.
+        After a `touch`, that is the last change of the value, if there was one.
+
+        With `prefix`, put back the keys of the last deletion that left no key below the prefix:
+        this client's own, if it has just made one, and never what recipes delete in their work.
         Keys that have changed since are skipped, so that call may be repeated after a failure.
 
         Args:
@@ -546,7 +572,10 @@ class Client:
         Raises:
             NothingToUndo: no such change is left in the history.
             Compacted: the earlier value is compacted.
-            KeyChanged: another client changed the key during the call.
+            AmbiguousUndo: several deletions below the prefix could be meant; pass `revision`.
+            KeyChanged: another client changed the key during the call, or all missing keys of the
+                prefix were deleted again later.
+            LeaseNotFound: the lease of the key has ended, or that of all missing keys.
 
         """
         from pykvd.client.services.undoing import Undo  # noqa: PLC0415 - starts sooner

@@ -10,3 +10,12 @@ def prefix_end(prefix: bytes) -> bytes:
     """The first key above all keys with `prefix`; `FROM_KEY` if there is none."""
     stem = prefix.rstrip(b"\xff")
     return stem[:-1] + bytes((stem[-1] + 1,)) if stem else FROM_KEY
+
+
+def common_prefix(keys: list[bytes]) -> bytes:
+    """The longest prefix of all keys, of which there is at least one."""
+    shared, last = min(keys), max(keys)
+    for at, byte in enumerate(shared):
+        if byte != last[at]:
+            return shared[:at]
+    return shared

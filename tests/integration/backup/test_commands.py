@@ -105,6 +105,21 @@ def test_a_prefix_is_brought_back(backups: Backups) -> None:
     assert backups(*command, "--dry-run") == ""
 
 
+def test_a_job_that_loses_its_delay_is_named(backups: Backups) -> None:
+    with pykvd.client.Client(backups.server.endpoint) as client:
+        queue = client.queue("jobs")
+        queue.put("waiting")
+        job = queue.put("tomorrow", delay=86_400).decode()
+        into = ("--into", backups.server.endpoint, f"--revision={backups.archived()}")
+        queue.clear()
+        for more, verb in ((["--dry-run"], "would be"), ([], "is")):
+            _, err, _ = backups.run(
+                "backup", "restore", backups.place, *into, "--prefix=jobs/", *more
+            )
+            assert err.splitlines()[1:] == [f'Warning: the delayed job "{job}" {verb} free at once']
+        assert queue.counts().waiting == 2
+
+
 def test_keys_beside_a_prefix_are_changed_only_on_request(backups: Backups) -> None:
     for key in ("/web/a", "/web-prod/a"):
         backups("put", key, "old")

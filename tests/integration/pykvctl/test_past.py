@@ -259,6 +259,49 @@ skipped "/app/b": it has changed since
     assert cli.fails("undo", "/app/", "--rev", "4")[1] == 128
 
 
+def test_undo_lists_the_deletions_that_could_be_meant(cli: Cli) -> None:
+    for key in "abc":
+        cli("put", f"/app/{key}", "1")
+    for words in ("del /app/ --prefix", "put /app/cursor 1", "del /app/cursor"):
+        cli(*words.split())
+    out, err, status = run_cli(["undo", "/app/", "--prefix"], cli.environ)
+    assert (out, status, cli("get", "/app/", "--prefix")) == (b"", 1, "")
+    assert re.sub(r" at \S+Z", "", err.decode()).splitlines()[:3] == [
+        'Error: several deletions below "/app/" could be meant; nothing was written:',
+        "  revision 5: 3 deleted, 3 still missing",
+        "  revision 7: 1 deleted, 1 still missing",
+    ]
+    advice = re.search("hint: `pykvctl (.*?)`", err.decode())[1].replace("REVISION", "5")
+    assert "3 of 3 keys" in cli(*advice.split())
+
+
+def test_undo_of_a_prefix_fails_if_it_restores_nothing(cli: Cli) -> None:
+    lease = cli("lease", "grant", "1000").split()[1]
+    for words in (f"put /app/a 1 --lease {lease}", "del /app/ --prefix", f"lease revoke {lease}"):
+        cli(*words.split())
+    line, status = cli.fails("undo", "/app/", "--prefix")
+    assert (status, "--without-lease restores them" in line) == (1, True)
+    assert "1 of 1 keys" in cli("undo", "/app/", "--prefix", "--without-lease")
+
+
+def test_history_of_a_prefix(cli: Cli) -> None:
+    for words in ("put /app/a 1", "put /app/b 2", "put o x", "put /app/a 3", "del /app/ --prefix"):
+        cli(*words.split())
+    rows = [
+        ["2", "1", "0", "0", '"/app/a"'],
+        ["3", "1", "0", "0", '"/app/b"'],
+        ["5", "0", "1", "0", '"/app/a"'],
+        ["6", "0", "0", "2", '"/app/"*'],
+    ]
+    assert cli.lines("history", "/app/", "--prefix") == rows
+    assert cli.lines("history", "", "--prefix", "--limit=1") == rows[-1:]
+    cli("compaction", "4")
+    compacted = ["# changes up to revision 4 are compacted"]
+    assert cli.lines("history", "/app/", "--prefix") == [compacted, *rows[2:]]
+    found = json.loads(cli("history", "/app/", "--prefix", "-w", "json"))
+    assert (found["compactRevision"], found["changes"][1]["deleted"]) == (4, 2)
+
+
 def test_tree(cli: Cli) -> None:
     for key, value in (("a/b/c", "x"), ("a/b/d", "yyyy"), ("a/e", "z"), ("/r//1", "q"), ("a", "")):
         cli("put", key, value)
@@ -290,6 +333,9 @@ def test_get_at_a_time(ours: Cli) -> None:
     time_that_shows(ours, "2")
     assert ours("get", "k", "--at", between) == "k\n1\n"
     assert ours("get", "--prefix", "", "--at", between, "--keys-only") == "k\n\n"
+    assert ours("diff", between, "0") == ours("diff", between, "0s") == '~\t"k"\t"1"\t"2"\n'
+    assert ours("export", "", "--at", between, "--format=json").split() == ["{", '"k":', '"1"', "}"]
+    assert ours.fails("export", "", "--at=1d", "--rev=2")[1] == 128
     assert ours("get", "k", "--at", "1d") == ""
     assert ours("get", "k", "--at", "2020-01-01") == ""
     ours("compaction", "3")

@@ -4,11 +4,13 @@ import os
 import pty
 import re
 import threading
+import time
 from collections.abc import Iterator, Mapping
 from pathlib import Path
 
 import pytest
 
+from pykvctl.tasks.timeline import QUIET_S
 from tests.harness import PYKVD, Forked, Server, running
 from tests.integration.pykvctl.conftest import environment
 from tests.integration.pykvctl.relay import relayed
@@ -55,7 +57,7 @@ def on_pty(words: list[str], environ: Mapping[str, str], status: int = 0) -> byt
     return written
 
 
-DRAWN = ["history os/name", "diff 2 0", "tree", "--help", "help get"]
+DRAWN = ["history os/name", "history os/ --prefix", "diff 2 0", "tree", "--help", "help get"]
 
 
 @pytest.mark.parametrize("line", DRAWN)
@@ -194,3 +196,14 @@ def test_ctrl_c_at_the_progress_bar_gives_the_cursor_back(tmp_path: Path) -> Non
                 assert "Traceback" not in terminal.screen()
             ended.set()
     assert not (tmp_path / "backup.db").exists()
+
+
+def test_a_long_search_shows_its_progress(filled: Server) -> None:
+    def slowly(piece: bytes) -> bytes:
+        time.sleep(QUIET_S / 4)
+        return piece
+
+    environ = {k: v for k, v in environment(filled).items() if k not in {"NO_COLOR", "TERM"}}
+    with relayed(filled, slowly) as endpoint:
+        shown = on_pty(["history", "os/", "--prefix"], environ | {"ETCDCTL_ENDPOINTS": endpoint})
+    assert b"searching" in shown

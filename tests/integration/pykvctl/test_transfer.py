@@ -222,3 +222,24 @@ def test_one_line_of_100_mb_takes_little_memory(server, tmp_path, start, item, e
 
 def test_an_empty_file_is_named(cli):
     assert cli("import", "-")[1:] == ("Warning: - has no keys\n", 0)
+
+
+@pytest.mark.parametrize("deleted", ["/shop/jobs/", "/shop/"])
+def test_jobs_that_lose_their_delay_are_named(client, cli, server, deleted):
+    queue = client.namespace("/shop/").queue("jobs")
+    queue.put("waiting")
+    job = f'"/shop/{queue.put("tomorrow", delay=86_400).decode()}"'
+    text, err, _ = cli("export", "/shop/jobs/")
+    assert err == f"Warning: the job {job} is delayed, and an import will free it at once\n"
+    with_marks = cli("export", "/shop/", "--with-leased")[0]
+    assert cli("import", "-", stdin=text)[1] == ""
+    client.delete(deleted, prefix=True)
+    warning = f"Warning: the delayed job {job} would be free at once"
+    assert warning in cli("undo", deleted, "--prefix", "--dry-run")[1]
+    assert warning in cli("import", "-", "--dry-run", stdin=with_marks)[1]
+    # etcd cannot list the deleted delays.
+    is_known = server.kind is PYKVD or deleted == "/shop/jobs/"
+    lines = cli("import", "-", stdin=text)[1].splitlines()
+    assert lines[:-1] == [warning.replace("would be", "is")] * is_known
+    assert lines[-1].endswith(f'adds to "/shop/jobs/" are free at once: {2 - is_known}')
+    assert queue.counts().waiting == 2

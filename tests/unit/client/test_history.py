@@ -4,8 +4,11 @@ import pytest
 
 from pykvd.client.core.engine import Engine
 from pykvd.client.core.pool import Pool
-from pykvd.client.core.steps import Open
-from pykvd.client.services import history
+from pykvd.client.core.steps import Open, Send
+from pykvd.client.errors import DeadlineExceeded
+from pykvd.client.services.replaying import Replay
+from pykvd.client.transport import CallError
+from pykvd.common.status import Code
 from pykvd.pb import kv_pb2 as kvpb
 from pykvd.pb import rpc_pb2 as rpc
 from tests.unit.client.plans import Clock, play
@@ -55,8 +58,47 @@ class Stream:
 def test_a_stalled_process_does_not_end_it(stall):
     """The reports that have piled up during a stall come at once, ahead of the events."""
     clock = Clock()
-    plan = history.replay(
-        Engine(Pool(["a:1"]), clock=clock), rpc.RangeRequest(key=b"k"), 1, 4, None
-    )
-    _, events = play(plan, Stream(clock, stall).answer, clock)
+    engine, events = Engine(Pool(["a:1"]), clock=clock), []
+    plan = Replay(engine, rpc.RangeRequest(key=b"k"), 4, None).run(1, events.extend)
+    play(plan, Stream(clock, stall).answer, clock)
     assert [(event.revision, event.deleted) for event in events] == [(3, True)]
+
+
+class Searching(Stream):
+    """Says nothing on the watch for a while, as a server that reads much history of other keys."""
+
+    def __init__(self, clock, seconds, *, answers=True):
+        super().__init__(clock, 0)
+        self._until, self._answers = clock.now + seconds, answers
+
+    def send(self, data, last=False):
+        is_create = rpc.WatchRequest.FromString(data).HasField("create_request")
+        if is_create or self._clock.now >= self._until:
+            super().send(data)
+
+    def answer(self, step):
+        if not isinstance(step, Send):
+            return super().answer(step)
+        if self._answers:
+            return rpc.RangeResponse(header=HEADER).SerializeToString()
+        self._clock.now = step.deadline
+        return CallError(Code.DEADLINE_EXCEEDED, "context deadline exceeded")
+
+
+def search(seconds, **server):
+    clock, events = Clock(), []
+    replay = Replay(Engine(Pool(["a:1"]), clock=clock), rpc.RangeRequest(key=b"k"), 4, 5)
+    play(replay.run(1, events.extend), Searching(clock, seconds, **server).answer, clock)
+    return events
+
+
+def test_a_search_outlasts_the_timeout_while_the_server_answers():
+    assert len(search(20)) == 1
+    with pytest.raises(DeadlineExceeded):
+        search(20, answers=False)
+
+
+def test_a_search_does_not_wait_for_ever(monkeypatch):
+    monkeypatch.setattr("pykvd.client.services.replaying.LONGEST_SILENCE_S", 10)
+    with pytest.raises(DeadlineExceeded, match="does not tell"):
+        search(20)

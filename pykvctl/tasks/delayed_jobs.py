@@ -1,0 +1,55 @@
+"""Names the delayed items of queues that a command frees early, because it cannot write a delay."""
+
+from collections.abc import Collection, Iterable, Iterator
+from itertools import chain
+
+from pykvctl.connection.client import Client, seconds
+from pykvctl.connection.ranges import key_range
+from pykvctl.errors import RequestError
+from pykvctl.session import Session
+from pykvd.client import errors
+from pykvd.client.services import delays
+from pykvd.client.services.recipe_keys import DELAYS, queue_of
+from pykvd.common.etcd.methods import TIMELINE_DELETED, Method
+from pykvd.common.gotext.quoting import quote
+from pykvd.pb import pykvd_pb2 as pb
+
+_DELETED = Method(TIMELINE_DELETED, pb.DeletedRequest, pb.DeletedResponse, repeatable=True)
+
+
+def warn_of_freed(session: Session, keys: Iterable[bytes], *, dry_run: bool) -> None:
+    """A line on standard error for each job."""
+    verb = "would be" if dry_run else "is"
+    for key in sorted(keys):
+        session.streams.error_line(f"Warning: the delayed job {quote(key)} {verb} free at once")
+
+
+def delayed_at(
+    client: Client, items: Collection[bytes], revision: int, timeout_s: float
+) -> set[bytes]:
+    """Those of the items that have a delay at a revision; 0 is the newest."""
+    return client.run(delays.delayed(client.engine, items, revision, seconds(timeout_s)))
+
+
+def deleted_while_delayed(client: Client, items: Collection[bytes], timeout_s: float) -> set[bytes]:
+    """Those of the absent items whose delay was deleted together with them; only pykvd can tell."""
+    places = [prefix for prefix in delays.places_of_marks(items) if DELAYS in prefix]
+    marks = chain.from_iterable(_deleted(client, prefix, timeout_s) for prefix in places)
+    ends = {mark.key.replace(DELAYS, b"", 1): mark.revision for mark in marks}
+    queues = {queue_of(key) for key in items if key in ends}
+    gone = chain.from_iterable(_deleted(client, queue, timeout_s) for queue in queues)
+    return {item.key for item in gone if ends.get(item.key) == item.revision}.intersection(items)
+
+
+def _deleted(client: Client, prefix: bytes, timeout_s: float) -> Iterator[pb.DeletedKey]:
+    key, end = key_range(prefix, prefix=True)
+    request = pb.DeletedRequest(key=key, range_end=end)
+    while request.key:
+        try:
+            answer = client.unary(_DELETED, request, timeout_s, quiet=True)
+        except RequestError as error:
+            if error.is_a(errors.Unimplemented, errors.PermissionDenied):
+                return
+            raise
+        yield from answer.keys
+        request.key = answer.next

@@ -1,0 +1,150 @@
+"""Chooses the deletion that an undo of a prefix means. Pure.
+
+The history does not say who deleted a key, or with which call. So this goes by what was deleted:
+
+- A recipe or an expiry removes one thing in a revision: an item of a queue, an empty key as of a
+  barrier, or the keys of one lease. That is *everyday work*, and no reason to doubt.
+- Of the other deletions, the last one that left the prefix empty is meant, unless there is a
+  rival whose keys are still missing; see `Deletions.rivals`.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING, Final
+
+from pykvd.client.services.recipe_keys import is_held, is_mark, queue_of
+from pykvd.common.etcd.keyrange import common_prefix
+
+if TYPE_CHECKING:
+    from pykvd.client.values import Event, KeyValue
+
+FAR_MORE: Final = 2
+"""A deletion that lacks more than this many times the keys of the last one is its rival. Sizes that
+only vary are those of a program that fills and deletes its prefix again and again."""
+
+
+@dataclass(eq=False)
+class Candidate:
+    """A revision that deleted keys which an undo could put back."""
+
+    revision: int
+    deleted: int
+    """The number of all its keys."""
+    keys: list[bytes]
+    """Those that are neither held by a client nor the marks of a queue."""
+    emptied: bool
+    """Whether it left no key below the prefix."""
+    series: int
+    """Equal for deletions between which no permanent key was written."""
+    is_everyday: bool
+    missing: set[bytes] = field(default_factory=set)
+    """Those of `keys` that were not written since."""
+
+
+class Deletions:
+    """Takes the revisions of a prefix in order, with `prev_kv`; `count` keys exist before them."""
+
+    def __init__(self, count: int) -> None:
+        self._count = count
+        self._series = self._newest = 0
+        self._by_key: dict[bytes, Candidate] = {}
+        """For each missing key its deletion, unless that was everyday work."""
+        self.emptying: Candidate | None = None
+        """The last deletion that emptied the prefix, and was no everyday work."""
+        self.expiry: Candidate | None = None
+        """A later one that emptied it of the keys of one lease, as an expiry does."""
+
+    def take(self, events: list[Event]) -> None:
+        """Note the events of one revision."""
+        self._newest = events[0].revision
+        for event in events:
+            self._count += event.created - event.deleted
+            if not event.deleted:
+                self._written(event.kv)
+        # Without `previous` if a compaction has just taken it.
+        if pairs := [event.previous or event.kv for event in events if event.deleted]:
+            self._deleted(pairs)
+
+    def _written(self, pair: KeyValue) -> None:
+        if deletion := self._by_key.pop(pair.key, None):
+            deletion.missing.discard(pair.key)
+            if deletion is self.emptying:  # or a second undo would go on to the expiry
+                self.expiry = None
+        if self.expiry:
+            self.expiry.missing.discard(pair.key)
+        self._series += _is_data(pair)
+
+    def _deleted(self, all_pairs: list[KeyValue]) -> None:
+        pairs = [pair for pair in all_pairs if not (is_held(pair) or is_mark(pair.key))]
+        if not pairs:
+            return
+        things = {pair.lease or pair.key for pair in pairs}
+        is_everyday = len(things) == 1 and not _is_data(pairs[0])
+        keys = [pair.key for pair in pairs]
+        found = Candidate(
+            self._newest,
+            len(all_pairs),
+            keys,
+            emptied=not self._count,
+            series=self._series,
+            is_everyday=is_everyday,
+            missing=set(keys),
+        )
+        if not is_everyday:
+            self._by_key |= dict.fromkeys(keys, found)
+            if found.emptied:
+                self.emptying, self.expiry = found, None
+        elif found.emptied and pairs[0].lease and self._outweighs_expiry(found):
+            self.expiry = found
+
+    def _outweighs_expiry(self, found: Candidate) -> bool:
+        """One key that expires does not hide the many that `put_many` gave one lease."""
+        return len(found.keys) > 1 or not self.expiry or len(self.expiry.missing) <= 1
+
+    def unrestored(self) -> list[Candidate]:
+        """The deletions with missing keys, except everyday work; the oldest first."""
+        return sorted(set(self._by_key.values()), key=lambda each: each.revision)
+
+    def others(self, chosen: Candidate) -> list[Candidate]:
+        """The deletions beside `chosen` that are worth a word: not each single key of the past."""
+        return [
+            each
+            for each in self.unrestored()
+            if each is not chosen
+            and (each.emptied or len(each.missing) > 1 or each.series == chosen.series)
+        ]
+
+    def rivals(self, chosen: Candidate) -> list[Candidate]:
+        """The deletions that could as well be meant as `chosen`, even if that was just now."""
+        rest = [each for each in self.unrestored() if each is not chosen]
+        rivals = _earlier_parts(chosen, rest)
+        # Size decides nothing if a program has just deleted its prefix, or has undone that. But a
+        # single key is more likely the application's, which knows nothing of the accident.
+        if len(chosen.keys) == 1 or (chosen.missing and chosen.revision != self._newest):
+            rivals += [each for each in rest if len(each.missing) > FAR_MORE * len(chosen.keys)]
+        if not chosen.missing:
+            rivals += [each for each in rest if each.revision > chosen.revision]
+        return rivals
+
+
+def _earlier_parts(last: Candidate, rest: list[Candidate]) -> list[Candidate]:
+    """The deletions just before `last`, if the prefix was emptied by folders or key by key."""
+    reach = common_prefix(last.keys)
+    parts = [
+        each
+        for each in rest
+        if each.series == last.series
+        and each.revision < last.revision
+        and not each.emptied
+        and not any(key.startswith(reach) for key in each.missing)
+    ]
+    # A program may well delete a few single keys before it deletes its prefix.
+    count = sum(len(each.missing) for each in parts)
+    return parts if count > len(parts) or count > len(last.keys) else []
+
+
+def _is_data(pair: KeyValue) -> bool:
+    """Whether neither a recipe nor an expiry would delete the key."""
+    is_barrier = pair.version == 1 and not pair.value
+    return not (pair.lease or is_barrier or is_mark(pair.key) or queue_of(pair.key))

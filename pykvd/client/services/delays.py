@@ -1,0 +1,56 @@
+"""Finds the delayed items of queues. An item that is deleted and written again has no delay."""
+
+from __future__ import annotations
+
+import contextlib
+from typing import TYPE_CHECKING
+
+from pykvd.client import errors
+from pykvd.client.inputs import requests
+from pykvd.client.services import calls, paging
+from pykvd.client.services.recipe_keys import delayed_item, mark_prefixes, queue_of
+
+if TYPE_CHECKING:
+    from collections.abc import Collection, Iterable
+
+    from pykvd.client.core.engine import Engine
+    from pykvd.client.core.steps import Plan
+    from pykvd.common.clocks import Duration
+
+MARKS_AT_ONCE = 1000
+
+
+def places_of_marks(keys: Iterable[bytes]) -> list[bytes]:
+    """The prefixes below which the marks of these items can be."""
+    queues = set(map(queue_of, keys)) - {b""}
+    return [prefix for queue in queues for prefix in mark_prefixes(queue)]
+
+
+def delayed(
+    engine: Engine, keys: Collection[bytes], revision: int, timeout: Duration | None
+) -> Plan[set[bytes]]:
+    """Those of the keys that have a delay at a revision, as far as the user may read that."""
+    items: set[bytes] = set()
+    for prefix in places_of_marks(keys):
+        request = requests.range_request(
+            prefix, prefix=True, revision=revision, limit=MARKS_AT_ONCE
+        )
+        with contextlib.suppress(errors.PermissionDenied):
+            while True:
+                page = yield from calls.range_(engine, request, timeout)
+                items.update(delayed_item(mark) for mark in page if mark.lease)
+                if not page.more:
+                    break
+                paging.advance_page(request, page.kvs, MARKS_AT_ONCE)
+    return items.intersection(keys)
+
+
+def cut_short(
+    engine: Engine, keys: Collection[bytes], deletion: int, timeout: Duration | None
+) -> Plan[list[bytes]]:
+    """Those of the keys of a deletion whose delay is not known to have ended since."""
+    before = yield from delayed(engine, keys, deletion - 1, timeout)
+    # The delays that the deletion has spared have run on.
+    running = yield from delayed(engine, before, deletion, timeout)
+    ended = running - (yield from delayed(engine, running, 0, timeout))
+    return sorted(before - ended)

@@ -1,0 +1,58 @@
+"""Recognizes the keys that recipes write, ours and etcd's. Pure.
+
+A queue that was made in a namespace has its marks below that namespace, so `__claims/` and
+`__delays/` may stand anywhere in a key.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import TYPE_CHECKING, Final
+
+if TYPE_CHECKING:
+    from pykvd.client.values import KeyValue
+    from pykvd.pb import kv_pb2
+
+CLAIMS: Final = b"__claims/"
+DELAYS: Final = b"__delays/"
+DELAYED: Final = b"delayed"
+"""The value of a claim that only times the delay before the next attempt."""
+
+# After a priority, if any: the time and random digits, or the time or counter of etcd's recipes.
+_ITEM: Final = re.compile(rb"/(\d{5}/)?(\d{34}|\d{19}|(?<=/\d{5}/)\d{16})(/at-\d+)?(/\d+){0,2}\Z")
+# The marker and signature of a contender, and the keys of a double barrier.
+_HELPER: Final = re.compile(rb"(\x00[0-9a-f]{1,16}|/waiters/\d+)\Z")
+
+
+def is_mark(key: bytes) -> bool:
+    """Whether a queue keeps a claim, a delay or a count of attempts in the key."""
+    return CLAIMS in key or DELAYS in key
+
+
+def is_held(pair: KeyValue) -> bool:
+    """Whether it stands for a client: in a lock, semaphore, election, double barrier or claim."""
+    key = pair.key
+    return bool(pair.lease) and (
+        key.endswith(b"/%x" % pair.lease) or is_mark(key) or _HELPER.search(key) is not None
+    )
+
+
+def queue_of(key: bytes) -> bytes:
+    """The prefix of the queue, if the key is that of an item; else empty."""
+    found = None if is_mark(key) else _ITEM.search(key)
+    return key[: found.start() + 1] if found else b""
+
+
+def mark_prefixes(queue: bytes) -> list[bytes]:
+    """Where the marks of a queue can be, if its namespace does not end within a word."""
+    ends = [at for at in range(len(queue)) if not (at and queue[at - 1 : at + 1].isalnum())]
+    return [queue[:end] + kind + queue[end:] for end in ends for kind in (CLAIMS, DELAYS)]
+
+
+def delayed_item(mark: KeyValue | kv_pb2.KeyValue) -> bytes:
+    """The key of the item that this key delays; empty if it delays none."""
+    if DELAYS in mark.key:
+        return mark.key.replace(DELAYS, b"", 1)
+    if CLAIMS in mark.key and mark.value == DELAYED:
+        return mark.key.replace(CLAIMS, b"", 1)
+    return b""

@@ -1,0 +1,139 @@
+"""Reads the changes of a range with a watch, which etcd serves too, and keeps none of them."""
+
+from __future__ import annotations
+
+import contextlib
+from itertools import groupby
+from typing import TYPE_CHECKING, Final
+
+from pykvd.client import errors
+from pykvd.client.core.watch_multiplexer import Watches
+from pykvd.client.core.watching import Watcher
+from pykvd.client.services import calls
+from pykvd.pb import rpc_pb2 as rpc
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from pykvd.client.core.engine import Engine
+    from pykvd.client.core.steps import Plan
+    from pykvd.client.values import Event
+    from pykvd.common.clocks import Duration
+
+    Progress = Callable[[int, int], None]
+    """Gets the numbers of revisions that are searched, and to be searched in all."""
+
+PROGRESS_S: Final = 0.05
+"""Seconds without an event after which a watch is asked whether it has caught up."""
+SETTLED_REPORTS: Final = 6
+"""How often in a row it must say so: etcd before 3.4.25 does that up to 0.1 s too early."""
+CHECK_S: Final = 1.0
+"""Seconds between checks that the server still answers, while it searches in silence."""
+LONGEST_SILENCE_S: Final = 600.0
+"""No server searches that long; a proxy that drops requests for progress is silent for ever."""
+
+
+def no_progress(_done: int, _total: int) -> None:
+    """For a search that nobody looks at."""
+
+
+class Replay:
+    """The changes of `keys` up to revision `last`; `timeout` is for each request.
+
+    Values are cut to their first byte, which tells whether they are empty.
+    """
+
+    def __init__(
+        self,
+        engine: Engine,
+        keys: rpc.RangeRequest,
+        last: int,
+        timeout: Duration | None,
+        progress: Progress = no_progress,
+    ) -> None:
+        self._engine = engine
+        self._keys = keys
+        self._last = last
+        self._timeout = timeout
+        self._progress = progress
+
+    def run(
+        self, first: int, take: Callable[[list[Event]], None], *, prev_kv: bool = False
+    ) -> Plan[None]:
+        """Pass the events of each revision from `first` on to `take`; raises Compacted."""
+        if first > self._last:
+            return
+        create = rpc.WatchCreateRequest(
+            key=self._keys.key, range_end=self._keys.range_end, prev_kv=prev_kv
+        )
+        create.start_revision, reached = first, first - 1
+        with contextlib.closing(_Search(self._engine, create)) as search:
+            while reached < self._last:
+                events = yield from self._next(search, reached - first + 1, self._last - first + 1)
+                reached = events[-1].revision if events else self._last
+                for revision, group in groupby(events, lambda event: event.revision):
+                    if revision <= self._last:
+                        take(list(group))
+
+    def _next(self, search: _Search, done: int, total: int) -> Plan[list[Event]]:
+        """The next whole revisions; none if the watch has caught up."""
+        clock, reports = self._engine.clock, 0
+        began = checked = clock()
+        while reports < SETTLED_REPORTS:
+            self._progress(done, total)
+            yield from search.start(self._engine.deadline(self._timeout))
+            try:
+                return (yield from search.fill(clock() + PROGRESS_S))
+            except errors.EtcdError:
+                raise
+            except TimeoutError:
+                pass
+            # Per wait: after a stall, many progress reports may be queued before the events.
+            if search.reported >= self._last:
+                reports += 1
+            elif clock() - began >= LONGEST_SILENCE_S:
+                raise errors.DeadlineExceeded("the server does not tell how far its watch has come")
+            elif clock() - checked >= CHECK_S:
+                probe = rpc.RangeRequest(key=self._keys.key, count_only=True)
+                yield from calls.range_(self._engine, probe, self._timeout)
+                checked = clock()
+            search.ask_progress()
+        return []
+
+
+class _Search(Watcher):
+    """A watch that can be asked whether it has caught up."""
+
+    def __init__(self, engine: Engine, request: rpc.WatchCreateRequest) -> None:
+        super().__init__(engine, request, None)
+        # Its own stream: a watch of a future revision on the shared one would stop the reports.
+        self._watches = Watches(engine, engine.watches.signal)
+        self.reported = 0
+        """The revision of a progress report that has come since the last request for one."""
+
+    def ask_progress(self) -> None:
+        self.reported = 0
+        self._watches.ask_progress()
+
+    def read(self, response: rpc.WatchResponse) -> list[Event]:
+        if not (response.events or response.created):
+            self.reported = response.header.revision
+        # Copies, because a message keeps the memory of its values as long as any part of it lives.
+        for event in response.events:
+            event.kv.value = event.kv.value[:1]
+            if event.HasField("prev_kv"):
+                event.prev_kv.value = event.prev_kv.value[:1]
+        return super().read(rpc.WatchResponse.FromString(response.SerializeToString()))
+
+
+def compact_revision(engine: Engine, keys: rpc.RangeRequest, timeout: Duration | None) -> Plan[int]:
+    """The revision up to which the changes are compacted; 0 if none is."""
+    oldest = rpc.RangeRequest(key=keys.key, revision=1, count_only=True)
+    with contextlib.suppress(errors.Compacted):
+        yield from calls.range_(engine, oldest, timeout)
+        return 0
+    try:  # only the refusal of a watch has the number
+        yield from Replay(engine, keys, 1, timeout).run(1, lambda _: None)
+    except errors.Compacted as error:
+        return error.compact_revision
+    return 0

@@ -1,0 +1,287 @@
+"""Which deletion an undo means, beside an application; and what a search of the past costs."""
+
+import pickle
+import threading
+import tracemalloc
+from contextlib import nullcontext
+from datetime import timedelta
+
+import pytest
+
+from pykvd.client import AmbiguousUndo, KeyChanged, LeaseNotFound, NothingToUndo
+from tests.harness import PYKVD, wait_until
+
+DATA = {f"item/{number:02}": str(number) for number in range(20)}
+
+
+@pytest.fixture
+def app(client, name):
+    return client.namespace(name)
+
+
+@pytest.fixture
+def rescuer(make, server, name):
+    """Another client, which does not know what the first has deleted."""
+    return make(server.endpoint).namespace(name)
+
+
+def values(db):
+    return {kv.key.decode(): kv.value.decode() for kv in db.range("", prefix=True)}
+
+
+def accident(db, data=DATA):
+    db.put_many(data)
+    return db.delete("", prefix=True).revision
+
+
+def everyday_work(db):
+    with db.lock("lock"), db.semaphore("slots", 2):
+        pass
+    with db.lease(600) as lease:
+        with db.lock("shared", lease=lease):
+            pass
+        election = db.election("leader", lease=lease)
+        election.campaign("me")
+        election.resign()
+    with db.register("services/api", "here"):
+        pass
+    barrier = db.barrier("gate")
+    barrier.hold()
+    barrier.release()
+    with db.double_barrier("meeting", 1):
+        pass
+    jobs, urgent = db.queue("jobs"), db.priority_queue("urgent")
+    jobs.put_many(["a", "b"])
+    jobs.get()
+    with jobs.claim(attempts=3):
+        pass
+    urgent.put("c", 1)
+    urgent.get()
+    jobs.cancel(jobs.put("d", delay=600))
+
+
+def test_everyday_work_is_not_the_accident(app, rescuer):
+    everyday_work(app)
+    revision = accident(app)
+    everyday_work(app)
+    app.put_many({"sessions/a": "1", "sessions/b": "2"}, ttl=600)
+    app.existing_lease(app.get("sessions/a").lease).revoke()  # as an expiry
+    assert values(app) == {}
+    done = rescuer.undo("", prefix=True)
+    assert (done.revision, done.other_deletions, values(app)) == (revision, [], DATA)
+    everyday_work(app)
+    again = rescuer.undo("", prefix=True)
+    assert (again.revision, again.changes, values(app)) == (revision, [], DATA)
+
+
+def test_everyday_work_alone_is_not_undone(app, rescuer):
+    everyday_work(app)
+    with pytest.raises((NothingToUndo, LeaseNotFound)):
+        rescuer.undo("", prefix=True)
+    assert values(app) == {}
+
+
+def test_an_expiry_is_not_the_accident_even_without_lease(app, rescuer):
+    accident(app)
+    app.put("session", "1", ttl=2)
+    wait_until(lambda: app.get("session") is None, "the expiry")
+    rescuer.undo("", prefix=True, without_lease=True)
+    assert values(app) == DATA
+
+
+def test_a_lock_stays_released(app, rescuer):
+    with app.lease(600) as lease:
+        lock = app.lock("lock", lease=lease, on_lost="ignore")
+        with lock:
+            key = app.range("lock/", prefix=True)[0].key
+            accident(app)
+        assert rescuer.undo("", prefix=True).held == [key]
+        assert values(app) == DATA
+
+
+def key_by_key(db):
+    return [db.delete(key).revision for key in DATA]
+
+
+def folder_by_folder(db):
+    return [db.delete(folder, prefix=True).revision for folder in ("item/0", "item/1")]
+
+
+def before_a_key_of_the_application(db):
+    first = db.delete("", prefix=True).revision
+    db.put("cursor", "1")
+    return [first, db.delete("cursor").revision]
+
+
+def twice(db):
+    first = db.delete("", prefix=True).revision
+    db.put_many({"a": "1", "b": "2"})
+    second = db.delete("", prefix=True).revision
+    with db.lock("lock"):
+        return [first, second]
+
+
+@pytest.mark.parametrize(
+    "delete", [key_by_key, folder_by_folder, before_a_key_of_the_application, twice]
+)
+def test_several_deletions_are_listed(app, rescuer, kind, delete):
+    app.put_many(DATA)
+    revisions = delete(app)
+    with pytest.raises(AmbiguousUndo, match=f"revision {revisions[0]}.* deleted") as refusal:
+        rescuer.undo("", prefix=True)
+    listed = refusal.value.deletions
+    assert ([each.revision for each in listed], values(app)) == (revisions, {})
+    assert all(bool(each.time) == (kind is PYKVD) for each in listed)
+    for each in listed[:1] + listed[:0:-1]:
+        assert len(rescuer.undo("", prefix=True, revision=each.revision).changes) == each.missing
+    assert DATA.items() <= values(app).items()
+
+
+def test_a_deletion_of_some_keys_is_named(app, rescuer):
+    app.put_many(DATA)
+    revision = app.delete("item/1", prefix=True).revision
+    with pytest.raises(NothingToUndo, match=f"revision {revision}.*: 10 deleted, 10 still missing"):
+        rescuer.undo("", prefix=True)
+
+
+def test_an_undone_deletion_does_not_hide_a_later_one(app, rescuer):
+    accident(app)
+    rescuer.undo("", prefix=True)
+    revision = app.delete("item/00").revision
+    with pytest.raises(AmbiguousUndo, match=f"revision {revision}"):
+        rescuer.undo("", prefix=True)
+
+
+def test_the_last_deletion_is_undone_at_once_and_an_earlier_one_named(app, rescuer):
+    earlier, small = accident(app), {"a": "1", "b": "2"}
+    accident(app, small)
+    done = rescuer.undo("", prefix=True)
+    assert [(each.revision, each.missing) for each in done.other_deletions] == [(earlier, 20)]
+    assert values(app) == small
+    assert (rescuer.undo("", prefix=True).changes, values(app)) == ([], small)
+
+
+def test_an_old_deletion_is_not_preferred_to_an_older_one(app, rescuer, kind, monkeypatch):
+    accident(app)
+    accident(app, {"new/" + key: value for key, value in DATA.items()})
+    monkeypatch.setattr("pykvd.client.services.undoing_prefix.AT_ONCE", timedelta(seconds=-5))
+    with pytest.raises(AmbiguousUndo) if kind is PYKVD else nullcontext():
+        rescuer.undo("", prefix=True)
+
+
+def test_a_program_undoes_its_own_deletion_every_time(app, rescuer):
+    """Also where the history alone would leave a doubt, or show only everyday work."""
+    accident(app)
+    stop = threading.Event()
+
+    def application():
+        while not stop.is_set():
+            rescuer.put("cursor", "1")
+            rescuer.delete("cursor")
+
+    thread = threading.Thread(target=application)
+    thread.start()
+    try:
+        for write in (lambda: app.put("one", "1"), lambda: app.queue("jobs").put("job")) * 2:
+            write()
+            deleted = app.delete("", prefix=True, prev_kv=True)
+            assert app.undo("", prefix=True).revision == deleted.revision
+            wanted = {kv.key for kv in deleted.previous} - {b"cursor"}
+            assert {kv.key for kv in app.range("", prefix=True)} - {b"cursor"} == wanted
+            app.delete("", prefix=True)
+    finally:
+        stop.set()
+        thread.join()
+
+
+def test_restoring_none_of_the_missing_keys_fails(app, rescuer):
+    with app.lease(600) as lease:
+        app.put("a", "1", lease=lease.id)
+        app.put("b", "2", lease=lease.id)
+        first = app.delete("", prefix=True).revision
+    for db in (app, rescuer):
+        with pytest.raises(LeaseNotFound, match="none of the missing keys"):
+            db.undo("", prefix=True)
+    assert len(rescuer.undo("", prefix=True, without_lease=True).changes) == 2
+    rescuer.delete("", prefix=True)
+    with pytest.raises(KeyChanged, match="deleted again"):
+        rescuer.undo("", prefix=True, revision=first)
+    assert len(app.undo("", prefix=True).changes) == 2
+
+
+@pytest.mark.parametrize("deleted", ["", "shop/", "shop/jobs/"])
+def test_jobs_that_lose_their_delay_are_named(app, deleted):
+    queue = app.namespace("shop/").queue("jobs")
+    retried = queue.put("retried")
+    with pytest.raises(ZeroDivisionError), queue.claim(retry_delay=600):
+        raise ZeroDivisionError
+    queue.put("waiting")
+    delayed = [b"shop/" + retried, b"shop/" + queue.put("tomorrow", delay=86_400)]
+    app.delete(deleted, prefix=True)
+    assert app.undo(deleted, prefix=True, dry_run=True).freed_early == delayed
+    done = app.undo(deleted, prefix=True)
+    assert (done.freed_early, queue.counts().waiting) == (delayed, 3)
+    assert pickle.loads(pickle.dumps(done)).freed_early == delayed
+    _revision, _changes, _skipped, _lease_ended = done
+    cancelled = queue.put("cancelled", delay=600)
+    queue.cancel(cancelled)
+    assert app.undo(b"shop/" + cancelled).freed_early == [b"shop/" + cancelled]
+
+
+@pytest.mark.parametrize("ttl", [None, 300])
+def test_undo_passes_over_a_touch(app, ttl):
+    app.put("k", "good", ttl=ttl)
+    bad = app.put("k", "bad", ttl=ttl).revision
+    for _ in range(2):
+        app.touch("k", 600)
+    assert (app.undo("k").revision, app.get_text("k")) == (bad, "good")
+    assert 300 < app.ttl("k") <= 600 if ttl else app.get("k").lease == 0
+
+
+def test_a_touch_of_the_only_value_is_undone_itself(app):
+    app.put("k", "v")
+    app.touch("k", 600)
+    app.undo("k")
+    assert (app.get_text("k"), app.get("k").lease) == ("v", 0)
+
+
+def test_history_of_a_prefix(app, kind):
+    app.put_many({"p/a": "1", "p/b": "2"})
+    app.put("other", "")
+    app.put("p/a", "3")
+    last = app.delete("p/", prefix=True).revision
+    found = app.history("p/", prefix=True)
+    assert [change[2:] for change in found] == [
+        (2, 0, 0, b"p/"),
+        (0, 1, 0, b"p/a"),
+        (0, 0, 2, b"p/"),
+    ]
+    assert (found[-1].revision, bool(found[-1].time)) == (last, kind is PYKVD)
+    assert app.history("p/", prefix=True, limit=2).changes == found.changes[1:]
+    with pytest.raises(TypeError, match="prefix"):
+        app.history("p/", prefix="yes")
+
+
+def test_every_limit_gives_the_end_of_the_history(app):
+    for _ in range(2):
+        app.put("k", "1")
+        app.delete("k")
+        app.put("k", "2")
+    whole = app.history("k").changes
+    assert len(whole) == 6
+    for limit in (1, 2, 3, 4, 7):
+        assert app.history("k", limit=limit).changes == whole[-limit:]
+
+
+def test_memory_follows_the_result(app):
+    for _ in range(100):
+        app.put("k", bytes(200_000))
+    tracemalloc.start()
+    try:
+        app.history("k", limit=1)
+        app.history("k", prefix=True)
+        app.delete("k")
+        app.undo("k")
+        assert tracemalloc.get_traced_memory()[1] < 12e6
+    finally:
+        tracemalloc.stop()
