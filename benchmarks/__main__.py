@@ -12,7 +12,7 @@ from pykvd.server.process import raise_limit
 
 _MODULES = (
     "account apiserver backup bulk clients command_line crowd embedded entry etcd_tool failover "
-    "floor idle large large_values lists longest_step manual measuring neighbours pages"
+    "floor history idle large large_values lists longest_step manual measuring neighbours pages"
 )
 
 

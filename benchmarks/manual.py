@@ -48,6 +48,7 @@ PARTS = {
     ),
     "bulk": Part("bulk --keys 50000", "--keys 1000"),
     "lone-caller": Part("bulk --keys 50000 --lone-caller", "--keys 1000"),
+    "history": Part("history", "--revisions 500"),
     "lists": Part("lists", "--megabytes 1"),
     "many-keys": Part("many-keys --keys 500000 --value-bytes 64", "--keys 1000"),
     "many-clients": Part(
