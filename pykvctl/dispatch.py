@@ -11,6 +11,8 @@ from pykvctl.options.global_flags import given_globally
 from pykvctl.session import Session
 from pykvctl.terminal.hints import hint_after_failure
 from pykvctl.terminal.streams import Streams, encode
+from pykvd.common.files.oserrors import opening
+from pykvd.common.files.shortages import advice_for
 from pykvd.common.flags.commands import FlagError, Line
 
 #: The hidden first word by which shells ask for completions.
@@ -93,9 +95,15 @@ def _run_and_explain(line: Line, session: Session) -> int:
         line.command.invoke(line)
     except CommandError as error:
         session.streams.error_line(f"Error: {error}")
-        if error.hint:
-            session.streams.error_line(f"hint: {error.hint}")
+        _advise(session, error, error.hint)
         status = error.exit_code
+    except BrokenPipeError:
+        raise
+    except (OSError, MemoryError) as error:
+        text = opening(error) if isinstance(error, OSError) else "out of memory"
+        session.streams.error_line(f"Error: {text}")
+        _advise(session, error)
+        return ExitCode.ERROR
     except RequestError as error:
         session.streams.error_line(f"Error: {error}")
         status = ExitCode.ERROR
@@ -110,6 +118,12 @@ def _run_and_explain(line: Line, session: Session) -> int:
         session.streams.error_line(found.text)
     hint_after_failure(session.streams)
     return status
+
+
+def _advise(session: Session, error: Exception, hint: str = "") -> None:
+    """Print the command's hint, or else what helps against a lack of rights or resources."""
+    if text := hint or advice_for(error, is_server=False):
+        session.streams.error_line(f"hint: {text}")
 
 
 def show_usage(streams: Streams, environ: Mapping[str, str], line: Line) -> None:

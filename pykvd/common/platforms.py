@@ -130,6 +130,11 @@ def host_name() -> str:
     return os.environ.get("COMPUTERNAME", "") if WINDOWS else os.uname().nodename
 
 
+def has_owners() -> bool:
+    """Whether files and processes have the users and limits of Unix."""
+    return not WINDOWS
+
+
 def is_root() -> bool:
     """Whether the process may give files to other users; never on Windows."""
     return not WINDOWS and os.geteuid() == 0

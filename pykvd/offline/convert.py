@@ -15,6 +15,7 @@ from pykvd.offline.snapshot_file import (
     opened,
     opened_etcd,
 )
+from pykvd.store.datadir.disk_errors import system_errors
 from pykvd.store.datadir.storage import reading
 from pykvd.store.etcdfiles.conversion import QUOTAS_LEFT_OUT, fill_store, write_database
 from pykvd.store.etcdfiles.database import is_etcd
@@ -71,7 +72,8 @@ def appearing(target: Path) -> Iterator[Path]:
         owners.check_links(target)
         with durable.scratch(target) as scratch:
             part = scratch / "data.mdb"
-            yield part
+            with system_errors(part):
+                yield part
             with part.open("r+b") as file:
                 file.write(digest_of(file, part.stat().st_size))
                 make_private(part, 0o600)

@@ -40,6 +40,7 @@ from pykvd.server.bootstrap import BootstrapError, check_named, new_cluster
 from pykvd.server.peer_urls import look_up, same_listeners
 from pykvd.server.rejoining import move_aside
 from pykvd.store.datadir.directory import ASIDE, Directory, State
+from pykvd.store.datadir.disk_errors import system_errors
 from pykvd.store.datadir.storage import CLUSTER_KEY, Bootstrap, bootstrap_again
 from pykvd.store.membership import cluster_id
 from pykvd.store.mvcc.backend.environment import Environment
@@ -51,7 +52,7 @@ from pykvd.store.mvcc.tables import (
     META_TABLE,
     REMOVED_TABLE,
 )
-from pykvd.store.wal import DataDirLocked
+from pykvd.store.wal import DataDirLocked, WalFailed
 
 __all__ = [
     "RestoreError",
@@ -177,7 +178,10 @@ def make_member(
         target = replace(target, wal_dir=target.wal_dir or wal_dir)
         check_links_in(target.data_dir / "member")
         owners.check_links(target.wal)
-        return _make(target, fill, source, report, warn, with_bump)
+        try:
+            return _make(target, fill, source, report, warn, with_bump)
+        except WalFailed as error:  # the system's error says what is lacking
+            raise error.__cause__ or error from None
 
 
 def _make(
@@ -198,7 +202,7 @@ def _make(
     }
     report("restoring snapshot", **fields)
     owner = _owner_of(target.data_dir)
-    with _appearing(target, owner) as (member_dir, wal_dir):
+    with _appearing(target, owner) as (member_dir, wal_dir), system_errors(member_dir):
         store = member_dir / "db" / "1"
         bump_revision = fill(store)
         with opened(store, (store / "data.mdb").stat().st_size) as environment:

@@ -19,6 +19,7 @@ from pykvd.common import formats
 from pykvd.common.files.oserrors import reason
 from pykvd.common.formats import NewerFormatError
 from pykvd.common.version import STORAGE_VERSION
+from pykvd.store.datadir.disk_errors import system_errors
 from pykvd.store.etcdfiles.bolt.pages import BoltError
 from pykvd.store.etcdfiles.database import EtcdDatabase, is_etcd
 from pykvd.store.mvcc.backend.environment import Environment, data_file
@@ -147,11 +148,15 @@ def mismatch(expected: bytes, found: bytes) -> str:
 
 @contextmanager
 def opened(path: Path, size: int, *, readonly: bool = False) -> Iterator[Environment]:
-    """Open a data file or its directory; raises RestoreError if it is not a complete store."""
+    """Open a data file or its directory; raises RestoreError if it is not a complete store.
+
+    What the system refuses to LMDB, also within the block, raises OSError.
+    """
     invalid = RestoreError("invalid database")
     try:
         check_file(data_file(path), size, free_list=not readonly)
-        environment = Environment(path, readonly=readonly)
+        with system_errors(data_file(path)):
+            environment = Environment(path, readonly=readonly)
     except lmdb.Error:
         raise invalid from None
     except StoreDamagedError as error:
@@ -167,7 +172,8 @@ def opened(path: Path, size: int, *, readonly: bool = False) -> Iterator[Environ
             raise invalid
         if int(number) > formats.SNAPSHOT:
             raise RestoreError(str(NewerFormatError(path, int(number), formats.SNAPSHOT)))
-        yield environment
+        with system_errors(data_file(path)):
+            yield environment
     finally:
         environment.close()
 

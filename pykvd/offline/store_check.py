@@ -11,6 +11,7 @@ from typing import NamedTuple
 import lmdb
 from google.protobuf.message import DecodeError
 
+from pykvd.common import memory
 from pykvd.common.corruption import ANY_WAY_OUT
 from pykvd.common.etcd.protowire import KEY_VALUE, read_varint
 from pykvd.common.files.oserrors import reason
@@ -85,7 +86,10 @@ class Problem(NamedTuple):
 
 
 def check_store(file: Path) -> tuple[StoreReport, list[Finding]]:
-    """Check a data file; first its pages, because LMDB trusts them and could crash."""
+    """Check a data file; first its pages, because LMDB trusts them and could crash.
+
+    Raises OSError or MemoryError if it cannot be read, which says nothing about its content.
+    """
     try:
         if not is_etcd(file):
             check_file(file)
@@ -95,9 +99,13 @@ def check_store(file: Path) -> tuple[StoreReport, list[Finding]]:
     except StoreDamagedError as error:
         finding = Finding(Severity.DAMAGE, str(file), error.offset, error.reason, ANY_WAY_OUT)
         return StoreReport(), [finding]
-    except OSError as error:
+    except (FileNotFoundError, NotADirectoryError, IsADirectoryError) as error:
         return StoreReport(), [Finding(Severity.DAMAGE, str(file), -1, reason(error), ANY_WAY_OUT)]
-    except Exception as error:  # noqa: BLE001 - damaged content can break any parser
+    except OSError:
+        raise
+    except Exception as error:  # damaged content can break any parser
+        if memory.is_shortage(error):
+            raise MemoryError from error
         report = StoreReport(problems=[(-1, f"reading it ends in an error: {error!r}")])
     return report, [
         Finding(Severity.DAMAGE, str(file), offset, text, ANY_WAY_OUT)
@@ -115,7 +123,9 @@ def examine(file: Path) -> StoreReport:
             if next(problems, None) is not None:
                 found.append(Problem("and more of the kind"))
         report.problems = [(offset_of(file, each.stored), each.text) for each in found]
-    except (RestoreError, lmdb.Error, OSError) as error:
+    except (RestoreError, lmdb.Error) as error:
+        if isinstance(error.__context__, OSError):
+            raise error.__context__ from None
         report.problems.append((-1, f"it is not a complete store: {error}"))
     return report
 

@@ -145,7 +145,7 @@ def _read_log(wal: Path, database: EtcdDatabase, file: Path) -> LogTail:
         return read_tail(wal, index_of(database))
     except LogError as error:
         raise RestoreError(f"{error}\n{_WAY_OUT.format(database=file)}") from None
-    except OSError as error:
+    except (FileNotFoundError, NotADirectoryError) as error:
         raise RestoreError(f"{opening(error)}; where is its log? (--from-wal-dir)") from None
 
 

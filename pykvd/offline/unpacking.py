@@ -4,6 +4,7 @@ The content decides what a file is, not its name. Each layer (`.tar.gz` has two)
 temporary file, because both databases are read through a memory map.
 """
 
+import errno
 import gzip
 import re
 import tarfile
@@ -131,6 +132,9 @@ def _naming_errors(name: str, kind: str) -> Iterator[None]:
         advice = f"{remedy(error) or error}, or unpack the file first"
         raise RestoreError(f"{name} has {kind} data, and {advice}") from None
     except _UNPACKING_ERRORS as error:
+        # gzip and bz2 raise OSError without a number; a corrupt zip leads to an invalid seek.
+        if isinstance(error, OSError) and error.errno not in {None, errno.EINVAL}:
+            raise
         raise RestoreError(f"{name} has {kind} data that cannot be unpacked: {error}") from None
 
 

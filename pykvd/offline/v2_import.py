@@ -46,7 +46,7 @@ def import_v2(snap: Path, wal: Path, tail: LogTail, store: Path, *, alone: bool)
         for change in changes:
             replay.apply(change)
         auth = dict(_auth(replay))
-    except (LogError, OSError) as error:
+    except (LogError, FileNotFoundError) as error:
         raise V2ImportError(str(error)) from None
     except (ValueError, KeyError, TypeError) as error:
         raise V2ImportError(f"the v2 store cannot be parsed: {error!r}") from None

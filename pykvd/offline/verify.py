@@ -24,7 +24,7 @@ from pykvd.store.apply.commands import decode_batch_head, decode_commands
 from pykvd.store.datadir.storage import Identity
 from pykvd.store.membership import MemberChange
 from pykvd.store.mvcc.backend.environment import leftovers
-from pykvd.store.wal import EntryRecord, Replay, Wal, WalDamaged, WalError, WalNewer
+from pykvd.store.wal import EntryRecord, Replay, Wal, WalDamaged, WalError, WalFailed, WalNewer
 from pykvd.store.wal.filesystem import OsFileSystem
 from pykvd.store.wal.log import segment_paths
 from pykvd.store.wal.segment import SegmentReader
@@ -83,7 +83,10 @@ class ReadOnlyFileSystem(OsFileSystem):
 
 
 def verify(member: MemberDirectory) -> Verification:
-    """Check the log, the store, and whether they belong together."""
+    """Check the log, the store, and whether they belong together.
+
+    Raises OSError if a file cannot be read, which says nothing about its content.
+    """
     result = Verification()
     _check_log(member.wal, result)
     if member.store is None:
@@ -129,6 +132,8 @@ def _check_log(directory: Path, result: Verification) -> None:
     except WalNewer as error:
         result.findings.append(Finding(Severity.NEWER, str(directory), -1, str(error)))
         return
+    except WalFailed as error:  # the system has refused something
+        raise error.__cause__ or error from None
     except WalError as error:
         finding = Finding(Severity.DAMAGE, str(directory), -1, str(error), ANY_WAY_OUT)
         result.findings.append(finding)

@@ -10,8 +10,10 @@ from typing import TYPE_CHECKING
 
 from pykvd.common.caller_warnings import warn_caller
 from pykvd.common.clocks import monotonic
+from pykvd.common.files.shortages import advice_for
 from pykvd.config.catalog import OPTIONS
 from pykvd.config.support import is_set, without_effect
+from pykvd.store.wal import WalFailed
 
 if TYPE_CHECKING:
     from pykvd.config import Config
@@ -48,6 +50,18 @@ def warn_of_options(config: Config) -> None:
             warn_caller(
                 f"{url} works only while the working directory stays: give an absolute path"
             )
+
+
+def add_advice(error: BaseException) -> None:
+    """Say in the error's text what helps, if it is a lack of rights or resources."""
+    if not (
+        isinstance(error, OSError | WalFailed) and (advice := advice_for(error, is_server=True))
+    ):
+        return
+    if isinstance(error, OSError) and error.strerror:
+        error.strerror += f" ({advice})"
+    else:
+        error.args = (f"{error} ({advice})",)
 
 
 def check_threads() -> None:

@@ -232,6 +232,8 @@ class Server:
         except BaseException as error:
             if self._embedded and isinstance(error, DataDirLockedError):
                 error.args = (f"{error}; to share it, {embedding.USE_OPEN}",)
+            if self._embedded:
+                embedding.add_advice(error)
             late = self.waiting_for if limit.expired() else ""
             was_reached = self._node and self._node.local.leader_changes
             # Stop completely, even if the start is cancelled: the directory must be released.

@@ -9,13 +9,13 @@ import signal
 import sys
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
-from pathlib import Path
 
 from pykvd.common import memory
 from pykvd.common.corruption import DamagedError
 from pykvd.common.etcd.errors import RpcError
 from pykvd.common.files.oserrors import opening
 from pykvd.common.files.pinned_paths import Pins
+from pykvd.common.files.shortages import advice_for
 from pykvd.common.formats import NewerFormatError
 from pykvd.common.hints import hint_field
 from pykvd.common.levels import HIGHEST
@@ -28,7 +28,7 @@ from pykvd.server.bootstrap import BootstrapError, FullClusterError
 from pykvd.server.member import Server
 from pykvd.server.running import RemovedError
 from pykvd.server.unattended import Unattended
-from pykvd.store.wal import WalError
+from pykvd.store.wal import WalError, WalFailed
 
 Beside = Callable[[Server], Coroutine[None, None, None]]
 
@@ -177,23 +177,12 @@ def _keep_freed_memory() -> None:
 
 
 def _describe(error: Exception) -> str:
-    """The text of an error; OS errors are worded as in Go."""
-    if not isinstance(error, OSError) or not error.filename:
-        return memory.ENDED if isinstance(error, MemoryError) else str(error)
-    return opening(error) + (_owner(error.filename) if isinstance(error, PermissionError) else "")
-
-
-def _owner(path: str) -> str:
-    """Advice for a directory that another user owns, such as a container's volume."""
-    absolute = Path(path).absolute()
-    directory = next(each for each in (absolute, *absolute.parents) if os.access(each, os.F_OK))
-    owner, user = directory.stat().st_uid, os.geteuid()
-    if owner == user:
-        return ""
-    return (
-        f" ({directory} belongs to user {owner}, and this process runs as user {user}: chown -R "
-        f"{user}:{os.getegid()} the directory or volume, on Kubernetes by fsGroup: {os.getegid()})"
-    )
+    """The text of an error; OS errors are worded as in Go, and a shortage gets its advice."""
+    if isinstance(error, MemoryError):
+        return memory.ENDED
+    text = opening(error) if isinstance(error, OSError) and error.filename else str(error)
+    advice = advice_for(error, is_server=True) if isinstance(error, OSError | WalFailed) else ""
+    return f"{text} ({advice})" if advice else text
 
 
 def raise_limit() -> None:

@@ -22,8 +22,10 @@ import lmdb
 
 from pykvd.cluster.node.local_member import LocalMember
 from pykvd.cluster.node.peers import Peers
+from pykvd.common.logs import get_logger
 from pykvd.store.datadir.committer import Committer
 from pykvd.store.datadir.sweeper import Sweeper
+from pykvd.store.mvcc.backend.contents import WRONG_CONTENT
 from pykvd.store.mvcc.backend.environment import Environment
 from pykvd.store.mvcc.errors import CorruptStoreError
 from pykvd.store.mvcc.record import ID_BYTES
@@ -40,7 +42,15 @@ UNREADABLE = -1
 #: Checksum result when the member has applied the index but lacks the revision.
 ABSENT = -2
 
+_DAMAGE = (CorruptStoreError, *WRONG_CONTENT)
+_log = get_logger("server")
+
 Reading = int | None
+
+
+def _log_refusal(error: lmdb.Error) -> None:
+    """A lack of memory or readers makes a checksum unknown; UNREADABLE would raise an alarm."""
+    _log.warn("cannot read the store to compare it with other members", error=str(error))
 
 
 class Slice(NamedTuple):
@@ -93,22 +103,25 @@ class Checksums:
         return {point: crc for point, crc in found.items() if crc is not None}
 
     async def read_slice(self, first: int, last: int) -> Slice | None:
-        """Checksum the records from `first` to `last`; None while a compaction removes records.
+        """Checksum the records from `first` to `last`; None if they cannot be read just now.
 
         If the file is corrupt, the slice is only the first; `slice_reading` then says so.
         """
         if not await self._settled(self._store.compact_revision):
             return None
-        return await self._slice(first, last) or Slice(first, 1, UNREADABLE)
+        return await self._slice(first, last)
 
     async def _slice(self, first: int, last: int) -> Slice | None:
-        """None if the file is corrupt, there or anywhere."""
-        backend = self._store.backend
+        """UNREADABLE if the file is corrupt, there or anywhere; None after a shortage."""
+        backend, corrupt = self._store.backend, Slice(first, 1, UNREADABLE)
         try:
             found = await backend.read(lambda each: _scan(each, first, last))
-        except (lmdb.Error, CorruptStoreError):
+        except _DAMAGE:
+            return corrupt
+        except lmdb.Error as error:
+            _log_refusal(error)
             return None
-        return None if backend.altered else found
+        return corrupt if backend.altered else found
 
     async def _settled(self, compacted: int) -> bool:
         """Whether the file has exactly the records that the compaction leaves and all applied ones.
@@ -141,8 +154,11 @@ class Checksums:
             return ABSENT
         try:
             return await store.backend.hash_revision(revision, compacted)
-        except (lmdb.Error, CorruptStoreError):
+        except _DAMAGE:
             return self._unreadable
+        except lmdb.Error as error:
+            _log_refusal(error)
+            return None
 
     def compaction(self, revision: int, compacted: int) -> Reading:
         """The hash that the compaction at a revision took."""
@@ -163,8 +179,9 @@ class Checksums:
         """Checksum the records with these ids; compaction and index are handled as in `hash`."""
         if not await self._reach(index) or not await self._settled(compacted):
             return None
-        found = await self._slice(first, last)
-        return found.crc if found else self._unreadable
+        if (found := await self._slice(first, last)) is None:
+            return None
+        return self._unreadable if found.crc == UNREADABLE else found.crc
 
     async def _answer_hash(self, payload: bytes) -> bytes:
         query = json.loads(payload)

@@ -1,4 +1,4 @@
-"""Finds out why the store could not be written when LMDB does not say.
+"""Tells LMDB's errors of the system from damage, and finds their cause when LMDB does not say.
 
 LMDB reports a write that fits only in part as "Input/output error", though the disk is full.
 """
@@ -8,9 +8,13 @@ import mmap
 import os
 import resource
 import tempfile
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 
 import lmdb
+
+from pykvd.store.mvcc.backend.contents import WRONG_CONTENT
 
 #: Bytes to write as a test for free space: more than a failed write could leave over.
 PROBE_BYTES = 1 << 20
@@ -28,10 +32,28 @@ def explained(error: BaseException, member: Path) -> BaseException:
     if not isinstance(error, lmdb.Error) or isinstance(error, lmdb.MemoryError):
         return error
     try:
-        reason = _limit(member) or _disk_shortage(member)
+        reason = _limit(member) or _words(_write_error(member))
     except OSError:  # the store is gone
         return error
     return StoreFailedError(f"{reason} ({error})") if reason else error
+
+
+@contextmanager
+def system_errors(file: Path) -> Iterator[None]:
+    """Raise OSError for an error of LMDB that says nothing about the content of its file."""
+    try:
+        yield
+    except lmdb.Error as error:
+        if isinstance(error, WRONG_CONTENT):
+            raise
+        number: int = getattr(error, "code", 0)
+        if isinstance(error, lmdb.MemoryError | lmdb.MapFullError):
+            number = errno.ENOMEM
+        elif number == errno.EIO:
+            number = _write_error(file.parent) or number
+        if number <= 0:  # one of LMDB's own limits
+            raise OSError(f"{file}: {error}") from error
+        raise OSError(number, os.strerror(number), str(file)) from error
 
 
 def _limit(member: Path) -> str:
@@ -42,15 +64,15 @@ def _limit(member: Path) -> str:
     return _words(errno.EFBIG) if reached else ""
 
 
-def _disk_shortage(directory: Path) -> str:
-    """The system's error when a small file is written as a test; empty if that works."""
+def _write_error(directory: Path) -> int:
+    """The system's error when a small file is written as a test; 0 if that works."""
     try:
         with tempfile.TemporaryFile(dir=directory) as file:
             file.write(os.urandom(PROBE_BYTES))  # zeros may be compressed away
     except OSError as error:
-        return _words(error.errno or errno.EIO)
-    return ""
+        return error.errno or errno.EIO
+    return 0
 
 
 def _words(number: int) -> str:
-    return os.strerror(number).lower()
+    return os.strerror(number).lower() if number else ""

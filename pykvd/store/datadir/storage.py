@@ -3,7 +3,7 @@
 import json
 import struct
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
 from struct import Struct
@@ -20,6 +20,7 @@ from pykvd.common.system import check_machine
 from pykvd.raft import ConfState, HardState
 from pykvd.store.datadir.agreement import MismatchError, StoreFacts, check_together
 from pykvd.store.datadir.directory import Directory, State
+from pykvd.store.datadir.disk_errors import system_errors
 from pykvd.store.membership import Member
 from pykvd.store.mvcc.backend.backend import Backend
 from pykvd.store.mvcc.backend.environment import Environment, check_lmdb, latest
@@ -151,7 +152,8 @@ def open_storage(
         if fresh:
             if bootstrap is None:
                 raise WalNotFound(f"{directory.wal} holds no log")
-            fill(directory, bootstrap, segment_bytes=segment_bytes, sync=sync)
+            with system_errors(directory.db):
+                fill(directory, bootstrap, segment_bytes=segment_bytes, sync=sync)
         directory.complete()
         directory.clear()
         file, loaded = _store_file(directory), Loaded()
@@ -197,6 +199,8 @@ def _store_file(directory: Directory) -> Path:
     newest = latest(directory.db)
     assert newest, "the directory was examined"
     file = newest / "data.mdb"
+    with suppress(FileNotFoundError, NotADirectoryError):
+        file.stat()  # `is_file` may hide a lack of rights
     if not file.is_file():
         raise StoreDamagedError(file, -1, "the file is missing")
     return file
@@ -204,9 +208,13 @@ def _store_file(directory: Directory) -> Path:
 
 @contextmanager
 def reading(file: Path) -> Iterator[None]:
-    """Raise StoreDamagedError if the content of a store's file cannot be understood."""
+    """Raise StoreDamagedError if the content of a store's file cannot be understood.
+
+    What the system refuses, such as rights or descriptors, raises OSError.
+    """
     try:
-        yield
+        with system_errors(file):
+            yield
     except (lmdb.Error, DecodeError, struct.error, LookupError, TypeError, ValueError) as error:
         if memory.is_shortage(error):
             raise

@@ -99,7 +99,10 @@ class OsFileSystem:
 
     def list_dir(self, path: Path) -> list[str]:
         """See `FileSystem`."""
-        return os.listdir(path) if path.is_dir() else []
+        try:
+            return os.listdir(path)
+        except (FileNotFoundError, NotADirectoryError):
+            return []
 
     def open(self, path: Path, *, create: bool) -> int:
         """See `FileSystem`."""

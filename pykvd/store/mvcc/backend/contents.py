@@ -67,6 +67,8 @@ if TYPE_CHECKING:
 PUT_SLICE = 200
 #: LMDB's errors for pages that make no sense.
 BAD_PAGES = (lmdb.CorruptedError, lmdb.PageNotFoundError, lmdb.IncompatibleError)
+#: LMDB has read bytes, and they are wrong. Its other errors are of the system or of its own limits.
+WRONG_CONTENT = (*BAD_PAGES, lmdb.InvalidError, lmdb.VersionMismatchError, lmdb.NotFoundError)
 #: The entries of `meta` that describe this file alone, and that no caller writes.
 _OWN_KEYS = frozenset(
     (META_TABLE, key) for key in (STORE_CHECKSUM_KEY, JOINT_CHECKSUM_KEY, CHECKSUMS_KEY)

@@ -1,0 +1,50 @@
+"""Advice for a lack of rights, descriptors, memory or space, none of which is damage."""
+
+import errno
+import os
+from pathlib import Path
+
+from pykvd.common.files.owners import nearest_present
+from pykvd.common.platforms import has_owners
+
+_ADVICE = {
+    errno.EMFILE: "raise `ulimit -n`, or LimitNOFILE of a systemd unit",
+    errno.ENFILE: "end other programs, or raise the sysctl fs.file-max",
+    errno.ENOMEM: "free some memory, or raise `ulimit -d` and `ulimit -v`",
+    errno.ENOSPC: "free some space on that disk, or enlarge it",
+    errno.EDQUOT: "free some space on that disk, or raise the user's disk quota",
+    errno.EFBIG: "raise `ulimit -f`",
+    errno.EROFS: "mount it for writing, or work on a copy",
+}
+
+
+def advice_for(error: BaseException | None, *, is_server: bool) -> str:
+    """What helps against the error, or the one that it replaced; empty if neither is a shortage.
+
+    A server must own its files, but a tool must leave them to the server's user.
+    """
+    if error is None or not has_owners():
+        return ""
+    if isinstance(error, MemoryError):
+        return _ADVICE[errno.ENOMEM]
+    if not isinstance(error, OSError) or not error.errno:
+        return advice_for(error.__cause__ or error.__context__, is_server=is_server)
+    if isinstance(error, PermissionError) and error.filename:
+        return _for_rights(Path(format(error.filename)).absolute(), is_server=is_server)
+    return _ADVICE.get(error.errno, "")
+
+
+def _for_rights(path: Path, *, is_server: bool) -> str:
+    place = nearest_present(path)
+    owner, user, group = place.stat().st_uid, os.geteuid(), os.getegid()
+    if owner == user:
+        return f"the mode of {place} may forbid it: chmod -R u+rwX {place}"
+    found = f"{place} belongs to user {owner}, and this process runs as user {user}"
+    if is_server:
+        return (
+            f"{found}: chown -R {user}:{group} the directory or volume, on Kubernetes by "
+            f"fsGroup: {group}"
+        )
+    if owner == 0 and place.parent.stat().st_uid == user:  # left there by an earlier sudo
+        return f"{found}: sudo chown -R {user}:{group} {place}"
+    return f"{found}: use sudo -u '#{owner}'"
