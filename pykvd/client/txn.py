@@ -20,9 +20,9 @@ from pykvd.client.core import methods
 from pykvd.client.core.engine import prefix_of
 from pykvd.client.core.steps import mapped
 from pykvd.client.inputs import arguments, requests
-from pykvd.client.runtime.reminders import Reminder
 from pykvd.client.services import expiring
 from pykvd.client.values import TxnResult
+from pykvd.common.caller_warnings import Reminder
 from pykvd.pb import rpc_pb2 as rpc
 
 if TYPE_CHECKING:

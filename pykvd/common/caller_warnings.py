@@ -14,3 +14,24 @@ def warn_caller(text: str, *, may_raise: bool = True) -> None:
     except RuntimeWarning:
         if may_raise:
             raise
+
+
+class Reminder:
+    """For a result that does nothing until it is used: warns with `text` when it is dropped.
+
+    Its owner empties `text` at the first use.
+    """
+
+    __slots__ = ("text",)
+
+    def __init__(self, text: str = "") -> None:
+        self.text = text
+
+    def __del__(self) -> None:
+        if self.text:
+            try:
+                warn_caller(self.text)
+            except RuntimeWarning:  # `-W error`, but nothing can be raised from here
+                import logging  # noqa: PLC0415 - clients start sooner
+
+                logging.getLogger("pykvd").warning("%s", self.text)

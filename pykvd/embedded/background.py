@@ -12,11 +12,12 @@ from functools import partial
 from typing import TYPE_CHECKING, Self, TypeAlias
 
 from pykvd.api.v3.in_process import ForkedError
+from pykvd.common.caller_warnings import Reminder
 from pykvd.common.clocks import Duration, in_seconds
 from pykvd.common.logs import get_logger
 from pykvd.common.logs.unhandled import new_event_loop
 from pykvd.common.threads import ThreadPool
-from pykvd.server.embedding import check_streams, check_threads
+from pykvd.server.embedding import add_advice, check_streams, check_threads
 from pykvd.server.member import STOPPED, Server
 
 if TYPE_CHECKING:
@@ -55,6 +56,9 @@ class BackgroundServer:
         self._life: _Life | None = None
         # Reentrant, because a signal handler may call `close`.
         self._lock = threading.RLock()
+        self._unstarted = Reminder(
+            "a server of pykvd was never started: use `with`, or call start()"
+        )
 
     def __enter__(self) -> Self:
         try:
@@ -171,6 +175,7 @@ class BackgroundServer:
         self._begin()
 
     def _begin(self) -> _Life:
+        self._unstarted.text = ""
         self._check_process()
         with self._lock:
             if self._life and (self._life.ending or self._life.failure):
@@ -198,6 +203,7 @@ class BackgroundServer:
 
     def close(self) -> None:
         """Stop, and remove the directory if it was a temporary one."""
+        self._unstarted.text = ""
         self.stop()
         self._server.vacate()
 
@@ -225,7 +231,11 @@ class _Life:
         self.failure: BaseException | None = None
         self.ending: Ending | None = None
         self._server = server
-        self._loop = new_event_loop()
+        try:
+            self._loop = new_event_loop()
+        except OSError as error:
+            add_advice(error)
+            raise
         self._loop.set_default_executor(ThreadPool(thread_name_prefix="pykvd-job"))
         self._living = self._loop.create_task(self._live())
         self.thread = threading.Thread(

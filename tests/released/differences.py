@@ -10,4 +10,7 @@ ACCEPTED: dict[str, str] = {}
 
 #: For a difference in one step of a test whose other steps should run: a file, a text in it, and
 #: what to put behind that text.
-INSERTED: list[tuple[str, str, str]] = []
+INSERTED: list[tuple[str, str, str]] = [
+    # This test tries every method of today's client, and needs a value for `save_snapshot`.
+    ("tests/unit/client/test_any_argument.py", '"values": ["v"],', ' "path": "/dev/null",'),
+]

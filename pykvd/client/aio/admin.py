@@ -8,12 +8,11 @@ from __future__ import annotations
 from contextlib import closing
 from typing import TYPE_CHECKING, Self
 
-from pykvd.client.inputs import requests
+from pykvd.client.inputs import arguments, requests
 from pykvd.client.runtime.forking import Owner
-from pykvd.client.runtime.reminders import Reminder
 from pykvd.client.services import calls, quotas
 from pykvd.client.services.snapshots import Snapshot
-from pykvd.common.files.directories import path_meant
+from pykvd.common.caller_warnings import Reminder
 
 if TYPE_CHECKING:
     import os
@@ -146,8 +145,9 @@ class Maintenance(_Service):
         """
         from pykvd.client.services.saving import SnapshotFile  # noqa: PLC0415 - seldom needed
 
+        output = SnapshotFile(arguments.path("path", path))
         snapshot = Snapshot.for_saving(self._engine, endpoint, timeout)
-        with closing(snapshot), closing(SnapshotFile(path_meant(path))) as output:
+        with closing(snapshot), closing(output):
             file = await self._runner.run_blocking(output.open)
             while chunks := await self._runner.run(snapshot.batch()):
                 await self._runner.run_blocking(file.writelines, chunks)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Generic, Protocol, Self, TypeVar
 
-from pykvd.client.runtime.reminders import Reminder
+from pykvd.common.caller_warnings import Reminder
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Generator

@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 import math
+import os
 from collections.abc import Iterable
+from contextlib import suppress
 from datetime import timedelta
 from typing import TYPE_CHECKING, Final, Protocol, TypeVar
 
 from pykvd.common import clocks
+from pykvd.common.files.directories import path_meant
 
 if TYPE_CHECKING:
     from google.protobuf.message import Message
@@ -69,6 +72,16 @@ def text(field: str, given: object) -> str:
     except UnicodeEncodeError as error:
         raise ValueError(f"{field}: {given!r} is not valid text: {error.reason}") from None
     return given
+
+
+def path(field: str, given: object) -> str:
+    """The name of a file, with `~` expanded; raises TypeError or ValueError."""
+    if not isinstance(given, str | os.PathLike):
+        raise TypeError(f"{field}: expected str or a path, got {type(given).__name__}")
+    with suppress(UnicodeEncodeError):
+        if (name := os.fsencode(given)) and b"\0" not in name:
+            return path_meant(given)
+    raise ValueError(f"{field}: {given!r} is not the name of a file")
 
 
 def several(field: str, given: Iterable[T]) -> list[T]:

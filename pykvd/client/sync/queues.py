@@ -13,9 +13,9 @@ from pykvd.client.inputs import arguments
 from pykvd.client.recipes import claim, queue
 from pykvd.client.recipes.acquisitions import Acquisitions, Block
 from pykvd.client.recipes.producer import Producer
-from pykvd.client.runtime.reminders import Reminder
 from pykvd.client.runtime.statements import Statement, with_statement
 from pykvd.client.sync.acquisition import Acquisition
+from pykvd.common.caller_warnings import Reminder
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable

@@ -142,10 +142,20 @@ def test_an_unused_result_of_asyncio_warns(server, call, advice):
     asyncio.run(main())
 
 
+@pytest.mark.filterwarnings("ignore::ResourceWarning")
+@pytest.mark.parametrize("make", [pykvd.serve, pykvd.serve_cluster])
+def test_a_server_that_is_never_started_warns(make):
+    with warnings.catch_warnings(record=True) as caught:
+        warnings.simplefilter("always", RuntimeWarning)
+        make()
+    assert "never started" in str(caught[0].message)
+
+
 def test_used_results_are_quiet(client):
     with warnings.catch_warnings(record=True) as caught:
         warnings.simplefilter("always")
         client.txn()
+        pykvd.serve().close()
         client.txn().then(txn.nested(client.txn().then(txn.put("job", "")))).commit()
         client.queue("jobs").put("one")
         entered(client.queue("jobs").claim())

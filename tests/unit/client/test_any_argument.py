@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import inspect
+import os
 from typing import TYPE_CHECKING, Any
 
 import pytest
@@ -24,7 +25,7 @@ VALID: dict[str, object] = {
     "function": lambda _: None, "member_id": 1, "peer_urls": ["http://127.0.0.1:1"], "target": 1,
     "role": "r", "password": "p", "priority": 1, "prefix": "p",
     "mapping": {"k": "v"}, "keys": ["k"], "expected": "e", "time": 2e9, "work": print,
-    "n": 2, "item": None, "values": ["v"],
+    "n": 2, "item": None, "values": ["v"], "path": os.devnull,
 }  # fmt: skip
 KINDS = {"arm": "NOSPACE", "disarm": "NOSPACE"}
 OTHERS = {"prefix": "end", "ignore_value": "value", "ignore_lease": "lease", "ttl": "grace"}
