@@ -34,7 +34,7 @@ from pykvd.config import (
 )
 from pykvd.config.commandline import ServerCommand
 from pykvd.config.config import configure
-from pykvd.config.paths import pinned_log_outputs
+from pykvd.config.paths import pinned_log_outputs, with_home_expanded
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -117,7 +117,7 @@ def _start(given: dict[str, object], **fixed: Any) -> int:
             text = "--config is ignored, as in etcd"
             _log.warn(text, **hint_field(text))
         config = configure(Config, given, os.environ)
-    return _serve(replace(config, **fixed) if fixed else config)
+    return _serve(with_home_expanded(replace(config, **fixed) if fixed else config))
 
 
 def _end(number: int, _: FrameType | None) -> NoReturn:

@@ -9,7 +9,7 @@ from pykvctl.options.command import Group, flag
 from pykvctl.session import Session
 from pykvctl.tasks.timeline import format_time
 from pykvctl.terminal.fancy import present
-from pykvd.common.flags.values import BOOL, STRING
+from pykvd.common.flags.values import BOOL, PATH, STRING
 from pykvd.common.gotext.numbers import human_bytes
 
 if TYPE_CHECKING:
@@ -122,7 +122,7 @@ def _draw(console: "Console", found: "list[Stretch]") -> None:
     "and checks each of its records. It names what cannot be restored. The exit status is 1 if\n"
     "an object is missing or corrupt.",
 )
-@flag("--key-file", type=STRING, default="", help="Keys that the archive is encrypted with")
+@flag("--key-file", type=PATH, default="", help="Keys that the archive is encrypted with")
 def verify(session: Session, args: list[str], key_file: str) -> None:
     """Check an archive."""
     url = archive_argument(args, "verify")

@@ -20,7 +20,7 @@ from pykvctl.options.command import command, flag
 from pykvctl.options.new_member import new_member
 from pykvctl.session import Session
 from pykvctl.tasks.timeline import parse_time
-from pykvd.common.flags.values import BOOL, STRING, UINT, ListType
+from pykvd.common.flags.values import BOOL, DATA_DIR, PATH, STRING, UINT, ListType
 
 _CALLER = "pykvctl/commands/backup_restore.py"
 
@@ -50,7 +50,7 @@ class _Repeated(ListType):
 @flag("--revision", type=UINT, default=0, help="A revision")
 @flag("--latest", type=BOOL, default=False, help="The newest state there is")
 @flag("history", "--timeline", "--history", type=STRING, default="", help=HISTORY_HELP)
-@flag("--key-file", type=STRING, default="", help="Keys that the archive is encrypted with")
+@flag("--key-file", type=PATH, default="", help="Keys that the archive is encrypted with")
 @flag("--into", type=STRING, default="", help="Endpoints of a running cluster to write to")
 @flag("--prefix", type=_Repeated(), default="", help="With --into: keys to bring back; repeatable")
 @flag("--match", type=_Repeated(), default=[], help="With --into: a glob for keys; repeatable")
@@ -61,9 +61,9 @@ class _Repeated(ListType):
 @flag("--exact", type=BOOL, default=False, help="Keep the revision and the past as they were")
 @flag("--bump-revision", type=UINT, default=0, help="Raise the revision by this amount instead")
 @flag("--later-auth", type=BOOL, default=False, help="Accept later users, roles and leases")
-@flag("--data-dir", type=STRING, default="", help="Directory to make (default NAME.etcd)")
+@flag("--data-dir", type=DATA_DIR, default="", help="Directory to make (default NAME.etcd)")
 @flag("--replace", type=BOOL, default=False, help="Set the stopped member in --data-dir aside")
-@flag("--wal-dir", type=STRING, default="", help="Directory of the log (default in --data-dir)")
+@flag("--wal-dir", type=PATH, default="", help="Directory of the log (default in --data-dir)")
 @new_member
 def restore(
     session: Session,

@@ -13,7 +13,7 @@ from pykvctl.errors import BadArgumentsError, CommandError, ReportedError
 from pykvctl.options.command import command, flag, lock_timeout
 from pykvctl.output import Printer
 from pykvctl.session import Session
-from pykvd.common.flags.values import BOOL, INT, STRING
+from pykvd.common.flags.values import BOOL, DATA_DIR, INT, PATH, STRING
 from pykvd.common.gotext.durations import format_duration
 from pykvd.common.gotext.numbers import human_bytes
 from pykvd.common.gotext.quoting import quote
@@ -76,8 +76,8 @@ def defragment_directory(session: Session, data_dir: str) -> None:
     help="Reads every record and changes nothing. For corruption it prints the file, the offset\n"
     "and how to repair it, and exits with status 1.",
 )
-@flag("--data-dir", type=STRING, default="", help="Data directory of the member")
-@flag("--wal-dir", type=STRING, default="", help="Directory of the log (default in --data-dir)")
+@flag("--data-dir", type=DATA_DIR, default="", help="Data directory of the member")
+@flag("--wal-dir", type=PATH, default="", help="Directory of the log (default in --data-dir)")
 def verify(session: Session, args: list[str], data_dir: str, wal_dir: str) -> None:
     """Check a directory and print what was found."""
     if args:
@@ -202,7 +202,7 @@ def hashkv(session: Session, args: list[str], rev: int, max_unpacked_bytes: int)
     short_help="Migrates the storage of a stopped member to another version",
     help="The storage has had one format so far, that of 3.6: there is nothing to migrate yet.",
 )
-@flag("--data-dir", type=STRING, default="", help="Data directory of the member")
+@flag("--data-dir", type=DATA_DIR, default="", help="Data directory of the member")
 @flag("--force", type=BOOL, default=False, help="Accepted, without effect")
 @flag("--target-version", type=STRING, default="", help="Version to migrate to, as X.Y")
 @lock_timeout

@@ -10,7 +10,7 @@ from pykvctl.errors import ReportedError, RequestError
 from pykvctl.options.command import command, flag, lock_timeout
 from pykvctl.session import Session
 from pykvd.common.etcd.methods import DEFRAGMENT
-from pykvd.common.flags.values import STRING
+from pykvd.common.flags.values import DATA_DIR
 from pykvd.common.gotext.durations import format_duration
 from pykvd.pb import rpc_pb2 as rpc
 
@@ -22,7 +22,7 @@ from pykvd.pb import rpc_pb2 as rpc
     help="With --data-dir it works on the directory of a member that does not run.",
     params=[CLUSTER],
 )
-@flag("--data-dir", type=STRING, default="", help="Data directory of a stopped member")
+@flag("--data-dir", type=DATA_DIR, default="", help="Data directory of a stopped member")
 @lock_timeout
 def defrag(session: Session, args: list[str], cluster: bool, data_dir: str) -> None:  # noqa: ARG001
     """Defragment one member after the other; the exit status shows failures."""

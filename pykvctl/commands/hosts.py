@@ -18,7 +18,8 @@ from pykvctl.session import Session
 from pykvctl.tasks.timeline import parse_time
 from pykvctl.terminal.prompt import read_line, read_password
 from pykvd.common.files import durable
-from pykvd.common.flags.values import BOOL, DURATION, STRING, UINT
+from pykvd.common.files.directories import path_meant
+from pykvd.common.flags.values import BOOL, DURATION, PATH, STRING, UINT
 from pykvd.common.gotext.durations import SECOND
 from pykvd.common.platforms import require_unix
 
@@ -34,7 +35,7 @@ _OVERWRITE = flag(
     default=False,
     help="Replace edits made on the hosts, and their backup key",
 )
-_DIR = flag("--dir", "directory", type=STRING, default=DIRECTORY, help="The cluster's folder")
+_DIR = flag("--dir", "directory", type=PATH, default=DIRECTORY, help="The cluster's folder")
 _WAIT = flag("--wait", type=DURATION, default=300 * SECOND, help="Time for a member to recover")
 
 
@@ -89,7 +90,7 @@ def install(session: Session, args: list[str], is_compiled: bool, **common: Any)
     if not args:
         raise BadArgumentsError("hosts install needs a wheel or a checkout of pykvd")
     with _rollout(session, **common) as rollout:
-        release = read_release(Path(args[0]), is_compiled=is_compiled)
+        release = read_release(Path(path_meant(args[0])), is_compiled=is_compiled)
         rollout.install(_chosen(rollout, args[1:]), release)
         if any("ETCD_HOLD_LEVEL" in rollout.folder.settings(host) for host in rollout.states):
             rollout.say("You can roll back until you run `pykvctl hosts apply --raise-level`.")
@@ -111,7 +112,7 @@ def install(session: Session, args: list[str], is_compiled: bool, **common: Any)
     "history", "--timeline", "--history", type=STRING, default="", help="One of several timelines"
 )
 @flag("--later-auth", type=BOOL, default=False, help="Accept later users, roles and leases")
-@flag("--snapshot", type=STRING, default="", help="A snapshot file on this machine instead")
+@flag("--snapshot", type=PATH, default="", help="A snapshot file on this machine instead")
 @flag(
     "--abort", type=BOOL, default=False, help="Give up an unfinished restore: back to the old data"
 )

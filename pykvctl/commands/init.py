@@ -14,7 +14,7 @@ from pykvctl.provisioning.hosts import check_user, parse_hosts, shared_settings,
 from pykvctl.session import Session
 from pykvctl.terminal.prompt import read_password
 from pykvd.common.files.oserrors import opening
-from pykvd.common.flags.values import BOOL, INT, STRING
+from pykvd.common.flags.values import BOOL, INT, PATH, STRING
 from pykvd.common.platforms import open_descriptor, require_unix
 
 if TYPE_CHECKING:
@@ -33,10 +33,10 @@ DIRECTORY = "pykvd-cluster"
     "the administrator one with the CA. No connection is opened and nothing is overwritten:\n"
     "files that --renew and a rotation replace are kept in the folder `replaced`.",
 )
-@flag("--dir", "directory", type=STRING, default=DIRECTORY, help="The cluster's folder")
+@flag("--dir", "directory", type=PATH, default=DIRECTORY, help="The cluster's folder")
 @flag("--backup-to", type=STRING, default=None, help="Object store or shared directory for backups")
-@flag("--ca-cert", type=STRING, default=None, help="Certificate of an existing CA to use")
-@flag("--ca-key", type=STRING, default=None, help="Key of that CA; it is copied")
+@flag("--ca-cert", type=PATH, default=None, help="Certificate of an existing CA to use")
+@flag("--ca-key", type=PATH, default=None, help="Key of that CA; it is copied")
 @flag("--days", type=INT, default=DAYS, help="Days for which new certificates are valid")
 @flag("--add", type=BOOL, default=False, help="Add the hosts to the cluster")
 @flag("--user-cert", type=STRING, default=None, help="Issue a certificate for this user")

@@ -10,7 +10,7 @@ from pykvctl.options.command import command, flag
 from pykvctl.options.global_flags import GlobalFlags
 from pykvctl.session import Session
 from pykvctl.terminal.streams import NO_READER
-from pykvd.common.flags.values import BOOL, INT, STRING, UINT
+from pykvd.common.flags.values import BOOL, INT, PATH, STRING, UINT
 
 if TYPE_CHECKING:
     from pykvctl.tasks.mirror import Mirror
@@ -32,9 +32,9 @@ REPORT_INTERVAL_S = 30.0
 @flag("--max-txn-ops", type=UINT, default=128, help="Operations in one transaction at most")
 @flag("--dest-prefix", type=STRING, default="", help="Prefix in the destination cluster")
 @flag("--no-dest-prefix", type=BOOL, default=False, help="Leave the prefix out")
-@flag("--dest-cert", type=STRING, default="", help="TLS certificate for the destination")
-@flag("--dest-key", type=STRING, default="", help="TLS key for the destination")
-@flag("--dest-cacert", type=STRING, default="", help="CA bundle to verify the destination with")
+@flag("--dest-cert", type=PATH, default="", help="TLS certificate for the destination")
+@flag("--dest-key", type=PATH, default="", help="TLS key for the destination")
+@flag("--dest-cacert", type=PATH, default="", help="CA bundle to verify the destination with")
 @flag("--dest-insecure-transport", type=BOOL, default=True, help="Plain text without TLS files")
 @flag("--dest-user", type=STRING, default="", help="username[:password] for the destination")
 @flag("--dest-password", type=STRING, default="", help="Password for the destination")

@@ -25,7 +25,7 @@ from pykvd.common.etcd.methods import RANGE, STATUS
 from pykvd.common.etcd.quota import SHORT
 from pykvd.common.files import durable
 from pykvd.common.files.oserrors import opening
-from pykvd.common.flags.values import BOOL, STRING, UINT
+from pykvd.common.flags.values import BOOL, DATA_DIR, PATH, STRING, UINT
 from pykvd.pb import rpc_pb2 as rpc
 
 _CALLER = "pykvctl/commands/migrate_from.py"
@@ -46,15 +46,15 @@ _GROWTH = 1.4
     "own revision. When it prints `level`, stop the writers and press Ctrl-C: it compares both\n"
     "sides and prints the verdict. Without --data-dir it continues after a pause.",
 )
-@flag("--data-dir", type=STRING, default="", help="Directory to restore a snapshot to first")
+@flag("--data-dir", type=DATA_DIR, default="", help="Directory to restore a snapshot to first")
 @new_member
 @flag("--until-level", type=BOOL, default=False, help="End when the destination has caught up")
 @flag("--finish", type=BOOL, default=False, help="As --until-level, then let leases expire again")
 @flag("--skip-v2", type=BOOL, default=False, help="Leave the source's v2 keys behind")
 @flag("--max-txn-ops", type=UINT, default=128, help="The limit of an etcd that is the destination")
-@flag("--source-cert", type=STRING, default="", help="TLS certificate for the source")
-@flag("--source-key", type=STRING, default="", help="TLS key for the source")
-@flag("--source-cacert", type=STRING, default="", help="CA bundle to verify the source with")
+@flag("--source-cert", type=PATH, default="", help="TLS certificate for the source")
+@flag("--source-key", type=PATH, default="", help="TLS key for the source")
+@flag("--source-cacert", type=PATH, default="", help="CA bundle to verify the source with")
 @flag("--source-insecure-transport", type=BOOL, default=True, help="Plain text without TLS files")
 @flag("--source-user", type=STRING, default="", help="username[:password] for the source")
 @flag("--source-password", type=STRING, default="", help="Password for the source")

@@ -11,6 +11,7 @@ from pykvctl.errors import BadArgumentsError
 from pykvctl.options.command import command
 from pykvctl.session import Session
 from pykvctl.terminal.fancy import progress_of_bytes
+from pykvd.common.files.directories import path_meant
 
 
 @command(
@@ -27,6 +28,8 @@ def convert(session: Session, args: list[str], max_unpacked_bytes: int) -> None:
         raise BadArgumentsError("snapshot convert expects two arguments <filename> <new filename>")
     from pykvd.offline.convert import convert_snapshot  # noqa: PLC0415
 
+    name = path_meant(args[1])
+
     def write(target: Path) -> str:
         with (
             snapshot_input(session, args[0], max_unpacked_bytes, near=target.parent) as file,
@@ -36,10 +39,10 @@ def convert(session: Session, args: list[str], max_unpacked_bytes: int) -> None:
         tell_quota(session, target)
         return made
 
-    if not is_stream(session, args[1]):
-        session.streams.line(f"Snapshot of {write(Path(args[1]))} saved at {args[1]}")
+    if not is_stream(session, name):
+        session.streams.line(f"Snapshot of {write(Path(name))} saved at {name}")
         return
-    with stream_output(session, args[1]) as out, tempfile.TemporaryDirectory() as scratch:
+    with stream_output(session, name) as out, tempfile.TemporaryDirectory() as scratch:
         converted = Path(scratch) / "snapshot"
         write(converted)
         with converted.open("rb") as file:

@@ -15,7 +15,7 @@ from pykvctl.options.new_member import ALONE, new_member
 from pykvctl.session import Session
 from pykvctl.terminal.fancy import progress_of_bytes
 from pykvctl.terminal.hints import hint
-from pykvd.common.flags.values import BOOL, STRING, UINT
+from pykvd.common.flags.values import BOOL, DATA_DIR, PATH, UINT
 from pykvd.common.gotext.quoting import visible
 
 _CALLER = "pykvctl/commands/snapshot_file.py"
@@ -52,9 +52,9 @@ def status(session: Session, args: list[str], max_unpacked_bytes: int) -> None:
     "file may be etcd's; --from-data-dir takes the directory of a stopped etcd instead.",
 )
 @flag("--bump-revision", type=UINT, default=0, help="How much to raise the latest revision by")
-@flag("--data-dir", type=STRING, default="", help="Directory to make (default NAME.etcd)")
-@flag("--from-data-dir", type=STRING, default="", help="Data directory of a stopped etcd to read")
-@flag("--from-wal-dir", type=STRING, default="", help="Its log, if it had a --wal-dir")
+@flag("--data-dir", type=DATA_DIR, default="", help="Directory to make (default NAME.etcd)")
+@flag("--from-data-dir", type=DATA_DIR, default="", help="Data directory of a stopped etcd to read")
+@flag("--from-wal-dir", type=PATH, default="", help="Its log, if it had a --wal-dir")
 @new_member
 @flag("--initial-memory-map-size", type=UINT, default=0, help="Accepted, without effect")
 @flag(
@@ -71,7 +71,7 @@ def status(session: Session, args: list[str], max_unpacked_bytes: int) -> None:
 )
 @flag("--skip-v2", type=BOOL, default=False, help="Leave the v2 keys of --from-data-dir behind")
 @flag("--replace", type=BOOL, default=False, help="Set the stopped member in --data-dir aside")
-@flag("--wal-dir", type=STRING, default="", help="Directory of the log (default in --data-dir)")
+@flag("--wal-dir", type=PATH, default="", help="Directory of the log (default in --data-dir)")
 @unpack_limit
 @lock_timeout
 def restore(

@@ -11,6 +11,7 @@ from pykvctl.connection.ranges import key_range
 from pykvctl.errors import BadArgumentsError
 from pykvctl.options.command import command, flag
 from pykvctl.session import Session
+from pykvd.common.files.directories import path_meant
 from pykvd.common.flags.values import BOOL, INT
 from pykvd.pb import rpc_pb2 as rpc
 
@@ -98,7 +99,7 @@ def salvage(session: Session, args: list[str], max_unpacked_bytes: int) -> None:
     """Write a snapshot, and print what it lacks."""
     if len(args) != 2:
         raise BadArgumentsError("snapshot salvage expects two arguments <filename> <new filename>")
-    printer, target = session.printer, Path(args[1])
+    printer, target = session.printer, Path(path_meant(args[1]))
     from pykvd.offline.salvage import salvage as save  # noqa: PLC0415
 
     with snapshot_input(session, args[0], max_unpacked_bytes, near=target.parent) as file:

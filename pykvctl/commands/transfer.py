@@ -30,6 +30,7 @@ from pykvctl.terminal.fancy import progress_of_keys
 from pykvctl.terminal.interrupts import interruptible
 from pykvd.client.services.recipe_keys import queue_of
 from pykvd.common.files import durable
+from pykvd.common.files.directories import path_meant
 from pykvd.common.files.oserrors import reason
 from pykvd.common.flags.values import BOOL, INT, STRING
 from pykvd.common.gotext.quoting import quote
@@ -72,7 +73,7 @@ def export(
         raise BadArgumentsError("`--at` and `--rev` cannot be set at the same time, choose one")
     if at:
         rev = revision_at(session.client, at, time.time_ns(), session.timeout_s)
-    name = args[1] if len(args) > 1 else "-"
+    name = path_meant(args[1]) if len(args) > 1 else "-"
     suffix = name.rpartition(".")[2].lower()
     form = form or next((f for f in (suffix, session.flags.write_out) if f in FORMATS), "yaml")
     bounds = key_range(os.fsencode(args[0]), prefix=True)
@@ -266,7 +267,7 @@ def _load(
     limit = session.flags.max_request_bytes or MAX_REQUEST_BYTES
     with (
         _named(name),
-        nullcontext(session.streams.stdin) if name == "-" else open(name, "rb") as file,
+        nullcontext(session.streams.stdin) if name == "-" else open(path_meant(name), "rb") as file,
         progress_of_keys(session, "reading") as progress,
     ):
 

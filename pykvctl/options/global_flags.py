@@ -4,7 +4,17 @@ from collections.abc import Mapping
 from typing import Any, NamedTuple
 
 from pykvd.common.flags.commands import Line
-from pykvd.common.flags.values import BOOL, DURATION, INT, LIST, STRING, FlagType, Option, Sized
+from pykvd.common.flags.values import (
+    BOOL,
+    DURATION,
+    INT,
+    LIST,
+    PATH,
+    STRING,
+    FlagType,
+    Option,
+    Sized,
+)
 from pykvd.common.gotext.durations import SECOND
 
 PREFIX = "ETCDCTL_"
@@ -45,10 +55,8 @@ def _flag(names: str, kind: FlagType, default: Any, text: str) -> Option:
 # Sorted by name: this is the order of usage texts and of the --debug listing.
 GLOBAL_OPTIONS: list[Option] = [
     _flag("--auth-jwt-token", STRING, "", "JWT to call with, in place of --user and --password"),
-    _flag(
-        "--cacert", STRING, "", "verify certificates of TLS-enabled servers using this CA bundle"
-    ),
-    _flag("--cert", STRING, "", "identify the client using this TLS certificate file"),
+    _flag("--cacert", PATH, "", "verify certificates of TLS-enabled servers using this CA bundle"),
+    _flag("--cert", PATH, "", "identify the client using this TLS certificate file"),
     _flag("--command-timeout", DURATION, 5 * SECOND, "timeout for short running commands"),
     _flag("--debug", BOOL, False, "print the global flags and transport logs"),
     _flag("--dial-timeout", DURATION, 2 * SECOND, "timeout for setting up a connection"),
@@ -67,7 +75,7 @@ GLOBAL_OPTIONS: list[Option] = [
     _flag("--insecure-transport", BOOL, True, "use plain text where no TLS file is given"),
     _flag("--keepalive-time", DURATION, 2 * SECOND, "idle time before a connection is probed"),
     _flag("--keepalive-timeout", DURATION, 6 * SECOND, "time to wait for the answer to a probe"),
-    _flag("--key", STRING, "", "identify the client using this TLS key file"),
+    _flag("--key", PATH, "", "identify the client using this TLS key file"),
     _flag("--max-recv-bytes", Sized(INT), 0, "largest answer accepted, in bytes (0: 2147483647)"),
     _flag("--max-request-bytes", Sized(INT), 0, "largest request sent, in bytes (0: 2097152)"),
     _flag("--password", STRING, "", "password (--user then holds the name only)"),

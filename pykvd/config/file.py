@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 import yaml
 
+from pykvd.common.files.directories import path_meant
 from pykvd.common.files.oserrors import reason
 from pykvd.common.logs import get_logger
 from pykvd.config.catalog import FLAGS, Flag, Settings
@@ -157,7 +158,7 @@ def _report_rest(path: str, text: str, end: int) -> None:
 
 def _read_text(path: str) -> str:
     try:
-        with open(path, "rb") as file:
+        with open(path_meant(path), "rb") as file:
             data = file.read()
     except OSError as error:
         verb = "read" if isinstance(error, IsADirectoryError) else "open"

@@ -1,12 +1,19 @@
-"""The paths of a `Config`: checked, made absolute, pinned."""
+"""The paths of a `Config`: checked, expanded, made absolute, pinned."""
 
 import os
 import re
+from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-from pykvd.common.files.directories import MEMBER_FOLDER, foreign_folder, is_member_folder
+from pykvd.common.files.directories import (
+    MEMBER_FOLDER,
+    data_dir_meant,
+    foreign_folder,
+    is_member_folder,
+    path_meant,
+)
 from pykvd.common.files.pinned_paths import Pins
 from pykvd.common.logs import STREAMS
 from pykvd.config.catalog import OPTIONS
@@ -17,17 +24,36 @@ from pykvd.config.urls import URL
 from pykvd.config.values import quote
 
 
+def with_home_expanded(config: Config) -> Config:
+    """The same configuration, with `~` expanded in all paths."""
+    return _with_paths(_changed(config, {"data_dir": data_dir_meant(config.data_dir)}), path_meant)
+
+
 def with_absolute_paths(config: Config) -> Config:
-    """The same configuration, independent of later changes of the working directory."""
+    """As `with_home_expanded`, and independent of later changes of the working directory."""
+    config = _with_paths(with_home_expanded(config), _absolute)
+    names = ("listen_client_urls", "listen_client_http_urls", "listen_metrics_urls")
+    return _changed(
+        config, {name: tuple(map(_absolute_url, getattr(config, name))) for name in names}
+    )
+
+
+def _with_paths(config: Config, convert: Callable[[str], str]) -> Config:
+    def key_file(found: re.Match[str]) -> str:
+        path = convert(found[0])
+        return found[0] if "," in path or "=" in path else path  # the option's separators
+
     names = [name for name in vars(config) if OPTIONS[name.replace("_", "-")].kind is PATH]
     if "://" not in config.backup_to:
         names.append("backup_to")
-    changes: dict[str, Any] = {name: _absolute(getattr(config, name)) for name in names}
-    for name in ("listen_client_urls", "listen_client_http_urls", "listen_metrics_urls"):
-        changes[name] = tuple(map(_absolute_url, getattr(config, name)))
-    changes["log_outputs"] = [o if o in STREAMS else _absolute(o) for o in config.log_outputs]
-    changes["auth_token"] = re.sub("(?<=-key=)[^,]+", _absolute_key, config.auth_token)
-    return replace(config, **{k: v for k, v in changes.items() if v != getattr(config, k)})
+    changes: dict[str, Any] = {name: convert(getattr(config, name)) for name in names}
+    changes["log_outputs"] = tuple(o if o in STREAMS else convert(o) for o in config.log_outputs)
+    changes["auth_token"] = re.sub("(?<=-key=)[^,]+", key_file, config.auth_token)
+    return _changed(config, changes)
+
+
+def _changed(config: Config, values: dict[str, Any]) -> Config:
+    return replace(config, **{k: v for k, v in values.items() if v != getattr(config, k)})
 
 
 def check_data_dir(config: Config) -> None:
@@ -54,11 +80,6 @@ def pinned_log_outputs(config: Config, pins: Pins) -> list[str | Path]:
 
 def _absolute(path: str) -> str:
     return path if not path or os.path.isabs(path) else str(Path(path).absolute())
-
-
-def _absolute_key(found: re.Match[str]) -> str:
-    path = _absolute(found[0])
-    return found[0] if "," in path or "=" in path else path  # the option's separators
 
 
 def _absolute_url(url: URL) -> URL:

@@ -15,6 +15,7 @@ from pykvd.client.wire.endpoint import Endpoint
 from pykvd.client.wire.limits import Times
 from pykvd.common import clocks
 from pykvd.common.etcd import methods
+from pykvd.common.files.directories import path_meant
 from pykvd.common.files.oserrors import reason
 from pykvd.common.logs import get_logger
 from pykvd.common.status import RpcError
@@ -41,6 +42,11 @@ RETRY_AFTER = 1.0
 _SYNC_TIMEOUT = 5.0
 _FIXTURES = ("fixtures", "proxy")
 _NEED_CERTIFICATE = ("key_file", "trusted_ca_file", "client_crl_file")
+
+_PATHS = (
+    *("data_dir", "cert", "key", "cacert"),
+    *("cert_file", "key_file", "trusted_ca_file", "client_crl_file"),
+)
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -82,6 +88,10 @@ class FrontOptions:
     endpoints_auto_sync_interval: float = 0.0
     enable_pprof: bool = False
     experimental_serializable_ordering: bool = False
+
+    def __post_init__(self) -> None:
+        for name in _PATHS:
+            object.__setattr__(self, name, path_meant(getattr(self, name)))
 
 
 async def start_front(stop: asyncio.Event, options: FrontOptions) -> None:

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 
 from pykvd.client.wire.endpoint import Endpoint
 from pykvd.cluster.discovery.srv import Host, LookupFailed, lookup_clients
+from pykvd.common.files.directories import path_meant
 from pykvd.common.files.oserrors import reason
 from pykvd.common.logs import get_logger
 from pykvd.common.sockets.dialling import dial, resolve
@@ -42,7 +43,10 @@ async def start_gateway(
     host, port = parse_listen_address(listen_addr)
     if discovery_srv:
         endpoints = await discover(
-            discovery_srv, discovery_srv_name, trusted_ca_file, insecure=insecure_discovery
+            discovery_srv,
+            discovery_srv_name,
+            path_meant(trusted_ca_file),
+            insecure=insecure_discovery,
         )
     found = [parse_endpoint(endpoint) for endpoint in endpoints]
     if not found:

@@ -14,6 +14,8 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
+from pykvd.common.files.directories import path_meant
+
 if TYPE_CHECKING:
     from collections.abc import Generator, Iterator
 
@@ -134,7 +136,7 @@ def _home(request: pytest.FixtureRequest) -> Iterator[Path]:
         yield home
     finally:
         if keep and getattr(request.node, _FAILED, False):
-            kept = _new_directory(Path(keep), _UNSAFE.sub("-", request.node.nodeid))
+            kept = _new_directory(Path(path_meant(keep)), _UNSAFE.sub("-", request.node.nodeid))
             shutil.copytree(home, kept, dirs_exist_ok=True)
             request.node.add_report_section("teardown", "pykvd", f"data kept in {kept}")
         shutil.rmtree(home, ignore_errors=True)

@@ -8,6 +8,7 @@ from typing import NamedTuple
 
 from pykvd.client.wire.reasons import reason
 from pykvd.common.certificates import pem
+from pykvd.common.files.directories import path_meant
 
 ALPN = "h2"
 
@@ -66,6 +67,10 @@ class TLS:
     def __post_init__(self) -> None:
         if (self.cert is None) != (self.key is None):
             raise ValueError("tls: cert and key go together")
+        for name in ("ca", "cert", "key"):
+            path = getattr(self, name)
+            if isinstance(path, str | Path) and str(path).startswith("~"):
+                object.__setattr__(self, name, path_meant(path))
 
     @property
     def context(self) -> ssl.SSLContext:

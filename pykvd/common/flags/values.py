@@ -4,11 +4,12 @@ Each type converts a text to a value (ValueError has Go's text), and a value to 
 texts (`show`) and without quotes (`text`).
 """
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Any
 
 import click
 
+from pykvd.common.files.directories import data_dir_meant, path_meant
 from pykvd.common.gotext.durations import format_duration, parse_duration
 from pykvd.common.gotext.numbers import parse_bool, parse_int, parse_size, parse_uint
 from pykvd.common.gotext.quoting import quote
@@ -73,6 +74,17 @@ class Option(click.Option):
     def get_help_extra(self, ctx: click.Context) -> "click.types.OptionHelpExtra":  # noqa: ARG002
         """The default as it would be typed."""
         return {"default": self.type.text(self.default)} if self.default else {}
+
+
+class PathType(FlagType):
+    """The name of a file or directory. A shell leaves the `~` of `--flag=~/name` as it is."""
+
+    def __init__(self, meant: Callable[[str], str]) -> None:
+        self._meant = meant
+
+    def parse(self, text: str) -> str:
+        """The path with `~` expanded."""
+        return self._meant(text)
 
 
 class BoolType(FlagType):
@@ -168,6 +180,8 @@ class ListType(FlagType):
 
 
 STRING = FlagType()
+PATH = PathType(path_meant)
+DATA_DIR = PathType(data_dir_meant)
 BOOL = BoolType()
 INT = IntType()
 UINT = UintType()

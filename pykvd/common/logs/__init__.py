@@ -14,6 +14,8 @@ import time
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Self, TextIO
 
+from pykvd.common.files.directories import path_meant
+
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
     from pathlib import Path
@@ -201,7 +203,8 @@ def open_log(
     handlers: list[logging.Handler] = []
     try:
         for output in dict.fromkeys(outputs):
-            handlers.append(_open_handler(output, rotation, background))  # noqa: PERF401 - see the except clause
+            place = path_meant(output) if str(output).startswith("~") else output
+            handlers.append(_open_handler(place, rotation, background))
     except OSError:
         for handler in handlers:
             handler.close()

@@ -5,6 +5,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from pathlib import Path
 from urllib.parse import unquote
 
+from pykvd.common.files.directories import path_meant
 from pykvd.config.backup import check_place
 from pykvd.store.archive import ArchiveError, NewerArchiveError, StoreError, WrongKeyError
 from pykvd.store.archive.catalog import Catalog
@@ -36,7 +37,7 @@ class Archive:
     @classmethod
     def open(cls, location: str, key_file: str | Path = "") -> "Archive":
         """Open a directory or URL; nothing is contacted yet. Raises ArchiveError."""
-        return cls(open_store(location), read_keys(Path(key_file)) if key_file else ())
+        return cls(open_store(location), read_keys(Path(path_meant(key_file))) if key_file else ())
 
     def catalog(self, since: Name | None = None) -> Catalog:
         """List all objects, or a history's from one object's revision on. Raises StoreError."""
@@ -86,7 +87,7 @@ def open_store(location: str) -> Store:
         raise ArchiveError(str(error)) from None
     scheme, separator, rest = location.partition("://")
     if not separator:
-        return DirectoryStore(Path(location))
+        return DirectoryStore(Path(path_meant(location)))
     if scheme.lower() == "file":
         if not rest.startswith("/"):
             raise ArchiveError(f"{location}: a file URL has three slashes, as file:///backups")
