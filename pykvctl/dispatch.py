@@ -2,6 +2,7 @@
 
 import signal
 from collections.abc import Mapping, Sequence
+from errno import ENOSPC
 from functools import partial
 
 from pykvctl.commands import API_VERSION, ROOT
@@ -102,7 +103,9 @@ def _run_and_explain(line: Line, session: Session) -> int:
     except (OSError, MemoryError) as error:
         text = opening(error) if isinstance(error, OSError) else "out of memory"
         session.streams.error_line(f"Error: {text}")
-        _advise(session, error)
+        # A full disk without a file's name is that of standard output, which the user has chosen.
+        if not (isinstance(error, OSError) and error.errno == ENOSPC and not error.filename):
+            _advise(session, error)
         return ExitCode.ERROR
     except RequestError as error:
         session.streams.error_line(f"Error: {error}")

@@ -8,6 +8,7 @@ from typing import NamedTuple
 
 import google_crc32c
 
+from pykvd.common.files.oserrors import naming
 from pykvd.offline.snapshot_file import opened
 from pykvd.offline.snapshot_file import revision_of as store_revision
 from pykvd.pb.rpc_pb2 import CORRUPT
@@ -98,7 +99,8 @@ def rebuild(
     Raises BadObjectError, other ArchiveErrors, RestoreError, OSError.
     """
     total = 1 + len(plan.logs)
-    file = fetch(archive, plan.snapshot, directory)
+    with naming(directory):
+        file = fetch(archive, plan.snapshot, directory)
     progress(1, total)
     with opened(directory, file.stat().st_size) as environment:
         builder = _Builder(environment, plan)

@@ -13,6 +13,7 @@ from pathlib import Path
 
 from pykvd.common.files import durable, owners
 from pykvd.common.files.directories import data_dir_meant, foreign_folder, path_meant
+from pykvd.common.files.oserrors import naming
 from pykvd.common.formats import BUMP_REVISION
 from pykvd.config.urls import parse_members, parse_urls
 from pykvd.config.values import quote
@@ -174,14 +175,15 @@ def make_member(
     It returns the `bump_revision` of `restore`. `source` names the data's origin for `report`.
     `with_bump` is added to the advice to use --bump-revision.
     """
-    with application_stopped(target.data_dir) as wal_dir:
+    with application_stopped(target.data_dir) as wal_dir, naming(target.data_dir):
         target = replace(target, wal_dir=target.wal_dir or wal_dir)
         check_links_in(target.data_dir / "member")
         owners.check_links(target.wal)
         try:
             return _make(target, fill, source, report, warn, with_bump)
         except WalFailed as error:  # the system's error says what is lacking
-            raise error.__cause__ or error from None
+            with naming(target.wal):
+                raise error.__cause__ or error from None
 
 
 def _make(
