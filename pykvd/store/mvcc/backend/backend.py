@@ -317,13 +317,17 @@ class Backend:
             kept = [each not in dropped for each in ids]
             ids, written = list(compress(ids, kept)), list(compress(written, kept))
         self.environment.write(Records(ids, written), batch.deleted, batch.meta, self._exclusively)
-        self.size, self.size_in_use = self.environment.sizes()
+        sizes = self.environment.sizes()
         self.statistics.commit_seconds.observe(perf_counter() - started)
-        self._post(lambda: self._committed_batch(batch, done))
+        self._post(lambda: self._committed_batch(batch, sizes, done))
 
-    def _committed_batch(self, batch: Batch, done: Callable[[], None] | None) -> None:
+    def _committed_batch(
+        self, batch: Batch, sizes: tuple[int, int], done: Callable[[], None] | None
+    ) -> None:
         self._committing = None
         self._commit_job = None
+        # Together, or the quota would count the batch twice.
+        self.size, self.size_in_use = sizes
         self.uncommitted_bytes -= batch.size
         batch.values.clear()
         batch.dropped.clear()

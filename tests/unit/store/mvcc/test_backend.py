@@ -15,6 +15,7 @@ import pytest
 from pykvd.store.mvcc.backend.backend import Backend
 from pykvd.store.mvcc.backend.environment import Environment
 from pykvd.store.mvcc.record import MAIN_SHIFT, key_of, parse
+from tests.harness import wait_until
 from tests.unit.store.mvcc.disk import Disk, since
 
 DEADLINE_S = 60.0
@@ -275,3 +276,15 @@ def test_a_defragmentation_that_fails_leaves_the_old_file(disk: Disk) -> None:
     disk.close()
     disk.open()
     assert sorted(disk.store.index.live) == [b"k", b"l"]
+
+
+def test_a_batch_counts_once_while_its_commit_is_being_reported(disk: Disk) -> None:
+    """Counted twice, it would raise the alarm NOSPACE in a store that has room."""
+    backend, size = disk.backend, 1_000_000
+    put(disk, b"k", bytes(size))
+    backend.commit()
+    commits = backend.statistics.commit_seconds
+    wait_until(lambda: commits.sum > 0, "the commit")  # the loop does not run meanwhile
+    assert size <= backend.size_in_use + backend.uncommitted_bytes < 1.5 * size
+    disk.commit()
+    assert size <= backend.size_in_use < 1.5 * size
