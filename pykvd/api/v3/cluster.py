@@ -2,11 +2,12 @@
 
 import asyncio
 import time
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 
 from pykvd.api.v3.access import Access
 from pykvd.api.v3.decode import decode
 from pykvd.api.v3.tasks import CallTasks
+from pykvd.cluster.maintenance.prober import PING
 from pykvd.cluster.node.leader.leadership import Leadership
 from pykvd.cluster.node.local_member import LocalMember
 from pykvd.cluster.node.peers import Peers
@@ -25,6 +26,8 @@ from pykvd.store.membership import Action, Member, member_id
 
 #: Seconds that a member must have been connected to count as started (etcd's figure).
 CONNECTED_FOR = 5.0
+#: Seconds in which the voters must answer before a change that needs them.
+PING_TIMEOUT_S = 2.0
 #: A learner may vote when it has this share of the leader's log (etcd's figure).
 READY_SHARE = 0.9
 #: Most bytes of one member's peer URLs: half of the headers that a peer accepts.
@@ -85,6 +88,9 @@ class ClusterService:
                 raise Failure.UNHEALTHY.error()
 
         async def add() -> None:
+            voters = self._membership.voters
+            if self._strict and not request.isLearner and len(voters) > 1:
+                await self._confirm_majority(voters, of=len(voters) + 1)
             await self._reconfigurer.change(Action.ADD, member)
             response = rpc.MemberAddResponse(member=message_of(member), members=self._messages())
             call.reply(self._applier.header.at(0) + response.SerializeToString())
@@ -107,6 +113,30 @@ class ClusterService:
         since = self._peers.connected_since(identity)
         return since is not None and asyncio.get_running_loop().time() - since >= seconds
 
+    async def _confirm_majority(self, voters: Sequence[Member], *, of: int) -> None:
+        """Raise UNHEALTHY unless enough of the voters answer now for a majority `of` that many.
+
+        A member that hangs, or whose host has lost power, stays connected for many seconds.
+        """
+        missing = of // 2 + 1
+        pings = [asyncio.create_task(self._answers(each.id)) for each in voters]
+        try:
+            for ping in asyncio.as_completed(pings):
+                missing -= await ping
+                if not missing:
+                    return
+        finally:
+            for task in pings:
+                task.cancel()
+        raise Failure.UNHEALTHY.error()
+
+    async def _answers(self, identity: int) -> bool:
+        try:
+            await self._peers.call(identity, PING, b"", PING_TIMEOUT_S)
+        except RpcError as error:
+            return error.code == Code.UNIMPLEMENTED
+        return True
+
     def member_remove(self, call: Call, payload: bytes) -> None:
         """Remove a member, if the others still have a working majority without it."""
         identity = decode(rpc.MemberRemoveRequest, payload).ID
@@ -116,6 +146,10 @@ class ClusterService:
         member = Member(identity, "", ())
 
         async def remove() -> None:
+            voters = self._membership.voters
+            others = [each for each in voters if each.id != identity]
+            if self._strict and len(others) < len(voters) and self._is_connected(identity, 0.0):
+                await self._confirm_majority(others, of=len(others))
             if identity == self._local.member_id:
                 await self._record_leaving()
             await self._reconfigurer.change(Action.REMOVE, member)
