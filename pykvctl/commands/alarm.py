@@ -1,8 +1,10 @@
 """alarm: list and disarm alarms."""
 
+from pykvctl.connection.members import survey
 from pykvctl.errors import BadArgumentsError
 from pykvctl.options.command import Group
 from pykvctl.session import Session
+from pykvd.client.services import advice
 from pykvd.common.etcd.methods import ALARM
 from pykvd.pb import rpc_pb2 as rpc
 
@@ -21,7 +23,7 @@ def list_alarms(session: Session, args: list[str]) -> None:
 
 @alarm.command("disarm", usage="disarm", short_help="Disarms all alarms")
 def disarm(session: Session, args: list[str]) -> None:
-    """Disarm the active alarms one by one and print them together."""
+    """Disarm the active alarms one by one and print them together; warn if they will return."""
     if args:
         raise BadArgumentsError("alarm disarm command accepts no arguments")
     client = session.client
@@ -36,3 +38,5 @@ def disarm(session: Session, args: list[str]) -> None:
         disarmed.header.CopyFrom(answer.header)
         disarmed.alarms.extend(answer.alarms)
     session.printer.alarm(disarmed)
+    for text in advice.after_disarming(disarmed.alarms, survey(session)):
+        session.warn(text)

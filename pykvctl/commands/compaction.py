@@ -2,18 +2,23 @@
 
 import time
 
+from pykvctl.connection.members import answers
 from pykvctl.connection.patience import store_timeout_s
 from pykvctl.errors import BadArgumentsError, CommandError, RequestError
 from pykvctl.options.command import command, flag
 from pykvctl.session import Session
 from pykvctl.tasks.timeline import CompactedError, revision_at
-from pykvd.client.errors import Compacted
-from pykvd.common.etcd.methods import COMPACT
+from pykvd.client.errors import Compacted, FutureRevision
+from pykvd.common.etcd.methods import COMPACT, STATUS
 from pykvd.common.flags.values import BOOL, STRING
 from pykvd.common.gotext.numbers import parse_int
 from pykvd.pb import rpc_pb2 as rpc
 
 _BY_TIME = "give a revision, or keep the last day with `pykvctl compaction --keep 1d`"
+_DONE_ALREADY = (
+    "the history before this revision is compacted already; `pykvctl defrag --cluster` gives its "
+    "space back"
+)
 
 
 @command(
@@ -38,7 +43,21 @@ def compaction(session: Session, args: list[str], keep: str, physical: bool) -> 
         revision = parse_int(args[0])
     except ValueError as error:
         raise CommandError(str(error), hint=_BY_TIME) from None
-    _compact(session, revision, physical=physical)
+    try:
+        _compact(session, revision, physical=physical)
+    except RequestError as error:
+        if error.is_a(Compacted):
+            raise CommandError(str(error), hint=_DONE_ALREADY) from None
+        if error.is_a(FutureRevision):
+            raise CommandError(str(error), hint=_hint_at_newest(session)) from None
+        raise
+
+
+def _hint_at_newest(session: Session) -> str:
+    client = session.client
+    for status in answers(client, client.endpoints, STATUS, rpc.StatusRequest(), session.timeout_s):
+        return f"the newest revision is {status.header.revision}: {_BY_TIME}"
+    return _BY_TIME
 
 
 def _keep(session: Session, age: str, *, physical: bool) -> None:

@@ -4,15 +4,26 @@ import time
 
 from pykvctl.commands.data_dir import defragment_directory
 from pykvctl.connection.cluster import CLUSTER, addressed_endpoints
+from pykvctl.connection.members import survey
 from pykvctl.connection.patience import store_timeout_s
 from pykvctl.connection.remote import ask
 from pykvctl.errors import ReportedError, RequestError
 from pykvctl.options.command import command, flag, lock_timeout
 from pykvctl.session import Session
+from pykvctl.terminal.hints import hint
+from pykvd.client.services import advice
 from pykvd.common.etcd.methods import DEFRAGMENT
 from pykvd.common.flags.values import DATA_DIR
 from pykvd.common.gotext.durations import format_duration
+from pykvd.pb import pykvd_pb2 as pb
 from pykvd.pb import rpc_pb2 as rpc
+
+#: A file that keeps this part of its size has not noticeably shrunk.
+KEPT = 0.9
+FREED_LITTLE = (
+    "that freed little: deleted keys and old values keep their space until a compaction, such as "
+    "`pykvctl compaction --keep 1h`"
+)
 
 
 @command(
@@ -24,12 +35,16 @@ from pykvd.pb import rpc_pb2 as rpc
 )
 @flag("--data-dir", type=DATA_DIR, default="", help="Data directory of a stopped member")
 @lock_timeout
-def defrag(session: Session, args: list[str], cluster: bool, data_dir: str) -> None:  # noqa: ARG001
+def defrag(session: Session, args: list[str], cluster: bool, data_dir: str) -> None:
     """Defragment one member after the other; the exit status shows failures."""
+    if args:
+        session.tell_people("defrag ignores arguments: use --endpoints, or --data-dir")
     if data_dir:
         defragment_directory(session, data_dir)
         return
     endpoints = addressed_endpoints(session, cluster=cluster)
+    # Only hints need it, and scripts get none after a success.
+    before = survey(session) if session.streams.stderr.isatty() else []
 
     failed = False
     for endpoint in endpoints:
@@ -51,3 +66,23 @@ def defrag(session: Session, args: list[str], cluster: bool, data_dir: str) -> N
             )
     if failed:
         raise ReportedError
+    after = survey(session)
+    if warning := next(advice.still_full(after), ""):
+        session.warn(warning)
+    elif before and after:
+        _hint_at_the_rest(session, len(endpoints), before, after)
+
+
+def _hint_at_the_rest(
+    session: Session, done: int, before: list[pb.MemberStatus], after: list[pb.MemberStatus]
+) -> None:
+    """Say what else it takes to get the space back, and the writes."""
+    started = sum(bool(each.member.name) for each in after)
+    if done < started:
+        text = f"that was {done} of {started} members; `pykvctl defrag --cluster` does all"
+        hint(session.streams, text)
+    sizes = {each.member.ID: each.status.dbSize for each in before}
+    if all(each.status.dbSize >= KEPT * sizes.get(each.member.ID, 0) for each in after):
+        hint(session.streams, FREED_LITTLE)
+    if advice.has_alarms(after):
+        hint(session.streams, "if the alarm does not end within seconds, `pykvctl alarm disarm`")

@@ -1,10 +1,14 @@
 """member add, remove, update, promote: change the cluster's membership."""
 
-from pykvctl.connection.members import find_member
-from pykvctl.errors import BadArgumentsError, CommandError
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+from pykvctl.connection.members import find_member, survey
+from pykvctl.errors import BadArgumentsError, CommandError, RequestError
 from pykvctl.options.command import command, flag
 from pykvctl.session import Session
-from pykvd.common.corruption import FORCE_ADVICE
+from pykvd.client.errors import BY_TEXT
+from pykvd.client.services import advice
 from pykvd.common.etcd.methods import (
     MEMBER_ADD,
     MEMBER_LIST,
@@ -12,6 +16,8 @@ from pykvd.common.etcd.methods import (
     MEMBER_REMOVE,
     MEMBER_UPDATE,
     STATUS,
+    Method,
+    Resp,
 )
 from pykvd.common.flags.values import BOOL, STRING
 from pykvd.pb import rpc_pb2 as rpc
@@ -28,19 +34,12 @@ def add(session: Session, args: list[str], peer_urls: str, learner: bool) -> Non
         guesses = [f", did you mean --peer-urls={a}" for a in args if a.lower().startswith("http")]
         raise BadArgumentsError("too many arguments" + "".join(guesses))
     urls = _split_urls(peer_urls)
-    client = session.client
 
     request = rpc.MemberAddRequest(peerURLs=_checked(urls), isLearner=learner)
-    answer = client.unary(MEMBER_ADD, request, session.full_timeout_s)
-    session.printer.member_add(args[0], peer_urls, answer)
-    voters = [each for each in answer.members if not each.isLearner]
-    # A member has no name until its first start.
-    if not learner and 2 * sum(bool(each.name) for each in voters) <= len(voters):
-        session.warn(
-            f"the cluster has no majority now, and takes no writes until {args[0]} runs; "
-            "--learner avoids that. If it cannot start, `member remove` will not work: choose a "
-            f"running member, {FORCE_ADVICE} (etcd: --force-new-cluster)"
-        )
+    with _changing(session, MEMBER_ADD, request, session.full_timeout_s) as answer:
+        session.printer.member_add(args[0], peer_urls, answer)
+    for text in advice.after_adding(answer, args[0]):
+        session.warn(text)
 
 
 @command(
@@ -52,11 +51,10 @@ def add(session: Session, args: list[str], peer_urls: str, learner: bool) -> Non
 def remove(session: Session, args: list[str]) -> None:
     """Remove a member."""
     member_id = _named(session, args)
-    client = session.client
 
     request = rpc.MemberRemoveRequest(ID=member_id)
-    answer = client.unary(MEMBER_REMOVE, request, session.timeout_s)
-    session.printer.member_change(member_id, "removed from", answer)
+    with _changing(session, MEMBER_REMOVE, request, session.timeout_s) as answer:
+        session.printer.member_change(member_id, "removed from", answer)
 
 
 @command("leave", usage="leave", short_help="Removes the member at the endpoint from the cluster")
@@ -74,8 +72,9 @@ def leave(session: Session, args: list[str]) -> None:
     known = client.unary(MEMBER_LIST, rpc.MemberListRequest(), session.timeout_s).members
     if [member.ID for member in known] == [member_id]:
         raise BadArgumentsError("this is the only member of its cluster: stop it instead")
-    answer = client.unary(MEMBER_REMOVE, rpc.MemberRemoveRequest(ID=member_id), session.timeout_s)
-    session.printer.member_change(member_id, "removed from", answer)
+    request = rpc.MemberRemoveRequest(ID=member_id)
+    with _changing(session, MEMBER_REMOVE, request, session.timeout_s) as answer:
+        session.printer.member_change(member_id, "removed from", answer)
 
 
 @command(
@@ -86,11 +85,10 @@ def update(session: Session, args: list[str], peer_urls: str) -> None:
     """Give a member other peer URLs."""
     member_id = _named(session, args)
     urls = _split_urls(peer_urls)
-    client = session.client
 
     request = rpc.MemberUpdateRequest(ID=member_id, peerURLs=_checked(urls))
-    answer = client.unary(MEMBER_UPDATE, request, session.timeout_s)
-    session.printer.member_change(member_id, "updated in", answer)
+    with _changing(session, MEMBER_UPDATE, request, session.timeout_s) as answer:
+        session.printer.member_change(member_id, "updated in", answer)
 
 
 @command(
@@ -101,11 +99,34 @@ def update(session: Session, args: list[str], peer_urls: str) -> None:
 def promote(session: Session, args: list[str]) -> None:
     """Let a learner vote."""
     member_id = _named(session, args)
-    client = session.client
 
     request = rpc.MemberPromoteRequest(ID=member_id)
-    answer = client.unary(MEMBER_PROMOTE, request, session.timeout_s)
-    session.printer.member_change(member_id, "promoted in", answer)
+    with _changing(session, MEMBER_PROMOTE, request, session.timeout_s) as answer:
+        session.printer.member_change(member_id, "promoted in", answer)
+
+
+@contextmanager
+def _changing(
+    session: Session,
+    method: Method[advice.ChangeT, Resp],
+    request: advice.ChangeT,
+    timeout_s: float,
+) -> Iterator[Resp]:
+    """Make a change, and yield the answer for printing; a failure of either gets its hint."""
+    try:
+        answer = session.client.unary(method, request, timeout_s)
+    except RequestError as error:
+        if leaderless := session.why_unanswered():
+            raise CommandError(f"{error}\n{leaderless.text}", hint=advice.NO_MAJORITY) from None
+        if not error.is_a(*advice.REFUSALS):
+            raise
+        hint = advice.why_refused(BY_TEXT[error.details], request, survey(session))
+        raise CommandError(str(error), hint=hint) from None
+    try:
+        yield answer
+    except CommandError as error:  # as etcdctl, it refuses an output format only now
+        error.hint = "the change was made all the same; `pykvctl member list` shows it"
+        raise
 
 
 def _named(session: Session, args: list[str]) -> int:

@@ -9,17 +9,21 @@ from pykvctl.connection.client import Client
 from pykvctl.connection.endpoints import Endpoint
 from pykvctl.errors import BadArgumentsError, CommandError, ReportedError, RequestError
 from pykvctl.session import Session
-from pykvctl.terminal.hints import hint
 from pykvctl.terminal.streams import Streams
+from pykvd.client.services import advice
 from pykvd.common.etcd.methods import MEMBER_LIST, Method, Req, Resp
 from pykvd.common.gotext.durations import SECOND
 from pykvd.common.gotext.numbers import parse_uint
 from pykvd.common.gotext.quoting import quote, visible
+from pykvd.pb import pykvd_pb2 as pb
 from pykvd.pb import rpc_pb2 as rpc
 
 #: Shorter hexadecimal words, such as `db1`, may be names.
 ID_DIGITS = 13
-NEEDS_ID = "scripts must give the ID, from `pykvctl member list`; names work only on a terminal"
+NEEDS_ID = (
+    "scripts must give the ID, from `pykvctl member list`; names work only on a terminal, and "
+    "only for members that have started"
+)
 
 
 def answers(
@@ -39,6 +43,12 @@ def known_members(client: Client, timeout_s: float) -> list[rpc.Member]:
     """The member list of the first endpoint that answers; empty if none does."""
     found = answers(client, client.endpoints, MEMBER_LIST, rpc.MemberListRequest(), timeout_s)
     return list(next(found, rpc.MemberListResponse()).members)
+
+
+def survey(session: Session) -> list[pb.MemberStatus]:
+    """All members with their statuses, for advice; empty if the server cannot tell."""
+    client = session.client
+    return client.run(advice.survey(client.engine, client.engine.deadline(advice.SURVEY_S)))
 
 
 def find_member(session: Session, word: str, refusal: Callable[[ValueError], str] = str) -> int:
@@ -64,9 +74,16 @@ def find_member(session: Session, word: str, refusal: Callable[[ValueError], str
         return named[0]
     if isinstance(spelt, int):
         return spelt
-    names = ", ".join(visible(member.name or f"{member.ID:x}") for member in members)
-    hint(session.streams, f"the members are {names}" if names else "no server lists the members")
-    raise BadArgumentsError(refusal(spelt))
+    raise BadArgumentsError(refusal(spelt), _listing(members))
+
+
+def _listing(members: list[rpc.Member]) -> str:
+    if not members:
+        return "no server lists the members"
+    text = f"the members are {', '.join(map(advice.described, members))}"
+    if all(member.name for member in members):
+        return text
+    return f"a member has no name until it starts, so use its ID; {text}"
 
 
 def member_names(environ: Mapping[str, str], given: Mapping[str, Any]) -> list[tuple[str, str]]:

@@ -10,8 +10,10 @@ from pykvctl.connection.client import Client
 from pykvctl.connection.endpoints import Endpoint, parse_endpoints
 from pykvctl.errors import RequestError
 from pykvd.client.errors import NoLeader
-from pykvd.common.etcd.methods import OVERVIEW_MEMBERS, STATUS, Method, Req, Resp
+from pykvd.client.services.advice import MEMBERS
+from pykvd.common.etcd.methods import STATUS, Method, Req, Resp
 from pykvd.common.gotext.quoting import visible
+from pykvd.pb import pykvd_pb2 as pb
 from pykvd.pb import rpc_pb2 as rpc
 
 _SOCKET = "/daemon/socket"
@@ -51,11 +53,8 @@ def ask(
 
 def remote_status(client: Client, endpoint: Endpoint, timeout_s: float) -> rpc.StatusResponse:
     """What a remote member tells its peer. Raises RequestError."""
-    from pykvd.pb import pykvd_pb2 as pb  # noqa: PLC0415 - seldom used
-
-    method = Method(OVERVIEW_MEMBERS, pb.MembersRequest, pb.MembersResponse, repeatable=True)
     try:
-        members = client.unary(method, pb.MembersRequest(), timeout_s, quiet=True).members
+        members = client.unary(MEMBERS, pb.MembersRequest(), timeout_s, quiet=True).members
     except RequestError as error:  # a refusal here says nothing of that member
         raise RequestError("Unavailable", f"cannot ask its peer: {error}") from None
     found = next((each for each in members if endpoint.remote == each.member.ID), None)

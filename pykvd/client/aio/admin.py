@@ -91,7 +91,10 @@ class Maintenance(_Service):
     async def defragment(
         self, endpoint: str | None = None, *, timeout: Duration | None = None
     ) -> None:
-        """Defragment a member's store, which releases disk space."""
+        """Defragment a member's store, which releases disk space.
+
+        Gives a RuntimeWarning if any member is still at its quota.
+        """
         await self._runner.run(calls.defragment(self._engine, endpoint, timeout))
 
     async def hash_kv(
@@ -126,7 +129,10 @@ class Maintenance(_Service):
     async def disarm(
         self, member_id: int, kind: AlarmKind = "NOSPACE", *, timeout: Duration | None = None
     ) -> list[Alarm]:
-        """Disarm an alarm; returns the disarmed ones."""
+        """Disarm an alarm; returns the disarmed ones.
+
+        Gives a RuntimeWarning if the cause is still there, or if only other alarms are active.
+        """
         return await self._runner.run(calls.disarm(self._engine, member_id, kind, timeout))
 
     async def save_snapshot(

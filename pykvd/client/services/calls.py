@@ -12,7 +12,7 @@ from pykvd.client.core import methods, retry
 from pykvd.client.core.engine import prefix_of
 from pykvd.client.core.steps import Pause, mapped
 from pykvd.client.inputs import arguments, requests
-from pykvd.client.services import expiring
+from pykvd.client.services import advice, expiring
 from pykvd.client.services.paging import advance_page
 from pykvd.client.values import (
     Alarm,
@@ -26,6 +26,7 @@ from pykvd.client.values import (
     RangeResult,
     Status,
 )
+from pykvd.common.caller_warnings import warn_caller
 from pykvd.pb import auth_pb2
 from pykvd.pb import rpc_pb2 as rpc
 
@@ -160,15 +161,40 @@ def add_member(
     request = rpc.MemberAddRequest(
         peerURLs=_urls(peer_urls), isLearner=arguments.flag("learner", learner)
     )
-    return mapped(
-        engine.call(methods.MEMBER_ADD, request, timeout), lambda done: Member.of(done.member)
-    )
+    return mapped(_change(engine, methods.MEMBER_ADD, request, timeout), _added)
+
+
+def _added(done: rpc.MemberAddResponse) -> Member:
+    for text in advice.after_adding(done):
+        warn_caller(text, may_raise=False)
+    return Member.of(done.member)
+
+
+def _change(
+    engine: Engine,
+    method: methods.Method[advice.ChangeT, methods.Resp],
+    request: advice.ChangeT,
+    timeout: Duration | None,
+) -> Plan[methods.Resp]:
+    """Change the members; a refusal gets a note with its cause."""
+    deadline, call = engine.deadline(timeout), engine.call(method, request, timeout)
+
+    def plan() -> Plan[methods.Resp]:
+        try:
+            return (yield from call)
+        except advice.REFUSALS as error:
+            found = yield from advice.survey(engine, deadline)
+            if hint := advice.why_refused(type(error), request, found):
+                error.add_note(f"hint: {hint}")
+            raise
+
+    return plan()
 
 
 def remove_member(engine: Engine, member_id: int, timeout: Duration | None) -> Plan[list[Member]]:
     """Remove a member; returns the remaining ones."""
     request = rpc.MemberRemoveRequest(ID=_member_id(member_id))
-    return mapped(engine.call(methods.MEMBER_REMOVE, request, timeout), _members)
+    return mapped(_change(engine, methods.MEMBER_REMOVE, request, timeout), _members)
 
 
 def update_member(
@@ -176,13 +202,13 @@ def update_member(
 ) -> Plan[list[Member]]:
     """Change a member's peer URLs; returns all members."""
     request = rpc.MemberUpdateRequest(ID=_member_id(member_id), peerURLs=_urls(peer_urls))
-    return mapped(engine.call(methods.MEMBER_UPDATE, request, timeout), _members)
+    return mapped(_change(engine, methods.MEMBER_UPDATE, request, timeout), _members)
 
 
 def promote_member(engine: Engine, member_id: int, timeout: Duration | None) -> Plan[list[Member]]:
     """Make a learner a voter; returns all members."""
     request = rpc.MemberPromoteRequest(ID=_member_id(member_id))
-    return mapped(engine.call(methods.MEMBER_PROMOTE, request, timeout), _members)
+    return mapped(_change(engine, methods.MEMBER_PROMOTE, request, timeout), _members)
 
 
 def _members(
@@ -211,9 +237,16 @@ def status(engine: Engine, endpoint: str | None, timeout: Duration | None) -> Pl
 
 
 def defragment(engine: Engine, endpoint: str | None, timeout: Duration | None) -> Plan[None]:
-    """Defragment one member's store."""
-    request = rpc.DefragmentRequest()
-    return mapped(engine.call(methods.DEFRAGMENT, request, timeout, endpoint), _nothing)
+    """Defragment one member's store; warns if any member is still full."""
+    deadline = engine.deadline(timeout)
+    call = engine.call(methods.DEFRAGMENT, rpc.DefragmentRequest(), timeout, endpoint)
+
+    def plan() -> Plan[None]:
+        yield from call
+        for text in advice.still_full((yield from advice.survey(engine, deadline))):
+            warn_caller(text, may_raise=False)
+
+    return plan()
 
 
 def hash_kv(
@@ -257,27 +290,33 @@ def arm(
     request = rpc.AlarmRequest(
         action=rpc.AlarmRequest.ACTIVATE, memberID=_member_id(member_id), alarm=_alarm_kind(kind)
     )
-    return _alarm(engine, request, timeout)
+    return mapped(engine.call(methods.ALARM, request, timeout), _alarms)
 
 
 def disarm(
     engine: Engine, member_id: int, kind: AlarmKind, timeout: Duration | None
 ) -> Plan[list[Alarm]]:
-    """Disarm an alarm; returns the disarmed ones."""
+    """Disarm an alarm; returns the disarmed ones, and warns if that has not helped."""
     request = rpc.AlarmRequest(
         action=rpc.AlarmRequest.DEACTIVATE, memberID=_member_id(member_id), alarm=_alarm_kind(kind)
     )
-    return _alarm(engine, request, timeout)
+    deadline, call = engine.deadline(timeout), engine.call(methods.ALARM, request, timeout)
+
+    def plan() -> Plan[list[Alarm]]:
+        done = yield from call
+        found = yield from advice.survey(engine, deadline)
+        for text in advice.after_disarming(done.alarms, found):
+            warn_caller(text, may_raise=False)
+        if not done.alarms and advice.has_alarms(found):
+            text = f"member {member_id:x} has no such alarm; `alarms()` lists the active ones"
+            warn_caller(text, may_raise=False)
+        return _alarms(done)
+
+    return plan()
 
 
 def _alarm_kind(kind: AlarmKind) -> rpc.AlarmType:
     return _ALARMS[arguments.choice("kind", kind, _ALARMS)]
-
-
-def _alarm(
-    engine: Engine, request: rpc.AlarmRequest, timeout: Duration | None
-) -> Plan[list[Alarm]]:
-    return mapped(engine.call(methods.ALARM, request, timeout), _alarms)
 
 
 def _alarms(found: rpc.AlarmResponse) -> list[Alarm]:

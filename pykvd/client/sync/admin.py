@@ -83,7 +83,10 @@ class Maintenance(_Service):
         return self._runner.run(calls.status(self._engine, endpoint, timeout))
 
     def defragment(self, endpoint: str | None = None, *, timeout: Duration | None = None) -> None:
-        """Defragment a member's store, which releases disk space."""
+        """Defragment a member's store, which releases disk space.
+
+        Gives a RuntimeWarning if any member is still at its quota.
+        """
         self._runner.run(calls.defragment(self._engine, endpoint, timeout))
 
     def hash_kv(
@@ -118,7 +121,10 @@ class Maintenance(_Service):
     def disarm(
         self, member_id: int, kind: AlarmKind = "NOSPACE", *, timeout: Duration | None = None
     ) -> list[Alarm]:
-        """Disarm an alarm; returns the disarmed ones."""
+        """Disarm an alarm; returns the disarmed ones.
+
+        Gives a RuntimeWarning if the cause is still there, or if only other alarms are active.
+        """
         return self._runner.run(calls.disarm(self._engine, member_id, kind, timeout))
 
     def save_snapshot(

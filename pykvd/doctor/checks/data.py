@@ -5,15 +5,14 @@ from collections.abc import Iterator
 from itertools import product
 from math import inf
 
+from pykvd.common.etcd.quota import FULL, writable_size
 from pykvd.common.gotext.numbers import human_bytes
 from pykvd.doctor.checks.machines import CLOCK_S
 from pykvd.doctor.facts import Facts, MemberFacts
 from pykvd.doctor.findings import DAY_S, Finding, Severity, lately, names, span
 
-#: The fractions of a quota at which use is a warning, and at which it counts as full.
-FILLING, FULL = 0.8, 0.95
-#: Bytes below a quota that let writes go on: ten requests of the largest usual size.
-ROOM = 16 << 20
+#: The fraction of a quota at which use is a warning.
+FILLING = 0.8
 #: Revisions of history that call for a compaction, if there was none for `UNCOMPACTED_S`.
 HISTORY, UNCOMPACTED_S = 100_000, 7 * DAY_S
 #: A pass over all records may take this long, and a second for each `PASS_BYTES` of the store.
@@ -44,7 +43,7 @@ def alarms(facts: Facts) -> Iterator[Finding]:
         advice = "see `pykvctl alarm list`"
         if name == "NOSPACE":
             worst = _fullest(facts) or facts.answering[0]
-            has_room = worst.size < _writable_size(worst)
+            has_room = worst.size < writable_size(worst.quota)
             way = "there is room now" if has_room else _way_to_room(worst)
             advice = f"{way}; {RETENTION}; {_disarm(facts)}"
         elif name == "CORRUPT":
@@ -92,17 +91,12 @@ def _fullest(facts: Facts) -> MemberFacts | None:
     return max(limited, key=lambda each: each.size / each.quota, default=None)
 
 
-def _writable_size(member: MemberFacts) -> float:
-    """The size below which a member's file has room for writes."""
-    return max(FULL * member.quota, member.quota - ROOM)
-
-
 def _way_to_room(member: MemberFacts) -> str:
     """The advice for what fills a member's file: free pages, history or live keys."""
     defragment = "`pykvctl defrag --cluster`"
     if member.size_in_use < FILLING * member.quota:
         return f"free the unused space with {defragment}"
-    goals = (FULL * member.quota, _writable_size(member))
+    goals = (FULL * member.quota, writable_size(member.quota))
     if any(member.size_in_use < goal <= member.size for goal in goals):
         return f"free the unused space with {defragment}, and run doctor again"
     if member.metrics.value("pykvd_store_compacting"):

@@ -1,0 +1,210 @@
+"""Why a change of members was refused, and what a rescue call has left undone.
+
+Answers keep etcd's texts, which name no member. So the members are surveyed afterwards, and
+`pykvctl` and the clients add the same advice. Only `survey` makes a call.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final, TypeVar
+
+from pykvd.client import errors
+from pykvd.common.corruption import FORCE_ADVICE
+from pykvd.common.etcd.methods import OVERVIEW_MEMBERS, Method
+from pykvd.common.etcd.quota import SHORT, writable_size
+from pykvd.common.gotext.numbers import human_bytes
+from pykvd.common.gotext.quoting import visible
+from pykvd.pb import pykvd_pb2 as pb
+from pykvd.pb import rpc_pb2 as rpc
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Iterator, Sequence
+
+    from pykvd.client.core.engine import Engine
+    from pykvd.client.core.steps import Plan
+
+MEMBERS: Final = Method(OVERVIEW_MEMBERS, pb.MembersRequest, pb.MembersResponse, repeatable=True)
+#: The member that answers waits 2 s for silent ones.
+SURVEY_S: Final = 3.0
+#: The errors that `why_refused` explains.
+REFUSALS: Final = (
+    errors.MemberNotFound,
+    errors.NotEnoughStartedMembers,
+    errors.PeerURLExists,
+    errors.RequestTimedOut,
+    errors.TooManyLearners,
+    errors.Unhealthy,
+)
+NO_MAJORITY: Final = (
+    "members can only be changed by a majority: start the missing ones. If they are lost for "
+    f"good, choose the survivor with the highest raft index, {FORCE_ADVICE}"
+)
+
+Change = (
+    rpc.MemberAddRequest
+    | rpc.MemberRemoveRequest
+    | rpc.MemberUpdateRequest
+    | rpc.MemberPromoteRequest
+)
+ChangeT = TypeVar("ChangeT", bound=Change)
+
+
+def survey(engine: Engine, deadline: float) -> Plan[list[pb.MemberStatus]]:
+    """All members as one of them reaches them; empty if the server cannot tell, as etcd."""
+    timeout = min(SURVEY_S, engine.left(deadline))
+    try:
+        found = yield from engine.call(MEMBERS, pb.MembersRequest(), timeout)
+    except errors.EtcdError:
+        return []
+    return sorted(found.members, key=lambda each: each.member.name)
+
+
+# Members
+
+
+def why_refused(
+    kind: type[errors.EtcdError], change: Change, members: Sequence[pb.MemberStatus]
+) -> str:
+    """The cause of one of the `REFUSALS`, and what to do; empty if the members show none."""
+    if not members:
+        return ""
+    if kind is errors.MemberNotFound:
+        listed = ", ".join(described(each.member) for each in members)
+        return f"no member has this ID, so it may be removed already; the members are {listed}"
+    if kind is errors.PeerURLExists:
+        return _why_taken(change, members)
+    if kind is errors.TooManyLearners:
+        learners = _joined(described(each.member) for each in members if each.member.isLearner)
+        return f"first promote or remove {learners}, or raise --max-learners"
+    return _why_too_few(kind, change, [each for each in members if not each.member.isLearner])
+
+
+def _why_taken(change: Change, members: Sequence[pb.MemberStatus]) -> str:
+    wanted = set(getattr(change, "peerURLs", ()))
+    owner = next((each for each in members if wanted.intersection(each.member.peerURLs)), None)
+    if owner is None:
+        return ""
+    who, removal = described(owner.member), _removal(owner.member)
+    if not owner.member.name:
+        return (
+            f"member {who} was added and has not started: start it. To have its settings printed "
+            f"again, {removal} and add it anew"
+        )
+    if _is_down(owner):
+        return f"{who} has this URL and is down; to replace it, first {removal}"
+    return f"{who} has this URL and runs; each member needs a URL of its own"
+
+
+def _why_too_few(
+    kind: type[errors.EtcdError], change: Change, voters: Sequence[pb.MemberStatus]
+) -> str:
+    down = [each.member for each in voters if _is_down(each)]
+    if 2 * len(down) >= len(voters):
+        return f"{_absence(down)}; {NO_MAJORITY}"
+    if issubclass(kind, errors.RequestTimedOut):
+        return "the change may still be made: see `pykvctl member list` before you repeat it"
+    if down:
+        removals = " and ".join(map(_removal, down))
+        return f"{_absence(down)}: start {'it' if len(down) == 1 else 'them'}, or first {removals}"
+    if len(voters) == 1 and isinstance(change, rpc.MemberRemoveRequest):
+        return "this is the only voting member of its cluster: stop it instead"
+    return "all members run, but must have been connected for 5 s and have working disks: try again"
+
+
+def _is_down(member: pb.MemberStatus) -> bool:
+    return not member.version  # 0.1.0 answers without a status
+
+
+def _absence(members: Iterable[rpc.Member]) -> str:
+    return _joined(
+        f"{visible(each.name)} is down" if each.name else f"{described(each)} has not started"
+        for each in members
+    )
+
+
+def _removal(member: rpc.Member) -> str:
+    return f"run `pykvctl member remove {member.ID:x}`"
+
+
+def described(member: rpc.Member) -> str:
+    """A member's name and ID; one that has not started has no name, and shows its peer URLs."""
+    if member.name:
+        return f"{visible(member.name)} ({member.ID:x})"
+    return f"{member.ID:x} ({visible(','.join(member.peerURLs))})"
+
+
+def after_adding(answer: rpc.MemberAddResponse, name: str = "") -> Iterator[str]:
+    """Warnings about a member that was added, and is to be started as `name`."""
+    added, voters = answer.member, [each for each in answer.members if not each.isLearner]
+    # A member has no name until its first start.
+    if not added.isLearner and 2 * sum(bool(each.name) for each in voters) <= len(voters):
+        yield (
+            f"the cluster has no majority now, and takes no writes until "
+            f"{name or 'the new member'} runs; --learner avoids that. If it cannot start, `member "
+            f"remove` will not work: choose a running member, {FORCE_ADVICE} (etcd: "
+            "--force-new-cluster)"
+        )
+    for each in answer.members:
+        if name and each.name == name:
+            yield (
+                f"member {each.ID:x} has the name {visible(name)} too, so the new one cannot start "
+                f"with these settings: {_removal(added)}, and add it under another name, or after "
+                "you have removed the old one"
+            )
+        elif not (each.name or each.isLearner or each.ID == added.ID):
+            yield (
+                f"member {described(each)} was added earlier and has not started, yet it raises "
+                f"the majority. If it was a mistake, {_removal(each)}, and leave its entry out of "
+                "ETCD_INITIAL_CLUSTER"
+            )
+
+
+# Space and alarms
+
+
+def still_full(members: Sequence[pb.MemberStatus]) -> Iterator[str]:
+    """A warning if the file of any member has no room below its quota."""
+    full = [
+        each
+        for each in members
+        if each.status.dbSizeQuota and each.status.dbSize >= writable_size(each.status.dbSizeQuota)
+    ]
+    if not full:
+        return
+    way = "history or live keys fill the store: `pykvctl doctor` says how to make room"
+    worst = max((each.status for each in full), key=lambda status: status.dbSize)
+    # Members hold the same data; those that use more have not finished a compaction.
+    needed = min(each.status.dbSizeInUse for each in members if each.HasField("status"))
+    if needed < SHORT * worst.dbSizeQuota:
+        way = "`pykvctl defrag --cluster` frees the unused space"
+    yield (
+        f"{_joined(visible(each.member.name) for each in full)} "
+        f"{'is' if len(full) == 1 else 'are'} still full ({human_bytes(worst.dbSize)} with a "
+        f"quota of {human_bytes(worst.dbSizeQuota)}), so writes will be refused; {way}"
+    )
+
+
+def after_disarming(
+    disarmed: Iterable[rpc.AlarmMember], members: Sequence[pb.MemberStatus]
+) -> Iterator[str]:
+    """Warnings about alarms whose cause is still there."""
+    yield from still_full(members)
+    corrupt = {each.memberID for each in disarmed if each.alarm == rpc.CORRUPT}
+    for each in members:
+        if each.member.ID in corrupt:  # a replaced member has a new ID
+            yield (
+                f"{described(each.member)} was found corrupt and has not been replaced; if "
+                "`pykvctl endpoint hashkv --cluster` fails for it or shows another hash, replace "
+                "it (its log has the commands)"
+            )
+
+
+def has_alarms(members: Sequence[pb.MemberStatus]) -> bool:
+    """Whether every member that answers reports an alarm; one alone may lag behind."""
+    reports = [each.status.errors for each in members if each.HasField("status")]
+    return bool(reports) and all(any(" alarm:" in line for line in each) for each in reports)
+
+
+def _joined(words: Iterable[str]) -> str:
+    *others, last = [*words] or [""]
+    return f"{', '.join(others)} and {last}" if others else last

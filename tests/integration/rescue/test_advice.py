@@ -1,0 +1,96 @@
+"""Advice of rescue commands for which the drill has no aim to check."""
+
+import warnings
+
+import pytest
+
+import pykvd
+from pykvd.client import errors
+from tests.harness import ETCD, PYKVD, free_port, running
+from tests.integration.pykvctl.conftest import environment
+from tests.integration.pykvctl.runner import run_cli
+from tests.integration.pykvctl.test_terminal import on_pty
+
+
+@pytest.fixture
+def server():
+    with running(PYKVD, ["--auto-disarm=false"]) as started:
+        yield started
+
+
+@pytest.fixture
+def client(server):
+    with pykvd.Client(server.endpoint) as connected:
+        yield connected
+
+
+def ctl(server, line):
+    """The status, and the last line of standard error."""
+    _, said, status = run_cli(line.split(), environment(server))
+    return status, said.decode().rstrip("\n").rpartition("\n")[2]
+
+
+def unused_url():
+    return f"http://127.0.0.1:{free_port()}"
+
+
+def test_the_only_member_is_not_removed(server, client):
+    [only] = client.cluster.members()
+    hint = "hint: this is the only voting member of its cluster: stop it instead"
+    assert ctl(server, f"member remove {only.id:x}") == (1, hint)
+    with pytest.raises(errors.NotEnoughStartedMembers) as refusal:
+        client.cluster.remove(only.id)
+    assert (str(refusal.value), refusal.value.__notes__) == (refusal.type.text, [hint])
+
+
+def test_a_refused_addition_names_the_member_that_is_in_the_way(server, client):
+    [only] = client.cluster.members()
+    _, hint = ctl(server, f"member add n2 --peer-urls {only.peer_urls[0]}")
+    assert hint.startswith(f"hint: default ({only.id:x}) has this URL and runs")
+    learner = client.cluster.add([unused_url()], learner=True)
+    _, hint = ctl(server, f"member add n3 --learner --peer-urls {unused_url()}")
+    assert hint.startswith(f"hint: first promote or remove {learner.id:x} (http")
+
+
+def test_a_change_that_cannot_be_printed_was_made(server, client):
+    status, hint = ctl(server, f"member add n2 --learner --peer-urls {unused_url()} -w fields")
+    assert (status, len(client.cluster.members())) == (4, 2)
+    assert hint.startswith("hint: the change was made all the same")
+
+
+def test_a_program_is_warned_that_its_addition_stops_writes(client):
+    with pytest.warns(RuntimeWarning, match="no writes until the new member runs") as caught:
+        client.cluster.add([unused_url()])
+    assert caught[0].filename == __file__
+
+
+def test_the_alarm_of_a_corrupt_member_is_disarmed_with_a_warning(server, client):
+    [only] = client.cluster.members()
+    client.maintenance.arm(only.id, "CORRUPT")
+    status, warning = ctl(server, "alarm disarm")
+    assert (status, client.maintenance.alarms()) == (0, [])
+    assert warning.startswith(f"Warning: default ({only.id:x}) was found corrupt")
+    client.maintenance.arm(only.id, "CORRUPT")
+    with warnings.catch_warnings(action="error"):  # the call has had its effect, so it returns
+        assert len(client.maintenance.disarm(only.id, "CORRUPT")) == 1
+
+
+def test_defrag_tells_people_what_is_left_to_do(server, client):
+    client.put_many({f"k{number}": "x" * 100_000 for number in range(20)})
+    revision = client.delete("k", prefix=True).revision
+    assert ctl(server, "defrag") == (0, "")
+    assert b"hint: that freed little" in on_pty(["defrag"], environment(server))
+    client.compact(revision, physical=True)
+    client.maintenance.arm(client.maintenance.status().member_id)
+    shown = on_pty(["defrag", "/var/lib/pykvd"], environment(server))
+    assert b"freed little" not in shown
+    assert b"Warning: defrag ignores arguments" in shown
+    assert b"`pykvctl alarm disarm`" in shown
+
+
+@pytest.mark.etcd
+@pytest.mark.skipif(not ETCD.installed(), reason="etcd is not installed")
+def test_a_server_that_cannot_be_surveyed_keeps_its_answers():
+    with running(ETCD) as etcd:
+        assert ctl(etcd, "member remove 1234") == (1, "Error: etcdserver: member not found")
+        assert ctl(etcd, "defrag") == ctl(etcd, "alarm disarm") == (0, "")
