@@ -11,6 +11,12 @@ ACCEPTED: dict[str, str] = {}
 #: For a difference in one step of a test whose other steps should run: a file, a text in it, and
 #: what to put behind that text.
 INSERTED: list[tuple[str, str, str]] = [
+    # A key's history now comes from the server's index, for which this fake server has no answer.
+    (
+        "tests/integration/pykvctl/test_odd_servers.py",
+        '[SHORT, "history", "k"',
+        ', "--prefix"',
+    ),
     # This test tries every method of today's client, and needs a value for `save_snapshot`.
     ("tests/unit/client/test_any_argument.py", '"values": ["v"],', ' "path": "/dev/null",'),
 ]

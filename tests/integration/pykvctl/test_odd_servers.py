@@ -144,7 +144,7 @@ def test_watches_that_say_nothing() -> None:
     server.start()
     try:
         environ = {"ETCDCTL_ENDPOINTS": f"127.0.0.1:{port}"}
-        out, err, status = run_cli([SHORT, "history", "k"], environ)
+        out, err, status = run_cli([SHORT, "history", "k", "--prefix"], environ)
     finally:
         ended.set()
         server.stop(None)
