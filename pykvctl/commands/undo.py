@@ -15,7 +15,7 @@ from pykvctl.tasks.timeline import progress_of_search
 from pykvctl.terminal.fancy import is_fancy
 from pykvd.client import errors
 from pykvd.client.core.steps import Plan
-from pykvd.client.services.undoing import Undo
+from pykvd.client.services.undoing import Undo, WouldNotExpireError
 from pykvd.client.services.undoing_prefix import listing
 from pykvd.client.values import UndoResult
 from pykvd.common.etcd.keyrange import FROM_KEY
@@ -82,7 +82,12 @@ def _explained(undoing: Undo, key: bytes, revision: int, *, prefix: bool) -> Pla
     except errors.NothingToUndo as error:
         hint = choose if prefix else (yield from _prefix_hint(undoing, key))
         raise CommandError(str(error), hint=hint) from None
-    except (errors.AmbiguousUndo, errors.Compacted, errors.KeyChanged) as error:
+    except (
+        errors.AmbiguousUndo,
+        errors.Compacted,
+        errors.KeyChanged,
+        WouldNotExpireError,
+    ) as error:
         raise CommandError(str(error), hint=choose if prefix else "") from None
     except errors.LeaseNotFound as error:
         if prefix:

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from pykvd.client import errors, txn
 from pykvd.client.inputs import arguments, requests
-from pykvd.client.services import calls, delays, history
+from pykvd.client.services import calls, delays, history, leases
 from pykvd.client.services.replaying import no_progress
 from pykvd.client.services.undoing_prefix import PrefixUndo
 from pykvd.client.values import KeyChange, UndoResult
@@ -18,6 +18,10 @@ if TYPE_CHECKING:
     from pykvd.client.services.replaying import Progress
     from pykvd.client.values import KeyValue
     from pykvd.common.clocks import Duration
+
+
+class WouldNotExpireError(errors.LeaseNotFound):
+    """Undoing a `touch` would make permanent a key that was meant to expire before it, too."""
 
 
 class Undo(NamedTuple):
@@ -73,7 +77,17 @@ class Undo(NamedTuple):
                 written = older
             if older:
                 return KeyChange(written.mod_revision, older, current)
+            if before.lease and (self.without_lease or (yield from self._has_ended(before.lease))):
+                raise WouldNotExpireError(
+                    f"{quote(key)} has had no other value, and its earlier expiry cannot be "
+                    "restored; nothing was written: delete the key, or give it another ttl"
+                )
         return KeyChange(current.mod_revision, before, current)
+
+    def _has_ended(self, lease: int) -> Plan[bool]:
+        return (
+            yield from leases.time_to_live(self.engine, lease, self.timeout, keys=False)
+        ).ttl <= 0
 
     def _before(self, pair: KeyValue) -> Plan[KeyValue | None]:
         if pair.version == 1:

@@ -9,7 +9,7 @@ from datetime import timedelta
 import pytest
 
 from pykvd.client import AmbiguousUndo, KeyChanged, LeaseNotFound, NothingToUndo
-from tests.harness import PYKVD, wait_until
+from tests.harness import PYKVD, running, wait_until
 
 DATA = {f"item/{number:02}": str(number) for number in range(20)}
 
@@ -243,6 +243,33 @@ def test_a_touch_of_the_only_value_is_undone_itself(app):
     app.touch("k", 600)
     app.undo("k")
     assert (app.get_text("k"), app.get("k").lease) == ("v", 0)
+
+
+@pytest.mark.parametrize("without_lease", [False, True])
+def test_the_only_value_of_an_expiring_key_does_not_become_permanent(app, without_lease):
+    with app.lease(600) as lease:
+        app.put("k", "bad", lease=lease.id)
+        app.touch("k", 300)
+    with pytest.raises(LeaseNotFound, match="no other value"):
+        app.undo("k", without_lease=without_lease)
+    assert app.ttl("k") <= 300
+
+
+def test_a_tenant_learns_of_its_delayed_jobs(make, kind):
+    with running(kind, ["--bcrypt-cost=4"]) as server:
+        root = make(server.endpoint)
+        for user in ("root", "shop"):
+            root.auth.add_user(user, "secret")
+            root.auth.add_role(user)
+            root.auth.grant_role(user, user)
+        root.auth.grant_permission("shop", "readwrite", "/shop/", prefix=True)
+        root.auth.enable()
+        tenant = make(server.endpoint, user="shop", password="secret")
+        app = tenant.namespace("/shop/")
+        job = b"/shop/" + app.queue("jobs").put("tomorrow", delay=86_400)
+        revision = accident(app)
+        assert tenant.history("/shop/", prefix=True)[-1].revision == revision
+        assert tenant.undo("/shop/", prefix=True).freed_early == [job]
 
 
 def test_history_of_a_prefix(app, kind):
