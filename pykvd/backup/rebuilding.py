@@ -67,7 +67,7 @@ def fetch(archive: Archive, snapshot: Name, directory: Path) -> Path:
     """Copy a snapshot to the data file in `directory`, unless it is there; returns the file."""
     file = directory / DATA_FILE
     if not file.exists():
-        with file.open("xb") as copy:
+        with naming(file), file.open("xb") as copy:
             for block in archive.read(snapshot):
                 copy.write(block)
     return file
@@ -99,8 +99,7 @@ def rebuild(
     Raises BadObjectError, other ArchiveErrors, RestoreError, OSError.
     """
     total = 1 + len(plan.logs)
-    with naming(directory):
-        file = fetch(archive, plan.snapshot, directory)
+    file = fetch(archive, plan.snapshot, directory)
     progress(1, total)
     with opened(directory, file.stat().st_size) as environment:
         builder = _Builder(environment, plan)

@@ -13,7 +13,6 @@ _ADVICE = {
     errno.ENOMEM: "free some memory, or raise `ulimit -d` and `ulimit -v`",
     errno.ENOSPC: "free some space on that disk, or enlarge it",
     errno.EDQUOT: "free some space on that disk, or raise the user's disk quota",
-    errno.EFBIG: "raise `ulimit -f`",
     errno.EROFS: "mount it for writing, or work on a copy",
 }
 

@@ -32,7 +32,7 @@ def explained(error: BaseException, member: Path) -> BaseException:
     if not isinstance(error, lmdb.Error) or isinstance(error, lmdb.MemoryError):
         return error
     try:
-        reason = _limit(member) or _words(_write_error(member))
+        reason = _limit(member) or _disk_shortage(member)
     except OSError:  # the store is gone
         return error
     return StoreFailedError(f"{reason} ({error})") if reason else error
@@ -64,6 +64,11 @@ def _limit(member: Path) -> str:
     return _words(errno.EFBIG) if reached else ""
 
 
+def _disk_shortage(directory: Path) -> str:
+    """The text of `_write_error`; empty if there is none."""
+    return _words(number) if (number := _write_error(directory)) else ""
+
+
 def _write_error(directory: Path) -> int:
     """The system's error when a small file is written as a test; 0 if that works."""
     try:
@@ -75,4 +80,4 @@ def _write_error(directory: Path) -> int:
 
 
 def _words(number: int) -> str:
-    return os.strerror(number).lower() if number else ""
+    return os.strerror(number).lower()
