@@ -196,8 +196,7 @@ class Attempts:
         if verdict is Verdict.RAISE:
             return error
         if verdict is Verdict.LOGIN and token is not None:
-            self._logged_in = True
-            engine.forget_token(token)
+            self._logged_in = engine.forget_token(token)
             return None
         self._logged_in = False  # a server that restarts forgets its tokens
         if failure.code != Code.DEADLINE_EXCEEDED:

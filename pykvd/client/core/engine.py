@@ -241,10 +241,14 @@ class Engine(PerProcess):
         """Whether there is a user to log in."""
         return self._login is not None
 
-    def forget_token(self, used: Metadata) -> None:
-        """Log in before the next call, unless another call has already replaced this token."""
+    def forget_token(self, used: Metadata) -> bool:
+        """Log in before the next call, unless another call has already replaced this token.
+
+        Returns whether a login follows; the token of that other call may be stale by now too.
+        """
         if used in {(), (("token", self._token),)}:
             self._token = None
+        return self._token is None
 
     def _log_in_once(self, login: tuple[str, str], deadline: float) -> Plan[None]:
         """Log in, or wait for another call that does: passwords are slow to check by design."""

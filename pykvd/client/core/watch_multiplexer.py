@@ -347,8 +347,7 @@ class Watches:
         engine = self._engine
         now = engine.clock()
         if failure.message in NO_LOGIN and engine.has_login and not self._logged_in:
-            self._logged_in = True
-            engine.forget_token(self._metadata)
+            self._logged_in = engine.forget_token(self._metadata)
             return
         if failure.code not in _TRANSIENT:
             for watcher in list(self._watchers):

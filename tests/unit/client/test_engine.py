@@ -305,6 +305,18 @@ def test_a_call_logs_in_again_after_each_restart(make: Callable[..., Engine], cl
     assert network.sent[-1].metadata[0] == ("token", "three")
 
 
+def test_a_call_logs_in_although_it_first_tries_the_stale_token_of_another(
+    make: Callable[..., Engine], clock: Clock
+) -> None:
+    engine = make(login=("user", "password"))
+    slow = engine.call(methods.PUT, rpc.PutRequest(key=b"k"))
+    next(slow)
+    slow.send(_token("one"))
+    play(engine.call(methods.PUT, rpc.PutRequest()), Network(STALE, _token("two"), b""), clock)
+    assert slow.throw(STALE).metadata[0] == ("token", "two")
+    assert slow.throw(STALE).path.endswith("/Authenticate")
+
+
 def test_without_auth_there_is_no_token(make: Callable[..., Engine], clock: Clock) -> None:
     off = CallError(Code.FAILED_PRECONDITION, errors.AuthNotEnabled.text)
     network = Network(off, b"")
