@@ -26,6 +26,8 @@ if TYPE_CHECKING:
 
 SHARED_KEYS = 8
 CALL_TIMEOUT = 2.0
+#: Writes in a minute of a healthy cluster; one has made 85 on a machine with a load of 48.
+LEAST_WRITES = 50
 #: What the loss of a member, of a leader or of a quorum may look like to a client.
 EXPECTED = {grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.DEADLINE_EXCEEDED}
 ALL_KEYS = rpc_pb2.RangeRequest(key=b"\0", range_end=b"\0")
@@ -119,13 +121,13 @@ class Load:
     # What tests wait for.
 
     def wait_progress(self, acknowledgements: int, timeout: float = 60.0) -> None:
-        """Wait until that many more writes are acknowledged; `timeout` is for each of them."""
+        """Wait until that many more writes are acknowledged, LEAST_WRITES in each `timeout`."""
         target = self.acknowledged + acknowledgements
         while (seen := self.acknowledged) < target:
-            deadline = time.monotonic() + timeout
-            while self.acknowledged == seen:
+            goal, deadline = min(target, seen + LEAST_WRITES), time.monotonic() + timeout
+            while self.acknowledged < goal:
                 assert time.monotonic() < deadline, (
-                    f"{seen} of {target}, then none for {timeout} s: {self.cluster.describe()}"
+                    f"{self.acknowledged - seen} writes in {timeout} s: {self.cluster.describe()}"
                 )
                 time.sleep(0.01)
 
