@@ -17,6 +17,7 @@ from pykvd.store.archive.catalog import Catalog
 from pykvd.store.archive.history import RestorableHistory
 from pykvd.store.archive.names import Name, ObjectKind
 from pykvd.store.archive.replay import Part, Replay
+from tests.harness.excuses import assert_few_skip
 from tests.harness.models import new_seeds, seeds
 from tests.simulation.simulator.archive_catching_up import run_slow
 from tests.simulation.simulator.archive_checks import EXCUSED
@@ -53,7 +54,6 @@ def test_also_in_format_1(seed: int) -> None:
     assert run_archive(seed, old_format=True).counts["restored"]
 
 
-@pytest.mark.long
 def test_a_deposed_leader_writes_on_at_the_revision_where_its_successor_began() -> None:
     assert run_archive(9951727).counts["covered time"]
 
@@ -71,7 +71,9 @@ def test_with_right_clocks_every_covered_time_restores(block: int) -> None:
 
 @pytest.mark.long
 def test_few_answers_are_excused_by_a_wrong_clock() -> None:
-    counts = sum((run_archive(seed).counts for seed in range(100, 160)), Counter[str]())
+    runs = [run_archive(seed).counts for seed in range(100, 160)]
+    assert_few_skip(runs, {"restores by time": 0.1})
+    counts = sum(runs, Counter[str]())
     assert counts[EXCUSED] < counts["restored by time"] / 10
 
 

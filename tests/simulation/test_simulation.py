@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.harness.excuses import assert_few_skip
 from tests.harness.models import new_seeds
 from tests.simulation.simulator.rare import never_reached
 from tests.simulation.simulator.run import attempt, run_seed
@@ -25,6 +26,13 @@ SEEDS_FOR_RARE_PATHS = 1000
 )
 def test_clusters_keep_their_promises_whatever_goes_wrong(seed: int) -> None:
     run_seed(seed)
+
+
+@pytest.mark.timeout(900)
+def test_few_runs_skip_a_check() -> None:
+    shares = {"lives of leases": 0.2, "ends of leases": 0.1, "that wrong clocks are corrected": 0.1}
+    shares["that times are known"] = 0.4  # a quarter of the runs have a wrong clock
+    assert_few_skip([run_seed(seed).counts for seed in range(QUICK_SEEDS, SEEDS + 20)], shares)
 
 
 def test_a_run_leaves_no_file_open() -> None:

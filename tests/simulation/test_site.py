@@ -7,6 +7,7 @@ import pytest
 from pykvd.cluster.autopilot.bootstrap import to_propose
 from pykvd.cluster.autopilot.startup_policy import Serve
 from pykvd.store.apply.cluster_state import identity_request
+from tests.harness.excuses import assert_few_skip
 from tests.harness.models import new_seed
 from tests.simulation.simulator.run import SeedFailed
 from tests.simulation.simulator.site import Layout, run_site, site_of
@@ -54,7 +55,9 @@ def test_no_cluster_splits_or_takes_an_old_disk(seed):
 @pytest.mark.timeout(3600)
 def test_new_runs_hold_and_reach_the_rare_paths():
     first = new_seed()
-    counts = sum(map(run_site, range(first, first + SEEDS_MAX)), Counter())
+    runs = [run_site(seed) for seed in range(first, first + SEEDS_MAX)]
+    assert_few_skip(runs, {"lost writes": 0.1, "revisions": 0.1})
+    counts = sum(runs, Counter())
     assert not [each for each in RARE if not counts[each]]
 
 

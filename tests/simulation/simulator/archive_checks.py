@@ -24,6 +24,7 @@ from pykvd.store.archive.catalog import Catalog
 from pykvd.store.archive.names import Name, ObjectKind
 from pykvd.store.archive.objects import Archive
 from pykvd.store.mvcc.timeline import TOLERANCE_NS
+from tests.harness.excuses import skips
 from tests.simulation.simulator.archive_clocks import SECOND
 from tests.simulation.simulator.archive_model import Access, Version, read_store
 from tests.simulation.simulator.clocks import right_time
@@ -214,8 +215,10 @@ class Restores:
                 if not self._is_unknowable(found, at, lineage):
                     raise Violation(f"time {at} gives {found}, not {self._model.during(at, at)}")
                 world.count(EXCUSED)
+                skips(world.counts, "restores by time", excused=True)
             elif found:
                 world.count("restored by time")
+                skips(world.counts, "restores by time", excused=False)
             else:
                 world.count("refused by time")
 

@@ -7,8 +7,10 @@ time again). Nothing is attached to it after its end. And in quiet times it ends
 
 from __future__ import annotations
 
+from collections import Counter
 from typing import TYPE_CHECKING
 
+from tests.harness.excuses import skips
 from tests.simulation.simulator.operation import Method, Operation, Outcome
 from tests.simulation.simulator.raft_checks import Violation
 
@@ -26,8 +28,12 @@ EXPIRY_SLACK_SECONDS = 3.0
 
 def check_leases(
     history: list[Operation], truth: Truth, plan: Plan, now: float, blocked_until: float = 0.0
-) -> None:
-    """Check a finished run; until `blocked_until` no lease could be ended. Raises Violation."""
+) -> Counter[str]:
+    """Check a finished run; until `blocked_until` no lease could be ended. Raises Violation.
+
+    Returns the counts of `skips`.
+    """
+    counts = Counter[str]()
     calm = max(plan.seconds + ELECTION_SLACK_SECONDS, blocked_until + RETRY_SECONDS)
     by_lease: dict[int, list[Operation]] = {}
     for operation in history:
@@ -35,9 +41,14 @@ def check_leases(
             by_lease.setdefault(operation.request.ID, []).append(operation)
     for lease_id, operations in by_lease.items():
         grant = operations[0]
-        if grant.outcome is Outcome.ANSWERED:
+        if grant.outcome is Outcome.REFUSED:
+            continue
+        if not skips(counts, "lives of leases", excused=grant.outcome is not Outcome.ANSWERED):
             _check_lease(lease_id, grant.response.TTL, operations, truth, plan, now, calm)
+            # One that is still there is not due yet.
+            skips(counts, "ends of leases", excused=lease_id not in truth.lease_ends)
     _check_attachments(truth)
+    return counts
 
 
 def _check_lease(

@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections import defaultdict, deque
 from typing import TYPE_CHECKING, NamedTuple
 
+from tests.harness.excuses import skips
 from tests.simulation.simulator.raft_checks import Violation
 
 if TYPE_CHECKING:
@@ -178,7 +179,7 @@ class SiteChecks:
     def acknowledged(self, machine: Machine, node: Node, revision: int, key: bytes) -> None:
         self.serves(machine, node)
         is_other = self.writes[node.local.identity].setdefault(revision, key) != key
-        if is_other and node.local.identity not in self.forked:
+        if not self._skips("revisions", node) and is_other:
             raise Violation(f"two clusters {node.local.identity:.6} serve revision {revision}")
         known = node.local.membership.members.keys() | node.local.membership.removed
         is_alone = machine.joins and len(node.local.membership.members) == 1
@@ -188,10 +189,13 @@ class SiteChecks:
 
     def has_all(self, machine: Machine, node: Node, keys: list[bytes]) -> None:
         lost = [each for each in keys if node.store.get(each) is None]
-        if lost and node.local.identity not in self.forked:
+        if not self._skips("lost writes", node) and lost:
             raise Violation(
                 f"cluster {node.local.identity:.6} has lost {lost} at m{machine.number}"
             )
+
+    def _skips(self, check: str, node: Node) -> bool:
+        return skips(self._site.counts, check, excused=node.local.identity in self.forked)
 
     def promised(self) -> set[str]:
         """The clusters that must serve without an operator: most voters have their own disks."""

@@ -17,6 +17,7 @@ from pykvd.cluster.node.config import NodeConfig
 from pykvd.raft import MessageKind
 from pykvd.store.datadir.storage import Bootstrap, Identity
 from pykvd.store.membership import Member
+from tests.harness.excuses import skips
 from tests.simulation.simulator.administrator import Administrator
 from tests.simulation.simulator.auth_check import check_auth
 from tests.simulation.simulator.change_operator import Operator
@@ -206,11 +207,14 @@ class World:
         check_auth(self.history, commands.auth)
         times = times_by(self.clocks, commands.proposed)
         check_times(self.history, times, self.checks.truth.compacted)
+        skips(self.counts, "that times are known", excused=not times.certain)
+        skips(self.counts, "that wrong clocks are corrected", excused=times.uncorrected)
         check_transfers(self.history, self.checks.raft)
         truth, now = self.checks.truth, self.scheduler.now
         # Priorities move the lead in quiet times too, and a new leader restarts the leases.
         moved = self.checks.raft.elections[-1].time if self.plan.priorities else 0.0
-        check_leases(self.history, truth, self.plan, now, max(commands.corrupt_until, moved))
+        blocked_until = max(commands.corrupt_until, moved)
+        self.counts += check_leases(self.history, truth, self.plan, now, blocked_until)
 
     def _calm_down(self) -> None:
         """Mend everything, and give the cluster time."""

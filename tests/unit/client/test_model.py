@@ -4,15 +4,21 @@ A failure names its seed, and `make recipes SEED=n` shows that run.
 """
 
 from itertools import count
+from random import Random
+from types import SimpleNamespace
 
 import pytest
 
 from pykvd.client import AsyncClient, Client
 from pykvd.cluster.node.observation import request_timings
+from pykvd.pb.kv_pb2 import KeyValue
+from tests.harness.excuses import assert_few_skip
 from tests.harness.models import new_seeds
+from tests.unit.client.simulated.history import Change, History
 from tests.unit.client.simulated.model import Run
-from tests.unit.client.simulated.plan import KINDS
+from tests.unit.client.simulated.plan import KINDS, draw_plan
 from tests.unit.client.simulated.recipes import SCENARIOS
+from tests.unit.client.simulated.recipes.queues import Clear, Getting
 
 NO_RECIPES = {
     *("get", "get_text", "get_json", "range", "count", "scan", "put", "put_json", "increment"),
@@ -40,6 +46,38 @@ def test_fixed_seeds(seed):
     run = Run(seed, clients=KINDS, seconds=8, burst=0)
     run.check()
     assert run.history.changes
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", [14, 50], ids=["empty just after a start", "two stale tokens"])
+def test_runs_that_once_failed(seed):
+    Run(seed, recipe="priority get", burst=0).check()
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(900)
+def test_few_runs_skip_a_check():
+    counts = []
+    for seed in range(10 * len(SCENARIOS)):
+        (run := Run(seed, burst=0)).check()
+        counts.append(run.counts)
+    shares = {"lost items": 0.2, "delays": 0.1, "attempts": 0.1, "the limit of attempts": 0.35}
+    # The manual promises these only with a sound connection, and six plans in ten may break it.
+    timely = "silent losses", "what a holder believes", "keys that stay", "waits for a free place"
+    assert_few_skip(counts, shares | dict.fromkeys(timely, 0.7))
+
+
+def test_a_clear_excuses_only_the_items_that_it_may_have_removed():
+    history, world = History(), SimpleNamespace(rng=Random(0))
+    run = SimpleNamespace(plan=draw_plan(0, SCENARIOS), history=history, world=world, namespace=b"")
+    scenario = Getting(run)
+    scenario.clears.append(Clear(since=5, until=7.5))
+    values = b"lost before", b"lost meanwhile", b"cleared", b"lost later"
+    before, meanwhile, cleared, later = (KeyValue(key=b"q/" + each, value=each) for each in values)
+    changes = before, before, meanwhile, cleared, meanwhile, cleared, later, later
+    for revision, kv in enumerate(changes, 2):  # the second change of a key deletes it
+        history.add(revision, [Change(revision, kv, deleted=history.has(kv))])
+    assert list(filter(scenario.may_be_cleared, values)) == [b"cleared"]
 
 
 @pytest.mark.long

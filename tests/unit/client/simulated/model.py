@@ -3,6 +3,7 @@
 import asyncio
 import logging
 import warnings
+from collections import Counter
 from contextlib import contextmanager
 from operator import itemgetter
 
@@ -38,6 +39,8 @@ class Run:
         self.storm = Storm(self)
         self.scenario = SCENARIOS[self.plan.recipe](self)
         self.is_stormy = True
+        self.counts = Counter()
+        """How often each check was made, and skipped."""
         self.compactions = []
         """The time and the revision of each."""
 

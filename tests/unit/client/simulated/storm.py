@@ -84,8 +84,8 @@ class Storm:
                 seconds += 2 * self._plan.latency
             await asyncio.sleep(seconds + self._rng.uniform(0, self._rng.choice([0.1, 4])))
             self._network.after(0.0, self._member.start)
-            await asyncio.sleep(0.01)
             outage[1] = self._run.now
+            await asyncio.sleep(0.01)
 
     def _crash(self):
         return self._restart(in_order=False)

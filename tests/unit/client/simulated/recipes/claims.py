@@ -138,10 +138,10 @@ class Claiming(Queueing):
         return mine
 
     def check_attempt(self, attempt, attempts, kv):
-        if self.is_edited(kv):
+        if self.skips("attempts", excused=self.is_edited(kv)):
             return
         require(1 <= attempt <= len(self.claims_of(kv)), f"{kv.value} has no attempt {attempt}")
-        if attempts and not self.run.storm.was_full:
+        if attempts and not self.skips("the limit of attempts", excused=self.run.storm.was_full):
             least = self.items[kv.value].tries
             require(least <= attempt <= self._attempts, f"{kv.value} comes as attempt {attempt}")
             is_exact = not (self.plan.has_outages or self._given_up)
@@ -248,7 +248,8 @@ class _Job:
     def check_end(self):
         """After a block that has ended without an error."""
         name, value = self._actor.name, self._kv.value
-        require(not self.was_lost or self._run.troubled(self._actor), f"{name} has lost in silence")
+        if not self._scenario.skips("silent losses", excused=self._run.troubled(self._actor)):
+            require(not self.was_lost, f"{name} has lost in silence")
         if self._gives_back:
             require(not self._has_claim(None), f"{value} is given back and stays hidden")
         else:

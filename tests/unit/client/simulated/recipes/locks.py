@@ -59,9 +59,12 @@ class Line(Scenario):
         )
 
     def check_belief(self, actor, key, *, holds):
-        if not self.is_lost(actor, key):
-            require(holds or self.run.troubled(actor), f"{actor.name} holds and is told otherwise")
-        elif holds and not self.run.troubled(actor):
+        is_lost = self.is_lost(actor, key)
+        if self.skips("what a holder believes", excused=self.run.troubled(actor)):
+            return
+        if not is_lost:
+            require(holds, f"{actor.name} holds and is told otherwise")
+        elif holds:
             seconds = self.run.now - self.history.time_of(self.history.end_of(key))
             require(seconds < NOTICE, f"{actor.name} still holds {seconds:.1f} s after its loss")
 
@@ -133,7 +136,8 @@ class Contest(Line):
             is_true = not keys or self.run.troubled(actor) or self.is_lost(actor, *keys)
             require(is_true, f"the block of {actor.name} reports a loss without one")
             raise
-        require(not was_lost or self.run.troubled(actor), f"{actor.name} is not told of its loss")
+        if not self.skips("silent losses", excused=self.run.troubled(actor)):
+            require(not was_lost, f"{actor.name} is not told of its loss")
         self._check_gone(actor, *keys)
 
     async def _bare(self, actor, contender):
@@ -177,7 +181,9 @@ class Contest(Line):
         self._check_gone(actor, key)
 
     def _check_gone(self, actor, key):
-        is_gone = self.has_left(key) or self.run.troubled(actor)
+        is_gone = self.skips("keys that stay", excused=self.run.troubled(actor)) or self.has_left(
+            key
+        )
         require(is_gone, f"{actor.name} has released, and {key.key} still holds")
 
     async def _check_outsider(self, actor, contender):
@@ -232,7 +238,9 @@ class Limiting(Locking):
 
     def won(self, actor, revision, since):
         key = super().won(actor, revision, since)
-        if not (self.run.troubled(actor) or self.edited):
+        if not self.skips(
+            "waits for a free place", excused=self.run.troubled(actor) or self.edited
+        ):
             lines = enumerate(self.history.since(revision, self.prefix), revision)
             free = next(at for at, line in lines if key in self.holders(line))
             seconds = self.run.now - self.history.time_of(free)
@@ -324,5 +332,5 @@ class Leading(Line):
 
         key = await actor.call(partial(self.make, actor, "x", actor.function(work), ttl=self.ttl))
         require(results and key is results[-1], f"lead gives {actor.name} the result {key}")
-        is_gone = self.has_left(key) or self.may_lag(actor)
+        is_gone = self.skips("keys that stay", excused=self.may_lag(actor)) or self.has_left(key)
         require(is_gone, f"{actor.name} has not resigned")

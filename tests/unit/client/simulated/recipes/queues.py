@@ -1,5 +1,6 @@
 """Queues: every item is finished, waiting or set aside, and items come in their order."""
 
+import math
 from contextlib import nullcontext, suppress
 from dataclasses import dataclass, field
 from functools import partial
@@ -39,6 +40,14 @@ class Item:
     """Whether `cancel` has found it waiting."""
 
 
+@dataclass
+class Clear:
+    since: int
+    """The revision at which the call began."""
+    until: float = math.inf
+    """The time after which it has no effect."""
+
+
 class Queueing(Scenario):
     """One worker of each program puts items, each with a value of its own."""
 
@@ -57,7 +66,7 @@ class Queueing(Scenario):
         )
         self._is_supervised = bool(self.base) and self.rng.random() < 0.4
         self.has_losses |= self._is_supervised
-        self._has_cleared = False
+        self.clears = []
         self.items = {}
         self.has_copies = False
         """Whether there were claims without a lease."""
@@ -137,8 +146,13 @@ class Queueing(Scenario):
 
     async def _clear(self, actor):
         items = self.waiting()
-        self._has_cleared = True
-        await actor.call(self.queue(actor).clear)
+        self.clears.append(clear := Clear(self.history.revision))
+        try:
+            await actor.call(self.queue(actor).clear)
+        finally:
+            clear.until = self.run.now + NEAR + LATEST  # its last attempt may arrive late
+        if not self.run.troubled(actor):
+            clear.until = self.run.now
         require(not any(map(self.history.has, items)), "the queue is cleared, and items stay")
 
     async def _put_as_before(self, actor, value, priority):
@@ -197,7 +211,19 @@ class Queueing(Scenario):
         return any(key.endswith(kv.key[len(self.prefix) - 1 :]) for key in self.edited)
 
     def _may_be_removed(self, kv):
-        return self._has_cleared or self.items[kv.value].may_be_removed
+        return self.items[kv.value].may_be_removed or self.may_be_cleared(kv.value)
+
+    def may_be_cleared(self, value):
+        """Whether a revision during a `clear` has removed the item, and left no other."""
+        return any(
+            value in self._values_at(revision - 1) and not self._values_at(revision)
+            for clear in self.clears
+            for revision in range(clear.since + 1, self.history.revision_at(clear.until) + 1)
+        )
+
+    def _values_at(self, revision):
+        prefixes = self.prefix, self.base + b"__failed/q/"
+        return {kv.value for each in prefixes for kv in self.history.at(revision, each)}
 
     def check_empty(self, actor, error):
         """QueueEmpty needs a recent answer."""
@@ -210,8 +236,8 @@ class Queueing(Scenario):
         actor.note(f"gets {value}")
         require(value in self.items, f"{actor.name} gets {value}, which nobody has put")
         item = self.items[value]
-        is_due = self.run.now >= item.not_before or any(map(self.is_edited, self.puts_of(value)))
-        require(is_due, f"{value} comes before its delay is over")
+        if not self.skips("delays", excused=any(map(self.is_edited, self.puts_of(value)))):
+            require(self.run.now >= item.not_before, f"{value} comes before its delay is over")
         item.workers.append(actor)
         return item
 
@@ -254,7 +280,8 @@ class Queueing(Scenario):
             orders = {kv.mod_revision for kv in self.history.puts[value] if self._is_order(kv)}
             is_whole = not orders or keys[0].mod_revision == min(orders)
             require(is_whole, f"{value} is not stored together with its order")
-            if keys and not (keys[-1].key in self.edited or self._may_be_removed(keys[-1])):
+            is_removed = keys and (keys[-1].key in self.edited or self._may_be_removed(keys[-1]))
+            if keys and not self.skips("lost items", excused=is_removed):
                 self.check_fate(value, item, keys)
 
     def _is_order(self, kv):

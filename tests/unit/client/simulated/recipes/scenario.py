@@ -3,6 +3,7 @@
 from pykvd.client import delete, errors, mod_revision, put
 from pykvd.client.services.cancellation import GRACE
 from pykvd.common.levels import Level
+from tests.harness.excuses import skips
 
 
 class Violation(AssertionError):
@@ -42,6 +43,10 @@ class Scenario:
 
     def make(self, actor, *arguments, **options):
         return getattr(actor.client, self.method)(*arguments, **options)
+
+    def skips(self, check, *, excused):
+        """Whether a check is left out; test_model.py limits how often."""
+        return skips(self.run.counts, check, excused=excused)
 
     def kept(self, actor, make, name=None):
         """The actor's own object, or the one that its program shares."""

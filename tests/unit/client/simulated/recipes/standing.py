@@ -50,7 +50,8 @@ class Registering(Scenario):
         else:
             await actor.call(registration.close)
         stays = (key := self._key(actor)) and not self.is_operators(key)
-        require(self.may_lag(actor) or not stays, f"the key of {actor.name} stays")
+        if not self.skips("keys that stay", excused=self.may_lag(actor)):
+            require(not stays, f"the key of {actor.name} stays")
 
     async def again(self, actor, role):
         await role(actor)
