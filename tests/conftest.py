@@ -14,6 +14,7 @@ if TYPE_CHECKING:
     from collections.abc import Generator
 
 pytest_plugins = [
+    "tests.harness.chosen_cases",
     "tests.harness.isolation",
     "tests.harness.leaks",
     "tests.harness.skips",
@@ -26,7 +27,6 @@ collect_ignore = ["hosts"]
 collect_ignore += ["platforms"]
 
 _UNIT = Path(__file__).parent / "unit"
-_first_cases: dict[str, str] = {}
 
 # A busy machine makes an example slow, not wrong; pytest's timeout ends what does not end.
 settings.register_profile(
@@ -67,10 +67,6 @@ def pytest_itemcollected(item: pytest.Item) -> None:
         item.add_marker(pytest.mark.interop)
     elif item.path.is_relative_to(_UNIT) and not item.get_closest_marker("slow"):
         item.add_marker(pytest.mark.quick)
-    if item.get_closest_marker("one_in_ci") and not item.get_closest_marker("long"):
-        trial = item.nodeid.partition("[")[0]
-        if _first_cases.setdefault(trial, item.nodeid) != item.nodeid:
-            item.add_marker(pytest.mark.long)
 
 
 # Last, for pytest itself puts tests next to each other that share a fixture.

@@ -159,7 +159,6 @@ def check_compacted(
     assert canceled.cancel_reason == ""
 
 
-@pytest.mark.one_in_ci
 @costly
 @pytest.mark.parametrize("compacting", [False, True], ids=["keeping", "compacting"])
 def test_hundreds_of_watches(way_in: Entrance, compacting: bool) -> None:
@@ -217,7 +216,6 @@ def test_readers_that_stop_hold_nobody_up(way_in: Entrance) -> None:
         assert not check(slow, writer)
 
 
-@pytest.mark.one_in_ci
 def test_a_broken_stream_resumes_where_it_was(way_in: Entrance) -> None:
     rng = random.Random(SEED)
     with ExitStack() as stack:
@@ -237,7 +235,6 @@ def test_a_broken_stream_resumes_where_it_was(way_in: Entrance) -> None:
         check_events(got, writer.owed(whole, got[-1].kv.mod_revision), writer, whole=True)
 
 
-@pytest.mark.one_in_ci
 def test_progress_is_never_ahead_of_events(way_in: Entrance) -> None:
     """etcd-io/etcd#15220."""
     if way_in.way is Way.JSON:

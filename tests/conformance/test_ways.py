@@ -124,7 +124,6 @@ def run(way: Way, total: int) -> None:
                     pytest.fail(f"episode {number}:\n{recent}\n{found.text}", pytrace=False)
 
 
-@pytest.mark.one_in_ci
 @pytest.mark.parametrize("way", [Way.JSON, Way.PROXY, Way.NAMESPACE])
 def test_random_requests(way: Way) -> None:
     run(way, STEPS or 100)

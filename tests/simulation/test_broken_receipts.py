@@ -25,7 +25,6 @@ def new_sequence(ticket, writer, *rest):
     return ENVELOPE(ticket, writer, *rest)
 
 
-@pytest.mark.one_in_ci
 @pytest.mark.parametrize(
     ("name", "value", "forgets", "finding"),
     [

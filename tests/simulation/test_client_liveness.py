@@ -56,7 +56,7 @@ async def hold_lease(client):
     return await client.lease(6).__aenter__()
 
 
-@pytest.mark.one_in_ci
+@pytest.mark.in_ci("0-*")
 @faults
 @seeds
 def test_a_caller_is_delayed_once(fault, seed):
@@ -69,7 +69,7 @@ def test_a_caller_is_delayed_once(fault, seed):
             assert len(slow(app.calls)) <= 1
 
 
-@pytest.mark.one_in_ci
+@pytest.mark.in_ci("0-*")
 @faults
 @seeds
 def test_calls_watches_and_leases_leave_a_broken_minority(fault, seed):
@@ -129,7 +129,6 @@ def test_a_stall_of_the_majority_sends_no_call_to_a_member_that_is_cut_off():
         assert not any(each.error for each in app.calls)
 
 
-@pytest.mark.one_in_ci
 @faults
 def test_a_member_that_recovers_gets_calls_again(fault):
     with cluster() as script, application(script, script.members) as app:
@@ -143,7 +142,7 @@ def test_a_member_that_recovers_gets_calls_again(fault):
         assert len({app.do(app.client.maintenance.status()).member_id for _ in range(3)}) == 3
 
 
-@pytest.mark.one_in_ci
+@pytest.mark.in_ci("0-*")
 @pytest.mark.parametrize("fault", [None, "cut off", "frozen", "powered off"])
 @seeds
 def test_calls_wait_for_an_election_at_a_member_that_takes_part(fault, seed):

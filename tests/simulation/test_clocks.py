@@ -9,7 +9,6 @@ from tests.simulation.simulator.operation import Method
 from tests.simulation.simulator.script import Script
 
 
-@pytest.mark.one_in_ci
 @pytest.mark.parametrize("error", [-86400.0, 86400.0])
 @pytest.mark.parametrize("unreachable", [1, 2])
 def test_lost_probes_do_not_delay_the_comparison(error, unreachable, monkeypatch):

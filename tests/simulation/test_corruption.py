@@ -52,7 +52,6 @@ def test_a_bit_inside_a_large_value_of_a_compacted_store(monkeypatch: pytest.Mon
         damaged.start()
 
 
-@pytest.mark.one_in_ci
 @pytest.mark.parametrize("kind", KINDS)
 def test_nothing_that_can_be_proven_is_missing(kind: str) -> None:
     """`Damage` checks it; what the first stroke met is the old directory of the second."""

@@ -137,7 +137,7 @@ def test_a_frozen_favourite_costs_two_heartbeats():
         assert next_election(script)[0] < 2 * HEARTBEAT_SECONDS + AT_ONCE
 
 
-@pytest.mark.one_in_ci
+@pytest.mark.in_ci("*-3")
 @sizes
 @pytest.mark.parametrize(("sync", "delay"), [(0.02, 0.002), (0.2, 0.002), (0.002, 0.1), (0.2, 0.1)])
 def test_slow_disks_and_links_split_no_votes(size, sync, delay):
@@ -149,7 +149,6 @@ def test_slow_disks_and_links_split_no_votes(size, sync, delay):
             leader.start()
 
 
-@pytest.mark.one_in_ci
 @pytest.mark.parametrize(
     ("size", "previous", "is_fast"), [(3, 1, False), (3, 2, False), (5, 1, False), (5, 2, True)]
 )
@@ -208,7 +207,6 @@ def restart_a_minority(script):
     restart(*script.followers[: len(script.members) // 2])
 
 
-@pytest.mark.one_in_ci
 @sizes
 @pytest.mark.parametrize(
     "event", [reset_all, reject_a_minority, restart_a_shared_proxy, restart_a_minority]
@@ -244,7 +242,6 @@ def renewed_at_both(script, leader):
     script.do(script.leader, Method.KEEP_ALIVE, RENEWAL)
 
 
-@pytest.mark.one_in_ci
 @pytest.mark.parametrize(
     ("event", "previous"),
     [

@@ -86,7 +86,6 @@ def test_a_much_slower_disk_costs_the_lead_after_a_while() -> None:
         assert script.leader is not slow
 
 
-@pytest.mark.one_in_ci
 @pytest.mark.parametrize("sync", [(0.1, 0.2), (1.5, 2.5)])
 def test_the_lead_stays_when_all_disks_are_slow(sync: tuple[float, float]) -> None:
     with Script(patience=(12.0,)) as script:
@@ -108,7 +107,6 @@ def test_the_highest_priority_gets_the_lead_after_a_pause_and_keeps_it() -> None
         assert elections(script) == [first.id, preferred.id]
 
 
-@pytest.mark.one_in_ci
 @pytest.mark.parametrize("trouble", ["slow", "hung", "behind"])
 def test_priority_does_not_count_for_a_member_in_trouble(trouble: str) -> None:
     with Script(priorities=(1, 1, 5), snapshot_count=5, snapshot_catchup=0) as script:

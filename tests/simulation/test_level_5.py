@@ -61,7 +61,6 @@ def test_equal_members_dispute_no_lease_in_new_runs(upgrade, disputes, block):
     upgrade_under_faults(new_seeds(block, 10), upgrade, disputes)
 
 
-@pytest.mark.one_in_ci
 @pytest.mark.parametrize("struck", ["leader", "odd one"])
 @pytest.mark.parametrize("fault", ["crash", "cut"])
 def test_a_dispute_is_settled_although_a_comparison_fails(upgrade, disputes, struck, fault):

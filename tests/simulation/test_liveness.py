@@ -19,7 +19,6 @@ def test_a_healed_majority_makes_progress(seed):
     run_world(LivenessWorld(seed))
 
 
-@pytest.mark.one_in_ci
 @pytest.mark.parametrize(
     "seed",
     [9960113, 9960937, 9970984, 367659285],
@@ -36,7 +35,6 @@ def test_a_healed_majority_makes_progress_in_new_runs(chunk):
         run_world(LivenessWorld(seed))
 
 
-@pytest.mark.one_in_ci
 @pytest.mark.parametrize("priorities", [(), (2, 1, 1)])
 def test_the_lead_goes_to_the_member_that_reaches_both_ends_of_a_cut_and_stays(priorities):
     with Script(priorities=priorities) as script:

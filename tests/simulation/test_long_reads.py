@@ -19,7 +19,6 @@ def in_txn(request):
     return rpc.TxnRequest(compare=[absent], failure=[rpc.RequestOp(request_range=request)])
 
 
-@pytest.mark.one_in_ci
 @pytest.mark.parametrize(
     ("method", "read", "may_fail"),
     [

@@ -30,7 +30,7 @@ def add_callers(script, puts, callers):
     puts.measure(3 * callers)
 
 
-@pytest.mark.one_in_ci
+@pytest.mark.in_ci("(0.002, 0.001)-leader", "(0.01, 0.03)-follower")
 @pytest.mark.parametrize("role", ["leader", "follower"])
 @pytest.mark.parametrize("speed", [NEAR, FAR], ids=str)
 def test_writes_at_random_times_are_near_the_floor(speed, role):
@@ -40,7 +40,7 @@ def test_writes_at_random_times_are_near_the_floor(speed, role):
         assert puts.measure(300).seconds < (1.15 if speed is FAR else 1.3) * floor(speed, role)
 
 
-@pytest.mark.one_in_ci
+@pytest.mark.in_ci("leader")
 @pytest.mark.parametrize("role", ["leader", "follower"])
 def test_many_callers_are_near_the_floor_and_still_share_entries(role):
     with cluster(FAR, from_start=True) as script:
@@ -62,7 +62,7 @@ def test_pacing_follows_a_link_that_slows_down():
         assert puts.measure(300).seconds < 1.15 * floor(FAR, "leader")
 
 
-@pytest.mark.one_in_ci
+@pytest.mark.in_ci("fast disks")
 @pytest.mark.parametrize(
     ("speed", "cpu", "callers", "forgets"),
     [

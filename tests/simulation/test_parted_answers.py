@@ -59,7 +59,6 @@ def test_a_snapshot_ends_answers_that_have_begun(endings):
     assert endings.keys() == {"answered", read_scheduler.CHANGED_TEXT}
 
 
-@pytest.mark.long
 def test_the_history_is_right(endings):
     for seed in range(20):
         run_seed(seed)

@@ -20,7 +20,6 @@ def test_what_a_fault_replaces_still_exists(name: str, monkeypatch: pytest.Monke
     FAULTS[name][1](monkeypatch)
 
 
-@pytest.mark.one_in_ci
 @pytest.mark.parametrize("name", FOUND_SOON)
 def test_a_planted_fault_is_found_soon(name: str) -> None:
     assert find(name, most=SOON).seeds

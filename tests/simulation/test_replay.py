@@ -23,13 +23,13 @@ def test_a_seed_gives_the_same_run_again(seed: int) -> None:
 
 
 @pytest.mark.one_in_ci
-@pytest.mark.parametrize("hash_seed", ["0", "1"])
-def test_a_seed_gives_the_same_run_in_another_process(hash_seed: str) -> None:
+@pytest.mark.parametrize("hash_seed", [0, 1])
+def test_a_seed_gives_the_same_run_in_another_process(hash_seed: int) -> None:
     """Whatever order sets of str and bytes have there."""
     shown = subprocess.run(
         [sys.executable, "-m", "tests.simulation", "--seed", "17", "--messages"],
         cwd=ROOT,
-        env={**os.environ, "PYTHONHASHSEED": hash_seed},
+        env={**os.environ, "PYTHONHASHSEED": str(hash_seed)},
         capture_output=True,
         text=True,
         check=True,

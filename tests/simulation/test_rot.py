@@ -75,7 +75,6 @@ def test_no_backup_has_the_changed_value() -> None:
     assert counts["restored"]
 
 
-@pytest.mark.long
 def test_a_backup_with_it_would_be_noticed(monkeypatch: pytest.MonkeyPatch) -> None:
     FAULTS["corruption spreads"][1](monkeypatch)
     with pytest.raises(SeedFailed, match="differs from its checksum"):

@@ -155,7 +155,6 @@ def test_a_majority_of_old_copies_lets_the_member_with_more_lead(joins):
         site.await_one_cluster()
 
 
-@pytest.mark.long
 def test_a_removed_member_hears_it_though_all_its_peers_have_new_disks_and_addresses():
     with site_of(layout=Layout(4)) as site:
         *others, away = site.machines
@@ -275,7 +274,6 @@ def restart_copies_of_all_listed_members(delay):
         assert not site.checks.forked
 
 
-@pytest.mark.long
 def test_answers_of_all_listed_members_do_not_replace_listening(monkeypatch):
     def hasty(disk, heard):
         is_complete = (

@@ -4,9 +4,12 @@ import os
 import re
 import subprocess
 import sys
+from collections import Counter
 from pathlib import Path
 
-from tests.harness import skips
+import pytest
+
+from tests.harness import excuses, skips
 
 ROOT = Path(__file__).parents[2]
 
@@ -92,3 +95,34 @@ def test_only_test_files_have_the_mark_quick():
     """The Makefile searches them for it; a test that got it elsewhere would run in no target."""
     marking = [path for path in (ROOT / "tests").rglob("*.py") if "mark.quick" in path.read_text()]
     assert [path for path in marking if not path.match("test_*")] == [ROOT / "tests/conftest.py"]
+
+
+def test_a_model_fails_if_many_runs_skip_a_check():
+    runs = [Counter() for _ in range(4)]
+    for counts, excused in zip(runs, [True, False, False], strict=False):
+        assert excuses.skips(counts, "losses", excused=excused) == excused
+    excuses.assert_few_skip(runs, {"losses": 0.4})
+    for shares in ({"losses": 0.3}, {}, {"losses": 0.4, "what no run checks": 1}):
+        with pytest.raises(AssertionError):
+            excuses.assert_few_skip(runs, shares)
+
+
+CHOICES = {
+    "one_in_ci": ([3, 1], {"it[3]"}),
+    "in_ci('k*', 'freeze')": (["stop", "kill", "freeze"], {"it[kill]", "it[freeze]"}),
+    "one_in_ci()": (["stop", "kill"], set()),
+    "in_ci('renamed')": (["stop", "kill"], set()),
+}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("mark", CHOICES)
+def test_ci_runs_the_first_seed_or_the_chosen_scenarios(tmp_path, mark):
+    cases, chosen = CHOICES[mark]
+    settings = "[pytest]\naddopts = -m 'not long'\nmarkers =\n long\n in_ci\n one_in_ci"
+    (tmp_path / "pytest.ini").write_text(settings)
+    marks = f"@pytest.mark.{mark}\n@pytest.mark.parametrize('case', {cases})"
+    failed, passed = run(
+        tmp_path, "chosen_cases", f"import pytest\n{marks}\ndef test_it(case): ..."
+    )
+    assert (bool(failed), passed) == (not chosen, chosen)

@@ -11,7 +11,6 @@ from tests.harness import PYKVD, free_port, running
 from tests.harness.certificates import CertificateAuthority
 
 
-@pytest.mark.one_in_ci
 @pytest.mark.parametrize("workers", [0, 1])
 def test_applications_are_served_only_while_auth_is_on(tmp_path: Path, workers: int) -> None:
     ca = CertificateAuthority(tmp_path)

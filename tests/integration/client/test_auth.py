@@ -80,7 +80,7 @@ def test_logins_are_renewed(make: Making, locked: Server, root: Client) -> None:
     assert found.version == 2
 
 
-@pytest.mark.one_in_ci
+@pytest.mark.in_ci("pykvd-*")
 def test_leases_are_kept_with_a_login(make: Making, locked: Server, root: Client) -> None:
     reader = make(locked.endpoint, user="reader", password="open")
     with reader.lease(8) as lease, root.lease(30):

@@ -94,7 +94,7 @@ def test_without_any_leader_local_reads_work_and_pykvctl_ends_its_watch(leaderle
         assert "no leader" in lines.read()
 
 
-@pytest.mark.one_in_ci
+@pytest.mark.in_ci("pykvd-*")
 @sync_in_ci
 def test_calls_and_watches_leave_a_frozen_member_until_it_is_back(make, members, name):
     client = make(endpoints(*members), times=Times(dial=600, keepalive_interval=600))
@@ -134,7 +134,7 @@ def polled(watch):
         return watch.get(timeout=0.05)
 
 
-@pytest.mark.one_in_ci
+@pytest.mark.in_ci("pykvd-*")
 @sync_in_ci
 def test_a_watch_that_is_polled_notices_a_frozen_member(make, members, name):
     client = make(endpoints(*members), times=Times(keepalive_interval=0.3, keepalive_timeout=0.3))
@@ -144,7 +144,7 @@ def test_a_watch_that_is_polled_notices_a_frozen_member(make, members, name):
         wait_until(lambda: polled(watch), "the watch to move")
 
 
-@pytest.mark.one_in_ci
+@pytest.mark.in_ci("pykvd")
 def test_pykvctl_keeps_a_lease_when_its_member_freezes(members):
     with pykvctl(members, "lease", "grant", "5") as lines:
         lease = next(lines).split()[1]

@@ -70,7 +70,7 @@ def test_the_members_tell_their_endpoints(make: Making, three: Cluster, name: st
         assert one.get(name, timeout=20) is None
 
 
-@pytest.mark.one_in_ci
+@pytest.mark.in_ci("pykvd-*")
 def test_reads_do_not_fail_with_one_member(make: Making, three: Cluster, name: str) -> None:
     client = make(endpoints(three), timeout=20)
     client.put(name, "value")
@@ -84,7 +84,7 @@ def test_reads_do_not_fail_with_one_member(make: Making, three: Cluster, name: s
         three.leader()
 
 
-@pytest.mark.one_in_ci
+@pytest.mark.in_ci("pykvd-*")
 def test_a_member_that_hangs(make: Making, three: Cluster, name: str) -> None:
     client = make(endpoints(three), timeout=20)
     client.put(name, "value")
@@ -93,7 +93,7 @@ def test_a_member_that_hangs(make: Making, three: Cluster, name: str) -> None:
         assert client.get(name)
 
 
-@pytest.mark.one_in_ci
+@pytest.mark.in_ci("pykvd-*")
 def test_nothing_acknowledged_is_lost_and_nothing_is_written_twice(
     make: Making, three: Cluster, name: str
 ) -> None:

@@ -79,7 +79,7 @@ def test_a_wrong_variable_is_named(variable):
         Client.from_env({f"ETCDCTL_{variable}": "word"})
 
 
-@pytest.mark.one_in_ci
+@pytest.mark.in_ci("pykvd-*")
 def test_an_outage_that_loses_a_lease_is_logged(make, own_server, caplog):
     caplog.set_level(logging.INFO, "pykvd.client")
     client = make(own_server.endpoint)
@@ -132,7 +132,7 @@ def test_the_error_of_a_block_is_not_replaced_by_the_loss(client, name):
         fail(lock)
 
 
-@pytest.mark.one_in_ci
+@pytest.mark.in_ci("pykvd-*")
 def test_plain_text_at_a_tls_port_and_the_reverse_are_named(make, server, tmp_path):
     with pytest.raises(Unavailable, match="if this is a plain-text port, use http://"):
         make(server.endpoint, tls=TLS(verify=False), timeout=1).get("k")

@@ -58,7 +58,7 @@ def test_only_puts_that_run_get_a_lease(server, client, name):
     assert not client.get(name + "a").lease
 
 
-@pytest.mark.one_in_ci
+@pytest.mark.in_ci("pykvd")
 def test_pykvctl(server, name):
     def run(*words):
         return pykvctl(f"--endpoints={server.endpoint}", *words).stdout

@@ -79,7 +79,7 @@ def test_put_json_takes_what_put_takes(db):
     assert (db.get_json("k"), db.ttl("k")) == ([2], math.inf)
 
 
-@pytest.mark.one_in_ci
+@pytest.mark.in_ci("pykvd-*")
 def test_ten_thousand_keys_take_three_transactions(db):
     mapping = {f"{number:05}": str(number) for number in range(10_000)}
     db.put_many(mapping)
@@ -110,7 +110,7 @@ def test_values_as_large_as_put_takes(db):
     assert list(db.get_many(list("efghi"))) == ["g"]
 
 
-@pytest.mark.one_in_ci
+@pytest.mark.in_ci("pykvd-sync-1", "pykvd-async-10")
 @pytest.mark.parametrize("max_ops", [1, pytest.param(3, marks=pytest.mark.long), 10])
 def test_batches_find_lower_limits_of_a_server(make, kind, max_ops):
     with running(kind, [f"--max-txn-ops={max_ops}", "--max-request-bytes=20000"]) as server:

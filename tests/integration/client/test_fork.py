@@ -123,7 +123,7 @@ def test_the_client_for_asyncio_connects_anew_on_the_loop_of_the_child(run):
     """)
 
 
-@pytest.mark.one_in_ci
+@pytest.mark.in_ci("pykvd-*")
 @pytest.mark.skipif(not importlib.util.find_spec("gevent"), reason="gevent is not installed")
 @pytest.mark.parametrize("connected", [False, True], ids=["at once", "connected"])
 def test_gevent_patches_a_child_whose_mirrors_follow_already(run, connected):
@@ -152,7 +152,7 @@ def test_gevent_patches_a_child_whose_mirrors_follow_already(run, connected):
     """)
 
 
-@pytest.mark.one_in_ci
+@pytest.mark.in_ci("pykvd-*")
 def test_a_lock_is_released_while_python_exits(run, client, name):
     run("""
         import atexit

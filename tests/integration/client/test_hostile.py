@@ -59,7 +59,7 @@ client.close()
 """
 
 
-@pytest.mark.one_in_ci
+@pytest.mark.in_ci("pykvd-*")
 @pytest.mark.parametrize("child", ["client.close()", "watch.close()", "client.__exit__()"])
 def test_a_forked_child_does_not_touch_its_parents_connection(server: Server, child: str) -> None:
     done = run(FORK.format(child=child), server.endpoint)
@@ -77,7 +77,7 @@ time.sleep(0.1)
 }
 
 
-@pytest.mark.one_in_ci
+@pytest.mark.in_ci("pykvd-*")
 @pytest.mark.parametrize("doing", EXITS)
 def test_the_interpreter_exits_quietly(server: Server, doing: str) -> None:
     program = "import sys, threading, time\nfrom pykvd.client import Client\n"
@@ -160,7 +160,6 @@ def at_once(calls: dict[str, Callable[[], Any]]) -> dict[str, BaseException | No
     return failures
 
 
-@pytest.mark.one_in_ci
 @pytest.mark.parametrize("reply", [b"\xff\xff\xff", b"", b"\x08\x01" * 9], ids=repr)
 def test_servers_that_talk_nonsense(make: Making, reply: bytes) -> None:
     with answering(reply) as endpoint:
@@ -176,7 +175,7 @@ def test_servers_that_talk_nonsense(make: Making, reply: bytes) -> None:
             assert failure.maybe_applied
 
 
-@pytest.mark.one_in_ci
+@pytest.mark.in_ci("pykvd-*")
 def test_a_server_that_hangs(make: Making, own_server: Server) -> None:
     """Whatever is asked of it ends in time, as Unavailable."""
 

@@ -94,7 +94,6 @@ WORKS = {
 }
 
 
-@pytest.mark.one_in_ci
 @pytest.mark.parametrize("recipe", WORKS)
 def test_a_block_leaves_nothing(client, name, recipe):
     work = WORKS[recipe](client, name)

@@ -75,7 +75,7 @@ def test_ranges(client: Client, name: str) -> None:
     assert client.delete(name, prefix=True).deleted == 10
 
 
-@pytest.mark.one_in_ci
+@pytest.mark.in_ci("pykvd-*")
 def test_scans_read_pages_of_one_revision(client: Client, name: str) -> None:
     for index in range(25):
         client.put(f"{name}{index:02}", "old")

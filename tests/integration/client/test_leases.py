@@ -46,7 +46,7 @@ def test_ids_of_the_callers_choice(client: Client) -> None:
         client.existing_lease(4711)
 
 
-@pytest.mark.one_in_ci
+@pytest.mark.in_ci("pykvd-*")
 def test_a_lease_is_renewed_while_it_is_kept(client: Client, name: str) -> None:
     with client.lease(4) as kept, client.lease(4) as other:
         forgotten = client.lease(4)

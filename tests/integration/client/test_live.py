@@ -69,7 +69,7 @@ def test_a_mirror_follows_and_reports(client, name):
     ]
 
 
-@pytest.mark.one_in_ci
+@pytest.mark.in_ci("pykvd")
 def test_readers_of_a_mirror_never_see_half_a_transaction(server, name):
     def move(client):
         for number in range(200):
@@ -148,7 +148,7 @@ def test_a_mirror_starts_over_after_a_compaction(own_server, caplog):
         wait_until(lambda: seen == {"gone": None, "large": None, "new": b"2"}, "the differences")
 
 
-@pytest.mark.one_in_ci
+@pytest.mark.in_ci("pykvd-*")
 def test_a_mirror_and_a_registration_after_a_restore(make, own_server):
     client, reports = make(own_server.endpoint, timeout=30), []
     client.put("m/kept", "old")
@@ -187,7 +187,7 @@ def test_a_registration_comes_back(make, server, name):
     assert not registration.registered
 
 
-@pytest.mark.one_in_ci
+@pytest.mark.in_ci("pykvd-*")
 @slow
 def test_service_discovery_through_a_killed_leader_and_an_outage(make, three, name):  # noqa: F811
     service, user = (make(endpoints(three), timeout=30) for _ in range(2))
@@ -273,7 +273,7 @@ def test_an_error_of_the_work_resigns_and_a_closed_client_stops_it(make, server,
     assert not job.working
 
 
-@pytest.mark.one_in_ci
+@pytest.mark.in_ci("pykvd-*")
 def test_the_work_starts_again_after_a_compaction_and_a_restore(make, own_server):
     client = make(own_server.endpoint, timeout=30)
     with restored_afterwards(own_server):
@@ -286,7 +286,7 @@ def test_the_work_starts_again_after_a_compaction_and_a_restore(make, own_server
     assert job.result.result(30) == "finished"
 
 
-@pytest.mark.one_in_ci
+@pytest.mark.in_ci("pykvd-*")
 @slow
 def test_the_work_stops_before_another_can_lead(make, three, name):  # noqa: F811
     """The first loses its only member, which also led the cluster."""

@@ -52,7 +52,7 @@ def add(client, name, count, hidden_by=()):
         client.txn().then(*(put(key, "job") for key in keys), *hiding).commit()
 
 
-@pytest.mark.one_in_ci
+@pytest.mark.in_ci("2000-*")
 @pytest.mark.parametrize("kind", ["queue", "priority_queue"])
 @pytest.mark.parametrize("count", [2000, pytest.param(100_000, marks=pytest.mark.long)])
 def test_a_take_costs_the_same_in_a_queue_of_any_length(tmp_path, monkeypatch, kind, count):

@@ -126,7 +126,7 @@ with pykvd.Client(sys.argv[1]) as client:
 """
 
 
-@pytest.mark.one_in_ci
+@pytest.mark.in_ci("pykvd-*")
 @pytest.mark.parametrize("release", ["0.5.0", "0.6.0"])
 def test_a_worker_of_an_earlier_release_shares_a_queue(server, tmp_path, release):
     released(release, tmp_path, ("pykvd",))
@@ -252,7 +252,7 @@ with pykvd.Client(sys.argv[1]) as client:
 """
 
 
-@pytest.mark.one_in_ci
+@pytest.mark.in_ci("pykvd-*")
 @pytest.mark.parametrize("release", ["0.6.0", "0.7.0"])
 def test_an_earlier_release_shares_a_priority_queue(server, tmp_path, release):
     released(release, tmp_path, ("pykvd",))

@@ -22,7 +22,6 @@ def compact_others(client):
     return revision
 
 
-@pytest.mark.one_in_ci
 @pytest.mark.parametrize("end", ["stop", "kill"])
 def test_a_restart(make, end):
     with running(PYKVD) as server:
@@ -58,7 +57,6 @@ def test_a_change_of_member(make):
             assert client.put("k", "").revision == watch.get(timeout=20).revision
 
 
-@pytest.mark.one_in_ci
 @pytest.mark.parametrize("version", ["etcd", "0.6.0"])
 def test_servers_that_report_progress_only_at_intervals(version, tmp_path):
     kind = ETCD if version == "etcd" else released(version, tmp_path)

@@ -35,7 +35,7 @@ def sockets() -> int:
     return found
 
 
-@pytest.mark.one_in_ci
+@pytest.mark.in_ci("pykvd-*")
 def test_many_threads_share_a_client(client: Client, name: str) -> None:
     def work(number: int) -> list[bytes]:
         seen = []
@@ -108,7 +108,7 @@ def test_one_connection_and_no_thread(server: Server, name: str) -> None:
     assert threading.active_count() == threads
 
 
-@pytest.mark.one_in_ci
+@pytest.mark.in_ci("pykvd-*")
 def test_nothing_is_left_after_a_lost_server(make: Making, own_server: Server, name: str) -> None:
     gc.collect()
     before = sockets()

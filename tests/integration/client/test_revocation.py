@@ -29,7 +29,6 @@ def endpoint(request):
         yield way_in.endpoint
 
 
-@pytest.mark.one_in_ci
 def test_watches_and_mirrors(endpoint, make):
     root, ann = (make(endpoint, user=name, password="pw") for name in ("root", "ann"))
     add_users(root, "root", "ann")

@@ -30,7 +30,7 @@ def gauge(server: Server, name: str) -> int:
     raise AssertionError(f"no {name}")
 
 
-@pytest.mark.one_in_ci
+@pytest.mark.in_ci("pykvd-*")
 def test_one_stream(make: Making, own_server: Server, name: str) -> None:
     client = make(own_server.endpoint)
     watches = [client.watch(f"{name}{index}") for index in range(200)]
@@ -50,7 +50,7 @@ def test_one_stream(make: Making, own_server: Server, name: str) -> None:
         assert again.get(timeout=10)
 
 
-@pytest.mark.one_in_ci
+@pytest.mark.in_ci("pykvd-*")
 def test_all_resume_after_a_restart(make: Making, own_server: Server, name: str) -> None:
     client, writer = make(own_server.endpoint), make(own_server.endpoint)
     keys = [f"{name}{index}" for index in range(30)]
@@ -81,7 +81,7 @@ def test_a_watch_that_is_refused(client: Client, name: str) -> None:
         assert good.get(timeout=10).value == b"heard"
 
 
-@pytest.mark.one_in_ci
+@pytest.mark.in_ci("pykvd-*")
 def test_a_watch_without_permission(make: Making, own_server: Server) -> None:
     root = make(own_server.endpoint, user="root", password="secret")
     root.auth.add_user("root", "secret")
@@ -111,7 +111,7 @@ def test_a_watch_whose_history_is_gone(make: Making, own_server: Server, name: s
         assert good.get(timeout=10).value == b"heard"
 
 
-@pytest.mark.one_in_ci
+@pytest.mark.in_ci("pykvd-*")
 def test_a_slow_consumer_stops_nobody_and_misses_nothing(client: Client, name: str) -> None:
     count = 4 * BACKLOG_BYTES // len(VALUE)
     with client.watch(name) as fast, client.watch(name) as slow:
@@ -154,7 +154,7 @@ def test_closing_a_watch_while_the_server_hangs(
         assert [event.value for event in waiting[2].result(20)] == [b"heard"]
 
 
-@pytest.mark.one_in_ci
+@pytest.mark.in_ci("pykvd")
 def test_many_threads_each_with_a_watch(server: Server, name: str) -> None:
     with Client(server.endpoint) as client, Client(server.endpoint) as writer:
 

@@ -74,7 +74,7 @@ def test_history_that_is_gone(make: Making, own_server: Server, name: str) -> No
     assert gone.value.compact_revision == revisions[3]
 
 
-@pytest.mark.one_in_ci
+@pytest.mark.in_ci("pykvd-*")
 def test_a_restart_loses_and_repeats_nothing(make: Making, own_server: Server, name: str) -> None:
     client, writer = make(own_server.endpoint), make(own_server.endpoint)
     seen, written = [], []

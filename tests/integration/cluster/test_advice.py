@@ -145,7 +145,6 @@ def single() -> Iterator[Server]:
             server.kill()
 
 
-@pytest.mark.one_in_ci
 @pytest.mark.parametrize(
     "damage", [damage_log, damage_page, *rarely(lose_log, lose_store, cut_store, zero_log)]
 )
@@ -158,7 +157,6 @@ def test_a_lone_member_is_restored(damage: Callable[[Path], None]) -> None:
         recover(server)
 
 
-@pytest.mark.one_in_ci
 @pytest.mark.parametrize("damage", [lose_log, cut_store])
 def test_a_log_on_a_disk_of_its_own_stays_mounted(damage: Callable[[Path], None]) -> None:
     """The directories of both disks can be neither renamed nor removed."""
@@ -207,7 +205,6 @@ def restore(server: Server, said: str) -> None:
         put(client, b"on")
 
 
-@pytest.mark.one_in_ci
 @pytest.mark.parametrize("damage", [damage_log, damage_page, lose_all, *rarely(lose_log)])
 def test_a_member_of_a_cluster_is_replaced(three: Cluster, damage: Callable[[Path], None]) -> None:
     victim = three.followers()[0]

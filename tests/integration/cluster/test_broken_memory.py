@@ -63,7 +63,7 @@ OWN_WORK = {
 }
 
 
-@pytest.mark.one_in_ci
+@pytest.mark.in_ci("between two changes of a command-*", "the log-<lambda>")
 @pytest.mark.parametrize(
     ("where", "error"),
     [

@@ -32,7 +32,6 @@ def three() -> Iterator[Cluster]:
         yield cluster
 
 
-@pytest.mark.one_in_ci
 @pytest.mark.parametrize("role", ["leader", "follower"])
 def test_the_member_that_is_left_keeps_everything_and_rules_alone(
     three: Cluster, role: str

@@ -170,7 +170,6 @@ def cluster():
         yield made
 
 
-@pytest.mark.one_in_ci
 @pytest.mark.parametrize("fault", FAULTS)
 def test_every_method(cluster, fault):
     with Client(cluster.followers()[0].endpoint) as client:
@@ -185,7 +184,6 @@ def test_every_method(cluster, fault):
         assert counts(client) == (revision + 11, auth_revision + 9, leases, members)
 
 
-@pytest.mark.one_in_ci
 @pytest.mark.parametrize("fault", FAULTS)
 def test_a_promotion(cluster, fault):
     follower = cluster.followers()[0]

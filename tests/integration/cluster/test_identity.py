@@ -59,7 +59,6 @@ def test_each_cluster_of_join_has_another_id(forming):  # noqa: F811
     assert len(ids) == 2
 
 
-@pytest.mark.one_in_ci
 @pytest.mark.parametrize("how", ["seen", "called"])
 def test_members_that_know_of_a_cluster_bootstrap_none(forming, how):  # noqa: F811
     survivor, *others = forming
@@ -113,7 +112,6 @@ def test_an_operator_lets_them_bootstrap_all_the_same(forming):  # noqa: F811
         member.wait_ready()
 
 
-@pytest.mark.one_in_ci
 @pytest.mark.parametrize("forced", [False, True])
 def test_a_static_member_that_has_seen_its_cluster_bootstraps_none(forced):
     with clustered() as cluster:

@@ -34,7 +34,6 @@ def last_progress(stream):
     return {each.watch_id: each.header.revision for each in notices}
 
 
-@pytest.mark.one_in_ci
 @pytest.mark.parametrize("way", [Way.MEMBER, Way.WORKERS, Way.WEBSOCKET])
 def test_a_member_stops(way):
     with entrance(PYKVD, way) as door, door.connect() as client, WatchStream(client) as stream:

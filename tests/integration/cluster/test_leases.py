@@ -136,7 +136,7 @@ def renewals_received(member: Member) -> float:
     return sum(count for labels, count in counts if labels["grpc_method"] == "LeaseKeepAlive")
 
 
-@pytest.mark.one_in_ci
+@pytest.mark.in_ci("renew_by_grpc-0", "renew_by_http-1")
 @pytest.mark.parametrize("workers", [0, 1])
 @pytest.mark.parametrize("renew_all", [renew_by_grpc, renew_by_http, renew_by_websocket])
 def test_a_backlog_of_renewals_is_answered_in_order(renew_all, workers):

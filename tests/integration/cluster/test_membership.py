@@ -210,7 +210,7 @@ def test_a_voter_cannot_be_promoted(three: Cluster) -> None:
         assert promote(member, three.leader().id) == refusal
 
 
-@pytest.mark.one_in_ci
+@pytest.mark.in_ci("n1")
 @pytest.mark.parametrize("name", NAMES)
 def test_leadership_moves_to_any_member(three: Cluster, name: str) -> None:
     leader, target = three.leader(), three[name]

@@ -137,7 +137,6 @@ def test_a_lagging_peer_and_the_archive_are_served_while_clients_have_taken_all(
         assert "open files" not in leader.log_text()
 
 
-@pytest.mark.one_in_ci
 @pytest.mark.parametrize("way", ["handshakes", pytest.param("http-only", marks=LONG), "workers"])
 def test_no_listener_takes_the_descriptors_of_the_files(way: str, tmp_path: Path) -> None:
     port = free_port()
@@ -193,7 +192,6 @@ def test_without_descriptors_requests_fail_and_the_member_goes_on() -> None:
         assert is_whole(client.snapshot())
 
 
-@pytest.mark.one_in_ci
 @pytest.mark.parametrize("method", [HASH, HASH_KV, DEFRAGMENT], ids=lambda each: each.path)
 def test_long_jobs_take_turns_with_commits_and_those_given_up_are_dropped(method: Method) -> None:
     with running(PYKVD) as server, Client(server.endpoint) as client:

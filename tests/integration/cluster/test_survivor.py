@@ -51,7 +51,6 @@ def restart_alone(cluster, *flags):
     return survivor
 
 
-@pytest.mark.one_in_ci
 @pytest.mark.parametrize("way", ["member", "workers", "separate HTTP"])
 def test_it_answers_what_needs_no_leader(two, way):
     http = f"127.0.0.1:{free_port()}" if way == "separate HTTP" else two["n1"].endpoint

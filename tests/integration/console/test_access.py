@@ -24,7 +24,6 @@ REQUESTS = """async () => {
 }"""
 
 
-@pytest.mark.one_in_ci
 @pytest.mark.parametrize("workers", [0, 1])
 def test_a_page_under_a_foreign_name_reaches_nothing(browser, workers):
     metrics = free_port()
@@ -54,7 +53,7 @@ def test_a_page_under_a_foreign_name_reaches_nothing(browser, workers):
         server.stop()
 
 
-@pytest.mark.one_in_ci
+@pytest.mark.in_ci("#/key/*")
 @pytest.mark.parametrize(
     ("address", "refusal"),
     [("#/key/k", "The roles of ann do not allow"), ("#/watch/k", "Your roles do not let you read")],

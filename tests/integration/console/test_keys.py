@@ -204,7 +204,7 @@ def test_spaces_at_the_ends_are_marked(tab: Console, client: Client) -> None:
     assert client.get("/ends/db").value == b"secret "
 
 
-@pytest.mark.one_in_ci
+@pytest.mark.in_ci("Search keys-*")
 @pytest.mark.parametrize(
     ("box", "stopped", "onward"),
     [

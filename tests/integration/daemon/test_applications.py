@@ -128,7 +128,6 @@ def edit(path, file, old, new):
     return lambda: "eloading" in path.with_name("site.log").read_text() or file.touch()
 
 
-@pytest.mark.one_in_ci
 @pytest.mark.parametrize("preload", [[], ["--preload"]], ids=["lazy", "preload"])
 @pytest.mark.parametrize("kind", ["sync", "gevent"])
 def test_gunicorn(path, kind, preload):
@@ -201,7 +200,6 @@ def test_django_with_a_management_command(path):
         web.wait_for(1, "Howdy", besides=first, nudge=edit(path, shop / "urls.py", "Hello", "Hi"))
 
 
-@pytest.mark.one_in_ci
 @pytest.mark.parametrize("method", ["fork", "forkserver", "spawn"])
 def test_multiprocessing(path, method):
     path.with_name("pool.py").write_text(POOL)

@@ -11,7 +11,6 @@ from tests.harness import free_port, wait_until
 from tests.integration.daemon.processes import daemon, has_ended
 
 
-@pytest.mark.one_in_ci
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGKILL])
 def test_a_ttl_ends_on_time_over_short_lives(path, number):
     config = pykvd.Config(listen_client_urls=f"http://127.0.0.1:{free_port()}")

@@ -427,7 +427,6 @@ def test_a_kill_a_server_in_between_and_a_handover(path):
                 assert remember(db, "k").value == value
 
 
-@pytest.mark.one_in_ci
 @pytest.mark.parametrize("how", ["removed", "restored"])
 def test_a_lost_store_gives_no_more_answers(path, how):
     def raises():

@@ -73,7 +73,7 @@ def test_it_reads_the_files_of_0_5(path):
             db.txn().then(*(put(key, "") for key in "12345678")).commit()
 
 
-@pytest.mark.one_in_ci
+@pytest.mark.in_ci("up")
 @pytest.mark.interop
 @pytest.mark.parametrize("direction", ["up", "back"])
 def test_a_directory_passes_to_and_from_0_5(path, tmp_path, direction, monkeypatch):

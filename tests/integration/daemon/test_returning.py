@@ -56,7 +56,6 @@ def threads():
     return {each.name for each in threading.enumerate()} & {"pykvd-start", "pykvd-job"}
 
 
-@pytest.mark.one_in_ci
 @pytest.mark.parametrize("end", ["hand-over", "kill"])
 def test_a_quiet_watch_goes_on(path, end):
     config = {"auto_compaction_retention": f"{RETENTION_S}s"}

@@ -52,7 +52,7 @@ def registered(endpoint: str) -> dict[str, str]:
 # Processes
 
 
-@pytest.mark.one_in_ci
+@pytest.mark.in_ci("pykvd")
 @pytest.mark.parametrize(
     "kind",
     [pytest.param(PYKVD, id="pykvd"), pytest.param(ETCD, id="etcd", marks=pytest.mark.etcd)],

@@ -31,7 +31,6 @@ def stalled(home, *flags):
             server.kill()
 
 
-@pytest.mark.one_in_ci
 @pytest.mark.parametrize("flag", ["--workers=1", "--log-outputs={}/pipe"])
 def test_it_starts_serves_and_stops(tmp_path, flag):
     with stalled(tmp_path, flag.format(tmp_path)) as (server, client, _):

@@ -139,7 +139,6 @@ def test_a_cluster_is_served_by_one_client() -> None:
         assert found.value == b"v"
 
 
-@pytest.mark.one_in_ci
 @pytest.mark.parametrize("name", ["with_aetcd", "with_pyetcd"])
 def test_other_clients_live_in_the_same_process(name: str) -> None:
     """Their generated code and ours share one process with the server."""

@@ -61,7 +61,6 @@ def test_a_removed_member_stays_out_until_it_is_let_in(run, path):
             assert "b" in members()
 
 
-@pytest.mark.one_in_ci
 @at_every_entrance()
 def test_damage_is_refused_and_a_restore_mends_it(run, path):
     backup = path.with_name("backup.db")

@@ -60,7 +60,6 @@ def test_a_fork_that_leaves_the_block_of_a_server_on_its_loop():
     assert host(program) == ["0", "2"]
 
 
-@pytest.mark.one_in_ci
 @pytest.mark.parametrize(
     "child",
     [

@@ -28,7 +28,6 @@ WAITING = """
 STOPPED = "RuntimeError: the server was stopped before it was ready"
 
 
-@pytest.mark.one_in_ci
 @pytest.mark.parametrize(
     ("how", "error"),
     [
@@ -81,7 +80,6 @@ def test_the_main_thread_ends_first():
     assert host(program) == ["200", "200"]
 
 
-@pytest.mark.one_in_ci
 @pytest.mark.parametrize("ending", ["pass", "atexit.register(server.close)"])
 def test_a_program_ends_while_its_server_is_busy(tmp_path, ending):
     program = f"""
@@ -112,7 +110,6 @@ def test_closed_standard_streams_are_refused():
     assert "open /dev/null in its place" in line
 
 
-@pytest.mark.one_in_ci
 @pytest.mark.parametrize("patches", ["", "thread=False"])
 def test_gevent_is_refused(patches):
     program = f"""
@@ -181,7 +178,7 @@ def test_gevent_that_leaves_threads_alone():
     assert host(program) == ["2 3"]
 
 
-@pytest.mark.one_in_ci
+@pytest.mark.in_ci("False-freezegun", "True-time-machine")
 @pytest.mark.parametrize(
     "freeze",
     ["freezegun.freeze_time('2001-01-01')", "time_machine.travel(1e9, tick=False)"],
@@ -208,7 +205,6 @@ def test_timeouts_and_leases_keep_real_time(freeze, at_first):
     assert host(program) == ["False", "False", "None True", "TimeoutError"]
 
 
-@pytest.mark.one_in_ci
 @pytest.mark.parametrize(
     "patch",
     [

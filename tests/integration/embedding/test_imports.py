@@ -72,7 +72,6 @@ def late(modules: list[str]) -> list[str]:
     return [name for name in modules for late in LATE if f"{name}.".startswith(f"{late}.")]
 
 
-@pytest.mark.one_in_ci
 @pytest.mark.parametrize("arguments", ["", "port=None"])
 def test_nothing_heavy_is_loaded_before_it_is_used(arguments: str) -> None:
     assert late(loaded(arguments)) == []

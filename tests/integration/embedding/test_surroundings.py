@@ -108,7 +108,7 @@ def test_only_a_directory_of_our_own_becomes_private(path, before, holds, after)
         assert (mode(path), mode(path / "member")) == (after, 0o700)
 
 
-@pytest.mark.one_in_ci
+@pytest.mark.in_ci("umask 022-0.7.0")
 @pytest.mark.interop
 @pytest.mark.usefixtures("umask")
 @pytest.mark.parametrize("release", ["0.7.0", "0.6.0"])

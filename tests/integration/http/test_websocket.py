@@ -45,7 +45,7 @@ def watchers(server):
     return float(line.split()[1])
 
 
-@pytest.mark.one_in_ci
+@pytest.mark.in_ci("pykvd", "workers")
 @pytest.mark.parametrize(
     ("kind", "way"),
     [(PYKVD, Way.MEMBER), (PYKVD, Way.WORKERS), (ETCD, Way.MEMBER)],

@@ -44,7 +44,6 @@ def text(home: Path, name: str = "log") -> str:
     return path.read_text() if path.exists() else ""
 
 
-@pytest.mark.one_in_ci
 @pytest.mark.parametrize("abstract", [False, True])
 def test_the_service_manager_is_told(tmp_path: Path, abstract: bool) -> None:
     name = f"@pykvd-test-{os.getpid()}-{time.monotonic_ns()}" if abstract else f"{tmp_path}/notify"

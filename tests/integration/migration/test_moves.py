@@ -80,7 +80,7 @@ def test_the_verdict_names_differences_and_finish_needs_none() -> None:
         assert not is_filled(move.new)
 
 
-@pytest.mark.one_in_ci
+@pytest.mark.in_ci("pykvd")
 @pytest.mark.parametrize("source", [PYKVD, ETCD], ids=lambda kind: kind.name)
 def test_large_revisions_and_compactions_are_repeated(source: Kind) -> None:
     with moving(source, PYKVD, "--max-request-bytes=6000000") as move:

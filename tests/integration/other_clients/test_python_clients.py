@@ -31,7 +31,7 @@ def test_a_whole_session(server: Server, session: str) -> None:
     assert done.returncode == 0, done.stderr
 
 
-@pytest.mark.one_in_ci
+@pytest.mark.in_ci("aetcd-pykvd*", "pyetcd-{module}*")
 @pytest.mark.parametrize("order", ["pykvd.pb.{name}, {module}", "{module}, pykvd.pb.{name}"])
 @pytest.mark.parametrize("module", ["aetcd", "pyetcd"])
 def test_generated_code_coexists(module: str, order: str) -> None:

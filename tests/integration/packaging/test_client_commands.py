@@ -226,7 +226,7 @@ def test_commands_work(process, tmp_path):
     assert failed == {}
 
 
-@pytest.mark.one_in_ci
+@pytest.mark.in_ci("--help-*", "top-*")
 @pytest.mark.parametrize(("line", "expected"), ON_A_TERMINAL.items())
 def test_commands_work_on_a_terminal(process, line, expected):
     ours, theirs = os.openpty()

@@ -285,7 +285,6 @@ async def test_too_large_and_unreadable_ones_fail(build: Builder, tmp_path: Path
     assert two.scratch_files == []
 
 
-@pytest.mark.one_in_ci
 @pytest.mark.parametrize("receiver", ["new", "old"])
 async def test_a_slow_link_carries_zstd_if_the_receiver_knows_it(
     pair: tuple[Station, Station], tmp_path: Path, monkeypatch: pytest.MonkeyPatch, receiver: str
@@ -377,7 +376,6 @@ async def test_broken_transfers(
     await channel.wait_closed()
 
 
-@pytest.mark.one_in_ci
 @pytest.mark.parametrize("lacking", ["sender", "receiver"])
 async def test_without_zstd_at_one_end_a_slow_link_carries_plain_chunks(
     build: Builder, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog, lacking: str

@@ -19,7 +19,6 @@ SCENARIOS = {
 }
 
 
-@pytest.mark.one_in_ci
 @pytest.mark.timeout(900)  # dozens of starts and elections, perhaps on a busy machine
 @pytest.mark.parametrize(
     ("name", "seed", "random_cuts"),
@@ -57,7 +56,6 @@ def test_a_member_without_syncs_fails_the_trial(new_trial):
     assert (trial.evidence / "n1").is_dir()
 
 
-@pytest.mark.one_in_ci
 @pytest.mark.parametrize(
     ("scenario", "files", "finding"),
     [

@@ -96,7 +96,6 @@ def test_a_signal_ends_a_command(server, client, line, number, status):
     assert not client.count("l/", prefix=True)
 
 
-@pytest.mark.one_in_ci
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
 def test_a_signal_ends_a_mirror(server, client, number):
     words = ["make-mirror", "--prefix=k", f"--dest-prefix=/{number}/", server.url]

@@ -88,7 +88,6 @@ def endpoint(request: pytest.FixtureRequest) -> Iterator[str]:
     server.stop(None)
 
 
-@pytest.mark.one_in_ci
 def test_nonsense(
     endpoint: str, tmp_path_factory: pytest.TempPathFactory, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -171,7 +171,7 @@ def test_diff(cli: Cli) -> None:
     assert cli.fails("diff", "5", "x")[1] == 128
 
 
-@pytest.mark.one_in_ci
+@pytest.mark.in_ci("pykvd")
 def test_diff_of_more_than_a_page(cli: Cli) -> None:
     """Pages end at keys that are the beginning of the next one, too."""
     names = [f"n{number:04d}{tail}" for number in range(800) for tail in ("", "a", "b")]

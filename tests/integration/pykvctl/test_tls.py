@@ -119,7 +119,6 @@ def test_verification_can_be_skipped(server: SecureServer, scheme: str) -> None:
         assert run_cli(words, plain_environment(server)) == (b"k\nv\n", b"", 0)
 
 
-@pytest.mark.one_in_ci
 @pytest.mark.parametrize(
     ("hosts", "ends"),
     [(("node.invalid",), DAY), ((), DAY), (LOCAL, -DAY)],
@@ -255,7 +254,6 @@ def test_a_watch_goes_on_with_renewed_certificates(folder: Path) -> None:
             watch.finish()
 
 
-@pytest.mark.one_in_ci
 @pytest.mark.parametrize("command", ["put k v", "endpoint status", "doctor"])
 def test_certificates_from_pipes(folder, command):
     files = "--cacert <(cat ca.pem) --cert <(cat client.pem) --key <(cat client-key.pem)"

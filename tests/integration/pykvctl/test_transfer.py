@@ -36,7 +36,7 @@ def stored(client):
     return {pair.key: pair.value for pair in client.range("", prefix=True).kvs}
 
 
-@pytest.mark.one_in_ci
+@pytest.mark.in_ci("pykvd-*")
 @pytest.mark.parametrize("form", ["yaml", "json", "jsonl"])
 def test_a_revision_comes_back(client, cli, tmp_path, form):
     for start in range(0, 1100, 100):

@@ -293,7 +293,6 @@ def test_an_old_member_applies_the_empty_entries_that_measure_latency(old):
         cluster.wait_equal()
 
 
-@pytest.mark.one_in_ci
 @pytest.mark.parametrize("sender", ["n1", "n3"])
 def test_a_snapshot_passes_between_releases(old, sender):
     receiver = "n3" if sender == "n1" else "n1"

@@ -19,7 +19,7 @@ COMMITS = ("--backend-batch-interval=1ms", "--snapshot-count=10")
 COUNT = 150
 
 
-@pytest.mark.one_in_ci
+@pytest.mark.in_ci("leases")
 @pytest.mark.parametrize(
     ("churn", "allowed"),
     [

@@ -191,7 +191,6 @@ async def trial(sound: Sound, seed: int) -> str:
     return verdict
 
 
-@pytest.mark.one_in_ci
 async def test_a_member_is_refused_or_right(sound: Sound) -> None:
     verdicts = Counter([await trial(sound, seed) for seed in range(24)])
     assert verdicts["refused"] > 10

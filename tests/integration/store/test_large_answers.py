@@ -128,7 +128,6 @@ async def test_the_bytes_are_those_of_an_answer_that_is_built_whole(member, work
                 assert reader.message == built_whole(server, **options), options
 
 
-@pytest.mark.one_in_ci
 @pytest.mark.parametrize("workers", [0, 1])
 async def test_a_list_far_above_the_limit_costs_little_memory(member, workers):
     async with member(workers, limit=2 << 20) as (server, _), listing(server) as reader:
@@ -176,7 +175,7 @@ BURSTS = {
 }
 
 
-@pytest.mark.one_in_ci
+@pytest.mark.in_ci("sort-0")
 @pytest.mark.usefixtures("_patient")
 @pytest.mark.parametrize(
     ("kind", "workers"),
@@ -268,7 +267,6 @@ async def test_a_snapshot_without_its_revision_ends_an_answer(member):
         assert await reader.take() == (Code.UNAVAILABLE, CHANGED_TEXT)
 
 
-@pytest.mark.one_in_ci
 @pytest.mark.usefixtures("_impatient")
 @pytest.mark.parametrize(
     ("workers", "revision", "status"),

@@ -136,7 +136,6 @@ KINDS_NOW = [
 ]
 
 
-@pytest.mark.one_in_ci
 @pytest.mark.parametrize("options", KINDS_NOW)
 async def test_long_ranges_of_any_kind_while_others_write_and_compact(
     tmp_path: Path, options: dict[str, Any]
@@ -266,7 +265,6 @@ async def writes_for_a_while(client: Client) -> None:
         await client.delete(b"k%05d" % (each + 1))
 
 
-@pytest.mark.one_in_ci
 @pytest.mark.parametrize("options", [{}, *KINDS_NOW[:-1]])
 async def test_others_are_answered_while_a_long_range_is_read(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, options: dict[str, Any]

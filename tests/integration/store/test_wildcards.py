@@ -32,7 +32,7 @@ def families(port: int) -> list[str]:
     return found
 
 
-@pytest.mark.one_in_ci
+@pytest.mark.in_ci("hosts0-0", "hosts1-1")
 @pytest.mark.parametrize(
     ("hosts", "workers"),
     [

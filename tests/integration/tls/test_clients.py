@@ -84,7 +84,6 @@ def test_openssl_with_a_version_of_old(papers: Papers, verifying: SecureServer) 
     assert "alert protocol version" in done.stderr
 
 
-@pytest.mark.one_in_ci
 @pytest.mark.parametrize("program", ["etcdctl", "pykvctl"])
 def test_command_lines(papers: Papers, verifying: SecureServer, program: str) -> None:
     command = [program, f"--endpoints={verifying.url}", "--command-timeout=2s"]
@@ -105,7 +104,6 @@ def test_command_lines(papers: Papers, verifying: SecureServer, program: str) ->
     assert f"transport: certificate serial {revoked.serial:x} revoked" in log
 
 
-@pytest.mark.one_in_ci
 @pytest.mark.parametrize("program", ["etcdctl", "pykvctl"])
 def test_command_lines_whose_server_asks_for_nothing(
     papers: Papers, open_to_all: SecureServer, program: str

@@ -143,7 +143,6 @@ async def test_alpn_prefers_http2(papers: Papers, offered: list[str]) -> None:
         assert chosen == ("h2" if "h2" in offered else offered[0] if offered else None)
 
 
-@pytest.mark.one_in_ci
 @pytest.mark.parametrize("hello", [b"", b"\x16\x03\x01\x40\x00" + b"\x01" * 100])
 async def test_a_stalled_handshake_is_cut_in_time(
     papers: Papers, caplog: pytest.LogCaptureFixture, hello: bytes
@@ -196,7 +195,6 @@ async def test_a_flood_of_half_open_handshakes_is_bounded(papers: Papers) -> Non
                 writer.close()
 
 
-@pytest.mark.one_in_ci
 async def test_a_fleet_that_connects_at_once_loses_no_handshake(papers: Papers) -> None:
     """As after a restart. The first of them is the last to say hello."""
     raise_limit()

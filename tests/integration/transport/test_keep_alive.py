@@ -41,7 +41,6 @@ def wait_probed(port):
     wait_until(probed, f"keep-alive at port {port}", 20)
 
 
-@pytest.mark.one_in_ci
 @pytest.mark.parametrize("way", [Way.MEMBER, Way.WORKERS, Way.PROXY])
 def test_clients_and_what_they_connect_to(way):
     with entrance(PYKVD, way) as door, pykvd.Client(door.endpoint, timeout=60) as client:

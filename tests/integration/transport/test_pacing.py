@@ -103,7 +103,6 @@ async def test_interleaved_requests_beyond_the_buffer_are_all_answered():
             await client.until(lambda: settings.initial_window_size == limits.stream_window_bytes)
 
 
-@pytest.mark.one_in_ci
 @pytest.mark.parametrize(("count", "calls", "size"), [(6, 50, 100_000), (20, 1, 1_500_000)])
 async def test_connections_beyond_the_memory_budget_are_all_answered(
     count, calls, size, monkeypatch

@@ -71,7 +71,7 @@ async def work(queue, *, fails=False, **options):
     return seen
 
 
-@pytest.mark.one_in_ci
+@pytest.mark.in_ci("queue-etcd-1")
 @pytest.mark.parametrize(("level", "held"), [("etcd", 1), ("etcd", 70), (4, 1), (5, 1), (5, 70)])
 def test_a_claim_without_a_lease_hides_nothing(jobs, level, held):
     world = at_level(level)
@@ -256,7 +256,7 @@ async def fill(client, put, **limit):
     pytest.fail("the quota refuses nothing")
 
 
-@pytest.mark.one_in_ci
+@pytest.mark.in_ci("queue-*max_keys*")
 @pytest.mark.parametrize("limit", [{"max_keys": 90}, {"max_bytes": 2500}], ids=str)
 def test_a_full_quota_is_drained_although_each_job_fails_first(jobs, limit):
     """More items fail than there is room for counts of attempts."""

@@ -110,7 +110,7 @@ def test_no_item_of_a_queue_is_lost_or_doubled_when_callers_give_up(
     world.run(run())
 
 
-@pytest.mark.one_in_ci
+@pytest.mark.in_ci("0-*")
 @pytest.mark.parametrize("ttl", [3, 5, 7])
 def test_one_frozen_member_costs_no_short_lease(world: World, ttl: int) -> None:
     async def run() -> None:
@@ -124,7 +124,7 @@ def test_one_frozen_member_costs_no_short_lease(world: World, ttl: int) -> None:
     world.run(run())
 
 
-@pytest.mark.one_in_ci
+@pytest.mark.in_ci("0-*", "1836839508-*")
 @pytest.mark.parametrize("work", WORKS)
 def test_late_messages_bring_nothing_back(world: World, work: str) -> None:
     """The lease is the caller's, so its end does not clean up."""
@@ -175,7 +175,7 @@ def test_a_lock_has_one_holder_at_a_time(world: World) -> None:
     world.run(run())
 
 
-@pytest.mark.one_in_ci
+@pytest.mark.in_ci("plain-once-own lease-lock", "identified-once-own lease-*")
 @pytest.mark.parametrize("work", WORKS)
 @pytest.mark.parametrize("own", [True, False], ids=["own lease", "caller's lease"])
 @pytest.mark.parametrize(
@@ -238,7 +238,7 @@ LIMITED: dict[str, Callable[[AsyncClient], Awaitable[object]]] = {
 }
 
 
-@pytest.mark.one_in_ci
+@pytest.mark.in_ci("0-*", "1836839508-*")
 @pytest.mark.parametrize("call", LIMITED)
 def test_limits_hold_where_servers_fall_silent(world: World, call: str) -> None:
     async def fall_silent() -> None:

@@ -441,7 +441,7 @@ def the_others_are_not_restored(site, hear):
         site.ctl(own.replace(f"{ADVERTISE}={first.peer_url}", f"{ADVERTISE}={host.peer_url}"))
 
 
-@pytest.mark.one_in_ci
+@pytest.mark.in_ci("founding--initial-cluster-the_others_are_not_started")
 @pytest.mark.parametrize("row", ROWS)
 def test_the_message_names_the_cause_and_its_advice_works(row):
     heard = []

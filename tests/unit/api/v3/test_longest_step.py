@@ -179,7 +179,7 @@ def long_reading(member, count, kind):
     return asyncio.create_task(ask(member, KV + "Range", request))
 
 
-@pytest.mark.one_in_ci
+@pytest.mark.in_ci("old")
 @pytest.mark.parametrize("kind", ["old", "sorted", "history"])
 async def test_a_put_beside_long_reading_waits_for_less_than_a_slice(member, work, kind):
     async def put():
@@ -199,7 +199,7 @@ async def test_a_put_beside_long_reading_waits_for_less_than_a_slice(member, wor
     assert len(beside) > 10
 
 
-@pytest.mark.one_in_ci
+@pytest.mark.in_ci("0.0005-old")
 @pytest.mark.parametrize("kind", ["old", "history"])
 @pytest.mark.parametrize("busy_s", [0.0005, 0.002, 0.01])
 async def test_long_reading_keeps_its_share_of_a_busy_loop(member, work, kind, busy_s):

@@ -216,7 +216,7 @@ def test_the_question_shows_what_is_replaced(three):
     assert "7 keys at revision 0" in asked[0]
 
 
-@pytest.mark.one_in_ci
+@pytest.mark.in_ci("CRASH")
 @pytest.mark.parametrize("fault", ["CRASH", "HANG", "NOSPACE"])
 def test_a_harmed_host_is_put_back_even_after_a_kill(home, fault):
     def harm(model):

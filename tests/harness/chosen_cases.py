@@ -1,0 +1,44 @@
+"""The marks `one_in_ci` and `in_ci`, which leave some cases of a slow test to `make long`."""
+
+from collections.abc import Generator
+from fnmatch import fnmatchcase
+
+import pytest
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_pycollect_makeitem() -> Generator[None, object, object]:
+    """Here all cases of a test are together, also if the command line names only one."""
+    cases = yield
+    if isinstance(cases, list) and cases:
+        if mark := cases[0].get_closest_marker("in_ci"):
+            _keep(cases, _matching(cases, mark.args))
+        elif cases[0].get_closest_marker("one_in_ci"):
+            _require_numbers(cases)
+            _keep(cases, [each for each in cases if not each.get_closest_marker("long")][:1])
+    return cases
+
+
+def _keep(cases: list[pytest.Function], chosen: list[pytest.Function]) -> None:
+    for case in cases:
+        if case not in chosen:
+            case.add_marker(pytest.mark.long)
+
+
+def _matching(cases: list[pytest.Function], patterns: tuple[str, ...]) -> list[pytest.Function]:
+    chosen = []
+    for pattern in patterns:
+        found = [each for each in cases if fnmatchcase(each.callspec.id, pattern)]
+        if all(each.get_closest_marker("long") for each in found):
+            pytest.fail(f"{cases[0].originalname}: {pattern!r} names no case for CI", pytrace=False)
+        chosen += found
+    return chosen
+
+
+def _require_numbers(cases: list[pytest.Function]) -> None:
+    """Cases that differ in more than a seed or a size are scenarios, which nobody has chosen."""
+    for name, first in cases[0].callspec.params.items():
+        values = [each.callspec.params[name] for each in cases]
+        if any(each != first and type(each) is not int for each in values):
+            text = f"{cases[0].originalname}: `{name}` is no seed or size; choose cases with in_ci"
+            pytest.fail(text, pytrace=False)
