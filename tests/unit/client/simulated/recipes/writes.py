@@ -125,8 +125,18 @@ class Undoing(Writing):
         since = self.history.revision
         undo = partial(self.make, actor, "p/" if prefix else key, prefix=prefix)
         with suppress(errors.NothingToUndo, errors.KeyChanged, errors.Compacted):
-            for change in (await actor.call(partial(undo, timeout=self.timeout()))).changes:
+            try:
+                result = await actor.call(partial(undo, timeout=self.timeout()))
+            except errors.AmbiguousUndo as error:
+                self._check_choice(error.deletions)
+                return
+            for change in result.changes:
                 self._check(change, since)
+
+    def _check_choice(self, deletions):
+        listed = {each.revision for each in deletions}
+        true = {change.kv.mod_revision for change in self.history if change.deleted}
+        require(len(listed) > 1 and listed <= true, f"undo offers a choice of {deletions}")
 
     def _check(self, change, since):
         key = self.base + (change.before or change.after).key
