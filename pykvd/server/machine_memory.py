@@ -45,7 +45,11 @@ def memory_use_within_limits() -> tuple[int, int] | None:
     if not (memory := memory_use()):
         return None
     used, left = memory
-    return used, max(0, min(left, usable_memory() - used))
+    # These limits also count what is only reserved, such as the stacks of threads.
+    for kind, counted in ((resource.RLIMIT_DATA, "VmData:"), (resource.RLIMIT_AS, "VmSize:")):
+        if (limit := resource.getrlimit(kind)[0]) != resource.RLIM_INFINITY:
+            left = min(left, limit - (_sum(Path("/proc/self/status"), counted) << 10))
+    return used, max(0, left)
 
 
 def _physical() -> int:

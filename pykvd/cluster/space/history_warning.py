@@ -40,7 +40,7 @@ LEAST_STEP = 0.02
 #: Bytes of the file beside each record: its id, and LMDB's node.
 RECORD_FILE_BYTES = 22
 #: Bytes of the index for each old record, and for each key that has some, without a deleted name.
-RECORD_MEMORY_BYTES, KEY_MEMORY_BYTES = 44, 120
+RECORD_MEMORY_BYTES, KEY_MEMORY_BYTES = 44, 160
 #: Records that are measured in one step, and the seconds that requests get between two steps.
 STEP_RECORDS, STEP_PAUSE_S = 256, 0.001
 

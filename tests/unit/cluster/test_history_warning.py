@@ -102,11 +102,11 @@ def test_it_is_quiet_while_a_client_compacts(make, monkeypatch, patience, is_war
 def test_the_keys_of_released_locks_fill_the_memory(make, is_released):
     used = 0
     member = make(memory=lambda: (used, MEMORY - used))
-    for number in range(1300):
+    for number in range(1100):
         member.machine.put(key := b"lock/%016x" % number, b"")
         if is_released:
             member.machine.apply(Command.DELETE_RANGE, rpc.DeleteRangeRequest(key=key))
-        used += 270
+        used += 300
         if number % 100 == 99:
             member.look()
     assert ["the memory" in each.text for each in member.lines()] == [True] * is_released

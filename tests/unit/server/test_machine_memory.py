@@ -1,12 +1,15 @@
 """The memory that a process may use, with limits of control groups as files in a directory."""
 
+import mmap
 import os
 import resource
+import sys
 from pathlib import Path
 
+import psutil
 import pytest
 
-from pykvd.server.machine_memory import memory_use, usable_memory
+from pykvd.server.machine_memory import memory_use, memory_use_within_limits, usable_memory
 
 PHYSICAL = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
 SMALL = 123_000_000
@@ -68,3 +71,12 @@ def test_the_whole_group_uses_up_its_limit_but_cached_files_do_not(
     use = memory_use(tmp_path, tmp_path / "membership")
     assert use
     assert use[1] == 970
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="needs /proc")
+def test_a_limit_of_the_process_counts_reserved_memory_too(monkeypatch):
+    limits = {resource.RLIMIT_DATA: psutil.Process().memory_info().data + (50 << 20)}
+    monkeypatch.setattr(resource, "getrlimit", lambda kind: (limits.get(kind, -1), -1))
+    with mmap.mmap(-1, 30 << 20, flags=mmap.MAP_PRIVATE):
+        _, left = memory_use_within_limits()
+    assert 10 << 20 < left < 30 << 20
