@@ -28,6 +28,7 @@ def test_clusters_keep_their_promises_whatever_goes_wrong(seed: int) -> None:
     run_seed(seed)
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(900)
 def test_few_runs_skip_a_check() -> None:
     shares = {"lives of leases": 0.2, "ends of leases": 0.1, "that wrong clocks are corrected": 0.1}
