@@ -62,6 +62,12 @@ def test_bulk_jobs_cost_cpu_time():
     assert "0" not in costs
 
 
+def test_history_is_measured_at_two_sizes():
+    result = run("history", "--servers=pykvd", "--rounds=1", "--revisions=50")
+    rows = re.findall(r"(\d+) revisions \| [\d.,]+ \|", result.stdout)
+    assert (result.exit_code, rows) == (0, (["50"] * 3 + ["500"] * 3) * 2), result.output
+
+
 def test_a_lone_caller_is_timed_during_each_job():
     result = run("bulk", "--servers=pykvd", "--rounds=1", "--keys=300", "--lone-caller")
     times = re.findall(r"\| ([\d.,]+) \|", result.stdout)
