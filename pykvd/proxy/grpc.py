@@ -18,7 +18,6 @@ from pykvd.common.etcd.errors import Code, Failure, RpcError
 from pykvd.net.transport import Server as Listener
 from pykvd.net.transport import async_stream
 from pykvd.net.transport.budget import MemoryBudget
-from pykvd.net.transport.server import FAREWELL_S
 from pykvd.pb import migration_pb2, pykvd_pb2, quota_pb2
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.proxy.auth_watch import AuthWatch
@@ -38,6 +37,8 @@ if TYPE_CHECKING:
     from pykvd.net.transport.service import Http
     from pykvd.proxy.upstream import Answer, Upstream
 
+#: Seconds for which a stop waits for answers: as long as a member with default settings.
+GRACE_S: Final = 7.0
 #: The methods of etcd and of pykvd by path, and whether they answer with a stream.
 _METHODS: Final = {
     f"/{service.full_name}/{method.name}": method.server_streaming
@@ -129,9 +130,9 @@ class GrpcProxy:
         return (await self.listener.listen_tcp(host, port, tls=tls))[1]
 
     async def close(self) -> None:
-        """End all connections, on both sides."""
+        """Let calls finish for up to `GRACE_S` seconds, and end all connections on both sides."""
         await self.watches.report_progress()
-        await self.listener.drain(FAREWELL_S)  # a cut could lose the notifications
+        await self.listener.drain(GRACE_S)
         self.watches.close()
         self._leases.close()
         self._auth_watch.close()

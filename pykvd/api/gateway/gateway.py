@@ -14,6 +14,7 @@ from pykvd.api.gateway.routes import OLD_PREFIXES, PREFIX, ROUTES, find_method
 from pykvd.api.gateway.stream import GatewayStream
 from pykvd.api.gateway.unary import GatewayCall
 from pykvd.common import memory
+from pykvd.common.etcd.methods import FINITE_STREAMS
 from pykvd.common.status import Code, RpcError
 from pykvd.common.threads import ThreadPool
 from pykvd.net.transport.grpc import message_too_large
@@ -51,6 +52,7 @@ class _Kind(NamedTuple):
     replies: Codec
     counts: MethodCounters
     timed: bool
+    is_finite_stream: bool
 
 
 class Gateway:
@@ -75,7 +77,8 @@ class Gateway:
         for path, (service, name) in ROUTES.items():
             method = find_method(service, name)
             grpc_path = f"/{service}/{name}"
-            kind = _Kind(codec(method.output_type), counters.of_method(grpc_path), timed)
+            replies, counts = codec(method.output_type), counters.of_method(grpc_path)
+            kind = _Kind(replies, counts, timed, is_finite_stream=grpc_path in FINITE_STREAMS)
             start: _Starter
             opener = None
             if grpc_path in unary:
@@ -176,6 +179,7 @@ def _start_stream(
     context = CallContext(exchange, kind.counts, timed=kind.timed)
     stream = GatewayStream(context, kind.replies, on_hungry)
     if not stream.done:
+        exchange.on_drain = None if kind.is_finite_stream else stream.drain
         stream.start(handler)
         stream.add(messages)
     return stream

@@ -41,7 +41,6 @@ class GatewayStream(BaseStream):
         self._feeding = self._half_closed = False
         exchange.on_gone = self.cancel
         exchange.on_writable = self._writable
-        exchange.on_drain = self._drain
         context.follow(self)
 
     @property
@@ -126,6 +125,6 @@ class GatewayStream(BaseStream):
             self._tell(methodcaller("writable"))
             self._feed()
 
-    def _drain(self) -> None:
+    def drain(self) -> None:
         """End the stream, because the server stops."""
         self.refuse(RpcError(Code.UNAVAILABLE, STOPPED_TEXT))

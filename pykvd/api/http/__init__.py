@@ -170,10 +170,10 @@ class Endpoints:
 
     async def drain(self, timeout: float) -> None:  # noqa: ASYNC109 - the contract's name
         """Refuse new requests, and cut the others after `timeout` seconds."""
-        for listener in self._listeners:
-            await listener.close()
+        draining = [listener.drain(timeout) for listener in self._listeners]
         if self._servers:
-            await self._servers.clients.drain(timeout)
+            draining.append(self._servers.clients.drain(timeout))
+        await asyncio.gather(*draining)
 
     async def close(self) -> None:
         """Cut all remaining connections."""

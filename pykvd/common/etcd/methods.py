@@ -200,6 +200,9 @@ IDENTIFIED = {
 }
 PLAIN = {identified: plain for plain, identified in IDENTIFIED.items()}
 
+#: Paths of the streams that are one answer, and so end by themselves.
+FINITE_STREAMS = frozenset({RANGE_STREAM.path, SNAPSHOT.path})
+
 #: Paths of the methods that change nothing.
 REPEATABLE = frozenset(
     each.path for each in list(globals().values()) if isinstance(each, Method) and each.repeatable

@@ -10,6 +10,7 @@ from pykvd.net.http.exchange import Exchange, Site
 from pykvd.net.http.message import Head, Headers, Response, render_head
 from pykvd.net.http.parser import BadRequestError, RequestParser
 from pykvd.net.transport.cutoffs import Limit
+from pykvd.net.transport.delivery import undelivered
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
@@ -69,6 +70,8 @@ class HttpConnection(asyncio.Protocol):
         self._deadline: float | None = None
         self._expected: tuple[bool, bool] | None = None
         self._unsent_before = 0
+        #: During a stop: whether the client was still to get an answer that ends by itself.
+        self._owes = False
 
     @property
     def unsent(self) -> int:
@@ -349,8 +352,10 @@ class HttpConnection(asyncio.Protocol):
 
     @property
     def answering(self) -> bool:
-        """Whether a request waits for its answer."""
-        return self._exchange is not None and not self._exchange.done
+        """During a stop: whether an answer has not reached the client yet."""
+        if self._exchange is not None and not self._exchange.done:
+            return True
+        return self._owes and undelivered(self._transport) > 0
 
     def cut(self) -> None:
         """Close the socket at once, dropping unsent data."""
@@ -368,9 +373,12 @@ class HttpConnection(asyncio.Protocol):
     def drain(self) -> None:
         """Close now if idle, else after the current answer: the server stops."""
         if self._exchange is None:
+            self._owes = undelivered(self._transport) > 0
             if not self._closing:
                 self._close()
-        elif self._exchange.on_drain is not None:
+        elif self._exchange.on_drain is None:
+            self._owes = True
+        else:
             self._exchange.on_drain()
 
     # Timeouts.

@@ -103,7 +103,7 @@ class HttpServer:
                 exchange.respond(self.refusal(500, text, head))
 
     async def drain(self, timeout: float) -> None:  # noqa: ASYNC109 - the contract's name
-        """Close idle connections, end streams, let requests run for `timeout` seconds, then cut.
+        """Close idle connections, end endless streams, give answers `timeout` seconds, then cut.
 
         Clients without a request have `FAREWELL_S` seconds to disconnect.
         """

@@ -32,6 +32,7 @@ class HttpStream(Http2Stream):
     __slots__ = (
         "_body",
         "_exchange",
+        "_is_endless",
         "_kept",
         "_received",
         "_request",
@@ -51,7 +52,7 @@ class HttpStream(Http2Stream):
         self._received = self._kept = 0
         #: Until its answer is complete: it refers to this stream.
         self._exchange: Exchange | None = None
-        self._served = False
+        self._served = self._is_endless = False
 
     # For the exchange.
 
@@ -221,8 +222,9 @@ class HttpStream(Http2Stream):
         """As `Http2Stream.server_stops`."""
         exchange = self._exchange
         if exchange is not None and exchange.on_drain is not None:
+            self._is_endless = True
             exchange.on_drain()
-        return not self._served or self._exchange is not None
+        return not self._is_endless
 
     def deadline_passed(self) -> None:
         """Do nothing: the handler enforces the deadline of such requests."""

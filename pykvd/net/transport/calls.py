@@ -464,10 +464,6 @@ class UnaryCall(GrpcStream):
         elif not self.done and self.queued_bytes <= PARTS_BYTES:
             self._writable()
 
-    def server_stops(self) -> bool:
-        """As `Http2Stream.server_stops`: a unary call ends by itself."""
-        return not self.done
-
     def _abandoned(self) -> None:
         if self.on_done is not None:
             callback, self.on_done = self.on_done, None

@@ -16,6 +16,7 @@ from pykvd.common.forks import close_in_forks
 from pykvd.common.sockets.tcp import GIVE_UP_S, set_tcp_options
 from pykvd.common.steps import REQUESTS_SLICE_S
 from pykvd.net.transport.cutoffs import Limit
+from pykvd.net.transport.delivery import limit_unsent, undelivered
 from pykvd.net.transport.frames import CLIENT_PREFACE, ErrorCode, refusal
 from pykvd.net.transport.pacing import ClientQueue, Pacing, is_crowded
 
@@ -90,6 +91,8 @@ class Http2Protocol(asyncio.Protocol):
         self._client_queue = ClientQueue()
         self._cut_handle: asyncio.TimerHandle | None = None
         self.noted = False
+        #: During a stop: whether an answer has not reached the client yet.
+        self._owes = False
 
     @property
     def connection(self) -> ServerConnection:
@@ -109,6 +112,7 @@ class Http2Protocol(asyncio.Protocol):
         )
         sock = transport.get_extra_info("socket")
         set_tcp_options(sock)
+        limit_unsent(sock)
         _set_user_timeout(sock, GIVE_UP_S)
         self._connection = server.make_connection(self, _describe_peer(transport))
         self._connection.send_now = self.flush
@@ -253,6 +257,17 @@ class Http2Protocol(asyncio.Protocol):
             if not self._pacing.tick():
                 self._end_pacing()
             self._wake()
+
+    def drain(self, now: float) -> None:
+        """Send GOAWAY: the server stops."""
+        self._owes = undelivered(self._transport) > 0  # a dead client would never take the GOAWAY
+        self._connection.drain(now)
+
+    def server_stops(self) -> bool:
+        """End the streams that could be endless; returns whether an answer is on its way."""
+        is_answering = [each.server_stops() for each in list(self._connection.streams.values())]
+        self._owes = any(is_answering) or (self._owes and undelivered(self._transport) > 0)
+        return self._owes
 
     def cut(self) -> None:
         """Close the socket at once, dropping unsent data."""

@@ -196,10 +196,10 @@ class Server:
     # Stopping.
 
     async def drain(self, timeout: float) -> None:  # noqa: ASYNC109 - the contract's name
-        """Stop accepting, send GOAWAY to clients, end streams, then close the connections.
+        """Stop accepting, send GOAWAY to clients, end endless streams, then close the connections.
 
-        Unary calls may run for `timeout` seconds; clients without calls have `FAREWELL_S` seconds
-        to disconnect.
+        Other calls have `timeout` seconds until their answers are delivered; clients without calls
+        have `FAREWELL_S` seconds to disconnect.
         """
         self._draining = True
         await self._stop_listening()
@@ -207,19 +207,14 @@ class Server:
             return
         now = self.time()
         for protocol in list(self._protocols):
-            protocol.connection.drain(now)
+            protocol.drain(now)
         deadline, farewell = now + timeout, now
         while self._protocols and self.time() < min(deadline, farewell + FAREWELL_S):
-            if self._answering():
+            if True in [each.server_stops() for each in list(self._protocols)]:
                 farewell = self.time()
             with contextlib.suppress(TimeoutError):
                 await asyncio.wait_for(self._empty.wait(), DRAIN_LOOK_S)
         await self.close()
-
-    def _answering(self) -> bool:
-        """End the streams; returns whether any other call is in progress."""
-        streams = [each for one in self._protocols for each in one.connection.streams.values()]
-        return True in [each.server_stops() for each in streams]
 
     async def close(self) -> None:
         """Stop accepting and close all connections at once; returns when they are closed."""

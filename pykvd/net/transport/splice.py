@@ -7,6 +7,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, cast
 
 from pykvd.common.sockets.tcp import set_tcp_options
+from pykvd.net.transport.delivery import undelivered
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -33,6 +34,13 @@ class SplicedSocket(asyncio.Protocol):
         self._other, other._other = other, self
         self._catch_up(other)
         other._catch_up(self)
+
+    @property
+    def has_delivered_all(self) -> bool:
+        """Whether the other socket will bring no more, and this one's peer has got everything."""
+        other = self._other
+        has_ended = other is not None and (other._got_eof or other.transport.is_closing())
+        return has_ended and not undelivered(self.transport)
 
     def _catch_up(self, other: SplicedSocket) -> None:
         early, self._early = self._early, b""

@@ -195,7 +195,7 @@ class Http2Stream:
         """Called when a part of the queue was sent."""
 
     def server_stops(self) -> bool:
-        """End the stream if it could be endless; returns whether an answer is still expected."""
+        """End the stream if it could be endless; returns whether an answer is still to be sent."""
         return True
 
     def aborted(self) -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from struct import Struct
 from typing import TYPE_CHECKING, Final, cast
 
+from pykvd.common.etcd.methods import FINITE_STREAMS
 from pykvd.common.status import Code
 from pykvd.net.transport import grpc
 from pykvd.net.transport.calls import GrpcStream
@@ -52,6 +53,8 @@ class StreamCall(GrpcStream):
 
     def server_stops(self) -> bool:
         """As `Http2Stream.server_stops`."""
+        if self.head.path in FINITE_STREAMS:
+            return True
         if not self.done:
             self._end_with(Code.UNAVAILABLE, STOPPED_TEXT)
             self._abandoned()

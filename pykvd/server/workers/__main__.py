@@ -59,21 +59,23 @@ class Worker:
         await self._loop.create_unix_connection(lambda: self._channel, sock=connection)
         setup = await self._begun
         with open_log(*setup.log, background=True):
-            server = self._make_server(setup)
+            relay = HttpRelay(setup.http, setup.max_body_bytes) if setup.http else None
+            server = self._make_server(setup, relay)
             await _listen(server, setup)
             gc.freeze()
             self._channel.send(kind.READY)
             self._count(server.counters, None)
-            await server.drain(await self._draining)
+            grace = await self._draining
+            await asyncio.gather(*(each.drain(grace) for each in (server, relay) if each))
             self._channel.send(kind.COUNTERS, 0, 0, pickle.dumps(server.counters))
             self._channel.flush()
 
-    def _make_server(self, setup: Setup) -> Server:
+    def _make_server(self, setup: Setup, relay: HttpRelay | None) -> Server:
         server = Server(
             unary=self._front.unary(setup.unary),
             streams=self._front.streams(setup.streams),
             limits=setup.limits,
-            http=HttpRelay(setup.http, setup.max_body_bytes) if setup.http else None,
+            http=relay,
             timed=setup.timed,
             budget=MemoryBudget(setup.memory),
             overdue=setup.overdue,

@@ -8,7 +8,7 @@ connection with gRPC calls, so it is repeated in HTTP/1.1 on such a connection.
 from __future__ import annotations
 
 import asyncio
-from contextlib import closing
+from contextlib import closing, suppress
 from typing import TYPE_CHECKING, cast
 
 import h11
@@ -18,6 +18,7 @@ from pykvd.common.open_files import may_keep
 from pykvd.common.tasks import Tasks
 from pykvd.net.http import HttpLimits, HttpServer
 from pykvd.net.transport.cutoffs import Cutoffs, Limit
+from pykvd.net.transport.server import DRAIN_LOOK_S
 from pykvd.net.transport.splice import SplicedSocket
 
 if TYPE_CHECKING:
@@ -48,6 +49,13 @@ class HttpRelay:
     def make_protocol(self, peer: str) -> asyncio.Protocol:
         """The protocol of a client's socket."""
         return SplicedSocket(lambda client: self._relay(client, peer), self._clients.discard)
+
+    async def drain(self, seconds: float) -> None:
+        """Wait until the main process has ended the connections, and their answers are sent."""
+        with suppress(TimeoutError):
+            async with asyncio.timeout(seconds):
+                while not all(each.has_delivered_all for each in self._clients):  # noqa: ASYNC110
+                    await asyncio.sleep(DRAIN_LOOK_S)
 
     def _relay(self, client: SplicedSocket, peer: str) -> None:
         client.transport.set_write_buffer_limits(high=_BUFFER_BYTES)
