@@ -485,6 +485,7 @@ def node_config(config: Config, names: Mapping[str, str]) -> NodeConfig:
         compaction_batch=config.compaction_batch_limit,
         compaction_pause=config.compaction_sleep_interval,
         leader_priority=config.leader_priority,
+        quota_bytes=config.quota_backend_bytes,
         slow_apply=config.warning_apply_duration,
         slow_request=config.warning_unary_request_duration,
         audit_writes=config.audit_log == "writes",

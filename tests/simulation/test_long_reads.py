@@ -26,14 +26,14 @@ def in_txn(request):
         (Method.TXN, in_txn(all_keys()), False),
         (Method.RANGE_STREAM, all_keys(limit=1), False),
         (Method.RANGE_STREAM, rpc.RangeRequest(key=KEYS[0], serializable=True), False),
-        pytest.param(Method.RANGE_STREAM, all_keys(), True, marks=pytest.mark.quick),
+        pytest.param(Method.RANGE_STREAM, all_keys(), False, marks=pytest.mark.quick),
         (Method.RANGE, all_keys(revision=5), True),
         (Method.TXN, in_txn(all_keys(revision=5)), True),
     ],
     ids=["range", "txn", "stream", "one key", "begun stream", "old range", "old txn"],
 )
 @pytest.mark.parametrize("callers", [2, 8])
-def test_a_read_that_a_snapshot_overtakes_begins_again(method, read, may_fail, callers):
+def test_a_read_outlives_a_snapshot(method, read, may_fail, callers):
     reads = read_during_a_snapshot(method, read, callers)
     assert {each.error for each in reads} <= {"", Failure.COMPACTED.text if may_fail else ""}
 

@@ -54,9 +54,9 @@ def endings(monkeypatch):
     return counts
 
 
-def test_a_snapshot_ends_answers_that_have_begun(endings):
+def test_answers_that_have_begun_outlive_a_snapshot(endings):
     read_during_a_snapshot(Method.RANGE, all_keys(), callers=4, head_start=1.0)
-    assert endings.keys() == {"answered", read_scheduler.CHANGED_TEXT}
+    assert endings.keys() == {"answered"}
 
 
 def test_the_history_is_right(endings):

@@ -1,26 +1,23 @@
 """Reads that span several loop iterations: long Ranges, transactions of them, RangeStream.
 
-Each read sees one revision, which its `_Hold` keeps from a compaction. A snapshot from the leader
-can still take the revision away. The read then begins again, or fails if its answer has begun.
+Each read sees one revision, which its `Hold` keeps from compactions and snapshots from the leader.
+Only while it waits for memory does it give the revision up to them, and then it begins again.
 
 A large Range is measured first, because gRPC sends a message's length before it, and is then
-written as its client takes it. Other large answers are built whole, once their memory is reserved.
+written as its client takes it (`paced_answers`). Other large answers are built whole, once their
+memory is reserved.
 """
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Iterator
-from contextlib import ExitStack, suppress
+from contextlib import suppress
 from functools import partial
-from typing import Self
 
 from pykvd.api.v3.access import Access, Login
-from pykvd.api.v3.answer_memory import LOOK_S, SMALL_BYTES, STALL_S, AnswerMemory
-from pykvd.api.v3.read_scheduler import (
-    CHANGED_TEXT,
-    ReadScheduler,
-    ResponseBuilder,
-    check_still_wanted,
-)
+from pykvd.api.v3.answer_memory import LOOK_S, SMALL_BYTES, Reservation
+from pykvd.api.v3.calls import HIGH_WATER
+from pykvd.api.v3.paced_answers import PacedAnswers
+from pykvd.api.v3.read_scheduler import SLICE_BYTES, ResponseBuilder, check_still_wanted
 from pykvd.cluster.node.local_member import LocalMember
 from pykvd.cluster.node.observation.request_timings import RequestTimings
 from pykvd.cluster.node.read.local_reads import LocalReads
@@ -33,7 +30,7 @@ from pykvd.pb import rpc_pb2 as rpc
 from pykvd.store.apply.applier import Applier
 from pykvd.store.mvcc.errors import CompactedError
 from pykvd.store.mvcc.operations import TxnOp
-from pykvd.store.mvcc.ranges import Totals, has_filters
+from pykvd.store.mvcc.ranges import STEP_BYTES, Steps, has_filters
 from pykvd.store.mvcc.reads import (
     Pieces,
     check_revision,
@@ -46,40 +43,11 @@ from pykvd.store.mvcc.reads import (
     ranges_of,
     read_in_steps,
 )
-from pykvd.store.mvcc.store import SMALL_STEPS, Store
+from pykvd.store.mvcc.slow_readers import Hold
+from pykvd.store.mvcc.store import SMALL_STEPS
 
-#: Most seconds for which a read keeps its revision, however steadily its client reads.
-HOLD_MAX_S = 300.0
-#: What an answer that is written as it is read takes in queue and socket, besides one record.
-WINDOW_BYTES = 1 << 20
-
-
-class _Hold:
-    """Keeps a read's revision and memory for a `with` block, or until its client stalls."""
-
-    def __init__(self, store: Store, revision: int) -> None:
-        self._loop = asyncio.get_running_loop()
-        self._until = self._loop.time() + HOLD_MAX_S
-        self._timer = self._loop.call_later(STALL_S, self._look, 0)
-        #: Returns the bytes that were sent, and those of them that wait for the client.
-        self.progress: Callable[[], tuple[int, int]] = lambda: (0, 0)
-        self.has_expired = False
-        self.kept = ExitStack()
-        self.kept.enter_context(store.holding(revision))
-
-    def _look(self, taken_before: int) -> None:
-        sent, unread = self.progress()
-        if (unread and sent - unread == taken_before) or self._loop.time() >= self._until:
-            self.has_expired = True
-            self.kept.close()
-        self._timer = self._loop.call_later(STALL_S, self._look, sent - unread)
-
-    def __enter__(self) -> Self:
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        self._timer.cancel()
-        self.kept.close()
+#: What a Range that is written as it is read has in its queue at most, besides one record.
+WINDOW_BYTES = SLICE_BYTES + STEP_BYTES
 
 
 class LongReads:
@@ -92,24 +60,42 @@ class LongReads:
         reads: LocalReads,
         timings: RequestTimings,
         access: Access,
-        memory: AnswerMemory,
+        answers: PacedAnswers,
     ) -> None:
         self._local = local
         self._applier = applier
         self._reads = reads
         self._timings = timings
         self._access = access
-        self.memory = memory
+        self._answers = answers
+        self.memory = answers.memory
         self._permissions = applier.permissions
         self._store = applier.store
-        self._scheduler = ReadScheduler(local.machine.stopwatch)
-        self._window = WINDOW_BYTES + local.config.max_request_bytes
+        self._scheduler = answers.scheduler
 
     async def range(self, call: Call, request: rpc.RangeRequest) -> None:
         """Answer a Range from local state, which must be recent enough."""
-        await _repeat_if_overtaken(lambda: self._range(call, request))
+        await self._run(call.peer, partial(self._range, call, request))
 
-    async def _range(self, call: Call, request: rpc.RangeRequest) -> None:
+    async def _run(self, peer: str, read: Callable[[Reservation], Awaitable[None]]) -> None:
+        """Run a read until it keeps its revision; it refuses a named revision that is gone."""
+        with self.memory.reservation(peer) as reservation:
+            while True:
+                await self._store.slow_readers.settled()
+                with suppress(_OvertakenError):
+                    return await read(reservation)
+                self.memory.count(reservation, ahead=-reservation.ahead)
+
+    async def _reserve(self, reservation: Reservation, size: int, hold: Hold) -> None:
+        """Waiting for memory is waiting for other clients, so maintenance may take the hold."""
+        if not self.memory.try_reserve(reservation, size):
+            hold.when_wanted(hold.release)
+            await self.memory.reserve(reservation, size)
+            if hold.is_wanted:
+                raise _OvertakenError
+            hold.when_wanted(_ignore)
+
+    async def _range(self, call: Call, request: rpc.RangeRequest, reservation: Reservation) -> None:
         caller = self._access.permit(call, "range", self._permissions.check_range, request)
         check = partial(check_still_wanted, self._access, call, caller)
         # Few clients retry a partial answer, so only a revoked permission may cut it short.
@@ -120,50 +106,33 @@ class LongReads:
         answer = ResponseBuilder(call)
         answer.add([self._applier.present_header()])
         header, sorts = answer.size, is_large_sort(store, request)
-        parted = None if sorts else in_parts(call)
-        with _Hold(store, revision) as hold, ExitStack() as ahead:
-            first = self._read_ahead(steps, ahead)
+        with store.slow_readers.hold(revision) as hold:
+            first = self._read_ahead(steps, reservation)
             if sorts or not await self._scheduler.run(first, answer.add, check):
                 measuring = counted(measure_range(store, request, revision))
-                size = header + await self._scheduler.run(measuring, _ignore, check)
-                await self.memory.reserve(min(size, self._window) if parted else size, hold.kept)
+                total, largest = await self._scheduler.run(measuring, _ignore, check)
+                size = header + total
+                is_paced = not sorts and size > SMALL_BYTES and in_parts(call) is not None
+                needed = min(size, WINDOW_BYTES + largest) if is_paced else size
+                await self._reserve(reservation, needed, hold)
                 check()
-                ahead.close()
-                if parted and size > SMALL_BYTES:
-                    hold.progress = lambda: (answer.size, parted.buffered)
+                self.memory.count(reservation, ahead=-reservation.ahead)
+                if is_paced:
                     answer.begin(size)
-                    await self._send(steps, answer, recheck, is_newest=request.revision <= 0)
+                    await self._answers.send(steps, answer, hold, reservation, recheck)
                 else:
                     await self._scheduler.run(steps, answer.add, check)
-            self._timings.ranged(call, request, perf_counter() - started, answer.reply())
-            await asyncio.sleep(0)  # until the connection has counted the answer
+        self._timings.ranged(call, request, perf_counter() - started, answer.reply())
+        await asyncio.sleep(0)  # until the connection has counted the answer
 
-    def _read_ahead(self, steps: Pieces[None], kept: ExitStack) -> Pieces[bool]:
+    def _read_ahead(self, steps: Pieces[None], reservation: Reservation) -> Pieces[bool]:
         """The first steps, while little memory is in use; returns whether they were all."""
         while self.memory.may_read_ahead():
             if (pieces := next(steps, None)) is None:
                 return True
-            self.memory.read_ahead(sum(map(len, pieces)), kept)
+            self.memory.count(reservation, ahead=sum(map(len, pieces)))
             yield pieces
         return False
-
-    async def _send(
-        self,
-        steps: Pieces[None],
-        answer: ResponseBuilder,
-        check: Callable[[], None],
-        *,
-        is_newest: bool,
-    ) -> None:
-        """Send the remaining steps as the client takes them."""
-        try:
-            await answer.writable()
-            check()
-            await self._scheduler.run(steps, answer.add, check, answer.writable)
-        except CompactedError:
-            if is_newest:
-                raise RpcError(Code.UNAVAILABLE, CHANGED_TEXT) from None
-            raise Failure.COMPACTED.error() from None
 
     def _check_still_readable(
         self, call: Call, login: Login | None, request: rpc.RangeRequest
@@ -183,9 +152,9 @@ class LongReads:
 
     async def txn(self, call: Call, request: TxnOp) -> None:
         """Run a transaction that has only Ranges; comparisons and answers see one revision."""
-        await _repeat_if_overtaken(lambda: self._txn(call, request))
+        await self._run(call.peer, partial(self._txn, call, request))
 
-    async def _txn(self, call: Call, request: TxnOp) -> None:
+    async def _txn(self, call: Call, request: TxnOp, reservation: Reservation) -> None:
         caller = self._access.permit(call, "txn", self._permissions.check_txn, request)
         started = perf_counter()
         check = partial(check_still_wanted, self._access, call, caller)
@@ -194,14 +163,14 @@ class LongReads:
         answer = ResponseBuilder(call)
         answer.add([self._applier.present_header()])
         ranges = [op.message for op in ranges_of(request.success + request.failure)]
-        with _Hold(store, oldest_revision(store, request)) as hold:
+        with store.slow_readers.hold(oldest_revision(store, request)) as hold:
             measuring = counted(measure_ranges(store, ranges, revision))
             size = await self._scheduler.run(measuring, _ignore, check)
-            await self.memory.reserve(size, hold.kept)
+            await self._reserve(reservation, size, hold)
             check()
             await self._scheduler.run(steps, answer.add, check)
-            self._timings.transaction_read(call, request, perf_counter() - started, answer.reply())
-            await asyncio.sleep(0)  # until the connection has counted the answer
+        self._timings.transaction_read(call, request, perf_counter() - started, answer.reply())
+        await asyncio.sleep(0)  # until the connection has counted the answer
 
     def are_small(self, ranges: list[rpc.RangeRequest]) -> bool:
         """Whether a few steps show that a write that answers with these ranges need not wait."""
@@ -222,8 +191,8 @@ class LongReads:
             size = await self._scheduler.run(
                 measure_ranges(store, ranges, store.revision), _ignore, _ignore
             )
-        with ExitStack() as kept:
-            await self.memory.reserve(2 * size, kept)  # joining the answer takes its size again
+        with self.memory.reservation(call.peer) as reservation:
+            await self.memory.reserve(reservation, 2 * size)  # joining takes its size again
             propose()
             while not call.done:  # noqa: ASYNC110 - calls have no event
                 await asyncio.sleep(LOOK_S)
@@ -233,67 +202,69 @@ class LongReads:
         _check_streamable(request)
         if not request.serializable:
             await self._reads.read_barrier()
-        await _repeat_if_overtaken(lambda: self._stream(stream, request))
+        await self._run(stream.peer, partial(self._stream, stream, request))
 
-    async def _stream(self, stream: AsyncStream, request: rpc.RangeRequest) -> None:
+    async def _stream(
+        self, stream: AsyncStream, request: rpc.RangeRequest, reservation: Reservation
+    ) -> None:
         caller = self._access.permit(stream, "range", self._permissions.check_range, request)
-        revision = self._pin(request)
-        header = self._applier.present_header()
-        messages = _Messages(stream, self._local.config.max_request_bytes)
         check = partial(self._access.recheck, caller)
-        with _Hold(self._store, revision) as hold:
-            hold.progress = lambda: (messages.sent, stream.buffered)
-            await self.memory.reserve(2 * self._window, hold.kept)
-            check()
-            try:
-                steps = self._store.steps(request, revision)
-                totals = await self._scheduler.run(steps, messages.add, check, messages.send)
-            except CompactedError:
-                # No retry for a read that is too slow: each attempt could be compacted again.
-                if messages.sent or hold.has_expired:
-                    raise Failure.COMPACTED.error() from None
-                raise
-        await messages.finish(header, totals)
+        revision, header = self._pin(request), self._applier.present_header()
+        largest = self._local.config.max_request_bytes  # it is not measured
+        with self._store.slow_readers.hold(revision) as hold:
+            await self._reserve(reservation, HIGH_WATER + largest, hold)
+            messages = _messages(self._store.steps(request, revision), header, largest)
+            await self._answers.send(messages, _StreamOutlet(stream), hold, reservation, check)
+
+
+class _OvertakenError(Exception):
+    """A read has given up its revision before its answer began."""
 
 
 def _ignore(*_: object) -> None:
     """Do nothing."""
 
 
-async def _repeat_if_overtaken(read: Callable[[], Awaitable[None]]) -> None:
-    """Run a read until no snapshot overtakes it; it refuses a named revision that is gone."""
-    while True:
-        with suppress(CompactedError):
-            return await read()
+class _StreamOutlet:
+    """An `Outlet` that sends the pieces of each step as one message."""
 
-
-class _Messages:
-    """The messages of a RangeStream; the last records are sent together with the totals."""
-
-    def __init__(self, stream: AsyncStream, size: int) -> None:
+    def __init__(self, stream: AsyncStream) -> None:
         self._stream = stream
-        self._size = size
-        self._waiting: list[list[bytes]] = []
-        #: The bytes of the messages so far.
-        self.sent = 0
+        self.drained = stream.drained
+        self.size = 0
 
-    def add(self, kvs: list[bytes]) -> None:
-        """Append the records that one step has read."""
-        self._waiting += _split(kvs, self._size)
+    @property
+    def buffered(self) -> int:
+        """As `Outgoing.buffered`."""
+        return self._stream.buffered
 
-    async def send(self) -> None:
-        """Send all but the last; waits while the client is slow."""
-        ready, self._waiting = self._waiting[:-1], self._waiting[-1:]
-        for kvs in ready:
-            message = _message(kvs)
-            self.sent += len(message)
-            await self._stream.send(message)
+    @property
+    def is_full(self) -> bool:
+        """As `Outlet.is_full`."""
+        return self._stream.congested
 
-    async def finish(self, header: bytes, totals: Totals) -> None:
-        """Send what is left, with the header and the totals."""
-        await self.send()
-        (last,) = self._waiting or [[]]
-        await self._stream.send(_message([header, *last, encode_totals(*totals)]))
+    def add(self, pieces: list[bytes]) -> bool:
+        """As `Outlet.add`."""
+        if message := b"".join(pieces):
+            self.size += len(message)
+            self._stream.send_nowait(message)
+        return self.is_full
+
+
+def _messages(steps: Steps, header: bytes, size: int) -> Pieces[None]:
+    """The messages of a RangeStream, one or none a step; the last records come with the totals."""
+    last: list[bytes] = []
+    while True:
+        try:
+            records = next(steps)
+        except StopIteration as end:
+            yield [_message([header, *last, encode_totals(*end.value)])]
+            return
+        if not records:
+            yield []
+        for some in _split(records, size):
+            yield [_message(last)] if last else []
+            last = some
 
 
 def _split(kvs: list[bytes], size: int) -> Iterator[list[bytes]]:

@@ -3,9 +3,9 @@
 import asyncio
 import re
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
+from functools import partial
 from hashlib import sha256
-from pathlib import Path
 from typing import BinaryIO
 
 import lmdb
@@ -34,13 +34,15 @@ from pykvd.store.apply.commands import Command
 from pykvd.store.datadir.committer import Committer
 from pykvd.store.datadir.disk_errors import explained
 from pykvd.store.datadir.sweeper import Sweeper
+from pykvd.store.mvcc.backend.export_spill import Receiver
+from pykvd.store.mvcc.backend.spool import Spool
 from pykvd.store.mvcc.errors import CORRUPT_TEXT
 
 #: etcd's size of a snapshot message, in bytes.
 SNAPSHOT_CHUNK = 32 * 1024
 #: Bytes of a snapshot read from the store in one step.
 SNAPSHOT_READ = 1 << 20
-#: Timeout in seconds for a snapshot client that reads nothing: meanwhile the store keeps its pages.
+#: Timeout in seconds for a snapshot client that reads nothing while no further download may begin.
 SNAPSHOT_IDLE_TIMEOUT_S = 60.0
 _SNAPSHOT_VERSION = rpc.SnapshotResponse(version=STORAGE_VERSION).SerializeToString()
 #: Seconds that a defragmentation waits for a running compaction, or half of its caller's time if
@@ -67,7 +69,7 @@ class MaintenanceService:
         committer: Committer,
         sweeper: Sweeper,
         leader: Leader,
-        scratch: Path,
+        spool: Spool,
         snapshot_format: str = "pykvd",
     ) -> None:
         self._local = local
@@ -80,7 +82,8 @@ class MaintenanceService:
         self._committer = committer
         self._sweeper = sweeper
         self._leader = leader
-        self._scratch = scratch
+        self._scratch = spool.directory
+        self._receiver = Receiver("client", spool)
         self._snapshot_format = snapshot_format
         self._converting = asyncio.Lock()
         self._downloads = asyncio.Semaphore(open_files.downloads())
@@ -157,11 +160,7 @@ class MaintenanceService:
 
         async def work() -> None:
             size = self._backend.size
-            # Let a running compaction finish first: its dead records would be copied too.
-            left = call.deadline - asyncio.get_running_loop().time() if call.deadline else 0.0
-            with suppress(TimeoutError):
-                async with asyncio.timeout(max(SWEEP_TIMEOUT_S, left / 2)):
-                    await self._sweeper.swept()
+            await self._finish_compaction(call.deadline)
             async with self._backend.maintenance_lock:
                 check_connected(call)
                 await self._committer.flush()
@@ -171,6 +170,20 @@ class MaintenanceService:
             call.reply(b"")
 
         self._tasks.run(call, work())
+
+    async def _finish_compaction(self, deadline: float | None) -> None:
+        """Wait for a running compaction, whose dead records a defragmentation would copy too."""
+        store, timeout = self._applier.store, None
+        await store.slow_readers.release_before(store.compact_revision)
+        if deadline:
+            timeout = max(SWEEP_TIMEOUT_S, (deadline - asyncio.get_running_loop().time()) / 2)
+        try:
+            async with asyncio.timeout(timeout):
+                await self._sweeper.swept()
+        except TimeoutError:
+            _log.warn(
+                "defragmenting before the compaction has finished: repeat it to free the rest"
+            )
 
     def hash(self, call: Call, _payload: bytes) -> None:
         """Hash this member's whole file."""
@@ -206,6 +219,7 @@ class MaintenanceService:
             await self._download(stream, check)
 
     async def _download(self, stream: AsyncStream, check: Callable[[], None]) -> None:
+        send = partial(_send_file, stream, check=check, is_in_the_way=self._downloads.locked)
         await self._committer.flush()
         with self._telling("snapshot"):
             if self._snapshot_format == "etcd":
@@ -215,10 +229,10 @@ class MaintenanceService:
                 if self._applier.quotas.by_prefix:
                     _log.warn(QUOTAS_LEFT_OUT)
                 async with etcd_database(self._backend, self._scratch, self._converting) as made:
-                    await _send_file(stream, *made, check)
+                    await send(*made)
             else:
-                async with self._backend.export() as export:
-                    await _send_file(stream, export.open(), export.size, check)
+                async with self._backend.export(self._receiver) as export:
+                    await send(export.open(), export.size)
 
     @contextmanager
     def _telling(self, purpose: str) -> Iterator[None]:
@@ -279,11 +293,16 @@ class MaintenanceService:
 
 
 async def _send_file(
-    stream: AsyncStream, file: BinaryIO, size: int, check: Callable[[], None]
+    stream: AsyncStream,
+    file: BinaryIO,
+    size: int,
+    check: Callable[[], None],
+    *,
+    is_in_the_way: Callable[[], bool],
 ) -> None:
     """Send the file, with a `check` before each block.
 
-    Raises OSError if that fails, or the client reads nothing for too long.
+    Raises OSError if that fails, or the client reads nothing for long while it `is_in_the_way`.
     """
     loop = asyncio.get_running_loop()
     digest = sha256()
@@ -298,30 +317,31 @@ async def _send_file(
     reading = loop.run_in_executor(None, read, size)
     try:
         while remaining:
-            block = await reading
+            block = memoryview(await reading)
             check()
             if remaining > len(block):
                 reading = loop.run_in_executor(None, read, remaining - len(block))
-            await _send_patiently(stream, memoryview(block), remaining)
-            remaining -= len(block)
+            for start in range(0, len(block), SNAPSHOT_CHUNK):
+                blob = block[start : start + SNAPSHOT_CHUNK]
+                remaining -= len(blob)
+                stream.send_nowait(_snapshot_message(remaining, blob))
+                if stream.congested:
+                    await _wait_for_client(stream, is_in_the_way)
     finally:
         reading.cancel()
     await stream.send(_snapshot_message(0, memoryview(digest.digest())))
 
 
-async def _send_patiently(stream: AsyncStream, block: memoryview, remaining: int) -> None:
-    now, deadline = asyncio.get_running_loop().time, 0.0
-    try:
-        async with asyncio.timeout(None) as patience:
-            for start in range(0, len(block), SNAPSHOT_CHUNK):
-                # A timer for each message would cost as much as sending it.
-                if now() + SNAPSHOT_IDLE_TIMEOUT_S > deadline:
-                    patience.reschedule(deadline := now() + 1.01 * SNAPSHOT_IDLE_TIMEOUT_S)
-                blob = block[start : start + SNAPSHOT_CHUNK]
-                remaining -= len(blob)
-                await stream.send(_snapshot_message(remaining, blob))
-    except TimeoutError:
-        raise OSError(f"the client has read nothing for {SNAPSHOT_IDLE_TIMEOUT_S:g} s") from None
+async def _wait_for_client(stream: AsyncStream, is_in_the_way: Callable[[], bool]) -> None:
+    while stream.congested:
+        stream.drained.clear()
+        try:
+            async with asyncio.timeout(SNAPSHOT_IDLE_TIMEOUT_S):
+                await stream.drained.wait()
+        except TimeoutError:
+            if is_in_the_way():
+                text = f"the client has read nothing for {SNAPSHOT_IDLE_TIMEOUT_S:g} s"
+                raise OSError(text) from None
 
 
 def _snapshot_message(remaining: int, blob: memoryview) -> bytes:

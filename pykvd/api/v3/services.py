@@ -26,6 +26,7 @@ from pykvd.api.v3.long_reads import LongReads
 from pykvd.api.v3.maintenance import MaintenanceService
 from pykvd.api.v3.migration import MigrationService
 from pykvd.api.v3.overview import OverviewService
+from pykvd.api.v3.paced_answers import PacedAnswers
 from pykvd.api.v3.passwords import Passwords
 from pykvd.api.v3.prefix_quotas import QuotaService
 from pykvd.api.v3.timeline import TimelineService
@@ -35,6 +36,7 @@ from pykvd.api.v3.writes import WritesService
 from pykvd.common.etcd.errors import Failure
 from pykvd.common.etcd.methods import REPEATABLE, WRITES_BEGIN
 from pykvd.net.transport.budget import MemoryBudget
+from pykvd.store.mvcc.backend.spool import Spool, client_spool
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -80,11 +82,14 @@ def make_services(
     timings.user_of = access.user
     node.scheduler.identify = access.client
     passwords = Passwords(config.bcrypt_cost, clock=asyncio.get_running_loop().time)
-    kv = make_kv(node, space, access, config.max_txn_ops, budget or MemoryBudget())
+    answers = make_answers(node, scratch, budget or MemoryBudget())
+    kv = make_kv(node, space, access, config.max_txn_ops, answers)
     lease = LeaseService(local, applier, proposals, reads, peers, space, access)
     interval = config.watch_progress_notify_interval
-    watch = WatchService(local, applier, node.hub, timings, access, progress_interval=interval)
-    maintenance = make_maintenance(node, space, access, scratch, config.snapshot_format)
+    watch = WatchService(
+        local, applier, node.hub, timings, access, answers, progress_interval=interval
+    )
+    maintenance = make_maintenance(node, space, access, answers.spool, config.snapshot_format)
     auth = AuthService(
         applier, proposals, reads, access, passwords, audit=node.audit, machine=local.machine
     )
@@ -131,8 +136,14 @@ def make_services(
     return Services(unary, guard.streams(streams) | reflection, guard, passwords, space, watch)
 
 
+def make_answers(node: Node, scratch: Path, budget: MemoryBudget) -> PacedAnswers:
+    """The memory and the temporary files that the long answers of `node` share."""
+    spool = client_spool(scratch, node.applier.store.backend, node.local.config.quota_bytes)
+    return PacedAnswers(AnswerMemory(budget), spool, node.local.machine.stopwatch)
+
+
 def make_kv(
-    node: Node, space: Space, access: Access, max_txn_ops: int, budget: MemoryBudget
+    node: Node, space: Space, access: Access, max_txn_ops: int, answers: PacedAnswers
 ) -> KVService:
     """The KV service of `node`."""
     return KVService(
@@ -142,9 +153,7 @@ def make_kv(
         node.timings,
         space,
         access,
-        long_reads=LongReads(
-            node.local, node.applier, node.reads, node.timings, access, AnswerMemory(budget)
-        ),
+        long_reads=LongReads(node.local, node.applier, node.reads, node.timings, access, answers),
         feature_level=node.feature_level,
         sweeper=node.sweeper,
         stopwatch=node.local.machine.stopwatch,
@@ -153,7 +162,7 @@ def make_kv(
 
 
 def make_maintenance(
-    node: Node, space: Space, access: Access, scratch: Path, snapshot_format: str
+    node: Node, space: Space, access: Access, spool: Spool, snapshot_format: str
 ) -> MaintenanceService:
     """The Maintenance service of `node`."""
     return MaintenanceService(
@@ -166,7 +175,7 @@ def make_maintenance(
         committer=node.committer,
         sweeper=node.sweeper,
         leader=node.leader,
-        scratch=scratch,
+        spool=spool,
         snapshot_format=snapshot_format,
     )
 

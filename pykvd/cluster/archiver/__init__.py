@@ -2,7 +2,7 @@
 
 Start reading at `archiver` (when to write), `archive_writer` (what) and `archive_formats`. Changes
 come from the member (`source`) through `change_feed` (keys) and `change_journal` (the rest).
-They wait for their upload in `backlog`, and on disk (`spilling`, `spool`) if it is slow.
+They wait for their upload in `backlog`, and on disk (`spilling`) if it is slow.
 `own_history` finds this cluster's history, `archive_tip` its end, `archive_check` reads it back,
 `archive_state` reports.
 """

@@ -6,7 +6,7 @@ time, such as a leader that was frozen and its successor, only repeat each other
 
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
-from contextlib import asynccontextmanager, closing, suppress
+from contextlib import asynccontextmanager
 from functools import partial
 from itertools import accumulate
 
@@ -17,7 +17,6 @@ from pykvd.cluster.archiver.backlog import Backlog, Log
 from pykvd.cluster.archiver.change_feed import ChangeFeed
 from pykvd.cluster.archiver.own_history import find_parent, is_own, own_histories
 from pykvd.cluster.archiver.parts import Parts
-from pykvd.cluster.archiver.spool import Chunk, SnapshotReader, Spool, SpoolError
 from pykvd.common.etcd.errors import RpcError
 from pykvd.store.archive import ArchiveError
 from pykvd.store.archive.catalog import Catalog
@@ -25,7 +24,9 @@ from pykvd.store.archive.changes import STEP, Changes, revision_of
 from pykvd.store.archive.history import RestorableHistory
 from pykvd.store.archive.names import Name, ObjectKind
 from pykvd.store.datadir.storage import APPLIED
-from pykvd.store.mvcc.backend.export import Export, ExportEndedError
+from pykvd.store.mvcc.backend.export import PIPE_BYTES, Export
+from pykvd.store.mvcc.backend.export_spill import Receiver
+from pykvd.store.mvcc.backend.spool import Chunk, Spool, SpoolError
 from pykvd.store.mvcc.integrity.running_crc import Digest
 from pykvd.store.mvcc.tables import APPLIED_KEY, COMPACT_KEY, DIGEST_KEY, META_TABLE
 from pykvd.store.mvcc.timeline import EMPTY, RESOLUTION_NS, TOLERANCE_NS
@@ -43,7 +44,7 @@ _FORGOTTEN = "the changes since the last backup are no longer known"
 class Writer:
     """Call `join` first, and `drop` in the end. `feed` is None if only snapshots are archived."""
 
-    def __init__(self, parts: Parts, feed: ChangeFeed | None) -> None:
+    def __init__(self, parts: Parts, feed: ChangeFeed | None, quota: int) -> None:
         self._source, self._archive, self._journal, self._state, self._run = parts
         self._parts = parts
         self._store = self._source.applier.store
@@ -58,9 +59,7 @@ class Writer:
         self.head: Tip | None = None
         self._backlog = Backlog(self._store.backend)
         self._encoding = asyncio.Lock()
-        #: The state of the store that is pinned for an upload, and its reader until that spills.
-        self.export: Export | None = None
-        self.reader: SnapshotReader | None = None
+        self._spool = Spool(self._source.local.directory, self._store.backend, quota)
         self._parent = 0
         #: The WRITER with which the parent ended; snapshots repeat it (`store.archive.lineages`).
         self._inherited: int | None = None
@@ -180,9 +179,12 @@ class Writer:
                 return
         await self._encode_changes(partial(self._upload_backlog, reached))
 
-    async def spill_changes(self, spool: Spool) -> None:
-        """Spool all changes, so that store and journal may forget them. Raises ArchiveError."""
-        await self._encode_changes(partial(self._backlog.spill, spool), is_slow=True)
+    async def spill_changes(self) -> None:
+        """Spool all changes, so that store and journal may forget them.
+
+        Raises ArchiveError, SpoolError.
+        """
+        await self._encode_changes(partial(self._backlog.spill, self._spool), is_slow=True)
         self._release(self._checked(self.head))
 
     async def _upload_backlog(self, reached: Callable[[float], None]) -> None:
@@ -308,8 +310,7 @@ class Writer:
             begun = self._journal.index
             confirmed = await self._confirmed()
             await self._source.committer.flush()
-            async with self._store.backend.export() as export:
-                self.export = export
+            async with self._store.backend.export(Receiver("upload", self._spool)) as export:
                 first, end = self._describe(export, begun, confirmed)
                 if begun < end.entry and self._journal.doubted >= begun:
                     first = first._replace(time_ns=0)  # a wrong clock has dated its last changes
@@ -321,7 +322,6 @@ class Writer:
                 jumps = self._journal.jumps
                 yield partial(self._write_snapshot, export, first, end, jumps, confirmed)
         finally:
-            self.export = self.reader = None
             if self.tip is None:
                 self.drop()
 
@@ -366,23 +366,13 @@ class Writer:
             if self.feed.held is not None:
                 self.head = end
                 self._release(end)
-        with closing(SnapshotReader(export, self._store.backend)) as self.reader:
-            size = await self._write(name, iter(self.reader))
+        size = await self._write(name, iter(partial(export.open().read, PIPE_BYTES), b""))
         self._jumps = jumps
         if self.feed is None:
             self.tip = self.head = end
         elif self.head and not self.tip:
             self.tip = end
         return name, size
-
-    async def spill_snapshot(self, spool: Spool) -> None:
-        """Spool the rest of the snapshot that is being uploaded. Raises SpoolError."""
-        export, reader, self.reader = self.export, self.reader, None
-        if reader:
-            with suppress(ExportEndedError):  # the upload reports it
-                await reader.spill(spool)
-            if self.export is export:
-                self.export = None
 
     def _name(self, kind: ObjectKind, first: Tip, end: Tip) -> Name:
         """A name that no other writer uses."""

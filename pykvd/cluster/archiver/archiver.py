@@ -56,7 +56,6 @@ class Job(Enum):
 
     SNAPSHOT = auto()
     LOG = auto()
-    SPILL_SNAPSHOT = auto()
     SPILL_CHANGES = auto()
     CHECK = auto()
     PRUNE = auto()
@@ -83,7 +82,7 @@ class Archiver:
         self._inspector = Inspector(archive, self._check_s)
         self._parts = Parts(source, archive, self._journal, self.state, run)
         self._tip_finder = TipFinder(self._parts, self._check_s)
-        self._spiller = Spiller(self._parts, config.quota_backend_bytes)
+        self._spiller = Spiller(self._parts)
         self._writer: Writer | None = None
         #: The cluster's newest known snapshot, and the monotonic time at which it was first seen.
         self._base: Name | None = None
@@ -170,7 +169,7 @@ class Archiver:
     def _make_writer(self) -> Writer:
         config = self._config
         feed = ChangeFeed(self._source, config.quota_backend_bytes) if config.backup_log else None
-        return Writer(self._parts, feed)
+        return Writer(self._parts, feed, config.quota_backend_bytes)
 
     # The leader
 
@@ -211,8 +210,6 @@ class Archiver:
         spiller = self._spiller
         if spiller.check_changes(writer, is_failing=self._logs.failing or self._snapshots.failing):
             self._spawn(Job.SPILL_CHANGES, partial(spiller.spill_changes, writer))
-        if spiller.check_snapshot(writer):
-            self._spawn(Job.SPILL_SNAPSHOT, partial(spiller.spill_snapshot, writer))
 
     async def _join(self, writer: Writer) -> None:
         catalog = await self._tip_finder.own_catalog(self._base)

@@ -8,9 +8,9 @@ from collections import deque
 from typing import NamedTuple
 
 from pykvd.cluster.archiver.archive_formats import Tip
-from pykvd.cluster.archiver.spool import Chunk, Spool, SpoolError
 from pykvd.store.archive.names import Name
 from pykvd.store.mvcc.backend.backend import Backend
+from pykvd.store.mvcc.backend.spool import Chunk, Spool, SpoolError
 
 #: By how much the backlog may be larger than the store. If uploads are faster than writes, less
 #: than a snapshot's size is written during its upload; if not, a snapshot is the shorter way.

@@ -40,6 +40,8 @@ class NodeConfig(NamedTuple):
     spare_log_bytes: int = 128 << 20
     #: Members with a higher priority are made leader; with 0 a member leads only if no other can.
     leader_priority: int = 1
+    #: The limit of the store's file, for which temporary files leave room; 0 or less is none.
+    quota_bytes: int = 0
 
     @property
     def request_timeout(self) -> float:

@@ -60,6 +60,7 @@ from pykvd.store.datadir.compaction_hashes import CompactionHashes
 from pykvd.store.datadir.disk_errors import explained
 from pykvd.store.datadir.storage import Storage
 from pykvd.store.datadir.sweeper import Sweeper
+from pykvd.store.mvcc.backend.spool import Spool
 from pykvd.store.mvcc.errors import CorruptStoreError
 from pykvd.store.wal import Wal, WalWriter
 from pykvd.store.watch.hub import Hub
@@ -155,7 +156,8 @@ class Node:
             local, raft, peers, event_log, leave=self.leave
         )
         self.feature_level = FeatureLevel(local, peers, applier, driver, storage.wal)
-        self.snapshot_transfer = SnapshotTransfer(storage, committer, driver, event_log.name)
+        spool = Spool(local.directory, storage.backend, config.quota_bytes)
+        self.snapshot_transfer = SnapshotTransfer(storage, committer, driver, event_log.name, spool)
 
         # Writes, reads, and the leader's work
         self.writes = writes = Writes(

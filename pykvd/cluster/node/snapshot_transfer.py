@@ -13,6 +13,8 @@ from pykvd.common.logs import get_logger
 from pykvd.raft import Message, Snapshot
 from pykvd.store.datadir.committer import Committer
 from pykvd.store.datadir.storage import Storage, received_marks, state_of
+from pykvd.store.mvcc.backend.export_spill import Receiver
+from pykvd.store.mvcc.backend.spool import Spool
 from pykvd.store.mvcc.errors import CorruptStoreError
 from pykvd.store.mvcc.incoming_snapshot import IncomingSnapshot
 from pykvd.store.mvcc.tables import META_TABLE
@@ -33,8 +35,10 @@ class SnapshotTransfer:
         committer: Committer,
         driver: RaftDriver,
         name: Callable[[int], str],
+        spool: Spool,
     ) -> None:
-        """`name` gives the name of a member in log lines."""
+        """`name` gives the name of a member in log lines; `spool` is for those on slow links."""
+        self._receiver = Receiver("member", spool, reopens=True)
         self._name = name
         self._driver = driver
         self._storage = storage
@@ -74,7 +78,7 @@ class SnapshotTransfer:
         handed_on = False  # The network reports the end.
         try:
             await self._committer.flush()
-            async with self._storage.backend.export() as export:
+            async with self._storage.backend.export(self._receiver) as export:
                 applied, conf_state = state_of(export.table(META_TABLE))
                 message = replace(message, snapshot=Snapshot(*applied, conf_state))
                 _log.info("sending a snapshot", to=self._name(message.to), index=applied[0])

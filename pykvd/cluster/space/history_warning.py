@@ -139,7 +139,7 @@ class HistoryWarning(PeriodicTask):
         ids = chain.from_iterable(list(index.past.values()))
         while step := list(islice(ids, STEP_RECORDS)):
             try:
-                size += store.backend.size_of(step) + RECORD_FILE_BYTES * len(step)
+                size += store.backend.size_of(step).total + RECORD_FILE_BYTES * len(step)
             except (CorruptStoreError, lmdb.Error) as error:
                 _log.warn("cannot measure the history", error=str(error))
                 return 0

@@ -66,7 +66,7 @@ class HttpConnection(asyncio.Protocol):
         self._serving = False
         self._reading_paused = False
         self.noted = False
-        self._kept = 0
+        self._kept = self._passed_on = 0
         self._deadline: float | None = None
         self._expected: tuple[bool, bool] | None = None
         self._unsent_before = 0
@@ -110,6 +110,11 @@ class HttpConnection(asyncio.Protocol):
         if self._closing:
             return 0
         return self._parser.held + self.unsent + self._kept
+
+    @property
+    def progress(self) -> int:
+        """As `Holder.progress`."""
+        return self._passed_on - self.unsent
 
     def let_go(self, reason: str) -> None:
         """Refuse an incomplete request; cut a client that does not read its answer."""
@@ -271,8 +276,7 @@ class HttpConnection(asyncio.Protocol):
 
     def send(self, data: bytes) -> None:
         """Send a part of a long answer."""
-        if self._kept:
-            self._server.budget.passed_on += len(data)
+        self._passed_on += len(data)
         self._transport.write(data)
 
     def end(self, last: bytes) -> None:

@@ -95,7 +95,7 @@ class HttpStream(Http2Stream):
     def send(self, data: bytes) -> None:
         """Send a part of a long answer."""
         if self._kept:
-            self._server.budget.passed_on += len(data)
+            self.connection.passed_on += len(data)
         self.send_data(b"", data)
         if self.queued_bytes > self._server.limits.high_water:
             self.congested = True

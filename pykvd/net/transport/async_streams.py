@@ -36,7 +36,8 @@ class AsyncStream:
         self._messages: deque[bytes] = deque()
         self._half_closed = False
         self._arrived = asyncio.Event()
-        self._writable = asyncio.Event()
+        #: Set when the stream is no longer `congested`.
+        self.drained = asyncio.Event()
 
     @property
     def metadata(self) -> Mapping[str, str | bytes]:
@@ -52,6 +53,11 @@ class AsyncStream:
     def buffered(self) -> int:
         """As `Stream.buffered`."""
         return self._stream.buffered
+
+    @property
+    def congested(self) -> bool:
+        """As `Stream.congested`."""
+        return self._stream.congested and not self._stream.done
 
     @property
     def deadline(self) -> float | None:
@@ -72,14 +78,18 @@ class AsyncStream:
         """Send the response headers now."""
         self._stream.send_headers()
 
+    def send_nowait(self, message: bytes) -> None:
+        """Queue one message, however slow the client is."""
+        self._stream.send(message)
+
     async def send(self, message: bytes) -> None:
         """Queue one message; waits while the client is slow."""
         self._stream.send(message)
         if self._stream.done:
             await asyncio.sleep(0)  # a loop of sends needs a point where it can be cancelled
-        while self._stream.congested and not self._stream.done:
-            self._writable.clear()
-            await self._writable.wait()
+        while self.congested:
+            self.drained.clear()
+            await self.drained.wait()
 
     async def recv(self) -> bytes | None:
         """The next message, or None after the client's last one."""
@@ -111,7 +121,7 @@ class AsyncStream:
 
     def resume_sending(self) -> None:
         """Wake a waiting `send`: the queue of replies has drained (called by the adapter)."""
-        self._writable.set()
+        self.drained.set()
 
 
 class _Receiver:

@@ -37,6 +37,14 @@ class Holder(Protocol):
     def held(self) -> int:
         """Bytes of unfinished requests and unread replies."""
 
+    @property
+    def peer(self) -> str:
+        """The client's address, as `Call.peer`."""
+
+    @property
+    def progress(self) -> int:
+        """A number that changes when the client takes bytes of a long answer."""
+
     def let_go(self, reason: str) -> None:
         """End the calls that hold these bytes, with this reason for the client."""
 
@@ -50,8 +58,6 @@ class MemoryBudget:
     def __init__(self, limit: int = DEFAULT_BYTES) -> None:
         self.limit = limit
         self.used = 0
-        #: Bytes of unfinished HTTP answers that are already sent, but still part of `used`.
-        self.passed_on = 0
         self.reason = f"{BUFFERS_FULL}: --connection-memory-bytes is {limit}"
         self._known: dict[Holder, int] = {}
         self._freeing = False
@@ -120,6 +126,11 @@ class MemoryBudget:
         for holder in list(self._known):
             self.note(holder)
         return self.used
+
+    def holders(self) -> list[tuple[Holder, int]]:
+        """The connections that use memory, each with its exact bytes."""
+        self.recount()
+        return list(self._known.items())
 
     def _free(self) -> None:
         self._freeing = True

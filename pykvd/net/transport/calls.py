@@ -12,6 +12,7 @@ from struct import Struct
 from typing import TYPE_CHECKING, Final
 
 from pykvd.common import memory
+from pykvd.common.etcd.methods import RANGE
 from pykvd.common.status import Code, RpcError
 from pykvd.net.transport import frames, grpc
 from pykvd.net.transport.frames import ErrorCode
@@ -442,6 +443,11 @@ class UnaryCall(GrpcStream):
 
     def _end_with(self, code: int, text: str, *, by_service: bool = False) -> None:
         self.drop_queue()  # parts of a reply would only delay the status
+        if self._headers_sent and code == Code.UNAVAILABLE and self.head.path == RANGE.path:
+            # Go's client takes a status in the middle of a message for INTERNAL, and gives up. All
+            # clients take this reset for UNAVAILABLE; it says "not processed", so only for a read.
+            self.connection.reset_stream(self, ErrorCode.REFUSED_STREAM)
+            self._forget()
         super()._end_with(code, text, by_service=by_service)
 
     def _reply_slowly(self, message: bytes) -> None:

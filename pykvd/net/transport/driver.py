@@ -280,6 +280,16 @@ class Http2Protocol(asyncio.Protocol):
             return 0
         return self._connection.held + self._transport.get_write_buffer_size()
 
+    @property
+    def peer(self) -> str:
+        """As `Holder.peer`."""
+        return self._connection.peer
+
+    @property
+    def progress(self) -> int:
+        """As `Holder.progress`; other calls on the connection do not count."""
+        return self._connection.passed_on - self._transport.get_write_buffer_size()
+
     def let_go(self, reason: str) -> None:
         """End the calls that use memory, and the connection if its client does not read."""
         self._connection.let_go(reason)

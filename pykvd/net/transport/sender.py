@@ -62,6 +62,7 @@ class FrameSender:
         "limits",
         "linger",
         "max_frame_size",
+        "passed_on",
         "queued_bytes",
         "send_now",
         "send_window",
@@ -80,6 +81,8 @@ class FrameSender:
         self.max_frame_size = frames.MIN_MAX_FRAME_SIZE
         self.queued_bytes = 0
         """Reply bytes in the queues of all streams, except `shared` ones."""
+        self.passed_on = 0
+        """Bytes of long answers that have become frames."""
         self.writable = True
         """Whether the socket can take more data."""
         self.dirty = False

@@ -123,6 +123,7 @@ class Http2Stream:
         self.queued_bytes -= quota
         if not self.shared:
             connection.queued_bytes -= quota
+            connection.passed_on += quota
         connection.append_data(self.stream_id, quota, *parts)
         if not self.queue and self.trailers is not None:
             self._end()

@@ -26,13 +26,23 @@ WINDOW_BYTES = 2 * PARTS_BYTES
 class RelayedCall(LocalCall):
     """A `PartedCall`, and a `Holder` of the link's budget until its last part is sent."""
 
-    __slots__ = ("_link", "_number", "_parts", "_size", "_window", "_writable", "buffered", "noted")
+    __slots__ = (
+        "_consumed",
+        "_link",
+        "_number",
+        "_parts",
+        "_size",
+        "_window",
+        "_writable",
+        "buffered",
+        "noted",
+    )
 
     def __init__(self, head: Head, number: int, link: Link) -> None:
         super().__init__(head, partial(link.answer, number))
         self._link = link
         self._number = number
-        self.buffered = 0
+        self.buffered = self._consumed = 0
         self.noted = False
 
     def reply(self, message: bytes) -> None:
@@ -68,6 +78,7 @@ class RelayedCall(LocalCall):
     def consumed(self, size: int) -> None:
         """Send further parts: the client's connection has taken `size` bytes."""
         self._window += size
+        self._consumed += size
         while self._parts and self._window:
             part = self._parts.popleft()
             if len(part) > self._window:
@@ -87,6 +98,11 @@ class RelayedCall(LocalCall):
     def held(self) -> int:
         """As `Holder.held`."""
         return self.buffered if self._number in self._link.calls else 0
+
+    @property
+    def progress(self) -> int:
+        """As `Holder.progress`."""
+        return self._consumed
 
     def let_go(self, reason: str) -> None:
         """As `Holder.let_go`."""

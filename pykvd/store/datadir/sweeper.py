@@ -89,6 +89,7 @@ class Sweeper:
         if previous is not None and revision != self.urgent:
             with self._store.backend.environment.scanning:
                 await self.hashes.take(revision, previous)
+        await self._store.slow_readers.release_before(revision)
         while self._store.held_before(revision):
             self._released.clear()
             # The archiver may lag behind the newest compaction for ever: remove what it has

@@ -16,6 +16,7 @@ from typing import NamedTuple, Protocol, TypeVar
 from pykvd.common.etcd.keyrange import FROM_KEY
 from pykvd.pb.rpc_pb2 import RangeRequest
 from pykvd.store.mvcc.backend.backend import Backend
+from pykvd.store.mvcc.backend.contents import Size
 from pykvd.store.mvcc.errors import CompactedError
 from pykvd.store.mvcc.index import Index, LiveEntry, Page, Resume, ids_of
 from pykvd.store.mvcc.key_runs import KeyRuns
@@ -111,8 +112,8 @@ class RangeReader:
         #: Keys in the range: known in advance, or counted while they are read.
         self._total: int | None = None
         self._counted = 0
-        #: Set by `measure`: the bytes of the records that were passed over instead of read.
-        self._measured: int | None = None
+        #: Set by `measure`: the size of the records that were passed over instead of read.
+        self._measured: Size | None = None
         if store.newest <= revision:
             self._total = store.index.count(request.key, request.range_end)
 
@@ -127,15 +128,16 @@ class RangeReader:
         """Read it. Raises CompactedError once a sweep may have removed a part of it."""
         return self.guarded(self._work())
 
-    def measure(self) -> Generator[list[bytes], None, tuple[int, Totals]]:
-        """Instead of `steps`: return the bytes that those would yield, and the totals."""
-        size = self._measured = 0
+    def measure(self) -> Generator[list[bytes], None, tuple[Size, Totals]]:
+        """Instead of `steps`: return the size of what those would yield, and the totals."""
+        size = self._measured = Size()
         steps = self.steps()
         while True:
             try:
-                size += sum(map(len, next(steps)))
+                length = sum(map(len, next(steps)))
             except StopIteration as end:
-                return size + self._measured, end.value
+                return size.plus(self._measured), end.value
+            size = size.plus(Size(length, length))
             yield []
 
     def guarded(self, work: Generator[list[bytes], None, T]) -> Generator[list[bytes], None, T]:
@@ -363,7 +365,7 @@ class RangeReader:
             kvs = yield from self._without_values(wanted)
             yield kvs
         elif self._measured is not None:
-            self._measured += self._store.backend.size_of(ids_of(wanted[1]))
+            self._measured = self._measured.plus(self._store.backend.size_of(ids_of(wanted[1])))
             yield []
         else:
             yield from self._records(ids_of(wanted[1]))

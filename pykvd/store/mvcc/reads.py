@@ -19,6 +19,7 @@ from pykvd.common.etcd.protowire import (
 )
 from pykvd.common.steps import T
 from pykvd.pb.rpc_pb2 import RangeRequest
+from pykvd.store.mvcc.backend.contents import Size
 from pykvd.store.mvcc.comparisons import holds_in_steps
 from pykvd.store.mvcc.errors import CompactedError, FutureRevisionError
 from pykvd.store.mvcc.operations import Op, RangeOp, TxnOp
@@ -96,16 +97,16 @@ def is_large_sort(store: Store, request: RangeRequest) -> bool:
     return request.sort_target == RangeRequest.VALUE or not 0 < request.limit <= store.step
 
 
-def measure_range(store: Store, request: RangeRequest, revision: int) -> Pieces[int]:
-    """The bytes of `range_in_steps`; for a large sort, about the memory that it takes."""
+def measure_range(store: Store, request: RangeRequest, revision: int) -> Pieces[Size]:
+    """The size of `range_in_steps`; for a large sort, about the memory that it takes."""
     if not is_large_sort(store, request):
         size, totals = yield from RangeReader(store, request, revision).measure()
-        return size + len(encode_totals(*totals))
+        return size.plus(Size(len(encode_totals(*totals))))
     by_value = request.sort_target == RangeRequest.VALUE
     keys_only = request.keys_only and not by_value
     unsorted = RangeRequest(key=request.key, range_end=request.range_end, keys_only=keys_only)
     size, totals = yield from RangeReader(store, unsorted, revision).measure()
-    return size * (2 if by_value else 1) + _RANK_BYTES * totals.total
+    return size._replace(total=size.total * (2 if by_value else 1) + _RANK_BYTES * totals.total)
 
 
 def measure_ranges(store: Store, requests: Sequence[RangeRequest], revision: int) -> Pieces[int]:
@@ -113,7 +114,8 @@ def measure_ranges(store: Store, requests: Sequence[RangeRequest], revision: int
     size = 0
     for each in requests:
         is_readable = max(1, store.compact_revision) <= each.revision <= revision
-        size += yield from measure_range(store, each, each.revision if is_readable else revision)
+        measured = yield from measure_range(store, each, each.revision if is_readable else revision)
+        size += measured.total
         if size > ANSWER_BYTES_MAX:
             return size
     return size

@@ -38,6 +38,7 @@ from pykvd.store.mvcc.record import (
     keys_of,
     value_size,
 )
+from pykvd.store.mvcc.slow_readers import SlowReaders
 from pykvd.store.mvcc.tables import COMPACT_KEY, META_TABLE
 
 #: A Range is answered at once if its records take no more than this many steps to copy.
@@ -124,6 +125,7 @@ class Store:
         self.held: Callable[[], object] = lambda: None
         #: Called when a revision is no longer held.
         self.released: Callable[[], object] = lambda: None
+        self.slow_readers = SlowReaders(self.holding)
         self.hooks: list[ChangeHook] = []
         #: Lease id of each live key that has one.
         self.lease_of: dict[bytes, int] = {}
@@ -176,7 +178,8 @@ class Store:
             self.adopt(loaded[0])
             installed(before)
 
-        await self.backend.install(file, switched, meta, prepare)
+        async with self.slow_readers.replacing():
+            await self.backend.install(file, switched, meta, prepare)
 
     def adopt(self, loaded: Loaded) -> None:
         """Use what was read from the backend's file."""

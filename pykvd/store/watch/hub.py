@@ -10,7 +10,8 @@ clients read only the first event. A response's header has the revision up to wh
 has all its events, so a client may resume from it.
 
 If a session reads too slowly, its watchers become unsynced instead of filling memory, and resume
-from the store later. Events are only lost by compaction, and then the client is notified.
+from the store later. Events are only lost by compaction, and then the client is notified. A watcher
+with a `hold` still gets its compacted history; the hub releases the hold when it has.
 
 Everything runs on the loop thread, in bounded steps (`pykvd.common.steps`). While the events of
 applied revisions take more steps the hub is `busy`, and nothing further is applied. A watcher gets
@@ -160,6 +161,16 @@ class Hub:
             watcher.synced = False
             self._synced.remove(watcher)
         self._unsynced.pop(watcher, None)
+        self.release(watcher)
+
+    def release(self, watcher: Watcher) -> None:
+        """Release a watcher's hold, if it has one: from now on a compaction may end it."""
+        hold, watcher.hold = watcher.hold, None
+        if hold is None:
+            return
+        if hold.revision < self._store.compact_revision:
+            self._compacted = -2  # the present slice may need what is swept now
+        hold.release()
 
     def _sync(self, watcher: Watcher) -> None:
         watcher.synced = True
@@ -186,6 +197,8 @@ class Hub:
     def resync(self, seen: int) -> None:
         """The store at revision `seen` was replaced by a newer one: read the events since then."""
         self._slice = None
+        for watcher in self._unsynced:
+            self.release(watcher)
         for watcher in list(self._synced):
             watcher.next = max(watcher.next, seen + 1)
             self._unsync(watcher)
@@ -420,7 +433,7 @@ class Hub:
         if self._slice and self._slice[0] <= compacted:
             # Its events, or the values before them, may be swept.
             self._slice = None
-        for watcher in [w for w in self._unsynced if w.next < compacted]:
+        for watcher in [w for w in self._unsynced if w.next < compacted and w.hold is None]:
             del self._unsynced[watcher]
             watcher.session.compacted(watcher, compacted)
 
@@ -442,12 +455,16 @@ class Hub:
         budget = Budget(-(-self._store.step // 2))
         runs, last = yield from self._history(first, budget)
         lookup, served = WatcherSet(), [each for each in ready if first <= each.next <= last + 1]
+        # Previous values are readable for the events after this revision.
+        since = self._store.compact_revision
         for watcher in served:
             lookup.add(watcher)
+            if watcher.hold is not None:
+                since = min(since, watcher.hold.revision)
             if budget.spend(2):
                 yield
         for run in runs:
-            yield from self._collect_run(lookup, run, budget)
+            yield from self._collect_run(lookup, run, since, budget)
         for group in lookup.groups.values():
             if group.pending:
                 started, count = perf_counter(), len(group.pending)
@@ -459,21 +476,23 @@ class Hub:
             for watcher in group.watchers:
                 self._advance(watcher, last)
 
-    def _collect_run(self, watchers: WatcherSet, run: Records, budget: Budget) -> Work[None]:
+    def _collect_run(
+        self, watchers: WatcherSet, run: Records, since: int, budget: Budget
+    ) -> Work[None]:
         """As `_collect` for history; a few groups each select their events from all of them."""
         ids, records = run
         keys, groups = keys_of(records), list(watchers.groups.values())
         if len(groups) > SELECTING_GROUPS:
             events = map(Event, keys, ids, records)
-            yield from self._collect(watchers, events, {}, self._compacted, budget)
+            yield from self._collect(watchers, events, {}, since, budget)
             return
         for prev_kv in {each.prev_kv for each in groups}:
             chosen = {each: each.select(ids, keys) for each in groups if each.prev_kv == prev_kv}
             wanted = sorted(set(chain.from_iterable(chosen.values())))
             some = [ids[at] for at in wanted], [records[at] for at in wanted]
-            since = self._compacted if prev_kv else None
+            previous_from = since if prev_kv else None
             encoded = yield from encode_events(
-                some, [keys[at] for at in wanted], self._store, since, budget
+                some, [keys[at] for at in wanted], self._store, previous_from, budget
             )
             by_position = dict(zip(wanted, encoded, strict=True))
             for group, positions in chosen.items():
@@ -507,6 +526,11 @@ class Hub:
         if watcher.active and watcher.next > self._store.revision:
             del self._unsynced[watcher]
             self._sync(watcher)
+        hold = watcher.hold
+        if hold is not None:
+            is_past_compaction = hold.is_wanted and watcher.next >= self._store.compact_revision
+            if watcher.synced or is_past_compaction:
+                self.release(watcher)
 
     def _continues(self, work: Work[None], slice_s: float) -> bool:
         """Run the steps of one loop iteration; returns whether there are more."""

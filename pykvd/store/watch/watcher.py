@@ -7,11 +7,14 @@ one look-up per length; other ranges in a tree.
 
 from collections import Counter
 from collections.abc import Iterator, Sequence
-from typing import Protocol
+from typing import TYPE_CHECKING, Protocol
 
 from pykvd.common.etcd.keyrange import FROM_KEY, prefix_end
 from pykvd.store.mvcc.record import TOMBSTONE
 from pykvd.store.watch.intervals import Intervals
+
+if TYPE_CHECKING:
+    from pykvd.store.mvcc.slow_readers import Hold
 
 Selector = tuple[bytes, bytes, bool, bool, bool]
 #: Most groups that `may_match` looks at: about a millisecond.
@@ -41,6 +44,7 @@ class Watcher:
     __slots__ = (
         "active",
         "fragment",
+        "hold",
         "id",
         "next",
         "noted",
@@ -74,6 +78,8 @@ class Watcher:
         self.active = True
         #: Whether events were sent since the last periodic progress notice was due.
         self.noted = False
+        #: Keeps its history, and the values before, until the hub has sent what a compaction wants.
+        self.hold: Hold | None = None
 
 
 class Group:

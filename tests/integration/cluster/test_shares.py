@@ -207,14 +207,17 @@ def test_long_jobs_take_turns_with_commits_and_those_given_up_are_dropped(method
         assert metric(server, COUNTS[method]) < 250
 
 
-def test_downloads_keep_only_a_few_replaced_files_on_the_disk() -> None:
-    with running(PYKVD) as server, Client(server.endpoint) as client:
+@pytest.mark.parametrize("fits", [True, False], ids=["spilled", "no room"])
+def test_downloads_keep_only_a_few_replaced_files_on_the_disk(fits: bool) -> None:
+    """Temporary files must leave room for the quota."""
+    flags = [] if fits else [f"--quota-backend-bytes={1 << 60}"]
+    with running(PYKVD, flags) as server, Client(server.endpoint) as client:
         fill(client, 3)
         with contextlib.ExitStack() as stack:
             outcomes = []
             for _ in range(5):
                 next(stack.enter_context(downloading(server, 1))[0])
                 outcomes.append(client.attempt(DEFRAGMENT))
-            assert [isinstance(each, Failure) for each in outcomes] == [False] * 4 + [True]
-            assert "snapshots are still being sent from 4 earlier files" in outcomes[-1].text
+            assert [isinstance(each, Failure) for each in outcomes] == [False] * 4 + [not fits]
+            assert fits or "are still being sent from 4 earlier files" in outcomes[-1].text
         wait_until(lambda: not isinstance(client.attempt(DEFRAGMENT), Failure), "a defragmentation")

@@ -97,6 +97,9 @@ class Calls:
                     caller.cancel(each)
             elif ending == "connection lost" or self._kind is not Grpc:
                 caller.drop()  # only gRPC's deadlines also limit sending and reading
+                return
+            # Read the frames that are in the socket's buffer: they cannot be taken back.
+            assert not caller.outcome(caller.start(last))
 
 
 @pytest.mark.parametrize(

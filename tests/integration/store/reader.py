@@ -21,7 +21,7 @@ class Reader:
         self._h2.send_headers(1, [*fields.items(), ("content-type", "application/grpc"), *headers])
         self._h2.send_data(1, frame_message(request.SerializeToString()), end_stream=True)
         self.data = bytearray()
-        #: The code and the text, once the call has ended.
+        #: The code and the text, or the code of a reset, once the call has ended.
         self.status = None
 
     async def __aenter__(self):
@@ -42,6 +42,8 @@ class Reader:
                 if isinstance(event, h2.events.DataReceived):
                     self.data += event.data
                     self._h2.acknowledge_received_data(len(event.data), 1)
+                elif isinstance(event, h2.events.StreamReset):
+                    self.status = self.status or event.error_code
                 elif "grpc-status" in (fields := dict(getattr(event, "headers", ()))):
                     self.status = (
                         int(fields["grpc-status"]),

@@ -34,6 +34,7 @@ class Client:
     """One connection; every method raises grpc.aio.AioRpcError."""
 
     def __init__(self, port: int) -> None:
+        self.port = port
         self.channel = grpc.aio.insecure_channel(f"127.0.0.1:{port}", options=OPTIONS)
 
     async def call(self, method: Method[Request, Reply], request: Request | None = None) -> Reply:

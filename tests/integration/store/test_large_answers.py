@@ -3,92 +3,58 @@
 import asyncio
 import gc
 import json
-import shutil
 import tracemalloc
-from contextlib import AsyncExitStack, asynccontextmanager
+from asyncio.subprocess import PIPE
+from contextlib import AsyncExitStack
 from itertools import product
+from shutil import which
 from urllib.request import urlopen
 
+import grpc
 import pytest
+from h2.errors import ErrorCodes
 
 from pykvd.api.v3 import answer_memory, long_reads
-from pykvd.api.v3.read_scheduler import CHANGED_TEXT, ResponseBuilder
+from pykvd.api.v3.paced_answers import CUT_TEXT
+from pykvd.api.v3.read_scheduler import ResponseBuilder
 from pykvd.client import AsyncClient
 from pykvd.client.errors import ResourceExhausted
 from pykvd.common.etcd.errors import Code, Failure
 from pykvd.common.etcd.methods import RANGE_STREAM
 from pykvd.pb import rpc_pb2 as rpc
-from pykvd.server.member import Server
-from pykvd.server.workers.processes import Workers
 from pykvd.server.workers.relayed_call import RelayedCall
-from pykvd.store.mvcc.errors import CORRUPT_TEXT
+from pykvd.store.mvcc.backend import spool
 from pykvd.store.mvcc.reads import encode_totals
 from tests.harness import eventually, methods
 from tests.harness.damage import change_in_place, store_file
+from tests.integration.store.filled import (
+    ALL,
+    KEYS,
+    SIZE,
+    delete_and_compact,
+    value_of,
+)
 from tests.integration.store.reader import Reader
-from tests.integration.store.serving import config, connected, serving
+from tests.integration.store.serving import Client
+from tests.integration.store.valve import valve_to
 
-KEYS, VALUE_BYTES = 1500, 4000
-SIZE = KEYS * VALUE_BYTES
-LIMIT = 16 << 20
-ALL = {"key": b"k", "range_end": b"l"}
 OK = Code.OK, ""
-
-
-class Unembedded(Server):
-    """As in the command, it may have workers."""
-
-    _embedded = False
-
-
-@pytest.fixture(scope="module")
-def filled(tmp_path_factory):
-    """A data directory, so that the records are read from the file."""
-
-    async def fill():
-        async with serving(directory) as client:
-            for start in range(0, KEYS, 100):
-                puts = [
-                    {"request_put": {"key": b"k%04d" % n, "value": value_of(n)}}
-                    for n in range(start, start + 100)
-                ]
-                await client.call(methods.TXN, rpc.TxnRequest(success=puts))
-
-    directory = tmp_path_factory.mktemp("filled")
-    asyncio.run(fill())
-    return directory
-
-
-def value_of(number):
-    return (b"<value %04d>" % (number * 7 % KEYS)).ljust(VALUE_BYTES + number % 50)
-
-
-@pytest.fixture
-def member(filled, tmp_path):
-    """Starts a member with those keys; it yields the server and a client."""
-
-    @asynccontextmanager
-    async def start(workers=0, limit=LIMIT):
-        directory = shutil.copytree(filled, tmp_path / "data")
-        options = {"workers": workers, "connection_memory_bytes": limit, "bcrypt_cost": 4}
-        server = Unembedded(config(directory, **options))
-        server.workers_type = Workers if workers else None
-        async with server, connected(server) as client:
-            yield server, client
-
-    return start
+NEEDS_ETCDCTL = pytest.mark.skipif(not which("etcdctl"), reason="etcdctl is not installed")
 
 
 @pytest.fixture
 def _impatient(monkeypatch):
-    for module in (answer_memory, long_reads):
-        monkeypatch.setattr(module, "STALL_S", 0.05)
+    monkeypatch.setattr(answer_memory, "STALL_S", 0.05)
 
 
 @pytest.fixture
 def _patient(monkeypatch):
-    for module in (answer_memory, long_reads):
-        monkeypatch.setattr(module, "STALL_S", 600)
+    monkeypatch.setattr(answer_memory, "STALL_S", 600)
+
+
+@pytest.fixture
+def _full_disk(monkeypatch):
+    monkeypatch.setattr(spool, "RESERVE_BYTES", 1 << 60)
 
 
 def listing(server, headers=(), **options):
@@ -202,7 +168,6 @@ async def test_json_waits_for_its_memory(member):
     async with member() as (server, _):
         lists = (asyncio.to_thread(listed, server.addresses[-1][1]) for _ in range(4))
         assert await asyncio.gather(*lists) == [KEYS] * 4
-        assert server._running.listener.budget.passed_on > 4 * SIZE
 
 
 async def test_a_write_whose_answer_is_cut_is_reported_as_maybe_applied(member):
@@ -228,70 +193,138 @@ async def test_a_write_that_is_cancelled_while_it_waits_changes_nothing(member):
 # In the middle of an answer
 
 
-async def delete_and_compact(server, client, *, physical=False):
-    await client.delete(b"k", b"l")
-    await client.compact(await client.put(b"k1499", b"new"), physical=physical)
+def temporary_files():
+    return [each for each in gc.get_objects() if type(each) is spool._File]
 
 
-async def defragment(server, client):
-    await client.put(b"k1499", b"new")
-    await client.call(methods.DEFRAGMENT)
+@pytest.mark.parametrize(
+    "options",
+    [{"revision": 15}, {"sort_order": "DESCEND", "sort_target": "MOD", "limit": 1000}],
+    ids=["old", "sorted"],
+)
+async def test_the_rest_of_an_answer_waits_in_files_until_it_is_read(member, options):
+    async with member(limit=8 << 20) as (server, client), listing(server, **options) as reader:
+        expected = built_whole(server, **options)
+        await reader.take(1)
+        await delete_and_compact(client, physical=True)
+        assert temporary_files()
+        assert await reader.take() == OK
+        assert reader.message == expected
+        await eventually(lambda: not temporary_files())
 
 
-async def install(server, client):
-    """Switch to a copy of the store, as a follower does that gets a snapshot."""
-    await client.put(b"k1499", b"new")
-    await server._node.committer.flush()
-    directory = server._node.local.directory
-    file = shutil.copy(store_file(directory.parent), directory / "snapshot")
-    await server._node.applier.store.install(file, {}, lambda _: None)
-
-
-@pytest.mark.usefixtures("_patient")
-@pytest.mark.parametrize("event", [delete_and_compact, defragment, install])
-async def test_an_answer_outlives(member, event):
-    async with member() as (server, client), listing(server) as reader:
+@pytest.mark.usefixtures("_full_disk")
+async def test_without_room_on_the_disk_it_waits_in_memory(member):
+    """A quarter of the limit may be kept, of which only half is taken while the disk has room."""
+    async with member(limit=3 * SIZE) as (server, client), listing(server) as reader:
         expected = built_whole(server)
         await reader.take(1)
-        await event(server, client)
+        await delete_and_compact(client, physical=True)
         assert await reader.take() == OK
         assert reader.message == expected
 
 
-@pytest.mark.usefixtures("_patient")
-async def test_a_snapshot_without_its_revision_ends_an_answer(member):
-    async with member() as (server, client), listing(server) as reader:
-        await reader.take(1)
-        await delete_and_compact(server, client)
-        await install(server, client)
-        assert await reader.take() == (Code.UNAVAILABLE, CHANGED_TEXT)
+async def test_the_files_of_all_answers_have_one_limit(member, monkeypatch, caplog):
+    monkeypatch.setattr(spool, "CLIENT_BYTES", SIZE)
+    monkeypatch.setattr(spool, "CLIENT_QUOTAS", 0)
+    async with member(limit=8 << 20) as (server, client), AsyncExitStack() as stack:
+        readers = []
+        for _ in range(2):
+            readers.append(await stack.enter_async_context(listing(server)))
+            await readers[-1].take(1)
+        await delete_and_compact(client, physical=True)
+        assert [await each.take() for each in readers] == [OK, ErrorCodes.REFUSED_STREAM]
+        assert "temporary files may take only 6.0 MB" in caplog.text
 
 
-@pytest.mark.usefixtures("_impatient")
+async def with_grpcio(port):
+    client = Client(port)
+    with pytest.raises(grpc.aio.AioRpcError) as cut:
+        await client.get(b"k", b"l")
+    await client.channel.close()
+    assert cut.value.code() == grpc.StatusCode.UNAVAILABLE
+
+
+async def with_ours(port):
+    async with AsyncClient(f"127.0.0.1:{port}", timeout=60) as client:
+        assert [each.value for each in (await client.range("k", prefix=True)).kvs] == [b"new"]
+
+
+async def with_etcdctl(port):
+    words = [f"--endpoints=127.0.0.1:{port}", "--command-timeout=60s", "get", "k", "l"]
+    process = await asyncio.create_subprocess_exec("etcdctl", *words, stdout=PIPE, stderr=PIPE)
+    assert (await process.communicate())[0] == b"k1499\nnew\n"
+
+
+async def as_a_stream(port):
+    async with Reader(port, RANGE_STREAM.path, rpc.RangeRequest(**ALL)) as reader:
+        assert await reader.take() == (Code.UNAVAILABLE, CUT_TEXT)
+
+
+async def as_a_watch(port):
+    request = rpc.WatchRequest(create_request={**ALL, "start_revision": 1})
+    async with Reader(port, "/etcdserverpb.Watch/Watch", request) as reader:
+        assert await reader.take() == (Code.UNAVAILABLE, CUT_TEXT)
+
+
+@pytest.mark.usefixtures("_full_disk")
 @pytest.mark.parametrize(
-    ("workers", "revision", "status"),
+    ("read", "workers"),
     [
-        (0, 15, (Code.OUT_OF_RANGE, Failure.COMPACTED.text)),
-        (1, 0, (Code.UNAVAILABLE, CHANGED_TEXT)),
+        *product([with_grpcio, with_ours], [0, 1]),
+        pytest.param(with_etcdctl, 0, marks=[pytest.mark.etcd, NEEDS_ETCDCTL]),
+        (as_a_stream, 0),
+        (as_a_watch, 0),
     ],
 )
-async def test_a_stalled_reader_holds_no_compaction_back(member, workers, revision, status):
-    async with member(workers) as (server, client), listing(server, revision=revision) as reader:
-        await reader.take(1)
-        await delete_and_compact(server, client, physical=True)
-        assert await reader.take() == status
+async def test_a_read_that_fits_nowhere_is_cut_so_that_clients_repeat_it(member, read, workers):
+    async with (
+        member(workers, limit=6 << 20) as (server, client),
+        valve_to(server.addresses[-1][1]) as valve,
+    ):
+        reading = asyncio.create_task(read(valve.port))
+        await valve.holding.wait()
+        await delete_and_compact(client, physical=True)
+        valve.open()
+        await reading
 
 
-async def test_nor_does_a_slow_one_for_ever(member, monkeypatch):
-    monkeypatch.setattr(long_reads, "HOLD_MAX_S", 0)
-    monkeypatch.setattr(long_reads, "STALL_S", 0.05)
-    async with member() as (server, client), listing(server) as reader:
+async def test_the_answer_of_a_write_is_never_reset_as_unprocessed(member):
+    request = rpc.TxnRequest(success=[PUT_OP, RANGE_OP])
+    async with (
+        member(1) as (server, _),
+        Reader(server.addresses[-1][1], methods.TXN.path, request) as reader,
+    ):
         await reader.take(1)
-        compacting = asyncio.create_task(delete_and_compact(server, client, physical=True))
-        while not (await asyncio.wait([compacting], timeout=0.01))[0]:
-            await reader.take(len(reader.data) + 1)
-        await compacting
-        assert await reader.take() == (Code.UNAVAILABLE, CHANGED_TEXT)
+        (call,) = [each for each in gc.get_objects() if type(each) is RelayedCall and each.buffered]
+        call._link.answer(call._number, Failure.STOPPED.error())
+        assert await reader.take() == (Code.UNAVAILABLE, Failure.STOPPED.text)
+
+
+@pytest.mark.usefixtures("_patient")
+async def test_a_list_that_waits_for_memory_holds_no_compaction_back(member):
+    async with member(limit=10 << 20) as (server, client), listing(server, **KINDS[-1]) as first:
+        await first.take(1)
+        async with listing(server, **KINDS[-1]) as waiting:
+            await eventually(lambda: server._running.listener.statistics().streams_open == 2)
+            await delete_and_compact(client, physical=True)
+            assert (await first.take(), await waiting.take()) == (OK, OK)
+            assert [each.value for each in rpc.RangeResponse.FromString(waiting.message).kvs] == [
+                b"new"
+            ]
+
+
+@pytest.mark.usefixtures("_patient")
+@pytest.mark.parametrize("options", [{}, KINDS[-1]], ids=["plain", "sorted"])
+async def test_the_lists_of_one_slow_connection_keep_no_other_waiting(member, options):
+    async with member() as (server, client), valve_to(server.addresses[-1][1]) as valve:
+        slow, request = Client(valve.port), rpc.RangeRequest(**ALL, **options)
+        lists = asyncio.gather(*(slow.call(methods.RANGE, request) for _ in range(24)))
+        await valve.holding.wait()
+        assert len((await client.get(b"k", b"l")).kvs) == KEYS
+        valve.open()
+        assert {len(each.kvs) for each in await lists} == {KEYS}
+        await slow.channel.close()
 
 
 @pytest.mark.usefixtures("_impatient")
@@ -310,12 +343,13 @@ async def test_a_damaged_record_ends_an_answer(member, caplog):
         await reader.take(1)
         file = store_file(server._node.local.directory.parent)
         change_in_place(file, value_of(KEYS - 1)[:12], b"<wrong")
-        assert await reader.take() == (Code.UNAVAILABLE, CORRUPT_TEXT)
+        assert await reader.take() == ErrorCodes.REFUSED_STREAM
         assert b"<wrong" not in reader.data
 
 
 @pytest.mark.usefixtures("_patient")
-async def test_only_the_loss_of_its_own_right_ends_an_answer(member):
+@pytest.mark.parametrize("is_compacted", [False, True])
+async def test_only_the_loss_of_its_own_right_ends_an_answer(member, is_compacted):
     async with member() as (server, client), AsyncExitStack() as stack:
         endpoint = f"127.0.0.1:{server.addresses[-1][1]}"
         auth = (await stack.enter_async_context(AsyncClient(endpoint))).auth
@@ -332,17 +366,19 @@ async def test_only_the_loss_of_its_own_right_ends_an_answer(member):
             readers.append(await stack.enter_async_context(listing(server, [("token", token)])))
             await readers[-1].take(1)
         root = await stack.enter_async_context(AsyncClient(endpoint, user="root", password="pw"))
+        if is_compacted:
+            await root.compact((await root.put("other", "")).revision, physical=True)
         await root.auth.revoke_role("loses", "loses")
         assert await readers[0].take() == (Code.PERMISSION_DENIED, Failure.PERMISSION_DENIED.text)
         assert await readers[1].take() == OK
 
 
-@pytest.mark.usefixtures("_patient")
+@pytest.mark.usefixtures("_patient", "_full_disk")
 async def test_an_answer_that_ends_early_leaves_no_reference_cycle(member):
     def answers():
         return [each for each in gc.get_objects() if type(each) in {ResponseBuilder, RelayedCall}]
 
-    async with member(1) as (server, client), AsyncExitStack() as stack:
+    async with member(1, limit=12 << 20) as (server, client), AsyncExitStack() as stack:
         gc.collect()
         gc.disable()
         stack.callback(gc.enable)
@@ -352,8 +388,7 @@ async def test_an_answer_that_ends_early_leaves_no_reference_cycle(member):
                 assert answers()
         async with listing(server) as failing:
             await failing.take(1)
-            await delete_and_compact(server, client)
-            await install(server, client)
+            await delete_and_compact(client, physical=True)
             assert await failing.take() != OK
         await eventually(lambda: not answers())
         assert server._running.listener.budget.recount() == 0
@@ -364,7 +399,8 @@ async def test_the_client_repeats_a_list_that_ends_in_its_middle(member, monkeyp
     measure, errors = long_reads.measure_range, [0, 5000]
 
     def wrong_once(*arguments):
-        return (yield from measure(*arguments)) - errors.pop()
+        size = yield from measure(*arguments)
+        return size._replace(total=size.total - errors.pop())
 
     monkeypatch.setattr(long_reads, "measure_range", wrong_once)
     async with (

@@ -22,8 +22,6 @@ from pykvd.cluster.archiver import (
     archiver,
     change_journal,
     own_history,
-    spilling,
-    spool,
 )
 from pykvd.config import Config
 from pykvd.server.wiring import source_of
@@ -31,6 +29,7 @@ from pykvd.store.archive import StoreError
 from pykvd.store.archive.catalog import Catalog
 from pykvd.store.archive.names import History, Name
 from pykvd.store.archive.objects import Archive
+from pykvd.store.mvcc.backend import export_spill, spool
 from pykvd.store.mvcc.timeline import TOLERANCE_NS
 from tests.simulation.simulator import world as worlds
 from tests.simulation.simulator.archive_checks import Restores, revisions
@@ -298,7 +297,7 @@ def archiving(*, old_format: bool = False) -> Iterator[None]:
         # So that these short runs spill.
         patch.setattr(change_journal, "CROWDED", 15 / change_journal.STEPS_MAX)
         patch.setattr(change_journal, "TABLE_CHANGES_MAX", change_journal.STEPS_MAX)
-        patch.setattr(spilling, "GROWTH_SHARE", 0.0)
+        patch.setattr(export_spill, "GROWTH_SHARE", 0.0)
         patch.setattr(spool, "RESERVE_BYTES", -(1 << 40))  # whatever room this machine has
         for module in (
             (archiver, archive_formats, archive_tip, archive_writer, own_history)

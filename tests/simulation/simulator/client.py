@@ -144,9 +144,6 @@ class Client:
             self._learn(operation)
         elif text in BAD_TOKENS:
             self.token = ""
-        elif message:
-            member = self._world.members[operation.member]
-            operation.cut_short = member.installed_at > operation.sent
         if code not in UNKNOWN_OUTCOMES and code != Code.OK and not operation.doubtful:
             operation.outcome = Outcome.REFUSED
         self._end(operation)

@@ -25,7 +25,6 @@ from __future__ import annotations
 from bisect import bisect_left
 from typing import TYPE_CHECKING, Any
 
-from pykvd.api.v3.answer_memory import STALL_S
 from pykvd.common.etcd.errors import Failure
 from pykvd.pb import rpc_pb2 as rpc
 from tests.simulation.simulator.model import Model
@@ -37,8 +36,6 @@ if TYPE_CHECKING:
 
     from tests.simulation.simulator.truth import Change, Truth
 
-HELD_SECONDS = STALL_S / 1.2
-"""How long a stream holds its revision at least: by a clock that runs fast it is soon over."""
 READS = {Method.RANGE, Method.RANGE_STREAM}
 CHECKED_ANSWERS = {Method.PUT, Method.DELETE_RANGE, Method.TXN, *READS}
 
@@ -186,10 +183,8 @@ class HistoryCheck:
         """A revision that can be read must be answered."""
         wanted = _revisions(operation)
         if operation.error == Failure.COMPACTED.text:
-            held = operation.returned - operation.invoked < HELD_SECONDS
-            until = operation.pinned if operation.pinned and held else operation.returned
-            newest = not wanted and held and not operation.cut_short
-            if newest or min(wanted, default=0) >= self._truth.compacted_at(until):
+            until = operation.pinned or operation.returned
+            if not wanted or min(wanted) >= self._truth.compacted_at(until):
                 raise Violation(f"{operation} was refused, but is not compacted")
         if operation.error == Failure.FUTURE_REVISION.text:
             known = not is_serializable(operation) and self._floors.before(operation.invoked)

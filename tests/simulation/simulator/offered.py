@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from contextlib import suppress
 from functools import partial
-from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from pykvd.api.v3.access import Access
@@ -12,7 +11,7 @@ from pykvd.api.v3.auth import AuthService
 from pykvd.api.v3.guard import Guard
 from pykvd.api.v3.lease import LeaseService
 from pykvd.api.v3.prefix_quotas import QuotaService
-from pykvd.api.v3.services import Services, make_kv, make_maintenance
+from pykvd.api.v3.services import Services, make_answers, make_kv, make_maintenance
 from pykvd.api.v3.timeline import TimelineService
 from pykvd.api.v3.watch import WatchService
 from pykvd.api.v3.writes import WritesService
@@ -55,24 +54,26 @@ class Offered:
         )
         access = Access(applier, node.committer, node.audit)
         lease = LeaseService(local, applier, proposals, reads, node.peers, space, access)
+        answers = make_answers(node, local.directory, MemoryBudget())
         watch = WatchService(
             local,
             applier,
             node.hub,
             node.timings,
             access,
+            answers,
             progress_interval=PROGRESS_SECONDS,
             congested_bytes=WINDOW_BYTES,
         )
         self.watch = watch.watch
-        kv = make_kv(node, space, access, 128, MemoryBudget())
+        kv = make_kv(node, space, access, 128, answers)
         logins = SimulatedPasswords(world.rng)
         writes = WritesService(applier, kv, lease, node.writes.proposals.admission.largest)
         services = (
             writes,
             kv,
             lease,
-            make_maintenance(node, space, access, Path("/scratch"), "pykvd"),
+            make_maintenance(node, space, access, answers.spool, "pykvd"),
             AuthService(
                 applier, proposals, reads, access, logins, audit=node.audit, machine=local.machine
             ),

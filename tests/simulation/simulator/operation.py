@@ -168,8 +168,6 @@ class Operation:
     """The member that has learned that the client had gone, and when."""
     pinned: float = 0.0
     """When a member began a read of several turns for it, at a revision that it holds."""
-    cut_short: bool = False
-    """Whether a stream failed after its first message, and after its member got a snapshot."""
     life: int = 0
     """Which life of the member took the request: its next one knows nothing of it."""
 

@@ -16,7 +16,8 @@ import pytest
 import pykvd.cluster.autopilot.changes
 import pykvd.cluster.maintenance.autopilot
 import pykvd.store.mvcc.index
-from pykvd.api.v3.long_reads import LongReads, _Messages
+from pykvd.api.v3 import long_reads
+from pykvd.api.v3.long_reads import LongReads
 from pykvd.api.v3.read_scheduler import ResponseBuilder
 from pykvd.api.v3.watch import _WatchStream
 from pykvd.cluster.autopilot.changes import ChangeKind, MembershipPlanner, PlannedChange, to_replace
@@ -345,16 +346,18 @@ def _believe_own_clocks(patch: pytest.MonkeyPatch) -> None:
 
 @fault("empty page ends stream", "RangeStream ends where a page has no keys of the old revision")
 def _end_streams_early(patch: pytest.MonkeyPatch) -> None:
-    add = _Messages.add
-    ended: set[_Messages] = set()
+    def until_empty(steps: Any) -> Any:
+        has_ended = False
+        while True:
+            try:
+                records = next(steps)
+            except StopIteration as end:
+                return end.value
+            has_ended = has_ended or not records
+            yield [] if has_ended else records
 
-    def add_until_empty(self: _Messages, kvs: list[bytes]) -> None:
-        if not kvs:
-            ended.add(self)
-        if self not in ended:
-            add(self, kvs)
-
-    patch.setattr(_Messages, "add", add_until_empty)
+    messages = long_reads._messages
+    patch.setattr(long_reads, "_messages", lambda steps, *rest: messages(until_empty(steps), *rest))
 
 
 @fault("more of today", "`more` counts keys that did not exist at the old revision")

@@ -15,8 +15,8 @@ import queue
 import threading
 from bisect import bisect_left
 from collections import deque
-from collections.abc import Callable, Iterator, Mapping
-from contextlib import AbstractAsyncContextManager
+from collections.abc import AsyncIterator, Callable, Iterator, Mapping
+from contextlib import asynccontextmanager
 from functools import partial
 from itertools import compress
 from pathlib import Path
@@ -25,9 +25,10 @@ from typing import Any, TypeVar
 from pykvd.common.clocks import perf_counter
 from pykvd.common.histogram import timing
 from pykvd.common.steps import fitting
-from pykvd.store.mvcc.backend.contents import Records
+from pykvd.store.mvcc.backend.contents import Records, Size
 from pykvd.store.mvcc.backend.environment import Environment
 from pykvd.store.mvcc.backend.export import Export, corrupt, exporting
+from pykvd.store.mvcc.backend.export_spill import ExportSpill, Receiver
 from pykvd.store.mvcc.backend.jobs import BackendStatistics, Jobs, JobThread
 from pykvd.store.mvcc.backend.written_ids import WrittenIds
 from pykvd.store.mvcc.hash import hash_all, hash_kv
@@ -114,7 +115,7 @@ class Backend:
         #: The store replaces it when it loads a file.
         self.written_ids = WrittenIds()
         self._recent: dict[int, bytes] = {}
-        self._sizes: dict[tuple[int, ...], int] = {}
+        self._sizes: dict[tuple[int, ...], Size] = {}
         self._pending = Batch()
         self._committing: Batch | None = None
         self._commits = 0
@@ -132,6 +133,8 @@ class Backend:
         self.uncommitted_bytes = 0
         #: Reads in progress; the writer thread adds them.
         self._exports: set[Export] = set()
+        #: For those of them that have a receiver.
+        self._spills: dict[Export, ExportSpill] = {}
         self.digest = _load_digest(environment)
         """The checksum of all records of the file, including removed ones; replaced with it."""
         self._jobs = jobs(self._job_failed)
@@ -217,15 +220,17 @@ class Backend:
         del found[fitting(found, size) :]
         return found
 
-    def size_of(self, record_ids: list[int]) -> int:
-        """The bytes of these indexed records; only reading them shows whether they are intact."""
+    def size_of(self, record_ids: list[int]) -> Size:
+        """The size of these indexed records; only reading them shows whether they are intact."""
         key = tuple(record_ids)
         size = self._sizes.get(key)
         if size is None:
             ascending = sorted(record_ids)
             stored = bisect_left(ascending, self._oldest_recent())
-            size = sum(map(len, map(self._recent.__getitem__, ascending[stored:])))
-            size += self.environment.size_of(ascending[:stored]) if stored else 0
+            lengths = list(map(len, map(self._recent.__getitem__, ascending[stored:])))
+            size = Size(sum(lengths), max(lengths, default=0))
+            if stored:
+                size = size.plus(self.environment.size_of(ascending[:stored]))
             if len(self._sizes) >= SIZES_KEPT:
                 self._sizes.clear()
             self._sizes[key] = size
@@ -334,6 +339,8 @@ class Backend:
         self._retain(batch)
         for export in list(self._exports):
             export.check_growth(self.size, self.size_in_use)
+        for spill in self._spills.values():
+            spill.check()
         if done:
             done()
 
@@ -367,10 +374,11 @@ class Backend:
     async def defragment(self) -> None:
         """Rewrite the data file without its free pages, check the new one, and switch to it."""
         self._refuse_if_altered()
-        kept = {export.path for export in list(self._exports)} - {self.environment.path}
-        if len(kept) >= EARLIER_FILES:
-            raise OSError(f"snapshots are still being sent from {len(kept)} earlier files")
-        statistics = self.statistics
+        if self._earlier_files() >= EARLIER_FILES:
+            await _spilled(list(self._spills.values()))
+        if (count := self._earlier_files()) >= EARLIER_FILES:
+            raise OSError(f"snapshots are still being sent from {count} earlier files")
+        statistics, path, size = self.statistics, self.environment.path, self.size
         statistics.defragmenting += 1
         try:
             with timing(statistics.defragment_seconds):
@@ -379,6 +387,13 @@ class Backend:
                 )
         finally:
             statistics.defragmenting -= 1
+        # The old file stays on the disk while it is exported. Many copies of it would take more.
+        spills = [each for each in self._spills.values() if each.export.path == path]
+        if sum(each.export.size for each in spills) <= size:
+            await _spilled(spills)
+
+    def _earlier_files(self) -> int:
+        return len({export.path for export in list(self._exports)} - {self.environment.path})
 
     async def install(
         self,
@@ -446,15 +461,24 @@ class Backend:
 
         await self.read(work)
 
-    def export(self) -> AbstractAsyncContextManager[Export]:
-        """The committed state as a stream of bytes (`Export`).
+    @asynccontextmanager
+    async def export(self, receiver: Receiver | None = None) -> AsyncIterator[Export]:
+        """The committed state as a stream of bytes (`Export`), spilled for a slow `receiver`.
 
         If it takes so long that the store's file grows too much, the block is cancelled and raises
         ExportEndedError. So does its start if the store is known to be corrupt, and its reader if
         that finds it so.
         """
         opening = self.read(self._open_export)
-        return exporting(opening, self.close_export, self.statistics.copy_seconds)
+        async with exporting(opening, self.close_export, self.statistics.copy_seconds) as export:
+            if receiver is None:
+                yield export
+                return
+            self._spills[export] = spill = ExportSpill(export, self, receiver)
+            try:
+                yield export
+            finally:
+                spill.cancel()
 
     def _refuse_if_altered(self) -> None:
         if self.altered:
@@ -467,9 +491,15 @@ class Backend:
         return export
 
     def close_export(self, export: Export) -> None:
-        """Release an export's pages, perhaps before its block ends; may be repeated."""
-        self._exports.discard(export)
+        """End an export, perhaps before its block ends; may be repeated."""
         export.close()
+        self.release_export(export)
+
+    def release_export(self, export: Export) -> None:
+        """Take back the pages of an export that needs them no longer; may be repeated."""
+        self._exports.discard(export)
+        self._spills.pop(export, None)
+        export.release()
 
     async def hash(self) -> int:
         """Hash the whole committed file."""
@@ -565,6 +595,13 @@ class Backend:
         for export in list(self._exports):
             self.close_export(export)
         self.environment.close()
+
+
+async def _spilled(spills: list[ExportSpill]) -> None:
+    """Spill these exports, one after the other; one that does not fit stays as it is."""
+    for spill in spills:
+        if task := spill.start():
+            await asyncio.wait([task])
 
 
 def _load_digest(environment: Environment) -> Digest:

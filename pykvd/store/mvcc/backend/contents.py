@@ -82,6 +82,17 @@ class Records(NamedTuple):
     values: list[bytes]
 
 
+class Size(NamedTuple):
+    """The bytes of some records, and at least those of the largest."""
+
+    total: int = 0
+    largest: int = 0
+
+    def plus(self, other: Size) -> Size:
+        """The size of both."""
+        return Size(self.total + other.total, max(self.largest, other.largest))
+
+
 class Contents:
     """Methods raise CorruptStoreError for what is not as it was written, after `on_damage`."""
 
@@ -139,17 +150,17 @@ class Contents:
             return without_checksums(found)
         return list(map(self._opened, record_ids, keys, found))
 
-    def size_of(self, txn: lmdb.Transaction[memoryview], record_ids: list[int]) -> int:
-        """The bytes of these records, which are neither copied nor checked."""
+    def size_of(self, txn: lmdb.Transaction[memoryview], record_ids: list[int]) -> Size:
+        """The size of these records, which are neither copied nor checked."""
         keys = map(int.to_bytes, record_ids, repeat(ID_BYTES))
         try:
             with txn.cursor(self._kv) as cursor:
-                size = sum(map(len, filter(None, map(cursor.get, keys))))
+                lengths = list(map(len, filter(None, map(cursor.get, keys))))
         except BAD_PAGES as error:
             raise self.damaged(error) from None
         first = self.checked_from
         checked = sum(map(first.__le__, record_ids)) if first else len(record_ids)
-        return size - CHECKSUM_BYTES * checked
+        return Size(sum(lengths) - CHECKSUM_BYTES * checked, max(lengths, default=0))
 
     def scan(self, txn: Transaction, first: int, last: int) -> Iterator[tuple[int, bytes]]:
         """Records with `first <= id <= last`, ascending."""

@@ -21,7 +21,7 @@ import lmdb
 
 from pykvd.common.files import durable, pinned_paths
 from pykvd.common.system import check_machine
-from pykvd.store.mvcc.backend.contents import BAD_PAGES, Contents, Records
+from pykvd.store.mvcc.backend.contents import BAD_PAGES, Contents, Records, Size
 from pykvd.store.mvcc.backend.export import SYNC_BYTES, Export, corrupt, measure
 from pykvd.store.mvcc.backend.read_ahead import ReadAhead
 from pykvd.store.mvcc.backend.reader_table import READERS, readers_in_memory
@@ -266,7 +266,7 @@ class Environment:
         with self._env.begin() as txn:
             return self.contents.get_some(txn, record_ids, size)
 
-    def size_of(self, record_ids: list[int]) -> int:
+    def size_of(self, record_ids: list[int]) -> Size:
         """As `Contents.size_of`."""
         with self._env.begin(buffers=True) as txn:
             return self.contents.size_of(txn, record_ids)

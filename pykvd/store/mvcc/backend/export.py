@@ -1,13 +1,15 @@
 """Streams the state of a store at one moment as a compacted data file, without a file on disk.
 
 A read transaction keeps the pages of that moment. Later writes cannot reuse them, so the file grows
-while a slow reader reads. `Backend` ends an export that takes too much space.
+while a slow reader reads. `ExportSpill` then takes the bytes to temporary files; if it cannot,
+`Backend` ends an export that takes too much space.
 """
 
 import asyncio
 import io
 import os
 import shutil
+import threading
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Iterator
 from contextlib import ExitStack, asynccontextmanager
 from pathlib import Path
@@ -71,13 +73,29 @@ class Pipe(io.BufferedIOBase):
         self, pieces: Iterator[bytes], size: int, failed: Callable[[Exception | None], OSError]
     ) -> None:
         self._pieces = pieces
-        self._left = size
+        self._size = self._left = size
         self._failed = failed
         self._rest = memoryview(b"")
         self._error: OSError | None = None
+        self._reading = threading.Lock()
+
+    @property
+    def position(self) -> int:
+        """The bytes that were read, including those of a `read` in progress."""
+        return self._size - self._left
+
+    def switch(self, source: Callable[[int], Iterator[bytes]]) -> None:
+        """Continue with the pieces that `source` has from a position on; blocks during a `read`."""
+        with self._reading:
+            if not self.closed:
+                self._pieces, self._rest = source(self.position), memoryview(b"")
 
     def read(self, size: int | None = -1, /) -> bytes:
         """The next `size` bytes, or all that are left. Raises OSError."""
+        with self._reading:
+            return self._read(size)
+
+    def _read(self, size: int | None) -> bytes:
         self._check()
         wanted = self._left if size is None or size < 0 else min(size, self._left)
         self._left -= wanted
@@ -124,7 +142,7 @@ class Export:
     ) -> None:
         """Export the state of the last commit. Create it on the thread that commits.
 
-        `released` is called by `close`.
+        `released` is called by `release`.
         """
         self._contents = contents
         self.path = path = contents.file.parent
@@ -142,7 +160,11 @@ class Export:
         self.identity = (str(path), self._transaction.id(), self.size)
         half_free = shutil.disk_usage(path).free // 2
         self.growth_allowed = min(half_free, max(GROWTH_BYTES, self.total // 4))
-        self._reader: Pipe | None = None
+        #: What `open` has returned last.
+        self.reader: Pipe | None = None
+        #: Gives the bytes from a position on, once they are no longer taken from the store.
+        self.source: Callable[[int], Iterator[bytes]] | None = None
+        self._beside: Pipe | None = None
         self._scope: asyncio.Timeout | None = None
         self._reason = ""
 
@@ -166,12 +188,20 @@ class Export:
     def open(self) -> BinaryIO:
         """A file with `size` bytes; `read` raises ExportEndedError before the end of bad ones."""
         self._stop()
+        self.reader = Pipe(self.source(0), self.size, self._failed) if self.source else self._copy()
+        return cast("BinaryIO", self.reader)
+
+    def open_beside(self) -> Pipe:
+        """A second reader of the store's pages, which ends with `release`. Raises OSError."""
+        self._beside = self._copy()
+        return self._beside
+
+    def _copy(self) -> Pipe:
         if self._damage:
             raise corrupt(self.path, self._damage)
         descriptor = self._file.fileno()
         pieces = copy_of(self._contents.file, descriptor, os.fstat(descriptor).st_size, self._meta)
-        self._reader = Pipe(pieces, self.size, self._failed)
-        return cast("BinaryIO", self._reader)
+        return Pipe(pieces, self.size, self._failed)
 
     def save(self, file: Path) -> None:
         """Write the export to a new file, synced. Raises OSError."""
@@ -191,13 +221,20 @@ class Export:
         return corrupt(self.path, self._damage)
 
     def _stop(self) -> None:
-        if self._reader:
-            self._reader.close()
+        if self.reader:
+            self.reader.close()
 
     def close(self) -> None:
+        """End the reader, and `release`; may be repeated."""
+        self._stop()
+        self.source = None
+        self.release()
+
+    def release(self) -> None:
         """Release the pages for the store; may be repeated."""
         released, self._released = self._released, lambda: None
-        self._stop()
+        if self._beside:
+            self._beside.close()  # first, or it would take reused pages for damage
         self._file.close()
         self._transaction.abort()
         released()

@@ -1,41 +1,125 @@
-"""Who counts as stalled for an answer that waits for memory."""
+"""Which answers wait for memory, and for whom."""
 
 import asyncio
 from contextlib import ExitStack
+
+import pytest
 
 from pykvd.api.v3 import answer_memory
 from pykvd.net.transport.budget import MemoryBudget
 from tests.harness import eventually
 
-LIMIT = 64 << 20
+MB = 1 << 20
+LIMIT = 64 * MB
 
 
-class JsonReader:
-    """Its answer counts whole until the end; it takes a piece whenever it is looked at."""
+class Connection:
+    """Has unread bytes; while it `reads`, it takes a byte whenever it is looked at."""
 
-    noted, pieces, reads = False, 0, True
+    noted, looks, reads = False, 0, True
 
-    def __init__(self, budget):
-        self._budget = budget
+    def __init__(self, peer, held):
+        self.peer, self.held = peer, held
+        self._taken = 0
 
     @property
-    def held(self):
-        self.pieces += self.reads
-        self._budget.passed_on += self.reads << 20
-        return LIMIT // 2
+    def progress(self):
+        self.looks += 1
+        self._taken += self.reads
+        return self._taken
 
 
-async def test_a_reader_of_json_is_waited_for_while_it_reads(monkeypatch):
-    monkeypatch.setattr(answer_memory, "STALL_S", 20 * answer_memory.LOOK_S)
-    budget = MemoryBudget(LIMIT)
-    memory = answer_memory.AnswerMemory(budget)
-    with ExitStack() as kept:
-        with ExitStack() as building:
-            await memory.reserve(LIMIT // 2, building)
-            waiting = asyncio.create_task(memory.reserve(LIMIT // 2, kept))
-            await asyncio.wait([waiting], timeout=3 * answer_memory.LOOK_S)
-            budget.note(reader := JsonReader(budget))
-        await eventually(lambda: reader.pieces > 30 or waiting.done())
-        assert not waiting.done()
-        reader.reads = False
-        await waiting
+class Member:
+    def __init__(self, stack):
+        self._budget, self._stack = MemoryBudget(LIMIT), stack
+        self.memory = answer_memory.AnswerMemory(self._budget)
+
+    def unread(self, peer, size):
+        self._budget.note(connection := Connection(peer, size))
+        return connection
+
+    def ask(self, peer, size):
+        reservation = self._stack.enter_context(self.memory.reservation(peer))
+        task = asyncio.create_task(self.memory.reserve(reservation, size))
+        self._stack.callback(task.cancel)
+        return task
+
+
+@pytest.fixture
+async def member(monkeypatch):
+    monkeypatch.setattr(answer_memory, "LOOK_S", 0.001)
+    monkeypatch.setattr(answer_memory, "STALL_S", 600)
+    with ExitStack() as stack:
+        yield Member(stack)
+
+
+async def looked_at(connection, times=3):
+    before = connection.looks
+    await eventually(lambda: connection.looks >= before + times)
+
+
+async def test_a_slow_reader_is_waited_for_until_it_stalls(member, monkeypatch):
+    monkeypatch.setattr(answer_memory, "STALL_S", 0)
+    slow = member.unread("slow", LIMIT // 2)
+    waiting = member.ask("other", LIMIT // 2)
+    await looked_at(slow)
+    assert not waiting.done()
+    slow.reads = False
+    await waiting
+
+
+async def test_a_connection_beyond_its_share_keeps_only_its_own_answers_waiting(member):
+    slow = member.unread("slow", 40 * MB)
+    own = member.ask("slow", MB)
+    await member.ask("other", MB)
+    await looked_at(slow)
+    assert not own.done()
+    slow.held = 0
+    await own
+
+
+async def test_one_modest_answer_of_a_connection_passes_a_large_one(member):
+    slow = member.unread("slow", 20 * MB)
+    large, first, second = member.ask("a", 40 * MB), member.ask("b", MB), member.ask("b", MB)
+    await first
+    await looked_at(slow)
+    assert (large.done(), second.done()) == (False, False)
+    slow.held = 0
+    await large
+
+
+async def test_modest_answers_leave_room_in_the_budget(member):
+    slow = member.unread("slow", 56 * MB)
+    waiting = member.ask("other", MB)
+    await looked_at(slow)
+    assert not waiting.done()
+
+
+async def test_connections_take_turns(member):
+    slow = member.unread("slow", 60 * MB)
+    asked = [member.ask(peer, 8 * MB) for peer in "aaabbb"]
+    await looked_at(slow)
+    slow.held = 0
+    await asked[0]
+    assert [each.done() for each in asked] == [True, True, False, True, True, False]
+
+
+async def test_a_stalled_connection_gets_one_more_answer_at_a_time(member, monkeypatch):
+    """Its client may want that answer before it reads the others."""
+    slow = member.unread("slow", 20 * MB)
+    slow.reads = False
+    first, second = member.ask("slow", MB), member.ask("slow", MB)
+    await looked_at(slow)
+    monkeypatch.setattr(answer_memory, "STALL_S", 0)
+    await first
+    assert not second.done()
+    await second
+
+
+async def test_a_cancelled_answer_does_not_keep_its_place(member):
+    slow = member.unread("slow", 20 * MB)
+    large, behind = member.ask("a", 60 * MB), member.ask("b", 8 * MB)
+    await looked_at(slow)
+    assert not behind.done()
+    large.cancel()
+    await behind

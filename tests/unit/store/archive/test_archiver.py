@@ -15,13 +15,13 @@ from pykvd.cluster.archiver import (
     backlog,
     change_feed,
     spilling,
-    spool,
 )
 from pykvd.cluster.archiver.archive_check import Inspector
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.store.archive import ArchiveError, StoreError
 from pykvd.store.archive.names import Name
 from pykvd.store.archive.objects import Archive
+from pykvd.store.mvcc.backend import spool
 from tests.harness import eventually
 from tests.unit.store.archive.cluster import LAG_S, Member, MemoryStore
 

@@ -266,7 +266,9 @@ async def test_labels_do_not_go_back_when_a_new_leader_has_no_majority(tmp_path)
             earlier, _ = await write()
         member.archiver.stop()
         member.node.reads.read_barrier = no_majority
-        writer = Writer(member.archiver._parts, ChangeFeed(member.archiver._source, 1 << 30))
+        writer = Writer(
+            member.archiver._parts, ChangeFeed(member.archiver._source, 1 << 30), 1 << 30
+        )
         async with writer.exporting() as write:
             await writer.join(member.archive.catalog())
             later, _ = await write()

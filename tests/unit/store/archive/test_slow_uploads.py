@@ -8,12 +8,13 @@ from contextlib import asynccontextmanager
 import pytest
 
 from pykvd.backup.restore_point import Moment
-from pykvd.cluster.archiver import archive_state, backlog, change_journal, spilling, spool
+from pykvd.cluster.archiver import archive_state, backlog, change_journal, spilling
 from pykvd.cluster.archiver.archive_check import Inspector, Verdict
 from pykvd.cluster.archiver.archive_tip import LOOKS, UNSHARED, TipFinder
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.store.archive import ArchiveError, StoreError
 from pykvd.store.archive.objects import Archive
+from pykvd.store.mvcc.backend import spool
 from tests.harness import eventually
 from tests.unit.store.archive.cluster import LAG_S, Member, MemoryStore
 from tests.unit.store.archive.test_archiver import put, whole
@@ -133,26 +134,6 @@ async def test_a_slow_snapshot_does_not_make_the_store_grow(tmp_path):
             await member.node.committer.flush()
         assert member.node.store.backend.size < quota / 2
         await check_caught_up(member, tmp_path)
-
-
-async def test_a_spilled_snapshot_is_whole_or_fails(tmp_path, monkeypatch):
-    monkeypatch.setattr(spool, "FILE_BYTES", 1 << 20)
-    async with Member(tmp_path, MemoryStore()) as member:
-        await put(member, 10, size=400_000)
-        await member.node.committer.flush()
-        backend = member.node.store.backend
-        for is_closed in (False, True):
-            async with backend.export() as export:
-                expected = export.open().read()
-                reader = spool.SnapshotReader(export, backend)
-                first = next(pieces := iter(reader))
-                await reader.spill(spool.Spool(tmp_path, backend, 0))
-                if is_closed:
-                    reader.close()
-                    with pytest.raises(spool.SpoolError):
-                        list(pieces)
-                else:
-                    assert b"".join([first, *pieces]) == expected
 
 
 async def test_without_room_on_the_disk_a_slow_snapshot_gives_way(tmp_path, monkeypatch):

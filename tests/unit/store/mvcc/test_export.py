@@ -14,6 +14,8 @@ import pykvd.store.mvcc.backend.export as export_module
 from pykvd.store.datadir.storage import open_storage
 from pykvd.store.mvcc.backend.environment import Environment
 from pykvd.store.mvcc.backend.export import ExportEndedError, Pipe
+from pykvd.store.mvcc.backend.export_spill import Receiver
+from pykvd.store.mvcc.backend.spool import Spool
 from pykvd.store.mvcc.errors import StoreDamagedError
 from pykvd.store.mvcc.integrity.verify import check_file
 from tests.harness.wait import wait_until
@@ -91,6 +93,42 @@ def test_a_slow_reader_does_not_make_the_store_grow_for_ever(
     with pytest.raises(ExportEndedError, match="the receiver is too slow: the store has grown by"):
         disk.run(read())
     assert 5 < revisions < 100
+
+
+@pytest.mark.parametrize("reopens", [False, True])
+@pytest.mark.parametrize("begun", [0, 100_000, (2 << 20) + 1])
+def test_a_slow_receiver_gets_the_rest_from_the_spool(disk, tmp_path, begun, reopens) -> None:
+    """Its pages are used again, and the store stops growing."""
+
+    async def read() -> None:
+        receiver = Receiver("client", Spool(tmp_path, disk.backend, quota=16 << 20), reopens)
+        async with disk.backend.export(receiver) as export:
+            expected = export.open().read()
+            file = export.open()
+            start = file.read(begun)
+            for _ in range(100):
+                disk.backend.set("lease", b"k", os.urandom(100_000))
+                disk.backend.commit()
+                await disk.backend.read(lambda _: None)
+            assert disk.backend.size < export.total + (2 << 20)
+            assert start + file.read() == expected
+            assert not reopens or export.open().read() == expected
+
+    disk.run(read())
+
+
+def test_a_damaged_spool_fails_the_receiver_and_not_the_store(disk, tmp_path, monkeypatch) -> None:
+    async def read() -> None:
+        receiver = Receiver("client", Spool(tmp_path, disk.backend, quota=0))
+        async with disk.backend.export(receiver) as export:
+            file = export.open()
+            await disk.backend.defragment()
+            monkeypatch.setattr(os, "pread", lambda _, size, __: bytes(size))
+            file.read()
+
+    with pytest.raises(ExportEndedError, match="a temporary file in the data directory is damaged"):
+        disk.run(read())
+    assert not disk.backend.altered
 
 
 def test_closing_the_store_ends_it(disk: Disk) -> None:

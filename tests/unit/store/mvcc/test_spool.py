@@ -7,8 +7,8 @@ from unittest.mock import Mock
 
 import pytest
 
-from pykvd.cluster.archiver import spool
-from pykvd.cluster.archiver.spool import Chunk, Spool, SpoolError
+from pykvd.store.mvcc.backend import spool
+from pykvd.store.mvcc.backend.spool import Chunk, Spool, SpoolError
 
 
 @pytest.fixture

@@ -1,0 +1,173 @@
+"""Writes answers as their clients take them, without making maintenance wait for a client.
+
+An answer is read from the store at its client's pace. When a compaction or a snapshot from the
+leader wants its revision, the rest is read at once: into memory while there is room, else into
+temporary files. The client then gets it from there. Only if neither has room is the answer cut.
+"""
+
+import asyncio
+from collections import deque
+from collections.abc import Callable
+from functools import partial
+from typing import Protocol
+
+from pykvd.api.v3.answer_memory import AnswerMemory, Outgoing, Reservation
+from pykvd.api.v3.read_scheduler import ReadScheduler
+from pykvd.common.etcd.errors import Code, RpcError
+from pykvd.common.logs import get_logger
+from pykvd.common.threads import ThreadPool
+from pykvd.store.mvcc.backend.export import PIPE_BYTES
+from pykvd.store.mvcc.backend.spool import Chunk, Spool, SpoolError
+from pykvd.store.mvcc.reads import Pieces
+from pykvd.store.mvcc.slow_readers import Hold
+
+CUT_TEXT = "pykvd: the client reads too slowly, and the member cannot keep the rest of its answer"
+
+_log = get_logger("api")
+
+
+class Outlet(Outgoing, Protocol):
+    """The way of an answer to its client. The pieces of one `add` may be joined."""
+
+    @property
+    def drained(self) -> asyncio.Event:
+        """Set when it may no longer be full."""
+
+    @property
+    def is_full(self) -> bool:
+        """Whether further pieces should wait."""
+
+    def add(self, pieces: list[bytes]) -> bool:
+        """Write pieces; returns whether to end the time slice."""
+
+
+class PacedAnswers:
+    """The answers of a member that are written as they are read, and what keeps their rests."""
+
+    def __init__(self, memory: AnswerMemory, spool: Spool, stopwatch: Callable[[], float]) -> None:
+        self.memory = memory
+        self.spool = spool
+        #: For all long reads.
+        self.scheduler = ReadScheduler(stopwatch)
+        #: For those that maintenance waits for, which must not take turns with all others.
+        self._urgent = ReadScheduler(stopwatch)
+        #: One thread writes the rest of an answer, while the other reads for clients.
+        self.threads = ThreadPool(2, "pykvd-spool")
+
+    async def send(
+        self,
+        steps: Pieces[None],
+        outlet: Outlet,
+        hold: Hold,
+        reservation: Reservation,
+        check: Callable[[], None],
+    ) -> None:
+        """Write all steps, and release the hold. `check` may raise before each part.
+
+        Raises RpcError with UNAVAILABLE if the rest cannot be kept.
+        """
+        reservation.outgoing = outlet
+        hold.when_wanted(outlet.drained.set)
+        writable = partial(_writable, outlet, lambda: hold.is_wanted)
+        await writable()
+        check()
+        if await self.scheduler.run(_until_wanted(steps, hold), outlet.add, check, writable):
+            hold.release()
+            return
+        rest = Rest(self, reservation)
+        try:
+            await self._urgent.run(steps, rest.add, check, rest.settle)
+            await rest.settle()
+            hold.release()
+            while rest:
+                await _writable(outlet, lambda: False)
+                data = await rest.take()
+                check()
+                outlet.add([data])
+        except SpoolError as error:
+            report_cut(reservation.peer, error)
+            raise RpcError(Code.UNAVAILABLE, CUT_TEXT) from None
+        finally:
+            rest.clear()
+
+
+def report_cut(peer: str, error: SpoolError) -> None:
+    """Log that an answer ends early."""
+    _log.warn("cannot keep the rest of an answer for a slow client", remote=peer, error=str(error))
+
+
+def _until_wanted(steps: Pieces[None], hold: Hold) -> Pieces[bool]:
+    """The steps until maintenance wants the hold; returns whether they were all."""
+    while not hold.is_wanted:
+        if (pieces := next(steps, None)) is None:
+            return True
+        yield pieces
+    return False
+
+
+async def _writable(outlet: Outlet, is_interrupted: Callable[[], bool]) -> None:
+    while outlet.is_full and not is_interrupted():
+        outlet.drained.clear()
+        await outlet.drained.wait()
+
+
+class Rest:
+    """A queue of the parts of an answer that its client has not taken."""
+
+    def __init__(self, answers: PacedAnswers, reservation: Reservation) -> None:
+        self._memory, self._spool, self._threads = answers.memory, answers.spool, answers.threads
+        self._reservation = reservation
+        self._chunks: deque[Chunk] = deque()
+        #: Added, and neither counted as memory nor in a file yet.
+        self._new: list[Chunk] = []
+        self._new_bytes = 0
+
+    def __bool__(self) -> bool:
+        return bool(self._chunks)
+
+    @property
+    def has_new(self) -> bool:
+        """Whether any parts wait for `settle`."""
+        return bool(self._new)
+
+    @property
+    def must_settle(self) -> bool:
+        """Whether so many bytes do that no more should be added."""
+        return self._new_bytes >= PIPE_BYTES
+
+    def add(self, pieces: list[bytes]) -> bool:
+        """Append pieces as one part; returns `must_settle`."""
+        if data := b"".join(pieces):
+            self._new.append(Chunk(data))
+            self._new_bytes += len(data)
+        return self.must_settle
+
+    async def settle(self) -> None:
+        """Find a place for the new parts; only then can they be taken. Raises SpoolError."""
+        new, self._new = self._new, []
+        size, self._new_bytes = self._new_bytes, 0
+        if new and not self._memory.try_keep(self._reservation, size, is_last_resort=False):
+            try:
+                await asyncio.wrap_future(self._threads.submit(self._write, new))
+            except SpoolError:
+                left = sum(each.size for each in new if each.in_memory)
+                if not self._memory.try_keep(self._reservation, left, is_last_resort=True):
+                    raise
+        self._chunks += new
+
+    def _write(self, chunks: list[Chunk]) -> None:
+        for chunk in chunks:
+            self._spool.take(chunk)
+
+    async def take(self) -> bytes:
+        """Remove the first part, and return it. Raises SpoolError."""
+        chunk = self._chunks.popleft()
+        if not chunk.in_memory:
+            return await asyncio.wrap_future(self._threads.submit(chunk.read))
+        self._memory.count(self._reservation, kept=-chunk.size)
+        await asyncio.sleep(0)  # a fast client must not keep the loop
+        return chunk.read()
+
+    def clear(self) -> None:
+        """Free the files now: the traceback of an error may keep this object."""
+        self._chunks.clear()

@@ -1,0 +1,112 @@
+"""Moves an export whose receiver is slow to the spool, so that the store gets its pages back."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import TYPE_CHECKING, NamedTuple
+
+from pykvd.common import memory
+from pykvd.common.cycles import drop_cancellation
+from pykvd.common.etcd.quota import SHORT
+from pykvd.common.logs import get_logger
+from pykvd.store.mvcc.backend.export import PIPE_BYTES, SYNC_BYTES
+from pykvd.store.mvcc.backend.spool import Chunk, SpoolError
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from pykvd.store.mvcc.backend.backend import Backend
+    from pykvd.store.mvcc.backend.export import Export, Pipe
+    from pykvd.store.mvcc.backend.spool import Spool
+
+#: An export is spilled once it has caused this share of the growth that would end it: early enough
+#: for the copy to finish, and late enough that a fast receiver needs none.
+GROWTH_SHARE = 0.125
+
+_log = get_logger("snapshot")
+
+
+class Receiver(NamedTuple):
+    """Who reads an export, and the spool for it."""
+
+    #: For messages, such as "upload".
+    name: str
+    spool: Spool
+    #: Whether it may open the export again, and so needs what it has read already.
+    reopens: bool = False
+
+
+class ExportSpill:
+    """Decides when one export is spilled, and does that. The copy runs on the store's thread."""
+
+    def __init__(self, export: Export, backend: Backend, receiver: Receiver) -> None:
+        self.export = export
+        self._backend = backend
+        self._receiver = receiver
+        self._task: asyncio.Task[None] | None = None
+        #: By their position in the export.
+        self._chunks: dict[int, Chunk] = {}
+
+    def check(self) -> None:
+        """Spill if the store's file grows. Without a spool's help, keep it below its quota."""
+        export, size, quota = self.export, self._backend.size, self._receiver.spool.quota
+        growth = export.growth(size, self._backend.size_in_use)
+        room = max(0, quota - export.total) / 2 if quota > 0 else export.growth_allowed
+        if self._task is None:
+            share = 0 if 0 < SHORT * quota < size else GROWTH_SHARE
+            if growth > share * min(room, export.growth_allowed):
+                self.start()
+        # At NOSPACE there is nothing left to protect, and a snapshot is needed most.
+        elif self._task.done() and 0 < room < growth:
+            name = self._receiver.name
+            export.end(f"the {name} is too slow: the store would grow beyond its quota")
+
+    def start(self) -> asyncio.Task[None] | None:
+        """Begin to spill, once; returns the task. None while the export's tables may be read."""
+        if self._task is None and self.export.reader is not None:
+            self._task = memory.vital(asyncio.create_task(self._spill()))
+            self._task.add_done_callback(drop_cancellation)
+        return self._task
+
+    def cancel(self) -> None:
+        """Drop what is spilled."""
+        if self._task:
+            self._task.cancel()
+        self._chunks.clear()
+
+    async def _spill(self) -> None:
+        export, backend = self.export, self._backend
+        try:
+            with export.open_beside() as source:
+                while source.position < export.size:
+                    await backend.read(lambda _: self._spill_some(source))
+        except OSError as error:
+            self._chunks.clear()
+            if isinstance(error, SpoolError):  # the receiver reports the store's errors
+                name = self._receiver.name
+                _log.warn(f"cannot copy a snapshot to the disk for a slow {name}", error=str(error))
+            return
+        export.source = self._pieces
+        if reader := export.reader:
+            await backend.read(lambda _: reader.switch(self._pieces))  # it waits for a running read
+        backend.release_export(export)
+
+    def _spill_some(self, source: Pipe) -> None:
+        """Commits wait for this, so heavy writes cannot outrun it."""
+        export = self.export
+        for _ in range(SYNC_BYTES // PIPE_BYTES):
+            position = source.position
+            if position == export.size:
+                return
+            chunk, reader = Chunk(source.read(PIPE_BYTES)), export.reader
+            if self._receiver.reopens or (reader and reader.position < source.position):
+                self._receiver.spool.take(chunk, following=export.size - source.position)
+                self._chunks[position] = chunk
+
+    def _pieces(self, start: int) -> Iterator[bytes]:
+        """The spilled bytes from `start` on; blocks."""
+        take = self._chunks.__getitem__ if self._receiver.reopens else self._chunks.pop
+        skipped = start % PIPE_BYTES
+        for position in range(start - skipped, self.export.size, PIPE_BYTES):
+            yield take(position).read()[skipped:]
+            skipped = 0

@@ -1,0 +1,141 @@
+"""Temporary files beside the store, for what a slow client, peer or object store cannot take yet.
+
+They have no names, so a crash leaves nothing behind. The loop neither writes nor reads them.
+"""
+
+from __future__ import annotations
+
+import os
+import shutil
+import tempfile
+import threading
+import weakref
+from typing import TYPE_CHECKING
+
+import google_crc32c
+
+from pykvd.common.files.oserrors import reason
+from pykvd.common.gotext.numbers import human_bytes
+from pykvd.common.system import sync_data
+from pykvd.store.mvcc.backend.export import SYNC_BYTES
+
+if TYPE_CHECKING:
+    from io import FileIO
+    from pathlib import Path
+
+    from pykvd.store.mvcc.backend.backend import Backend
+
+#: Bytes of the disk that stay free for the log, beside those for the store.
+RESERVE_BYTES = 256 << 20
+#: A file's space is freed when all of it is read, so the next one begins at this size.
+FILE_BYTES = 64 << 20
+#: A spool with a limit has this many larger files instead, of the descriptors kept for files.
+LIMITED_FILES = 16
+#: The files for clients take at most so many bytes, or so many times the quota if that is more.
+CLIENT_BYTES = 4 << 30
+CLIENT_QUOTAS = 2
+
+
+class SpoolError(OSError):
+    """The member's disk has no room for a chunk, or does not give it back."""
+
+
+class _File:
+    """Closed with its last chunk: the thread of a cancelled reader may still be reading one."""
+
+    def __init__(self, directory: Path) -> None:
+        file = tempfile.TemporaryFile(dir=directory, buffering=0)  # noqa: SIM115 - as above
+        weakref.finalize(self, _close, file).atexit = False
+        self.descriptor, self.size = file.fileno(), 0
+
+    def append(self, data: bytes) -> None:
+        start = self.size
+        while (done := self.size - start) < len(data):
+            self.size += os.pwrite(self.descriptor, data[done:], self.size)
+        if start // SYNC_BYTES < self.size // SYNC_BYTES:
+            sync_data(self.descriptor)  # gigabytes of dirty pages would delay the log's syncs
+
+
+def _close(file: FileIO) -> None:
+    if os.fstat(file.fileno()).st_size > SYNC_BYTES:  # freeing its blocks would block the loop
+        threading.Thread(target=file.close, name="pykvd-remove", daemon=True).start()
+    else:
+        file.close()
+
+
+class Chunk:
+    """Bytes that are in memory until a `Spool` takes them; any thread may read them."""
+
+    def __init__(self, data: bytes) -> None:
+        self.size = len(data)
+        self._data: bytes | None = data
+
+    @property
+    def in_memory(self) -> bool:
+        """Whether it is not spooled."""
+        return self._data is not None
+
+    def move_to(self, file: _File) -> None:
+        """Write it to a file, and free the memory. Raises OSError."""
+        data = self.read()
+        self._file, self._offset, self._crc = file, file.size, google_crc32c.value(data)
+        file.append(data)
+        self._data = None
+
+    def read(self) -> bytes:
+        """Return the bytes. Raises SpoolError."""
+        if (data := self._data) is not None:
+            return data
+        try:
+            data = os.pread(self._file.descriptor, self.size, self._offset)
+        except OSError as error:
+            raise SpoolError(f"read a temporary file: {reason(error)}") from None
+        if google_crc32c.value(data) != self._crc:
+            raise SpoolError("a temporary file in the data directory is damaged")
+        return data
+
+
+class Spool:
+    """Writes chunks while the disk keeps room for the store to reach `quota`, or to be copied.
+
+    With a `limit`, its files together have at most so many bytes. Any thread may use it.
+    """
+
+    def __init__(self, directory: Path, backend: Backend, quota: int, limit: int = 0) -> None:
+        self.directory, self._backend, self.quota = directory, backend, quota
+        self._limit = limit
+        self._file_bytes = limit // LIMITED_FILES if limit else FILE_BYTES
+        self._files: list[weakref.ref[_File]] = []
+        self._lock = threading.Lock()
+
+    def take(self, chunk: Chunk, following: int = 0) -> None:
+        """Move a chunk to the disk, if the `following` bytes will fit too; blocks.
+
+        Raises SpoolError, and the chunk stays in memory.
+        """
+        with self._lock:
+            files = [file for each in self._files if (file := each())]
+            try:
+                self._check_room(sum(each.size for each in files), chunk.size + following)
+                if not files or files[-1].size >= self._file_bytes:
+                    files.append(_File(self.directory))
+                    self._files = list(map(weakref.ref, files))
+                chunk.move_to(files[-1])
+            except SpoolError:
+                raise
+            except OSError as error:
+                raise SpoolError(f"write a temporary file: {reason(error)}") from None
+            finally:
+                files.clear()  # a traceback would keep them open
+
+    def _check_room(self, used: int, wanted: int) -> None:
+        if self._limit and used + wanted > self._limit:
+            raise SpoolError(f"temporary files may take only {human_bytes(self._limit)}")
+        reserve = max(self.quota, self._backend.size) + RESERVE_BYTES
+        if shutil.disk_usage(self.directory).free - wanted < reserve:
+            raise SpoolError(f"the data directory's disk must keep {human_bytes(reserve)} free")
+
+
+def client_spool(directory: Path, backend: Backend, quota: int) -> Spool:
+    """The spool that all clients of a member share."""
+    return Spool(directory, backend, quota, max(CLIENT_BYTES, CLIENT_QUOTAS * quota))

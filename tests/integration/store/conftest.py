@@ -1,0 +1,1 @@
+from tests.integration.store.filled import emptied, filled, member  # noqa: F401 - fixtures
