@@ -23,6 +23,9 @@ from pykvd.common.flags.values import BOOL, INT
 from pykvd.common.gotext.quoting import quote, visible
 
 LEASE_ENDED = "its lease has ended; --without-lease restores it without one"
+FROM_BACKUP = (
+    "what a compaction has dropped is only in backups: see `pykvctl backup restore --into`"
+)
 
 
 @command(
@@ -80,8 +83,10 @@ def _explained(undoing: Undo, key: bytes, revision: int, *, prefix: bool) -> Pla
     try:
         return (yield from undoing.run(key, revision, prefix=prefix))
     except errors.NothingToUndo as error:
-        hint = choose if prefix else (yield from _prefix_hint(undoing, key))
+        hint = f"{choose}; {FROM_BACKUP}" if prefix else (yield from _prefix_hint(undoing, key))
         raise CommandError(str(error), hint=hint) from None
+    except errors.NoSpace as error:
+        raise CommandError("\n".join([str(error), *getattr(error, "__notes__", ())])) from None
     except (
         errors.AmbiguousUndo,
         errors.Compacted,

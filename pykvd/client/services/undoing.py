@@ -8,7 +8,7 @@ from pykvd.client import errors, txn
 from pykvd.client.inputs import arguments, requests
 from pykvd.client.services import calls, delays, history, leases
 from pykvd.client.services.replaying import no_progress
-from pykvd.client.services.undoing_prefix import PrefixUndo
+from pykvd.client.services.undoing_prefix import PrefixUndo, keeping_history
 from pykvd.client.values import KeyChange, UndoResult
 from pykvd.common.gotext.quoting import quote
 
@@ -103,7 +103,8 @@ class Undo(NamedTuple):
         """Undo a change; raises KeyChanged if the key is not as that change left it."""
         request = self._reversal(key, change).request
         try:
-            done = yield from txn.commit(self.engine, request, self.timeout)
+            with keeping_history(change.revision):
+                done = yield from txn.commit(self.engine, request, self.timeout)
         except errors.LeaseNotFound as error:
             error.add_note("hint: without_lease=True restores the key; touch() then gives it a ttl")
             raise

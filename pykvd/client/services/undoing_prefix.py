@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import contextmanager
 from datetime import timedelta
 from typing import TYPE_CHECKING, Final
 
@@ -17,7 +18,7 @@ from pykvd.common import clocks
 from pykvd.common.gotext.quoting import quote
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Iterator, Sequence
 
     from pykvd.client.core.engine import Engine
     from pykvd.client.core.steps import Plan
@@ -182,7 +183,8 @@ class PrefixUndo:
         pairs = [kv for kv in pairs if kv.lease not in ended]
         delayed = yield from delays.cut_short(engine, [kv.key for kv in pairs], revision, timeout)
         if not self._dry_run:
-            pairs = yield from self._restore(pairs)
+            with keeping_history(revision):
+                pairs = yield from self._restore(pairs)
         restored = {kv.key for kv in pairs}
         explained = {*restored, *held, *lease_ended}
         skipped = [key for key in keys if key not in explained]
@@ -249,6 +251,20 @@ class PrefixUndo:
         sizes = [len(prefix) + 2 * len(kv.key) + len(kv.value) for kv in pairs]
         yield from batches.in_batches(self._engine, sizes, send, lambda max_ops: max_ops - 1)
         return restored
+
+
+@contextmanager
+def keeping_history(revision: int) -> Iterator[None]:
+    """Add a note to NoSpace: the usual way to room drops what an undo of `revision` needs."""
+    try:
+        yield
+    except errors.NoSpace as error:
+        error.add_note(
+            "hint: a compaction of all history would drop the old values for good. If you make "
+            f"room so, go no further than `pykvctl compaction --physical {revision - 1}`; then "
+            "`pykvctl defrag --cluster`, and undo again"
+        )
+        raise
 
 
 def listing(deletions: Sequence[Deletion]) -> str:
