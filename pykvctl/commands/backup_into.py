@@ -60,7 +60,7 @@ class WriteBack:
         count = rpc.RangeRequest(key=key, count_only=True)
         self._start = self._client.unary(RANGE, count, session.full_timeout_s).header
         self._writer = GuardedWriter(self._client, session.full_timeout_s, on_skip=self._skip)
-        self._skipped = self._refused = self._leased = self._neighbours = 0
+        self._skipped = self._refused = self._leased = self._neighbours = self._archived = 0
         self._delayed: set[bytes] = set()
         """The jobs that are delayed in the archive."""
         self._added_jobs: set[bytes] = set()
@@ -99,6 +99,11 @@ class WriteBack:
         self._sum_up(restored.revision, dry_run=dry_run)
 
     def _sum_up(self, revision: int, *, dry_run: bool) -> None:
+        if not self._archived:
+            self._warn(
+                f"the archive has no such keys at revision {revision}: check --prefix and --match, "
+                "and name a moment before the accident with --at or --revision"
+            )
         if self._leased:
             self._warn(f"{self._leased} keys with a lease were left alone")
         if self._session.printer.name == "simple" and not dry_run:
@@ -130,6 +135,7 @@ class WriteBack:
             if pair.lease and (item := delayed_item(pair)):
                 self._delayed.add(item)
             if pair.key in self._selection:
+                self._archived += 1
                 yield pair
 
     def _noting_jobs(self, changes: Iterable[Difference]) -> Iterator[Difference]:

@@ -140,7 +140,8 @@ HINTS = {
     ),
     # Restoring
     "not empty or could not be read$": (
-        "name a new directory with --data-dir, or stop the server and move this directory away"
+        "name a new directory with --data-dir, or stop the server and add --replace, which sets "
+        "its data aside"
     ),
     "required if --revision-bump": (
         "the flag is --bump-revision N; give both that and --mark-compacted, or neither"
