@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 
 MEMBERS: Final = Method(OVERVIEW_MEMBERS, pb.MembersRequest, pb.MembersResponse, repeatable=True)
 #: The member that answers waits 2 s for silent ones.
-SURVEY_S: Final = 3.0
+SURVEY_S: Final = 5.0
 #: The errors that `why_refused` explains.
 REFUSALS: Final = (
     errors.MemberNotFound,
