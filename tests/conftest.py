@@ -89,6 +89,6 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     }
     # End with the short files of unit tests, so that all workers finish at about the same time.
     place |= {path: at * 0.85 for path, at in place.items() if not path.is_relative_to(_UNIT)}
-    # The longest file would otherwise run alone at the end.
-    place |= {path: 0 for path in place if path.name == "test_simulation.py"}
+    # The longest files would otherwise run alone at the end.
+    place |= {path: 0 for path in place if path.name in {"test_simulation.py", "test_drill.py"}}
     items.sort(key=lambda item: (place[item.path], item.path))
