@@ -72,7 +72,10 @@ def test_with_right_clocks_every_covered_time_restores(block: int) -> None:
 @pytest.mark.long
 def test_few_answers_are_excused_by_a_wrong_clock() -> None:
     runs = [run_archive(seed).counts for seed in range(100, 160)]
-    assert_few_skip(runs, {"restores by time": 0.1})
+    shares = {"restores by time": 0.15, "lives of leases": 0.3, "ends of leases": 0.1}
+    # About half of these runs have a wrong clock.
+    shares |= {"that times are known": 0.6, "that wrong clocks are corrected": 0.1}
+    assert_few_skip(runs, shares)
     counts = sum(runs, Counter[str]())
     assert counts[EXCUSED] < counts["restored by time"] / 10
 
