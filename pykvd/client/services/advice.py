@@ -171,7 +171,10 @@ def still_full(members: Sequence[pb.MemberStatus]) -> Iterator[str]:
     ]
     if not full:
         return
-    way = "history or live keys fill the store: `pykvctl doctor` says how to make room"
+    way = (
+        "history or live keys fill the store: `pykvctl doctor` says how to make room, and "
+        "--auto-compaction-retention limits the history"
+    )
     worst = max((each.status for each in full), key=lambda status: status.dbSize)
     # Members hold the same data; those that use more have not finished a compaction.
     needed = min(each.status.dbSizeInUse for each in members if each.HasField("status"))
