@@ -122,7 +122,7 @@ def _output(session: Session, name: str) -> Iterator[BinaryIO]:
                 yield file
             return
         path = Path(os.path.realpath(name))
-        with durable.atomic_write(path, 0o600) as new:
+        with durable.atomic_write(path, 0o600, is_secret=True) as new:
             yield new
             with suppress(OSError):  # it is new, or the file system has no modes
                 copy_mode(path, new.fileno())

@@ -77,7 +77,7 @@ def appearing(target: Path) -> Iterator[Path]:
             with part.open("r+b") as file:
                 file.write(digest_of(file, part.stat().st_size))
                 make_private(part, 0o600)
-                owners.give_file(file.fileno(), target)
+                owners.keep_owner(file.fileno(), target)
             durable.publish(part, target)
     except OSError as error:
         raise RestoreError(f"write {target}: {reason(error)}") from None

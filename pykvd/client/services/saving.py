@@ -41,7 +41,7 @@ class SnapshotFile:
         self.part = durable.part_for(Path(f"{self.target}.part"))
         descriptor = open_descriptor(self.part, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
         self._file = os.fdopen(descriptor, "wb")
-        owners.give_file(descriptor, Path(self.target))
+        owners.keep_owner(descriptor, Path(self.target))
         return self._file
 
     def publish(self) -> None:

@@ -117,12 +117,17 @@ def scratch(target: Path) -> Iterator[Path]:
 
 
 @contextmanager
-def atomic_write(target: Path, mode: int = 0o666, part: Path | None = None) -> Iterator[BinaryIO]:
-    """Yield the new file `part`, by default `part_for(target)`, within `publishing`."""
+def atomic_write(
+    target: Path, mode: int = 0o666, part: Path | None = None, *, is_secret: bool = False
+) -> Iterator[BinaryIO]:
+    """Yield the new file `part`, by default `part_for(target)`, within `publishing`.
+
+    Root gives it to the owner of the directory, unless it `is_secret` and replaces no file.
+    """
     part = part or part_for(target)
     descriptor = open_descriptor(part, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode)
     with publishing(part, target), open(descriptor, "wb") as file:
-        owners.give_file(descriptor, target)
+        (owners.keep_owner if is_secret else owners.give_file)(descriptor, target)
         yield file
 
 

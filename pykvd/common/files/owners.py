@@ -46,6 +46,12 @@ def give_file(descriptor: int, target: Path) -> None:
             os.fchown(descriptor, *owner)
 
 
+def keep_owner(descriptor: int, target: Path) -> None:
+    """As `give_file`, only if it replaces a file: a new copy of a store is for root's eyes."""
+    if os.path.exists(target):
+        give_file(descriptor, target)
+
+
 def give_directory(path: Path, owner: Owner | None) -> None:
     """Give away a directory that root has just made, and all in it. Raises OSError."""
     if not owner:

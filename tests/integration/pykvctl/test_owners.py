@@ -62,8 +62,6 @@ def run(command):
         "snapshot restore ../backup.db --data-dir=data --replace --wal-dir=logs/wal",
         "snapshot restore ../backup.db --data-dir=new/data",
         "backup restore ../archive --latest --data-dir=data --replace",
-        "snapshot salvage data/member/db/1/data.mdb salvaged.db",
-        "snapshot convert ../backup.db converted.db",
     ],
 )
 def test_the_files_keep_their_owner(home, command):
@@ -100,12 +98,20 @@ def test_the_folder_of_a_cluster_keeps_its_owner(home):
         assert (status, owners(home)) == (0, {USER}), err
 
 
+@pytest.mark.parametrize("command", ["salvage data/member/db/1/data.mdb", "convert ../backup.db"])
+def test_a_new_copy_of_a_store_stays_roots(home, command):
+    assert run(f"snapshot {command} copy.db")[0] == 0
+    assert (owners(home / "copy.db"), owners(home / "data")) == ({(0, 0)}, {USER})
+
+
 @pytest.mark.parametrize("command", ["snapshot save", "export k"])
-def test_saved_files_keep_their_owner_except_in_a_public_directory(home, command):
+def test_saved_files_are_roots_unless_they_replace_one_in_a_private_directory(home, command):
     with pykvd.serve() as server:
-        for _ in range(2):
-            assert run(f"--endpoints={server.endpoint} {command} saved")[0] == 0
-            assert owners(home) == {USER}
+        assert run(f"--endpoints={server.endpoint} {command} saved")[0] == 0
+        assert os.stat("saved").st_uid == 0
+        give(home)
+        assert run(f"--endpoints={server.endpoint} {command} saved")[0] == 0
+        assert owners(home) == {USER}
         home.chmod(0o1777)
         assert run(f"--endpoints={server.endpoint} {command} saved")[0] == 0
         assert os.stat("saved").st_uid == 0
