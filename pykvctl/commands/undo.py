@@ -87,12 +87,7 @@ def _explained(undoing: Undo, key: bytes, revision: int, *, prefix: bool) -> Pla
         raise CommandError(str(error), hint=hint) from None
     except errors.NoSpace as error:
         raise CommandError("\n".join([str(error), *getattr(error, "__notes__", ())])) from None
-    except (
-        errors.AmbiguousUndo,
-        errors.Compacted,
-        errors.KeyChanged,
-        WouldNotExpireError,
-    ) as error:
+    except (errors.Compacted, errors.KeyChanged, WouldNotExpireError) as error:
         raise CommandError(str(error), hint=choose if prefix else "") from None
     except errors.LeaseNotFound as error:
         if prefix:

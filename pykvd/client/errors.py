@@ -175,7 +175,7 @@ class KeyChanged(FailedPrecondition):
     """An `undo` wrote nothing, because another client has changed its keys."""
 
 
-class AmbiguousUndo(FailedPrecondition):
+class AmbiguousUndo(KeyChanged):
     """An `undo` of a prefix wrote nothing, because it could mean several deletions."""
 
     deletions: Sequence[Deletion] = ()
