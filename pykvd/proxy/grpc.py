@@ -130,7 +130,7 @@ class GrpcProxy:
         return (await self.listener.listen_tcp(host, port, tls=tls))[1]
 
     async def close(self) -> None:
-        """Let calls finish for up to `GRACE_S` seconds, and end all connections on both sides."""
+        """Let calls finish for up to 7 seconds, and end all connections on both sides."""
         await self.watches.report_progress()
         await self.listener.drain(GRACE_S)
         self.watches.close()

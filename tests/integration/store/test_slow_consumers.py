@@ -44,6 +44,8 @@ from tests.integration.store.valve import valve_to
 
 WATCH = "/etcdserverpb.Watch/Watch"
 QUOTA = 3 * SIZE
+#: Keys whose answer fits into the buffers of its socket, so that its call has ended.
+PAGE = 100
 VALUES = [value_of(each) for each in range(KEYS)]
 
 
@@ -52,6 +54,16 @@ VALUES = [value_of(each) for each in range(KEYS)]
 
 async def unary(client):
     assert [each.value for each in (await client.get(b"k", b"l")).kvs] == VALUES
+
+
+async def built_whole(client):
+    request = rpc.RangeRequest(**ALL, sort_order="ASCEND", sort_target="CREATE")
+    assert [each.value for each in (await client.call(methods.RANGE, request)).kvs] == VALUES
+
+
+async def page(client):
+    found = await client.call(methods.RANGE, rpc.RangeRequest(**ALL, limit=PAGE))
+    assert [each.value for each in found.kvs] == VALUES[:PAGE]
 
 
 async def stream(client):
@@ -77,6 +89,13 @@ def posted(client, path, body):
 async def json_list(client):
     (answer,) = await posted(client, "kv/range", {"key": "aw==", "range_end": "bA=="})
     assert [b64decode(each["value"]) for each in answer["kvs"]] == VALUES
+
+
+async def json_page(client):
+    (answer,) = await posted(
+        client, "kv/range", {"key": "aw==", "range_end": "bA==", "limit": PAGE}
+    )
+    assert [b64decode(each["value"]) for each in answer["kvs"]] == VALUES[:PAGE]
 
 
 def check_snapshot(blobs):
@@ -168,8 +187,9 @@ async def stop(scene):
     return stopping
 
 
+MAINTENANCE = [compaction, defragmentation, snapshot, stop]
 CONSUMERS = [
-    *product([unary, stream, json_list, download, json_download, watch], ["direct"]),
+    *product([unary, built_whole, stream, json_list, download, json_download, watch], ["direct"]),
     *product([unary, stream, json_list, download, watch], ["worker"]),
     *product([unary, stream, download, watch], ["proxy"]),
 ]
@@ -177,8 +197,13 @@ CONSUMERS = [
 WATCH_ENDS = {stop: "stopped", snapshot: "compacted"}
 
 
-@pytest.mark.parametrize("maintenance", [compaction, defragmentation, snapshot, stop])
-@pytest.mark.parametrize(("consume", "way"), CONSUMERS)
+@pytest.mark.parametrize(
+    ("consume", "way", "maintenance"),
+    [
+        *((*one, other) for one, other in product(CONSUMERS, MAINTENANCE)),
+        *product([page, json_page], ["direct", "worker"], [stop]),
+    ],
+)
 async def test_a_client(member, emptied, monkeypatch, consume, way, maintenance):
     monkeypatch.setattr(proxy_module, "GRACE_S", TIMEOUT_S)
     async with AsyncExitStack() as stack:
