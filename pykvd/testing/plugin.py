@@ -14,8 +14,6 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from pykvd.common.files.directories import path_meant
-
 if TYPE_CHECKING:
     from collections.abc import Generator, Iterator
 
@@ -136,6 +134,8 @@ def _home(request: pytest.FixtureRequest) -> Iterator[Path]:
         yield home
     finally:
         if keep and getattr(request.node, _FAILED, False):
+            from pykvd.common.files.directories import path_meant  # noqa: PLC0415
+
             kept = _new_directory(Path(path_meant(keep)), _UNSAFE.sub("-", request.node.nodeid))
             shutil.copytree(home, kept, dirs_exist_ok=True)
             request.node.add_report_section("teardown", "pykvd", f"data kept in {kept}")
