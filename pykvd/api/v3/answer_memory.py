@@ -23,6 +23,8 @@ SMALL_BYTES = 256 << 10
 AHEAD_BYTES = 32 << 20
 #: Bytes of unread answers that stay in memory after a compaction, if temporary files have room.
 KEPT_BYTES = 64 << 20
+#: A list that is written as it is read takes no more, unless its records are very large.
+LIST_BYTES = 1 << 20
 #: A client that has taken nothing for so many seconds is stalled.
 STALL_S = 5.0
 #: Seconds between two checks while answers wait; connections do not report a decrease.
@@ -33,7 +35,7 @@ LOOK_S = 0.01
 SHARE = 1 / 4
 #: The most for reading ahead, and the same for keeping: neither may use up a share.
 OPTIONAL = 1 / 8
-#: A modest answer, such as a streamed list, is too small to delay a large one by passing it.
+#: A modest answer is too small to delay a large one by passing it.
 MODEST = 1 / 16
 #: Modest answers stay below this, because the budget frees a tenth when it overflows.
 FULL = 7 / 8
@@ -218,8 +220,9 @@ class AnswerMemory:
         limit = self._budget.limit
         # One at a time passes for each connection, or a large answer might never begin.
         may_pass = not is_behind_another or use.by_peer[peer] <= SMALL_BYTES
-        has_room = use.within_shares <= self._most_beside(size) and use.total + size <= FULL * limit
-        return size <= MODEST * limit and may_pass and has_room
+        if size > MODEST * limit or not may_pass or use.total + size > FULL * limit:
+            return False
+        return size <= LIST_BYTES or use.within_shares <= self._most_beside(size)
 
 
 class _Use:

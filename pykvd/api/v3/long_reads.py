@@ -13,7 +13,7 @@ from collections.abc import Awaitable, Callable, Iterable, Iterator
 from contextlib import suppress
 from functools import partial
 
-from pykvd.api.v3.access import Access, Login
+from pykvd.api.v3.access import Access, Asking, Login
 from pykvd.api.v3.answer_memory import LOOK_S, SMALL_BYTES, Reservation
 from pykvd.api.v3.calls import HIGH_WATER
 from pykvd.api.v3.paced_answers import PacedAnswers
@@ -135,7 +135,7 @@ class LongReads:
         return False
 
     def _check_still_readable(
-        self, call: Call, login: Login | None, request: rpc.RangeRequest
+        self, call: Asking, login: Login | None, request: rpc.RangeRequest
     ) -> None:
         if self._applier.auth.enabled:
             grants = self._access.present_grants(call, login)
@@ -204,17 +204,26 @@ class LongReads:
             await self._reads.read_barrier()
         await self._run(stream.peer, partial(self._stream, stream, request))
 
+    def _check_stream(
+        self, stream: AsyncStream, login: Login | None, request: rpc.RangeRequest
+    ) -> None:
+        try:
+            self._check_still_readable(stream, login, request)
+        except RpcError:  # etcd ends a stream so, whatever has changed
+            raise Failure.AUTH_OLD_REVISION.error() from None
+
     async def _stream(
         self, stream: AsyncStream, request: rpc.RangeRequest, reservation: Reservation
     ) -> None:
         caller = self._access.permit(stream, "range", self._permissions.check_range, request)
-        check = partial(self._access.recheck, caller)
+        recheck = partial(self._check_stream, stream, self._access.login(stream), request)
         revision, header = self._pin(request), self._applier.present_header()
         largest = self._local.config.max_request_bytes  # it is not measured
         with self._store.slow_readers.hold(revision) as hold:
             await self._reserve(reservation, HIGH_WATER + largest, hold)
+            self._access.recheck(caller)
             messages = _messages(self._store.steps(request, revision), header, largest)
-            await self._answers.send(messages, _StreamOutlet(stream), hold, reservation, check)
+            await self._answers.send(messages, _StreamOutlet(stream), hold, reservation, recheck)
 
 
 class _OvertakenError(Exception):

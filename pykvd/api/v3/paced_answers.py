@@ -121,6 +121,7 @@ class Rest:
         #: Added, and neither counted as memory nor in a file yet.
         self._new: list[Chunk] = []
         self._new_bytes = 0
+        self._has_written = False
 
     def __bool__(self) -> bool:
         return bool(self._chunks)
@@ -157,7 +158,8 @@ class Rest:
 
     def _write(self, chunks: list[Chunk]) -> None:
         for chunk in chunks:
-            self._spool.take(chunk)
+            self._spool.take(chunk, is_first=not self._has_written)
+            self._has_written = True
 
     async def take(self) -> bytes:
         """Remove the first part, and return it. Raises SpoolError."""

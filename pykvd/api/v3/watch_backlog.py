@@ -41,6 +41,8 @@ class WatchBacklog:
         #: The number of holds that maintenance waits for.
         self._wanted = 0
         self._changed = asyncio.Event()
+        #: Set while no responses wait for their place, or those of all watches would pile up.
+        self._settled = asyncio.Event()
         #: As `Outgoing.size`.
         self.size = 0
         self._task = memory.vital(asyncio.create_task(self._run()))
@@ -60,6 +62,7 @@ class WatchBacklog:
         """Take responses whatever the client's pace, until the hub releases this hold."""
         self._wanted += 1
         hold.when_released(self._released)
+        hold.put_away = self._settled
         self._wake()
 
     def _released(self) -> None:
@@ -74,6 +77,7 @@ class WatchBacklog:
         """As `Stream.send_shared`."""
         self._rest.add([framed])
         self._counts.append(count)
+        self._settled.clear()
         self._changed.set()
 
     def writable(self) -> None:
@@ -83,6 +87,7 @@ class WatchBacklog:
     def cancel(self) -> None:
         """Drop the responses: the stream has ended."""
         self._task.cancel()
+        self._settled.set()
 
     async def _run(self) -> None:
         with self._reservation:
@@ -93,6 +98,7 @@ class WatchBacklog:
                 report_cut(self._stream.peer, error)
             finally:
                 self._rest.clear()
+                self._settled.set()
         self._owner.backlog_ended(is_sent=not self._counts)
 
     async def _send_all(self) -> None:
@@ -102,7 +108,9 @@ class WatchBacklog:
             if rest.has_new:
                 await rest.settle()
                 self._wake()
-            elif rest and not self._owner.is_client_slow:
+                continue
+            self._settled.set()
+            if rest and not self._owner.is_client_slow:
                 framed = await rest.take()
                 self.size += len(framed)
                 self._stream.send_shared(framed, self._counts.popleft())

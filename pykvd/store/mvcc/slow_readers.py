@@ -23,6 +23,8 @@ class Hold:
         #: Whether maintenance waits for the release.
         self.is_wanted = False
         self.released = asyncio.Event()
+        #: If the read sets one: maintenance asks the next read only after this event.
+        self.put_away: asyncio.Event | None = None
         self._undo = undo
         self._on_wanted: Callable[[], object] = _nothing
 
@@ -82,6 +84,8 @@ class SlowReaders:
             if hold.revision < revision:
                 hold.want()
                 await hold.released.wait()
+                if hold.put_away:
+                    await hold.put_away.wait()
 
     @asynccontextmanager
     async def replacing(self) -> AsyncIterator[None]:

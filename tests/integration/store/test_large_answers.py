@@ -237,6 +237,18 @@ async def test_the_files_of_all_answers_have_one_limit(member, monkeypatch, capl
         assert "temporary files may take only 6.0 MB" in caplog.text
 
 
+async def test_a_stalled_reader_keeps_the_space_of_no_other(member):
+    async with member(limit=8 << 20) as (server, client), AsyncExitStack() as stack:
+        readers = []
+        for _ in range(3):
+            readers.append(await stack.enter_async_context(listing(server)))
+            await readers[-1].take(1)
+        await delete_and_compact(client, physical=True)
+        assert [await each.take() for each in readers[1:]] == [OK, OK]
+        await eventually(lambda: sum(each.size for each in temporary_files()) < SIZE, seconds=20)
+        assert await readers[0].take() == OK
+
+
 async def with_grpcio(port):
     client = Client(port)
     with pytest.raises(grpc.aio.AioRpcError) as cut:
@@ -348,8 +360,9 @@ async def test_a_damaged_record_ends_an_answer(member, caplog):
 
 
 @pytest.mark.usefixtures("_patient")
+@pytest.mark.parametrize("path", [methods.RANGE.path, RANGE_STREAM.path])
 @pytest.mark.parametrize("is_compacted", [False, True])
-async def test_only_the_loss_of_its_own_right_ends_an_answer(member, is_compacted):
+async def test_only_the_loss_of_its_own_right_ends_an_answer(member, is_compacted, path):
     async with member() as (server, client), AsyncExitStack() as stack:
         endpoint = f"127.0.0.1:{server.addresses[-1][1]}"
         auth = (await stack.enter_async_context(AsyncClient(endpoint))).auth
@@ -363,13 +376,17 @@ async def test_only_the_loss_of_its_own_right_ends_an_answer(member, is_compacte
         for name in ("loses", "keeps"):
             login = rpc.AuthenticateRequest(name=name, password="pw")
             token = (await client.call(methods.AUTHENTICATE, login)).token
-            readers.append(await stack.enter_async_context(listing(server, [("token", token)])))
+            port, request = server.addresses[-1][1], rpc.RangeRequest(**ALL)
+            reader = Reader(port, path, request, [("token", token)])
+            readers.append(await stack.enter_async_context(reader))
             await readers[-1].take(1)
         root = await stack.enter_async_context(AsyncClient(endpoint, user="root", password="pw"))
         if is_compacted:
             await root.compact((await root.put("other", "")).revision, physical=True)
         await root.auth.revoke_role("loses", "loses")
-        assert await readers[0].take() == (Code.PERMISSION_DENIED, Failure.PERMISSION_DENIED.text)
+        is_stream = path == RANGE_STREAM.path
+        failure = Failure.AUTH_OLD_REVISION if is_stream else Failure.PERMISSION_DENIED
+        assert await readers[0].take() == (failure.code, failure.text)
         assert await readers[1].take() == OK
 
 

@@ -339,8 +339,7 @@ class Backend:
         self._retain(batch)
         for export in list(self._exports):
             export.check_growth(self.size, self.size_in_use)
-        for spill in self._spills.values():
-            spill.check()
+        self._check_spills()
         if done:
             done()
 
@@ -391,6 +390,11 @@ class Backend:
         spills = [each for each in self._spills.values() if each.export.path == path]
         if sum(each.export.size for each in spills) <= size:
             await _spilled(spills)
+        self._check_spills()
+
+    def _check_spills(self) -> None:
+        for spill in self._spills.values():
+            spill.check()
 
     def _earlier_files(self) -> int:
         return len({export.path for export in list(self._exports)} - {self.environment.path})

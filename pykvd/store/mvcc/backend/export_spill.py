@@ -48,7 +48,20 @@ class ExportSpill:
         self._chunks: dict[int, Chunk] = {}
 
     def check(self) -> None:
-        """Spill if the store's file grows. Without a spool's help, keep it below its quota."""
+        """Spill if the export takes the store's space; end it if the spool cannot help."""
+        if self.export.path == self._backend.environment.path:
+            self._check_growth()
+        elif not self._is_spilling and self._receiver.spool.is_disk_short():
+            self._end("the disk needs the space of the store's earlier file")
+
+    @property
+    def _is_spilling(self) -> bool:
+        return self._task is not None and not self._task.done()
+
+    def _end(self, reason: str) -> None:
+        self.export.end(f"the {self._receiver.name} is too slow: {reason}")
+
+    def _check_growth(self) -> None:
         export, size, quota = self.export, self._backend.size, self._receiver.spool.quota
         growth = export.growth(size, self._backend.size_in_use)
         room = max(0, quota - export.total) / 2 if quota > 0 else export.growth_allowed
@@ -57,9 +70,8 @@ class ExportSpill:
             if growth > share * min(room, export.growth_allowed):
                 self.start()
         # At NOSPACE there is nothing left to protect, and a snapshot is needed most.
-        elif self._task.done() and 0 < room < growth:
-            name = self._receiver.name
-            export.end(f"the {name} is too slow: the store would grow beyond its quota")
+        elif not self._is_spilling and 0 < room < growth:
+            self._end("the store would grow beyond its quota")
 
     def start(self) -> asyncio.Task[None] | None:
         """Begin to spill, once; returns the task. None while the export's tables may be read."""
@@ -100,7 +112,8 @@ class ExportSpill:
                 return
             chunk, reader = Chunk(source.read(PIPE_BYTES)), export.reader
             if self._receiver.reopens or (reader and reader.position < source.position):
-                self._receiver.spool.take(chunk, following=export.size - source.position)
+                following = export.size - source.position
+                self._receiver.spool.take(chunk, following, is_first=not self._chunks)
                 self._chunks[position] = chunk
 
     def _pieces(self, start: int) -> Iterator[bytes]:

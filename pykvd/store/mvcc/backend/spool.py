@@ -29,8 +29,10 @@ if TYPE_CHECKING:
 RESERVE_BYTES = 256 << 20
 #: A file's space is freed when all of it is read, so the next one begins at this size.
 FILE_BYTES = 64 << 20
-#: A spool with a limit has this many larger files instead, of the descriptors kept for files.
-LIMITED_FILES = 16
+#: A spool with a limit needs at most this many larger files, of the descriptors kept for files.
+LIMITED_FILES = 8
+#: While there are fewer files, each answer begins its own, so that no other keeps its space.
+OWN_FILES = 16
 #: The files for clients take at most so many bytes, or so many times the quota if that is more.
 CLIENT_BYTES = 4 << 30
 CLIENT_QUOTAS = 2
@@ -108,16 +110,17 @@ class Spool:
         self._files: list[weakref.ref[_File]] = []
         self._lock = threading.Lock()
 
-    def take(self, chunk: Chunk, following: int = 0) -> None:
+    def take(self, chunk: Chunk, following: int = 0, *, is_first: bool = False) -> None:
         """Move a chunk to the disk, if the `following` bytes will fit too; blocks.
 
-        Raises SpoolError, and the chunk stays in memory.
+        `is_first` if it begins an answer. Raises SpoolError, and the chunk stays in memory.
         """
         with self._lock:
             files = [file for each in self._files if (file := each())]
             try:
                 self._check_room(sum(each.size for each in files), chunk.size + following)
-                if not files or files[-1].size >= self._file_bytes:
+                is_apart = is_first and len(files) < OWN_FILES
+                if is_apart or not files or files[-1].size >= self._file_bytes:
                     files.append(_File(self.directory))
                     self._files = list(map(weakref.ref, files))
                 chunk.move_to(files[-1])
@@ -127,6 +130,13 @@ class Spool:
                 raise SpoolError(f"write a temporary file: {reason(error)}") from None
             finally:
                 files.clear()  # a traceback would keep them open
+
+    def is_disk_short(self) -> bool:
+        """Whether the disk lacks room for the log and one more copy of the store."""
+        try:
+            return shutil.disk_usage(self.directory).free < self._backend.size + RESERVE_BYTES
+        except OSError:  # the next write reports it
+            return False
 
     def _check_room(self, used: int, wanted: int) -> None:
         if self._limit and used + wanted > self._limit:

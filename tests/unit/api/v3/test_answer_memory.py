@@ -78,6 +78,14 @@ async def test_a_connection_beyond_its_share_keeps_only_its_own_answers_waiting(
     await own
 
 
+async def test_a_list_passes_several_slow_connections(member):
+    slow = [member.unread(peer, 20 * MB) for peer in "ab"]
+    larger = member.ask("c", 3 * MB)
+    await asyncio.wait_for(member.ask("d", MB // 2), 60)
+    await looked_at(slow[0])
+    assert not larger.done()
+
+
 async def test_one_modest_answer_of_a_connection_passes_a_large_one(member):
     slow = member.unread("slow", 20 * MB)
     large, first, second = member.ask("a", 40 * MB), member.ask("b", MB), member.ask("b", MB)

@@ -193,7 +193,7 @@ async def test_a_download(member, method, change, fields, reason):
         await member.root(f"Auth.{change}", **fields)
     while isinstance(last := await stream.read(), bytes):
         pass
-    assert verdict(last) == (OLD if method == "KV.RangeStream" else reason)
+    assert verdict(last) == (OLD if method == "KV.RangeStream" and reason != OK else reason)
 
 
 async def test_a_sample_of_the_load(member):

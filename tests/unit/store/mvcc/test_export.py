@@ -117,6 +117,21 @@ def test_a_slow_receiver_gets_the_rest_from_the_spool(disk, tmp_path, begun, reo
     disk.run(read())
 
 
+def test_a_replaced_file_is_not_kept_on_a_disk_that_is_short(disk, tmp_path, monkeypatch) -> None:
+    monkeypatch.setattr("pykvd.store.mvcc.backend.spool.RESERVE_BYTES", 1 << 60)
+
+    async def read() -> None:
+        receiver = Receiver("client", Spool(tmp_path, disk.backend, quota=0))
+        async with disk.backend.export(receiver) as export:
+            export.open()
+            await disk.backend.defragment()
+            await asyncio.Event().wait()
+
+    with pytest.raises(ExportEndedError, match="the disk needs the space"):
+        disk.run(read())
+    wait_until(lambda: directories(disk) == ["2"], "the old file to be removed")
+
+
 def test_a_damaged_spool_fails_the_receiver_and_not_the_store(disk, tmp_path, monkeypatch) -> None:
     async def read() -> None:
         receiver = Receiver("client", Spool(tmp_path, disk.backend, quota=0))
