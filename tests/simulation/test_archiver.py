@@ -58,6 +58,10 @@ def test_a_deposed_leader_writes_on_at_the_revision_where_its_successor_began() 
     assert run_archive(9951727).counts["covered time"]
 
 
+def test_a_compaction_drops_times_before_a_restarted_leader_has_archived_them() -> None:
+    assert run_archive(9910914).counts["covered time that its writer could not date"]
+
+
 def test_a_frozen_leader_joins_the_history_that_its_successor_began() -> None:
     assert run_archive(9970403).counts["restored"]
 

@@ -255,7 +255,8 @@ class Restores:
         """The times around marks that right clocks allow.
 
         A commit, or the last write before a lost majority, is as old as by a slow clock; or a
-        writer of format 1 does not know when the tables changed.
+        writer of format 1 does not know when the tables changed; or a compaction has dropped the
+        times of changes that a restarted leader had yet to archive.
         """
         late = TOLERANCE_NS - SECOND
         slow = [e.revision for e in self._model.versions if 0 < e.proposed < e.applied - late]
@@ -263,10 +264,16 @@ class Restores:
         for position, name in enumerate(names):
             is_old = self._store.written[str(name)].error_ns < -late
             is_old |= any(name.first <= each <= name.last for each in slow)
-            if not name.since and (is_old or history.id.format == 1):
+            if not name.since and (is_old or history.id.format == 1 or self._lost_times(name)):
                 first = sum(each.span[1] < name.span[0] for each in names)
                 labels = [each.until for each in names[max(first - 1, 0) : position + 2]]
                 yield range(min(labels), max(labels) + 1)
+
+    def _lost_times(self, name: Name) -> bool:
+        if name.kind is not ObjectKind.LOG or str(name) in self._store.damaged:
+            return False
+        is_compacted = self._world.checks.truth.compacted > name.first
+        return is_compacted and 0 in read_log(self._archive, name).steps[1:2]
 
     def _must_restore(self, catalog: Catalog, at: int, *, exact: bool) -> None:
         """Format 1 does not date users, roles and leases, so it may give only the keys."""
