@@ -34,6 +34,7 @@ from pykvd.store.apply.commands import Command
 from pykvd.store.datadir.committer import Committer
 from pykvd.store.datadir.disk_errors import explained
 from pykvd.store.datadir.sweeper import Sweeper
+from pykvd.store.mvcc.backend.export import ExportInTheWayError
 from pykvd.store.mvcc.backend.export_spill import Receiver
 from pykvd.store.mvcc.backend.spool import Spool
 from pykvd.store.mvcc.errors import CORRUPT_TEXT
@@ -242,7 +243,8 @@ class MaintenanceService:
         except (OSError, lmdb.Error) as error:
             cause = explained(error, self._scratch)
             _log.error(f"failed to {purpose}", error=str(cause))
-            raise RpcError(Code.UNKNOWN, f"failed to {purpose}: {cause}") from error
+            code = Code.UNAVAILABLE if isinstance(error, ExportInTheWayError) else Code.UNKNOWN
+            raise RpcError(code, f"failed to {purpose}: {cause}") from error
 
     def move_leader(self, call: Call, payload: bytes) -> None:
         """Transfer leadership; answers when the other member leads."""

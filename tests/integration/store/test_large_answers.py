@@ -301,6 +301,19 @@ async def test_a_read_that_fits_nowhere_is_cut_so_that_clients_repeat_it(member,
         await reading
 
 
+@pytest.mark.usefixtures("_full_disk")
+async def test_so_is_a_download_that_keeps_a_replaced_file_on_a_full_disk(member):
+    path = "/etcdserverpb.Maintenance/Snapshot"
+    async with (
+        member() as (server, client),
+        Reader(server.addresses[-1][1], path, rpc.SnapshotRequest()) as reader,
+    ):
+        await reader.take(1)
+        await client.call(methods.DEFRAGMENT)
+        code, text = await reader.take()
+        assert (code, "the disk needs the space" in text) == (Code.UNAVAILABLE, True)
+
+
 async def test_the_answer_of_a_write_is_never_reset_as_unprocessed(member):
     request = rpc.TxnRequest(success=[PUT_OP, RANGE_OP])
     async with (

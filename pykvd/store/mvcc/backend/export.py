@@ -38,6 +38,10 @@ class ExportEndedError(OSError):
     """The export has failed, or was ended to protect the store or the receiver."""
 
 
+class ExportInTheWayError(ExportEndedError):
+    """The store has needed the export's space; a new export may succeed."""
+
+
 def measure(
     environment: lmdb.Environment, tables: Iterable[lmdb._Database], transaction: lmdb.Transaction
 ) -> tuple[int, int]:
@@ -241,16 +245,16 @@ class Export:
 
     @asynccontextmanager
     async def limited(self) -> AsyncIterator[None]:
-        """Cancel the block when the export is ended; it then raises ExportEndedError."""
+        """Cancel the block when the export is ended; it then raises ExportInTheWayError."""
         if self._reason:
-            raise ExportEndedError(self._reason)
+            raise ExportInTheWayError(self._reason)
         try:
             async with asyncio.timeout(None) as self._scope:
                 yield
         except TimeoutError:
             if not self._reason:
                 raise
-            raise ExportEndedError(self._reason) from None
+            raise ExportInTheWayError(self._reason) from None
 
     def growth(self, total: int, in_use: int) -> int:
         """By how much the store's file has grown because of the export: by unused pages."""
