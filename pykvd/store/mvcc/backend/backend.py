@@ -15,8 +15,8 @@ import queue
 import threading
 from bisect import bisect_left
 from collections import deque
-from collections.abc import AsyncIterator, Callable, Iterator, Mapping
-from contextlib import asynccontextmanager
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import AbstractAsyncContextManager
 from functools import partial
 from itertools import compress
 from pathlib import Path
@@ -28,7 +28,7 @@ from pykvd.common.steps import fitting
 from pykvd.store.mvcc.backend.contents import Records, Size
 from pykvd.store.mvcc.backend.environment import Environment
 from pykvd.store.mvcc.backend.export import Export, corrupt, exporting
-from pykvd.store.mvcc.backend.export_spill import ExportSpill, Receiver
+from pykvd.store.mvcc.backend.export_spill import ExportSpill, Receiver, spilling
 from pykvd.store.mvcc.backend.jobs import BackendStatistics, Jobs, JobThread
 from pykvd.store.mvcc.backend.written_ids import WrittenIds
 from pykvd.store.mvcc.hash import hash_all, hash_kv
@@ -134,7 +134,7 @@ class Backend:
         #: Reads in progress; the writer thread adds them.
         self._exports: set[Export] = set()
         #: For those of them that have a receiver.
-        self._spills: dict[Export, ExportSpill] = {}
+        self.spills: dict[Export, ExportSpill] = {}
         self.digest = _load_digest(environment)
         """The checksum of all records of the file, including removed ones; replaced with it."""
         self._jobs = jobs(self._job_failed)
@@ -374,7 +374,7 @@ class Backend:
         """Rewrite the data file without its free pages, check the new one, and switch to it."""
         self._refuse_if_altered()
         if self._earlier_files() >= EARLIER_FILES:
-            await _spilled(list(self._spills.values()))
+            await _spilled(list(self.spills.values()))
         if (count := self._earlier_files()) >= EARLIER_FILES:
             raise OSError(f"snapshots are still being sent from {count} earlier files")
         statistics, path, size = self.statistics, self.environment.path, self.size
@@ -387,13 +387,13 @@ class Backend:
         finally:
             statistics.defragmenting -= 1
         # The old file stays on the disk while it is exported. Many copies of it would take more.
-        spills = [each for each in self._spills.values() if each.export.path == path]
+        spills = [each for each in self.spills.values() if each.export.path == path]
         if sum(each.export.size for each in spills) <= size:
             await _spilled(spills)
         self._check_spills()
 
     def _check_spills(self) -> None:
-        for spill in self._spills.values():
+        for spill in self.spills.values():
             spill.check()
 
     def _earlier_files(self) -> int:
@@ -465,8 +465,7 @@ class Backend:
 
         await self.read(work)
 
-    @asynccontextmanager
-    async def export(self, receiver: Receiver | None = None) -> AsyncIterator[Export]:
+    def export(self, receiver: Receiver | None = None) -> AbstractAsyncContextManager[Export]:
         """The committed state as a stream of bytes (`Export`), spilled for a slow `receiver`.
 
         If it takes so long that the store's file grows too much, the block is cancelled and raises
@@ -474,15 +473,8 @@ class Backend:
         that finds it so.
         """
         opening = self.read(self._open_export)
-        async with exporting(opening, self.close_export, self.statistics.copy_seconds) as export:
-            if receiver is None:
-                yield export
-                return
-            self._spills[export] = spill = ExportSpill(export, self, receiver)
-            try:
-                yield export
-            finally:
-                spill.cancel()
+        exported = exporting(opening, self.close_export, self.statistics.copy_seconds)
+        return exported if receiver is None else spilling(exported, self, receiver)
 
     def _refuse_if_altered(self) -> None:
         if self.altered:
@@ -502,7 +494,7 @@ class Backend:
     def release_export(self, export: Export) -> None:
         """Take back the pages of an export that needs them no longer; may be repeated."""
         self._exports.discard(export)
-        self._spills.pop(export, None)
+        self.spills.pop(export, None)
         export.release()
 
     async def hash(self) -> int:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from typing import TYPE_CHECKING, NamedTuple
 
 from pykvd.common import memory
@@ -13,7 +14,7 @@ from pykvd.store.mvcc.backend.export import PIPE_BYTES, SYNC_BYTES
 from pykvd.store.mvcc.backend.spool import Chunk, SpoolError
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import AsyncIterator, Iterator
 
     from pykvd.store.mvcc.backend.backend import Backend
     from pykvd.store.mvcc.backend.export import Export, Pipe
@@ -123,3 +124,16 @@ class ExportSpill:
         for position in range(start - skipped, self.export.size, PIPE_BYTES):
             yield take(position).read()[skipped:]
             skipped = 0
+
+
+@asynccontextmanager
+async def spilling(
+    exported: AbstractAsyncContextManager[Export], backend: Backend, receiver: Receiver
+) -> AsyncIterator[Export]:
+    """The block of an export, during which the backend spills it when that is needed."""
+    async with exported as export:
+        backend.spills[export] = spill = ExportSpill(export, backend, receiver)
+        try:
+            yield export
+        finally:
+            spill.cancel()
