@@ -255,6 +255,7 @@ class Draft:
     def when(self, *conditions: Condition) -> Self:
         """Add conditions, which all have to hold."""
         self._request.compare.extend(_checked("when", conditions, rpc.Compare))
+        self._unsent.note_call()
         return self
 
     def then(self, *operations: Operation | ItemPut) -> Self:
@@ -275,6 +276,7 @@ class Draft:
                     raise ValueError(f"{field}: the queue of {item.key!r} is in another namespace")
                 found[at] = item.operation
         checked = _checked(field, found, rpc.RequestOp)
+        self._unsent.note_call()
         if self._engine and checked:
             self._unsent.text = (
                 "a transaction was never sent, so it has done nothing: call commit()"

@@ -180,7 +180,8 @@ class SnapshotReader:
         self._owner = Owner()
         self._unread = Reminder(
             "the result of snapshot() was never read, so nothing was downloaded or saved: "
-            "maintenance.save_snapshot(path) writes a file"
+            "maintenance.save_snapshot(path) writes a file",
+            even_if_kept=True,  # a backup that is missing is worse than a needless warning
         )
 
     def __repr__(self) -> str:
@@ -188,6 +189,7 @@ class SnapshotReader:
 
     def close(self) -> None:
         """Cancel the download."""
+        self._unread.text = ""
         if not self._owner.inherited:
             self._snapshot.close()
 
@@ -205,8 +207,11 @@ class SnapshotReader:
     async def __aenter__(self) -> Self:
         return self
 
-    async def __aexit__(self, *_: object) -> None:
+    async def __aexit__(self, *error: object) -> None:
+        unread = self._unread.text
         self.close()
+        if not any(error):
+            self._unread.text = unread
 
 
 class Quotas(_Service):

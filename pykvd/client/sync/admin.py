@@ -172,7 +172,8 @@ class SnapshotReader:
         self._owner = Owner()
         self._unread = Reminder(
             "the result of snapshot() was never read, so nothing was downloaded or saved: "
-            "maintenance.save_snapshot(path) writes a file"
+            "maintenance.save_snapshot(path) writes a file",
+            even_if_kept=True,  # a backup that is missing is worse than a needless warning
         )
 
     def __repr__(self) -> str:
@@ -180,6 +181,7 @@ class SnapshotReader:
 
     def close(self) -> None:
         """Cancel the download."""
+        self._unread.text = ""
         if not self._owner.inherited:
             self._snapshot.close()
 
@@ -197,8 +199,11 @@ class SnapshotReader:
     def __enter__(self) -> Self:
         return self
 
-    def __exit__(self, *_: object) -> None:
+    def __exit__(self, *error: object) -> None:
+        unread = self._unread.text
         self.close()
+        if not any(error):
+            self._unread.text = unread
 
 
 class Quotas(_Service):
