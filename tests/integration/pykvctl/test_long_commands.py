@@ -1,5 +1,8 @@
 """Commands whose work grows with the store get a deadline that grows with it."""
 
+import os
+import signal
+
 import pytest
 
 import pykvd
@@ -39,6 +42,30 @@ def test_the_deadline_grows_unless_one_is_given(large, command, monkeypatch):
     run_cli(words, {"ETCDCTL_ENDPOINTS": f"127.0.0.1:{free_port()}"})
     assert deadlines[0] > 10
     assert deadlines[1:] == [5, 5, 5]
+
+
+@pytest.mark.parametrize("command", ["compaction --physical 2", "defrag", "endpoint hashkv"])
+def test_the_deadline_grows_if_the_member_answers_late(large, command, monkeypatch):
+    deadlines, ask_once = [], Client.ask_once
+
+    def unary(_client, method, _request, timeout_s, **_):
+        deadlines.append(timeout_s)
+        return method.response()
+
+    def resume_after(*args):
+        try:
+            return ask_once(*args)
+        finally:
+            os.kill(large.pid, signal.SIGCONT)
+
+    monkeypatch.setattr(Client, "unary", unary)
+    monkeypatch.setattr(Client, "ask_once", resume_after)
+    os.kill(large.pid, signal.SIGSTOP)
+    try:
+        run_cli([*command.split(), "--dial-timeout=300ms"], {"ETCDCTL_ENDPOINTS": large.endpoint})
+    finally:
+        os.kill(large.pid, signal.SIGCONT)
+    assert deadlines[0] > 10
 
 
 def test_defrag_waits_for_a_slow_compaction():
