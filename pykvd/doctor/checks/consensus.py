@@ -17,6 +17,13 @@ SEVERAL_CLUSTERS = (
     "clusters are never merged. Correct `--endpoints`, or choose one cluster, stop the members of "
     "the others, move their data directories away and let them join it"
 )
+#: How the reason ends if a member has accepted the connection and closed it.
+HUNG_UP = ("EOF", "reset by peer")
+OUT_OF_DESCRIPTORS = (
+    "A member that accepts a connection and closes it may also have run out of file descriptors; "
+    'its log then says "refused a connection": close clients, or raise its limit (`LimitNOFILE`, '
+    "`ulimit -n`) and restart it"
+)
 THAW = (
     "see whether its process is stopped, swapping, without CPU or waiting for its disk; "
     "resume or restart it"
@@ -30,6 +37,8 @@ def leader(facts: Facts) -> Iterator[Finding]:
         advice = "check that the servers run, and `--endpoints` and the TLS flags"
         if facts.silent and all(blames_dns(each.error) for each in facts.silent):
             advice = CHECK_DNS
+        elif any(each.error.endswith(HUNG_UP) for each in facts.silent):
+            advice = f"{advice}. {OUT_OF_DESCRIPTORS}"
         yield Finding(Severity.CRITICAL, "no member answers", advice)
         return
     lost = [each for each in asked if not each.has_leader]

@@ -1,11 +1,12 @@
 """The doctor warns of too few descriptors while clients are still served."""
 
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from dataclasses import replace
 
 import pytest
 
 import pykvd
+from pykvd.client.errors import Unavailable
 from tests.harness import PYKVD, running
 from tests.integration.doctor.visits import Doctor
 
@@ -26,3 +27,12 @@ def test_descriptors_that_run_out(workers):
             finding = doctor.finds("descriptors", f"of {LIMIT} files.*clients from {BUDGET}")
             assert "raise its limit" in finding["advice"]
         doctor.is_content("descriptors")
+
+
+def test_descriptors_that_have_run_out():
+    limited = ("sh", "-c", f'ulimit -n {LIMIT} && exec "$@"', "sh", *PYKVD.command)
+    with running(replace(PYKVD, command=limited)) as server, ExitStack() as clients:
+        with suppress(Unavailable):
+            for _ in range(LIMIT):
+                clients.enter_context(pykvd.Client(server.endpoint, timeout=2)).get("k")
+        assert "descriptors" in Doctor(server).finds("leader", "no member answers")["advice"]
