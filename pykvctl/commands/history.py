@@ -58,7 +58,8 @@ def history(
         show_prefix_history(session, key, below)
         return
     with progress_of_search(session) as progress:
-        found = client.run(history_of(client.engine, key, max(limit, 0), timeout, progress))
+        plan = history_of(client.engine, key, max(limit, 0), timeout, progress, digests=keys_only)
+        found = client.run(plan)
     view = _View(found, keys_only, decode)
     present(
         session,

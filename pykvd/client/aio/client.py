@@ -596,7 +596,7 @@ class AsyncClient:
             timeout: seconds.
 
         Raises:
-            Compacted: that revision can no longer be read.
+            Compacted: that revision can no longer be read, or the server has no times that old.
             Unimplemented: the server is etcd.
 
         """

@@ -9,6 +9,7 @@ from __future__ import annotations
 import contextlib
 from collections import deque
 from datetime import UTC, datetime, timedelta
+from hashlib import sha256
 from typing import TYPE_CHECKING, Final
 
 from pykvd.client import errors
@@ -23,10 +24,12 @@ from pykvd.common.etcd.keyrange import common_prefix
 from pykvd.pb import pykvd_pb2 as pb
 
 if TYPE_CHECKING:
+    from collections.abc import Sequence
+
     from pykvd.client.core.engine import Engine
     from pykvd.client.core.steps import Plan
     from pykvd.client.services.replaying import Progress
-    from pykvd.client.values import Event
+    from pykvd.client.values import Event, KeyValue
     from pykvd.common.clocks import Duration
 
 REVISION_AT: Final = methods.Method(
@@ -39,6 +42,8 @@ HISTORY: Final = methods.Method(
     methods.TIMELINE_HISTORY, pb.HistoryRequest, pb.HistoryResponse, repeatable=True
 )
 TIMES_AT_ONCE: Final = 10_000
+#: Values that are read only to be hashed; of the largest usual size they take 24 MiB.
+VALUES_AT_ONCE: Final = 16
 
 _EPOCH: Final = datetime.fromtimestamp(0, UTC)
 _MICROSECOND: Final = timedelta(microseconds=1)
@@ -50,8 +55,13 @@ def history(
     limit: int,
     timeout: Duration | None,
     progress: Progress = no_progress,
+    *,
+    digests: bool = False,
 ) -> Plan[History]:
-    """The newest `limit` changes of a key with their times; 0 for all."""
+    """The newest `limit` changes of a key with their times; 0 for all.
+
+    With `digests` the changes have hashes in place of values, which still show what has changed.
+    """
     name, limit = arguments.key("key", key), arguments.integer("limit", limit)
     while True:
         with contextlib.suppress(errors.Compacted):  # again, just now
@@ -59,7 +69,11 @@ def history(
                 compacted, revisions = yield from _listed(engine, name, limit, timeout)
             except errors.Unimplemented:
                 compacted, revisions = yield from _searched(engine, name, limit, timeout, progress)
-            return (yield from _with_values(engine, name, compacted, revisions, timeout))
+            return (
+                yield from _with_values(
+                    engine, name, compacted, revisions, timeout, digests=digests
+                )
+            )
 
 
 def _listed(
@@ -99,18 +113,39 @@ def _searched(
 
 
 def _with_values(
-    engine: Engine, key: bytes, compacted: int, revisions: list[int], timeout: Duration | None
+    engine: Engine,
+    key: bytes,
+    compacted: int,
+    revisions: list[int],
+    timeout: Duration | None,
+    *,
+    digests: bool,
 ) -> Plan[History]:
     request = requests.range_request(key, revision=compacted)
     base = (yield from calls.get(engine, request, timeout)) if compacted else None
     wanted = [revisions[0] - 1, *revisions] if revisions else []
-    states = yield from batches.read_versions(engine, key, wanted, timeout)
+    read = _read_digests if digests else batches.read_versions
+    states = yield from read(engine, key, wanted, timeout)
     known = yield from times(engine, revisions, timeout)
     changes = [
         KeyChange(revision, states[at], states[at + 1], known.get(revision))
         for at, revision in enumerate(revisions)
     ]
     return History(changes, compacted, base)
+
+
+def _read_digests(
+    engine: Engine, key: bytes, revisions: Sequence[int], timeout: Duration | None
+) -> Plan[list[KeyValue | None]]:
+    """As `read_versions`, with a hash in place of each value."""
+    found: list[KeyValue | None] = []
+    for start in range(0, len(revisions), VALUES_AT_ONCE):
+        some = revisions[start : start + VALUES_AT_ONCE]
+        found += [
+            each and each._replace(value=sha256(each.value).digest())
+            for each in (yield from batches.read_versions(engine, key, some, timeout))
+        ]
+    return found
 
 
 def prefix_history(
@@ -184,8 +219,7 @@ def revision_at(engine: Engine, time_ns: int, timeout: Duration | None) -> Plan[
     try:
         answer = yield from engine.call(REVISION_AT, pb.RevisionAtRequest(time_ns=time_ns), timeout)
     except errors.Compacted:
-        text = f"{when} is older than the kept history, which was compacted"
-        raise errors.Compacted(text) from None
+        raise errors.Compacted((yield from _why_unknown(engine, when, timeout))) from None
     if answer.revision < answer.compact_revision:
         error = errors.Compacted(
             f"the state at {when} (revision {answer.revision}) is compacted; "
@@ -194,3 +228,14 @@ def revision_at(engine: Engine, time_ns: int, timeout: Duration | None) -> Plan[
         error.compact_revision = answer.compact_revision
         raise error
     return answer.revision
+
+
+def _why_unknown(engine: Engine, when: str, timeout: Duration | None) -> Plan[str]:
+    """Explain a time before all that the server knows; it refuses any such time as compacted."""
+    unknown = "the server has no times that old, as after a restore from etcd: name a revision"
+    try:
+        oldest = requests.range_request(b"\0", revision=1, count_only=True)
+        yield from calls.range_(engine, oldest, timeout)
+    except (errors.Compacted, errors.PermissionDenied):
+        return f"{when} is older than the kept history, which was compacted, or {unknown}"
+    return f"the revision at {when} is unknown; {unknown}"

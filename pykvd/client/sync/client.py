@@ -594,7 +594,7 @@ class Client:
             timeout: seconds.
 
         Raises:
-            Compacted: that revision can no longer be read.
+            Compacted: that revision can no longer be read, or the server has no times that old.
             Unimplemented: the server is etcd.
 
         """

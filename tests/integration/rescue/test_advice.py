@@ -1,10 +1,12 @@
 """Advice of rescue commands for which the drill has no aim to check."""
 
+import tracemalloc
 import warnings
 
 import pytest
 
 import pykvd
+from pykvd.backup import Target, restore_snapshot
 from pykvd.client import errors
 from tests.harness import ETCD, PYKVD, free_port, running
 from tests.integration.pykvctl.conftest import environment
@@ -94,3 +96,34 @@ def test_a_server_that_cannot_be_surveyed_keeps_its_answers():
     with running(ETCD) as etcd:
         assert ctl(etcd, "member remove 1234") == (1, "Error: etcdserver: member not found")
         assert ctl(etcd, "defrag") == ctl(etcd, "alarm disarm") == (0, "")
+
+
+@pytest.mark.etcd
+@pytest.mark.skipif(not ETCD.installed(), reason="etcd is not installed")
+def test_a_store_from_etcd_has_no_times(tmp_path):
+    with running(ETCD) as etcd, pykvd.Client(etcd.endpoint) as client:
+        client.put("k", "v")
+        client.maintenance.save_snapshot(tmp_path / "s.db")
+    restore_snapshot(tmp_path / "s.db", Target(data_dir=tmp_path / "new"))
+    with pykvd.serve(data_dir=tmp_path / "new", port=0) as restored:
+        environ = {"ETCDCTL_ENDPOINTS": restored.endpoint}
+        for line in ("export k --at 1m", "diff 1m 0", "get k --at 1m"):
+            _, said, status = run_cli(line.split(), environ)
+            assert (status, b"compacted" in said) == (1, False), said
+            assert b"name a revision" in said
+        assert run_cli(["get", "k", "--rev=2"], environ)[0] == b"k\nv\n"
+
+
+def test_a_history_without_values_does_not_hold_them(server, client):
+    count, size = 200, 200_000
+    for number in range(count):
+        client.put("k", bytes([number // 2]) * size)
+    tracemalloc.start()
+    try:
+        shown, _, _ = run_cli(["history", "k", "--keys-only"], environment(server))
+        peak = tracemalloc.get_traced_memory()[1]
+    finally:
+        tracemalloc.stop()
+    changed = [line.split()[-1] for line in shown.decode().splitlines()]
+    assert changed == ["created", "nothing", *["value", "nothing"] * (count // 2 - 1)]
+    assert peak < count * size / 2
