@@ -14,7 +14,7 @@ from pykvctl.errors import CommandError, RequestError
 from pykvctl.output.differences import Difference, differences, show_differences
 from pykvctl.session import Session
 from pykvctl.tasks.delayed_jobs import warn_of_freed
-from pykvctl.tasks.guarded_writer import GuardedWriter
+from pykvctl.tasks.guarded_writer import GuardedWriter, how_to_finish
 from pykvd.backup.operations import reading
 from pykvd.backup.restore_point import Moment
 from pykvd.backup.selection import Selection
@@ -174,6 +174,7 @@ class WriteBack:
         try:
             yield from self._writer.write(wanted)
         except RequestError as error:
+            advice = how_to_finish(error) or "run the command again"
             raise CommandError(
-                f"{error}; {self._writer.written} keys were written: run the command again"
+                f"{error}; {self._writer.written} keys were written: {advice}"
             ) from None

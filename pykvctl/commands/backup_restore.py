@@ -92,6 +92,9 @@ def restore(
     """Restore a moment."""
     url = archive_argument(args, "restore")
     time_ns = moment(at, revision, latest=latest)
+    from pykvd.backup.restore_point import Moment  # noqa: PLC0415 - slow to import
+
+    chosen = Moment(revision or None, time_ns, history)
     if into:
         if any((data_dir, wal_dir, replace, exact, bump_revision, later_auth)) or not (
             prefix or match
@@ -103,12 +106,10 @@ def restore(
             raise BadArgumentsError("a --prefix or --match is empty; --match '*' selects all keys")
         # The server's parts take a while to import.
         from pykvctl.commands.backup_into import WriteBack  # noqa: PLC0415
-        from pykvd.backup.restore_point import Moment  # noqa: PLC0415
         from pykvd.backup.selection import Selection  # noqa: PLC0415
 
         prefixes = [*map(os.fsencode, prefix)]
         selection = Selection(prefixes, [*map(os.fsencode, match)])
-        chosen = Moment(revision or None, time_ns, history)
         folders = [] if any_prefix else prefixes
         work = WriteBack(session, into, selection, folders, only_missing=only_missing)
         work.run(url, chosen, key_file, dry_run=dry_run, keys_only=keys_only)
@@ -120,7 +121,7 @@ def restore(
     if match or only_missing or keys_only:
         raise BadArgumentsError("--match, --only-missing and --keys-only need --into")
     from pykvd.backup import Target  # noqa: PLC0415
-    from pykvd.backup import restore as make_directory  # noqa: PLC0415
+    from pykvd.backup.operations import restore_moment  # noqa: PLC0415
 
     def report(message: str, **fields: Any) -> None:
         session.log("info", message, caller=_CALLER, **fields)
@@ -130,18 +131,17 @@ def restore(
         data_dir=directory, wal_dir=Path(wal_dir) if wal_dir else None, replaces=replace, **member
     )
     with explained(), progress_of_objects(session, "restoring") as progress:
-        done = make_directory(
+        done = restore_moment(
             url,
             target,
-            revision=revision or None,
-            at=time_ns,
-            history=history,
+            chosen,
             exact=exact,
             later_auth=later_auth,
             bump_revision=bump_revision,
             key_file=key_file,
             progress=progress,
             report=report,
+            how_to_bump="--bump-revision {}" + (", not --exact" if exact else ""),
         )
     tell_quota_of_member(session, directory, is_converted=False)
     for warning in done.warnings:

@@ -23,6 +23,7 @@ from pykvctl.session import Session
 from pykvctl.tasks.delayed_jobs import delayed_at, warn_of_freed
 from pykvctl.tasks.dumps import Dump
 from pykvctl.tasks.filetext import MAX_REQUEST_BYTES, KeyFileError, Pair
+from pykvctl.tasks.guarded_writer import how_to_finish
 from pykvctl.tasks.importing import Import, Wanted, moved
 from pykvctl.tasks.keyfiles import FORMATS, READ_FORMATS, read_pairs, write_pairs
 from pykvctl.tasks.timeline import revision_at
@@ -203,8 +204,8 @@ def _import(
                 if dry_run:
                     raise
                 written = _keys(job.writer.written)
-                text = f"{error}; at least {written} changed; a second run does the rest"
-                raise CommandError(text) from None
+                advice = how_to_finish(error) or "a second run does the rest"
+                raise CommandError(f"{error}; at least {written} changed; {advice}") from None
     if job.spared:
         session.streams.error_line(f"Warning: keys with a lease were not pruned: {job.spared}")
     if session.printer.name == "simple":

@@ -5,7 +5,13 @@ from collections.abc import Callable, Iterable, Iterator
 from pykvctl.connection.client import Client
 from pykvctl.errors import CommandError, RequestError
 from pykvctl.output.differences import Difference
-from pykvd.client.errors import RequestTooLarge, TooManyOps
+from pykvd.client.errors import (
+    NoSpace,
+    PermissionDenied,
+    RequestTooLarge,
+    TooManyOps,
+    UserEmpty,
+)
 from pykvd.common.etcd.methods import PUT, RANGE, TXN
 from pykvd.pb import rpc_pb2 as rpc
 
@@ -105,3 +111,15 @@ def request_bytes(key: bytes, value: bytes) -> int:
 def is_too_large(error: RequestError) -> bool:
     """Whether a smaller request may be accepted."""
     return error.is_a(TooManyOps, RequestTooLarge)
+
+
+def how_to_finish(error: RequestError | CommandError) -> str:
+    """What writes the remaining keys after an error; empty if a second run may be enough."""
+    if isinstance(error, RequestError):
+        if error.is_a(PermissionDenied, UserEmpty):
+            return "run the command again as a user who may read and write all these keys (--user)"
+        if error.is_a(NoSpace):
+            return "make room, then run the command again"
+        if error.is_a(RequestTooLarge):
+            return "raise the servers' --max-request-bytes, then run the command again"
+    return ""

@@ -1,6 +1,7 @@
 """List, verify, restore and prune an archive."""
 
 import builtins
+import os
 import tempfile
 import time
 from collections.abc import Callable, Iterator, Sequence
@@ -53,7 +54,7 @@ class Verified:
     stretches: tuple[Stretch, ...] = ()
 
 
-def list(place: str, *, past: bool = False) -> builtins.list[Stretch]:  # noqa: A001 - the verb
+def list(place: str | Path, *, past: bool = False) -> builtins.list[Stretch]:  # noqa: A001 - the verb
     """List what can be restored, and the gaps: cluster by cluster, in order.
 
     `past` adds the revisions before a cluster's oldest snapshot, of which only the keys are known.
@@ -62,14 +63,14 @@ def list(place: str, *, past: bool = False) -> builtins.list[Stretch]:  # noqa: 
     return _catalog(Archive.open(place), place).stretches(past=past)
 
 
-def _catalog(archive: Archive, place: str, history: str = "") -> Catalog:
+def _catalog(archive: Archive, place: str | Path, history: str = "") -> Catalog:
     """Read the catalog; raises ArchiveError if it is empty, as the URL is probably wrong.
 
     Also if a part of it cannot be read, because the newest state may be there.
     """
     catalog = archive.catalog()
     if catalog.format > FORMAT:
-        raise NewerArchiveError(place, catalog.format)
+        raise NewerArchiveError(os.fspath(place), catalog.format)
     if catalog.unreadable and not history:
         raise ArchiveError(f"list {place}/{catalog.unreadable[0]}: permission denied")
     if not catalog.histories:
@@ -78,7 +79,7 @@ def _catalog(archive: Archive, place: str, history: str = "") -> Catalog:
 
 
 def restore(
-    place: str,
+    place: str | Path,
     target: Target,
     *,
     revision: int | None = None,
@@ -98,10 +99,38 @@ def restore(
     as compacted. With `later_auth` a moment of which only the keys are known gets the users, roles
     and leases of a later one. Raises ArchiveError, RestoreError, OSError.
     """
+    return restore_moment(
+        os.fspath(place),
+        target,
+        Moment(revision, at, history),
+        exact=exact,
+        later_auth=later_auth,
+        bump_revision=bump_revision,
+        key_file=key_file,
+        progress=progress,
+        report=report,
+        how_to_bump="bump_revision={}" + (", not exact=True" if exact else ""),
+    )
+
+
+def restore_moment(
+    place: str,
+    target: Target,
+    moment: Moment,
+    *,
+    exact: bool,
+    later_auth: bool,
+    bump_revision: int,
+    key_file: str | Path,
+    progress: Progress,
+    report: Callable[..., Any],
+    how_to_bump: str,
+) -> Restored:
+    """As `restore`; for `how_to_bump` see `make_member`."""
     if exact and bump_revision:
         raise ArchiveError("an exact restore keeps the revision: give no bump")
-    archive, moment = Archive.open(place, key_file), Moment(revision, at, history)
-    catalog = _catalog(archive, place, history)
+    archive = Archive.open(place, key_file)
+    catalog = _catalog(archive, place, moment.history)
     found: builtins.list[Restored] = []
 
     def fill(store: Path) -> int:
@@ -120,8 +149,7 @@ def restore(
     def warn(text: str) -> None:
         found[0] = replace(found[0], warnings=(*found[0].warnings, text))
 
-    with_bump = ", not --exact" if exact else ""
-    make_member(target, fill, source=place, report=report, warn=warn, with_bump=with_bump)
+    make_member(target, fill, source=place, report=report, warn=warn, how_to_bump=how_to_bump)
     return found[0]
 
 
@@ -157,7 +185,7 @@ def _check_not_started(catalog: Catalog, target: Target, store: Environment, rev
 
 @contextmanager
 def reading(
-    place: str,
+    place: str | Path,
     selection: Selection,
     moment: Moment,
     *,
@@ -176,7 +204,7 @@ def reading(
 
 
 def read(
-    place: str,
+    place: str | Path,
     prefix: bytes = b"",
     *,
     revision: int | None = None,
@@ -195,7 +223,9 @@ def read(
         return done, [*pairs]
 
 
-def verify(place: str, *, key_file: str | Path = "", progress: Progress = no_progress) -> Verified:
+def verify(
+    place: str | Path, *, key_file: str | Path = "", progress: Progress = no_progress
+) -> Verified:
     """Read every object, and restore the newest state of each history to a temporary directory.
 
     Raises ArchiveError if the archive cannot be read at all.
@@ -249,7 +279,7 @@ def _try_newest(archive: Archive, history: RestorableHistory) -> tuple[int, Sequ
 
 
 def prune(
-    place: str,
+    place: str | Path,
     keep: str,
     *,
     history: str = "",

@@ -1,6 +1,7 @@
 """Restore a snapshot file."""
 
 import os
+import re
 from functools import partial
 from pathlib import Path
 
@@ -8,8 +9,16 @@ from pykvd.client.inputs.arguments import integer
 from pykvd.common.caller_warnings import warn_caller
 from pykvd.common.files.directories import path_meant
 from pykvd.common.formats import UNPACKED_BYTES
-from pykvd.offline.restore import Target, restore
+from pykvd.common.hints import TOO_SHORT
+from pykvd.offline.restore import RestoreError, Target, restore
 from pykvd.offline.source import plain_snapshot
+
+#: For errors with etcd's texts, which say little or name the command's flags.
+_HINTS = {
+    "^seek .*: invalid argument$": TOO_SHORT,
+    "--skip-hash-check": "for a copied data file, give skip_hash_check=True",
+    "not empty or could not be read": "name a new data_dir, or give the Target replaces=True",
+}
 
 
 def restore_snapshot(
@@ -36,11 +45,17 @@ def restore_snapshot(
     """
     name, bump = path_meant(path), integer("bump_revision", bump_revision)
     with plain_snapshot(Path(name), name, max_unpacked_bytes, near=target.data_dir) as file:
-        restore(
-            file,
-            target,
-            skip_hash_check=skip_hash_check,
-            bump_revision=bump,
-            mark_compacted=bump > 0,
-            warn=partial(warn_caller, may_raise=False),
-        )
+        try:
+            restore(
+                file,
+                target,
+                skip_hash_check=skip_hash_check,
+                bump_revision=bump,
+                mark_compacted=bump > 0,
+                warn=partial(warn_caller, may_raise=False),
+                how_to_bump="bump_revision={}",
+            )
+        except RestoreError as error:
+            if hint := next((v for k, v in _HINTS.items() if re.search(k, str(error))), ""):
+                error.add_note(f"hint: {hint}")
+            raise

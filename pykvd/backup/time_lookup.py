@@ -81,7 +81,12 @@ class Locator:
                 timeline = self._timeline_of(base)
                 if revision := timeline.revision_at(time_ns, base.last, base.until):
                     return RestorePlan(base, (), max(revision, base.first), keys_only=True)
-        raise self._catalog.lacks(self._lineage, show_time(time_ns), self._closest())
+        raise self._catalog.lacks(
+            self._lineage,
+            show_time(time_ns),
+            self._closest(),
+            lambda each: each.dated and each.since <= time_ns <= each.until,
+        )
 
     def confirm(self, plan: RestorePlan, found: Rebuilt) -> None:
         """Refuse the time if the rebuilt store's own samples contradict the archive's labels."""

@@ -32,6 +32,7 @@ _V2_FLAGS = {
 AFTER_HANDSHAKE = (
     "right after the TLS handshake: the other end refuses our certificate, or is stopping"
 )
+TOO_SHORT = "this file is too short to be a snapshot: check its name, and how it was saved"
 _ADDRESS = r"([\w.:\[\]-]*:\d+)"
 _SCHEME = r"a URL begins with http:// or https://, as in http://\1"
 
@@ -45,6 +46,9 @@ HINTS = {
     'unknown command "(del|delete|rm)" for "pykvctl member"': "type `pykvctl member remove ID`",
     r'for "pykvctl backup"\s+Its commands': (
         "to write a backup into a file, type `pykvctl snapshot save FILE`"
+    ),
+    r"unknown flag: --key-file\s[^']*'pykvctl (backup (?:list|prune)) ": (
+        r"\1 reads only the names of objects, and needs no key"
     ),
     **{
         rf"unknown (?:flag:|shorthand flag: '.' in) ({old})(?![\w-])": (
@@ -143,6 +147,7 @@ HINTS = {
         "name a new directory with --data-dir, or stop the server and add --replace, which sets "
         "its data aside"
     ),
+    "seek .*: invalid argument$": TOO_SHORT,
     "required if --revision-bump": (
         "the flag is --bump-revision N; give both that and --mark-compacted, or neither"
     ),

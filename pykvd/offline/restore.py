@@ -124,6 +124,7 @@ def restore(
     report: RestoreReport = _silent,
     progress: Progress = lambda _done, _total: None,
     warn: Warn = _silent,
+    how_to_bump: str = "--bump-revision {} --mark-compacted",
 ) -> Bootstrap:
     """Make the data directory of one member of a new cluster; returns its bootstrap state.
 
@@ -134,7 +135,7 @@ def restore(
     Clients of the old cluster may have seen revisions that the snapshot does not have; this way
     their watches are cancelled instead of missing events. It requires `mark_compacted`.
     `warn` gets a text if nothing was replaced, or if revisions of the replaced store will be used
-    again.
+    again; for `how_to_bump` see `make_member`.
 
     The directory is created atomically. Raises RestoreError, OSError.
     """
@@ -157,7 +158,7 @@ def restore(
         source=str(snapshot),
         report=report,
         warn=warn,
-        with_bump=" --mark-compacted",
+        how_to_bump=how_to_bump,
     )
 
 
@@ -168,19 +169,19 @@ def make_member(
     source: str,
     report: RestoreReport = _silent,
     warn: Warn = _silent,
-    with_bump: str = "",
+    how_to_bump: str = "--bump-revision {}",
 ) -> Bootstrap:
     """Make the data directory of a member; `fill` makes the store in a given directory.
 
     It returns the `bump_revision` of `restore`. `source` names the data's origin for `report`.
-    `with_bump` is added to the advice to use --bump-revision.
+    `how_to_bump` is how the caller's user asks for a bump, with `{}` for the amount.
     """
     with application_stopped(target.data_dir) as wal_dir, naming(target.data_dir):
         target = replace(target, wal_dir=target.wal_dir or wal_dir)
         check_links_in(target.data_dir / "member")
         owners.check_links(target.wal)
         try:
-            return _make(target, fill, source, report, warn, with_bump)
+            return _make(target, fill, source, report, warn, how_to_bump)
         except WalFailed as error:  # the system's error says what is lacking
             with naming(target.wal):
                 raise error.__cause__ or error from None
@@ -192,7 +193,7 @@ def _make(
     source: str,
     report: RestoreReport,
     warn: Warn,
-    with_bump: str,
+    how_to_bump: str,
 ) -> Bootstrap:
     bootstrap = _bootstrap(target)
     _check_vacant(target)
@@ -235,7 +236,7 @@ def _make(
         warning = ""
         if target.replaces:
             warning = _nothing_replaced(target) or _reuse(
-                target, revision, bump_revision, with_bump
+                target, revision, bump_revision, how_to_bump
             )
             _move_old_data(target, report)  # last, so that a bad backup changes nothing
     report("restored snapshot", **fields)
@@ -261,7 +262,7 @@ def _nothing_replaced(target: Target) -> str:
     )
 
 
-def _reuse(target: Target, revision: int, bump: int, with_bump: str) -> str:
+def _reuse(target: Target, revision: int, bump: int, how_to_bump: str) -> str:
     """A warning if the member in the target has given out revisions that the new one will."""
     old = last_revision(target.data_dir, target.wal_dir)
     if old is None and not bump:
@@ -273,8 +274,8 @@ def _reuse(target: Target, revision: int, bump: int, with_bump: str) -> str:
     enough = BUMP_REVISION * (1 + (old or 0) // BUMP_REVISION)
     return (
         f"{found}, and the restored one is at {revision + bump}: fencing tokens may repeat, and "
-        f"watches miss changes. Before you start it, restore again with --bump-revision {enough}"
-        f"{with_bump}"
+        f"watches miss changes. Before you start it, restore again with "
+        f"{how_to_bump.format(enough)}"
     )
 
 

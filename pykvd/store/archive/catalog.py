@@ -4,7 +4,7 @@ A restored cluster begins a new history, which names the one that it replaces. S
 *lineage*. A restore chooses by itself only within one lineage.
 """
 
-from collections.abc import Container, Iterable, Iterator, Sequence
+from collections.abc import Callable, Container, Iterable, Iterator, Sequence
 from copy import copy
 from itertools import groupby, pairwise
 
@@ -123,7 +123,12 @@ class Catalog:
         if plan := lineage[-1].plan_newest() if revision is None else _plan(lineage, revision):
             return plan
         if revision is not None:
-            raise self.lacks(lineage, f"revision {revision}", revision)
+            raise self.lacks(
+                lineage,
+                f"revision {revision}",
+                revision,
+                lambda each: each.first <= revision <= each.last,
+            )
         reason = (
             f"the newest state, revision {newest}, cannot be restored: an object that it needs is "
             "missing or corrupt"
@@ -134,12 +139,29 @@ class Catalog:
         """The stretches of a lineage that are no gaps."""
         return [e for e in stretches_of(lineage, periods_of(lineage, self.now_ns)) if not e.gap]
 
-    def lacks(self, lineage: Lineage, what: str, near: int) -> ArchiveError:
-        """The error for a moment that is not in the archive; it is close to revision `near`."""
+    def lacks(
+        self, lineage: Lineage, what: str, near: int, includes: Callable[[Stretch], bool]
+    ) -> ArchiveError:
+        """The error for a moment that is not in a lineage; it is close to revision `near`.
+
+        `includes` tells whether the moment lies in a stretch.
+        """
+        others = [each for each in self.histories if each not in lineage]
+        holders = [each for each in others if any(map(includes, self._alone(each)))]
+        choices = " or ".join(map(_describe, holders or others))
+        if holders:
+            return ArchiveError(f"{what} is in another timeline: add --timeline {choices}")
         there = "; ".join(map(_span, self.restorable(lineage)[-3:]))
         if not there:
             return ArchiveError("the archive holds no snapshot that can be read")
-        return refusal(f"the archive does not hold {what}; it has {there}", lineage, near)
+        reason = f"the archive does not hold {what}; it has {there}"
+        if others:
+            reason += f"; its other moments need --timeline {choices}"
+        return refusal(reason, lineage, near)
+
+    def _alone(self, history: RestorableHistory) -> list[Stretch]:
+        """The stretches of which --timeline restores at least the keys."""
+        return [e for e in self._with([history]).stretches() if e.keys_only or not e.gap]
 
 
 def nearest(lineage: Lineage, revision: int) -> int | None:

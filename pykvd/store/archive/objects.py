@@ -1,5 +1,6 @@
 """Lists, reads, writes and removes the objects of an archive."""
 
+import os
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from pathlib import Path
@@ -35,9 +36,10 @@ class Archive:
         self._time_ns = time_ns or time.time_ns
 
     @classmethod
-    def open(cls, location: str, key_file: str | Path = "") -> "Archive":
+    def open(cls, location: str | Path, key_file: str | Path = "") -> "Archive":
         """Open a directory or URL; nothing is contacted yet. Raises ArchiveError."""
-        return cls(open_store(location), read_keys(Path(path_meant(key_file))) if key_file else ())
+        store = open_store(os.fspath(location))
+        return cls(store, read_keys(Path(path_meant(key_file))) if key_file else ())
 
     def catalog(self, since: Name | None = None) -> Catalog:
         """List all objects, or a history's from one object's revision on. Raises StoreError."""

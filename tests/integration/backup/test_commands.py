@@ -1,13 +1,16 @@
 """From a running server to another one, by the commands that a person types."""
 
 import json
+import re
 import shutil
 from collections.abc import Iterator
+from datetime import UTC, datetime
 from pathlib import Path
 
 import pytest
 
 import pykvd
+import pykvd.backup
 from pykvctl.tasks.guarded_writer import GuardedWriter
 from pykvd.store.archive.objects import Archive
 from tests.harness import PYKVD, Server, running, wait_until
@@ -54,7 +57,9 @@ class Backups:
 def backups(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Backups]:
     place = tmp_path_factory.mktemp("backups") / "archive"
     with running(PYKVD, (f"--backup-to={place}", *FLAGS)) as server:
-        yield Backups(server, place)
+        backups = Backups(server, place)
+        backups.archived()
+        yield backups
 
 
 def test_a_cluster_is_restored_as_it_was(backups: Backups, tmp_path: Path) -> None:
@@ -240,3 +245,62 @@ def test_prune_shows_first(backups: Backups) -> None:
     backups.archived()
     told = backups("backup", "prune", backups.place, "--keep=7d", "--dry-run")
     assert told == "0 objects (0 B) would be removed\n"
+
+
+def test_a_moment_of_another_timeline_is_pointed_out(tmp_path: Path) -> None:
+    place = tmp_path / "archive"
+    with running(PYKVD, (f"--backup-to={place}", *FLAGS)) as server:
+        backups = Backups(server, place)
+        backups("put", "a", "old")
+        revision = backups.archived()
+        at = datetime.now(UTC).isoformat()
+        backups("put", "b", "later")
+        backups.archived()
+        backups("snapshot", "save", str(tmp_path / "s.db"))
+        server.kill()
+        shutil.rmtree(server.data)
+        bump = ("--bump-revision=1000", "--mark-compacted")
+        backups("snapshot", "restore", str(tmp_path / "s.db"), f"--data-dir={server.data}", *bump)
+        server.start()
+        backups("put", "a", "new")
+        backups.archived()
+        command = ("backup", "restore", backups.place, "--into", server.endpoint, "--prefix=a")
+        for moment in (f"--at={at}", f"--revision={revision}"):
+            _, said, status = backups.run(*command, moment)
+            assert (status, "nearest" in said) == (1, False), said
+            backups(*command, moment, *re.findall(r"--timeline \w+", said)[0].split())
+            assert backups("get", "a") == "a\nold\n"
+            backups("put", "a", "new")
+        assert "--timeline" in backups.run(*command, "--at=2001-01-01")[1]
+
+
+def test_a_user_who_may_not_write_is_not_told_to_repeat(tmp_path: Path) -> None:
+    place, file = tmp_path / "archive", tmp_path / "keys.json"
+    with running(PYKVD, (f"--backup-to={place}", *FLAGS)) as server:
+        backups = Backups(server, place)
+        backups("put", "a", "old")
+        revision = backups.archived()
+        file.write_text(backups("export", "a"))
+        backups("del", "a")
+        for line in (
+            *("user add root:pw", "user grant-role root root", "user add reader:pw", "role add r"),
+            *("role grant-permission r read a --prefix", "user grant-role reader r", "auth enable"),
+        ):
+            backups(*line.split())
+        into = ("--into", server.endpoint, "--prefix=a", f"--revision={revision}")
+        for command in (("import", str(file)), ("backup", "restore", backups.place, *into)):
+            _, said, status = backups.run(*command, "--user=reader:pw")
+            assert (status, "as a user who may read and write" in said) == (1, True), said
+            backups(*command, "--user=root:pw")
+            assert backups("del", "a", "--user=root:pw") == "1\n"
+
+
+def test_python_takes_a_path_for_the_place(backups: Backups, tmp_path: Path) -> None:
+    backups("put", "path", "v")
+    backups.archived()
+    place = Path(backups.place)
+    assert pykvd.backup.list(place)
+    assert not pykvd.backup.verify(place).problems
+    assert [each.value for each in pykvd.backup.read(place, b"path")[1]] == [b"v"]
+    assert pykvd.backup.prune(place, "1000h", dry_run=True) == []
+    assert pykvd.backup.restore(place, pykvd.backup.Target(data_dir=tmp_path / "new")).revision

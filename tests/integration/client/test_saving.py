@@ -1,6 +1,7 @@
 """`save_snapshot`, `restore_snapshot`, and results that do nothing until they are used."""
 
 import asyncio
+import gc
 import gzip
 import os
 import re
@@ -92,7 +93,7 @@ def test_restoring_unpacks_bumps_and_warns_as_the_command_does(client, tmp_path)
     with pytest.warns(RuntimeWarning, match="replaced nothing: .*new held no member"):
         restore_snapshot(packed, target, bump_revision=BUMP_REVISION)
     assert value_in(target.data_dir)[1] > BUMP_REVISION
-    with pytest.warns(RuntimeWarning, match="fencing tokens may repeat"):
+    with pytest.warns(RuntimeWarning, match=r"tokens may repeat.* with bump_revision=\d+$"):
         restore_snapshot(file, target)
     os.truncate(file, file.stat().st_size // 2)
     with pytest.raises(RestoreError, match="cut short"):
@@ -105,41 +106,75 @@ def entered(result):
         pass
 
 
+def execute(statement, **names):
+    exec(compile(statement, __file__, "exec"), globals() | names)
+
+
 @pytest.mark.parametrize(
-    ("call", "advice"),
+    ("statement", "advice"),
     [
-        (lambda client: client.maintenance.snapshot("backup.db"), "save_snapshot(path)"),
-        (lambda client: entered(client.maintenance.snapshot()), "save_snapshot(path)"),
-        (lambda client: client.txn().then(txn.put("k", "x")), "call commit()"),
-        (lambda client: client.queue("q").claim(), "context manager"),
+        ("client.maintenance.snapshot('backup.db')", "save_snapshot(path)"),
+        ("kept = client.maintenance.snapshot('backup.db')", "save_snapshot(path)"),
+        ("entered(client.maintenance.snapshot())", "save_snapshot(path)"),
+        ("client.txn().then(txn.put('k', 'x'))", "call commit()"),
+        ("client.txn().then(txn.put('k', 'x')).otherwise().when()", "call commit()"),
+        ("client.queue('q').claim()", "context manager"),
     ],
 )
-def test_an_unused_result_warns_at_the_callers_line(client, call, advice):
+def test_an_unused_result_warns_at_the_callers_line(client, statement, advice):
     with pytest.warns(RuntimeWarning, match=re.escape(advice)) as caught:
-        call(client)
+        execute(statement, client=client)
     assert [each.filename for each in caught] == [__file__]
 
 
 @pytest.mark.parametrize(
-    ("call", "advice"),
+    ("statement", "advice"),
     [
-        (lambda client: client.maintenance.snapshot("backup.db"), "save_snapshot"),
-        (lambda client: client.txn().then(txn.put("k", "x")), "commit"),
-        (lambda client: client.queue("q").claim(), "context manager"),
-        (lambda client: client.lease(5), "await"),
-        (lambda client: client.watch("k"), "await"),
-        (lambda client: client.mirror("k"), "await"),
-        (lambda client: client.register("k", "v"), "await"),
-        (lambda _: pykvd.open_async("never-made"), "await"),
+        ("client.maintenance.snapshot('backup.db')", "save_snapshot"),
+        ("client.txn().then(txn.put('k', 'x'))", "commit"),
+        ("client.queue('q').claim()", "context manager"),
+        ("client.lease(5)", "await"),
+        ("client.watch('k')", "await"),
+        ("client.mirror('k')", "await"),
+        ("client.register('k', 'v')", "await"),
+        ("pykvd.open_async('never-made')", "await"),
     ],
 )
-def test_an_unused_result_of_asyncio_warns(server, call, advice):
+def test_an_unused_result_of_asyncio_warns(server, statement, advice):
     async def main():
         async with pykvd.AsyncClient(server.endpoint) as client:
             with pytest.warns(RuntimeWarning, match=advice):
-                call(client)
+                execute(statement, client=client)
 
     asyncio.run(main())
+
+
+@pytest.mark.filterwarnings("ignore::ResourceWarning")
+@pytest.mark.parametrize(
+    "statement",
+    [
+        "client.txn().then(txn.put('k', '1')).otherwise(txn.put('k', int('bad'))).commit()",
+        "client.txn().then(txn.put('k', '1')).otherwise('no operation')",
+        "draft = client.txn(); draft.then(txn.put('k', '1')); int('bad')",
+        "drafts = [client.txn().then(txn.put('k', '1'))]; drafts.pop(); int('bad')",
+        "claim = client.queue('q').claim(); int('bad')",
+        "print(other.lease(5), int('bad'))",
+        "server = pykvd.serve(); int('bad')",
+        "with client.maintenance.snapshot(): int('bad')",
+        "client.maintenance.snapshot().close(); int('bad')",
+    ],
+)
+def test_a_result_that_is_given_up_is_quiet(server, client, statement):
+    async def main():
+        async with pykvd.AsyncClient(server.endpoint) as other:
+            with pytest.raises((ValueError, TypeError), match=r"bad|an operation"):
+                execute(statement, client=client, other=other)
+
+    with warnings.catch_warnings(record=True) as caught:
+        warnings.simplefilter("always", RuntimeWarning)
+        asyncio.run(main())
+        gc.collect()
+    assert [str(each.message) for each in caught] == []
 
 
 @pytest.mark.filterwarnings("ignore::ResourceWarning")
@@ -174,3 +209,9 @@ def test_where_warnings_are_errors_it_is_logged(client, caplog):
 def test_a_path_is_no_endpoint(client):
     with pytest.raises(TypeError, match="save_snapshot"):
         client.maintenance.snapshot(Path("backup.db"))
+
+
+def test_a_tiny_file_is_no_snapshot(tmp_path):
+    (tmp_path / "tiny").write_text("oops")
+    with pytest.raises(RestoreError, match=r"(?s)seek .*: invalid argument.*too short"):
+        restore_snapshot(tmp_path / "tiny", Target(data_dir=tmp_path / "new"))

@@ -93,3 +93,4 @@ def test_python_gets_the_warning_in_the_result(crashed, path):
     target = pykvd.backup.Target(data_dir=shutil.copytree(crashed / "old", path), replaces=True)
     done = pykvd.backup.restore(str(crashed / "archive"), target, revision=2, exact=True)
     assert "fencing tokens may repeat" in done.warnings[0]
+    assert done.warnings[0].endswith("with bump_revision=1000000000, not exact=True")

@@ -229,3 +229,15 @@ def test_restores(ctl):
     Path("app/daemon/pid").touch()
     said = the_hint(ctl("snapshot restore s.db --data-dir app", Terminal)[1])
     assert "pykvd.open('app')" in said
+
+
+def test_a_tiny_file_is_no_snapshot(ctl):
+    Path("tiny").write_text("oops")
+    _, said = ctl("snapshot restore tiny")
+    assert "Error: seek tiny: invalid argument" in said
+    assert "too short" in the_hint(said)
+
+
+@pytest.mark.parametrize("command", ["list", "prune"])
+def test_the_key_of_an_archive_is_not_that_of_tls(ctl, command):
+    assert "needs no key" in the_hint(ctl(f"backup {command} archive --key-file k")[1])
