@@ -85,7 +85,7 @@ def _listed(
         request.limit = limit and limit - len(newest_first)
         answer = yield from engine.call(HISTORY, request, timeout)
         newest_first += [change.revision for change in answer.changes]
-        if not answer.more or len(newest_first) == limit:
+        if not (answer.more and answer.changes) or len(newest_first) == limit:
             break
         request.before_revision = newest_first[-1]
     # Revision 1 is the empty store.
