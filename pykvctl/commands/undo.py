@@ -4,7 +4,7 @@ import os
 import shlex
 
 from pykvctl.connection.client import seconds
-from pykvctl.errors import BadArgumentsError, CommandError
+from pykvctl.errors import BadArgumentsError, CommandError, RequestError
 from pykvctl.options.command import command, flag
 from pykvctl.output.differences import INDENT
 from pykvctl.output.json import base64, pair_to_json
@@ -15,8 +15,8 @@ from pykvctl.tasks.timeline import progress_of_search
 from pykvctl.terminal.fancy import is_fancy
 from pykvd.client import errors
 from pykvd.client.core.steps import Plan
-from pykvd.client.services.undoing import Undo, WouldNotExpireError
-from pykvd.client.services.undoing_prefix import listing
+from pykvd.client.services.undoing import Undo, WouldNotExpireError, is_touch
+from pykvd.client.services.undoing_prefix import Stop, listing
 from pykvd.client.values import UndoResult
 from pykvd.common.etcd.keyrange import FROM_KEY
 from pykvd.common.flags.values import BOOL, INT
@@ -35,8 +35,8 @@ FROM_BACKUP = (
     help="A key that was created is deleted, one that was deleted is put again. It is one\n"
     "transaction, which does nothing if the key changes meanwhile. To undo it is to redo.\n"
     "--prefix puts back the keys of the last deletion that left no key below the prefix; what\n"
-    "locks, queues and expiring keys delete does not count. If several could be meant, it lists\n"
-    "them for --rev. It skips keys that have changed since, and those whose lease has ended.",
+    "locks, queues and expiring keys delete does not count. If the choice is in doubt, it lists\n"
+    "deletions for --rev. It skips keys that have changed since, or whose lease has ended.",
 )
 @flag("--prefix", type=BOOL, default=False, help="Undo the deletion of all keys with this prefix")
 @flag("--rev", type=INT, default=0, help="With --prefix, undo the deletions of this revision")
@@ -59,10 +59,8 @@ def undo(
         raise BadArgumentsError("`--rev` needs `--prefix`, and the revision of a deletion")
     key = os.fsencode(args[0])
     session.client.check_readable(key or FROM_KEY * prefix, session.timeout_s)
-    with progress_of_search(session) as progress:
-        timeout = seconds(session.timeout_s)
-        undoing = Undo(session.client.engine, without_lease, dry_run, timeout, progress)
-        result = session.client.run(_explained(undoing, key, rev, prefix=prefix))
+    undoing = Undo(session.client.engine, without_lease, dry_run, seconds(session.timeout_s))
+    result = _run(session, undoing, key, rev, prefix=prefix)
     head = f"{'would undo' if dry_run else 'undid'} revision {result.revision}:"
     if prefix:
         lines, fields = _of_prefix(head, key, result)
@@ -71,6 +69,8 @@ def undo(
     fields["freedEarly"] = list(map(base64, result.freed_early))
     session.printer.report(lines, {"undone": result.revision, "dryRun": dry_run, **fields})
     warn_of_freed(session, result.freed_early, dry_run=dry_run)
+    if not prefix:
+        _warn_of_value(session, key, result, dry_run=dry_run)
     if result.other_deletions:
         session.streams.error_line(
             f"Warning: keys of other deletions are still missing; {_by_revision(key)}:\n"
@@ -78,16 +78,43 @@ def undo(
         )
 
 
+def _run(session: Session, undoing: Undo, key: bytes, revision: int, *, prefix: bool) -> UndoResult:
+    """Carry out the undo; if it stops while it writes, say how to go on."""
+    hints: list[str] = []
+
+    def on_stop(_error: BaseException, stop: Stop) -> None:
+        command = _command(key, stop.revision) + " --without-lease" * undoing.without_lease
+        hints.append(f"{stop}; `{command}` does the rest")
+
+    try:
+        with progress_of_search(session) as progress:
+            undoing = undoing._replace(progress=progress, on_stop=on_stop)
+            return session.client.run(_explained(undoing, key, revision, prefix=prefix))
+    except (CommandError, RequestError) as error:
+        if hints:
+            raise CommandError(str(error), hint=hints[0]) from None
+        raise
+    except KeyboardInterrupt:
+        if hints:
+            session.streams.error_line(f"hint: {hints[0]}")
+        raise
+
+
 def _explained(undoing: Undo, key: bytes, revision: int, *, prefix: bool) -> Plan[UndoResult]:
-    choose = f"{_by_revision(key)}, and `pykvctl history {_word(key)} --prefix` lists all revisions"
+    history = f"`pykvctl history {_word(key)} --prefix` lists all revisions"
+    choose = f"{_by_revision(key)}, and {history}"
     try:
         return (yield from undoing.run(key, revision, prefix=prefix))
     except errors.NothingToUndo as error:
-        hint = f"{choose}; {FROM_BACKUP}" if prefix else (yield from _prefix_hint(undoing, key))
+        hint = f"{choose if error.deletions else history}; {FROM_BACKUP}"
+        if not prefix:
+            hint = yield from _prefix_hint(undoing, key)
         raise CommandError(str(error), hint=hint) from None
+    except errors.Compacted as error:
+        raise CommandError(str(error), hint=FROM_BACKUP if prefix else "") from None
     except errors.NoSpace as error:
         raise CommandError("\n".join([str(error), *getattr(error, "__notes__", ())])) from None
-    except (errors.Compacted, errors.KeyChanged, WouldNotExpireError) as error:
+    except (errors.KeyChanged, WouldNotExpireError) as error:
         raise CommandError(str(error), hint=choose if prefix else "") from None
     except errors.LeaseNotFound as error:
         if prefix:
@@ -101,17 +128,24 @@ def _word(key: bytes) -> str:
     return visible(shlex.quote(os.fsdecode(key)))
 
 
+def _command(prefix: bytes, revision: int | str) -> str:
+    return f"pykvctl undo {_word(prefix)} --prefix --rev {revision}"
+
+
 def _by_revision(prefix: bytes) -> str:
-    return f"`pykvctl undo {_word(prefix)} --prefix --rev REVISION` undoes one deletion"
+    return f"`{_command(prefix, 'REVISION')}` undoes one deletion"
 
 
 def _prefix_hint(undoing: Undo, key: bytes) -> Plan[str]:
     """A hint to use --prefix, if keys that begin with `key` were deleted; else empty."""
     command = f"`pykvctl undo {_word(key)} --prefix`"
+    deleted = f"{quote(key)} is no key, but keys below it were deleted; see {command}"
     try:
         found = yield from undoing._replace(dry_run=True).run(key, 0, prefix=True)
     except (errors.AmbiguousUndo, errors.LeaseNotFound):
-        return f"{quote(key)} is no key, but keys below it were deleted; see {command}"
+        return deleted
+    except errors.NothingToUndo as error:
+        return deleted if error.deletions else ""
     except errors.EtcdError:
         return ""
     keys = "1 key" if _total(found) == 1 else f"{_total(found)} keys"
@@ -138,7 +172,24 @@ def _of_key(
     elif before:
         outcome = f"= {quote(before.value)}"
     lines = [f"{head} {quote(key)} {outcome}", *(INDENT + line for line in details)]
+    if after and after.mod_revision > result.revision:
+        lines.append(f"passed over revision {after.mod_revision}, which changed only the expiry")
     return lines, {"kv": pair_to_json(before, keys_only=keys_only)}
+
+
+def _warn_of_value(session: Session, key: bytes, result: UndoResult, *, dry_run: bool) -> None:
+    """Say so if the undo leaves the value, and how to get the earlier one."""
+    _, before, after, _ = result.changes[0]
+    if not (before and after and is_touch(before, after)):
+        return
+    text = f"Warning: only the expiry of {quote(key)} {'would be' if dry_run else 'was'} undone"
+    if earlier := result.earlier:
+        put = f"pykvctl put {_word(key)}"
+        get = f"pykvctl get {_word(key)} --rev {earlier.mod_revision} --print-value-only"
+        # `head` drops the newline that `get` adds.
+        step = f"{get} | head -c {len(earlier.value)} | {put}" if earlier.value else f"{put} ''"
+        text += f"; a second step takes back its value: `{step}`"
+    session.streams.error_line(text)
 
 
 def _of_prefix(head: str, prefix: bytes, result: UndoResult) -> tuple[list[str], dict[str, object]]:
@@ -146,12 +197,19 @@ def _of_prefix(head: str, prefix: bytes, result: UndoResult) -> tuple[list[str],
     lines = [f"{head} {len(keys)} of {_total(result)} keys below {quote(prefix)} restored"]
     lines += [f"skipped {quote(key)}: it has changed since" for key in result.skipped]
     lines += [f"skipped {quote(key)}: {LEASE_ENDED}" for key in result.lease_ended]
-    lines += [f"skipped {quote(key)}: it stood for a lock, claim or delay" for key in result.held]
+    reasons = dict.fromkeys(result.held, "it may stand for a lock, election, claim or delay")
+    reasons |= dict.fromkeys(
+        result.need_revision,
+        "it is named after its lease, as in an election; "
+        f"`{_command(prefix, result.revision)}` restores it",
+    )
+    lines += [f"skipped {quote(key)}: {reason}" for key, reason in reasons.items()]
     named = {
         "keys": keys,
         "skipped": result.skipped,
         "leaseEnded": result.lease_ended,
         "held": result.held,
+        "needRevision": result.need_revision,
     }
     fields: dict[str, object] = {name: list(map(base64, each)) for name, each in named.items()}
     return lines, fields | {"otherDeletions": [each.revision for each in result.other_deletions]}

@@ -185,6 +185,9 @@ class AmbiguousUndo(KeyChanged):
 class NothingToUndo(NotFound):
     """The history has no such change, or it is compacted."""
 
+    deletions: Sequence[Deletion] = ()
+    """Deletions below the prefix that `revision` would undo, the oldest first."""
+
 
 class QueueEmpty(TimeoutError):
     """No item came for this worker, although servers answered. It is no EtcdError."""

@@ -281,7 +281,11 @@ class UndoResult(_UndoTuple):
 
     # Programs unpack the tuple, so it cannot grow.
     held: Sequence[bytes] = ()
-    """Keys of a prefix that were not put back, because they stood for a lock or a claim."""
+    """Keys of a prefix that were not put back, because they may stand for a lock or a claim."""
+    need_revision: Sequence[bytes] = ()
+    """Those of `held` that `revision` would put back: of a service, or of an election."""
+    earlier: KeyValue | None = None
+    """If only the expiry of a key was undone: the key before its value last changed, if known."""
     freed_early: Sequence[bytes] = ()
     """Items of queues that were delayed, and have come back without their delay."""
     other_deletions: Sequence[Deletion] = ()

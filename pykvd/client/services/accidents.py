@@ -3,17 +3,20 @@
 The history does not say who deleted a key, or with which call. So this goes by what was deleted:
 
 - A recipe or an expiry removes one thing in a revision: an item of a queue, an empty key as of a
-  barrier, or the keys of one lease. That is *everyday work*, and no reason to doubt.
+  barrier, or the keys of one lease. That is *everyday work*.
+- If an item, an empty key or a key that is named after its lease was the last below the prefix, a
+  `del --prefix` would look the same. That is *doubtful*, unless a claim or signature ended with it.
 - Of the other deletions, the last one that left the prefix empty is meant, unless there is a
   rival whose keys are still missing; see `Deletions.rivals`.
 """
 
 from __future__ import annotations
 
+from collections import deque
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final
 
-from pykvd.client.services.recipe_keys import is_held, is_mark, queue_of
+from pykvd.client.services.recipe_keys import ends_work, is_held, is_mark, may_be_held, queue_of
 from pykvd.common.etcd.keyrange import common_prefix
 
 if TYPE_CHECKING:
@@ -22,6 +25,8 @@ if TYPE_CHECKING:
 FAR_MORE: Final = 2
 """A deletion that lacks more than this many times the keys of the last one is its rival. Sizes that
 only vary are those of a program that fills and deletes its prefix again and again."""
+DOUBTS: Final = 10
+"""How many doubtful deletions are kept; a busy queue has one for each item."""
 
 
 @dataclass(eq=False)
@@ -32,12 +37,15 @@ class Candidate:
     deleted: int
     """The number of all its keys."""
     keys: list[bytes]
-    """Those that are neither held by a client nor the marks of a queue."""
+    """Those that an undo puts back without being given the revision."""
     emptied: bool
     """Whether it left no key below the prefix."""
     series: int
     """Equal for deletions between which no permanent key was written."""
-    is_everyday: bool
+    has_data: bool
+    """Whether it took a key that neither a recipe nor an expiry would delete."""
+    lease: int
+    """The lease of its first key."""
     missing: set[bytes] = field(default_factory=set)
     """Those of `keys` that were not written since."""
 
@@ -47,7 +55,13 @@ class Deletions:
 
     def __init__(self, count: int) -> None:
         self._count = count
-        self._series = self._newest = 0
+        self._series = 0
+        self.newest = 0
+        """The revision of the last change."""
+        self.repaired = 0
+        """The last revision that wrote a missing key of `emptying`."""
+        self.doubtful: deque[Candidate] = deque(maxlen=DOUBTS)
+        """The last doubtful deletions since `emptying`, the oldest first."""
         self._by_key: dict[bytes, Candidate] = {}
         """For each missing key its deletion, unless that was everyday work."""
         self.emptying: Candidate | None = None
@@ -57,7 +71,7 @@ class Deletions:
 
     def take(self, events: list[Event]) -> None:
         """Note the events of one revision."""
-        self._newest = events[0].revision
+        self.newest = events[0].revision
         for event in events:
             self._count += event.created - event.deleted
             if not event.deleted:
@@ -70,33 +84,38 @@ class Deletions:
         if deletion := self._by_key.pop(pair.key, None):
             deletion.missing.discard(pair.key)
             if deletion is self.emptying:  # or a second undo would go on to the expiry
-                self.expiry = None
-        if self.expiry:
-            self.expiry.missing.discard(pair.key)
+                self.expiry, self.repaired = None, self.newest
+        for each in filter(None, (self.expiry, *self.doubtful)):
+            each.missing.discard(pair.key)
         self._series += _is_data(pair)
 
     def _deleted(self, all_pairs: list[KeyValue]) -> None:
         pairs = [pair for pair in all_pairs if not (is_held(pair) or is_mark(pair.key))]
         if not pairs:
             return
-        things = {pair.lease or pair.key for pair in pairs}
-        is_everyday = len(things) == 1 and not _is_data(pairs[0])
+        if plain := [pair for pair in pairs if not may_be_held(pair)]:
+            pairs = plain
         keys = [pair.key for pair in pairs]
         found = Candidate(
-            self._newest,
+            self.newest,
             len(all_pairs),
             keys,
             emptied=not self._count,
             series=self._series,
-            is_everyday=is_everyday,
+            has_data=any(map(_is_data, pairs)),
+            lease=pairs[0].lease,
             missing=set(keys),
         )
-        if not is_everyday:
+        if found.has_data or len({pair.lease or pair.key for pair in pairs}) > 1:
             self._by_key |= dict.fromkeys(keys, found)
             if found.emptied:
                 self.emptying, self.expiry = found, None
-        elif found.emptied and pairs[0].lease and self._outweighs_expiry(found):
-            self.expiry = found
+                self.doubtful.clear()
+        elif found.emptied and plain and found.lease:
+            if self._outweighs_expiry(found):
+                self.expiry = found
+        elif found.emptied and not ends_work(all_pairs):
+            self.doubtful.append(found)
 
     def _outweighs_expiry(self, found: Candidate) -> bool:
         """One key that expires does not hide the many that `put_many` gave one lease."""
@@ -121,7 +140,7 @@ class Deletions:
         rivals = _earlier_parts(chosen, rest)
         # Size decides nothing if a program has just deleted its prefix, or has undone that. But a
         # single key is more likely the application's, which knows nothing of the accident.
-        if len(chosen.keys) == 1 or (chosen.missing and chosen.revision != self._newest):
+        if len(chosen.keys) == 1 or (chosen.missing and chosen.revision != self.newest):
             rivals += [each for each in rest if len(each.missing) > FAR_MORE * len(chosen.keys)]
         if not chosen.missing:
             rivals += [each for each in rest if each.revision > chosen.revision]

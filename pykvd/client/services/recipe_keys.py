@@ -22,6 +22,8 @@ DELAYED: Final = b"delayed"
 _ITEM: Final = re.compile(rb"/(\d{5}/)?(\d{34}|\d{19}|(?<=/\d{5}/)\d{16})(/at-\d+)?(/\d+){0,2}\Z")
 # The marker and signature of a contender, and the keys of a double barrier.
 _HELPER: Final = re.compile(rb"(\x00[0-9a-f]{1,16}|/waiters/\d+)\Z")
+# The value of a lock or semaphore: none in etcd's, a token after host and process in ours.
+_HOLDER: Final = re.compile(rb"\A\Z|(\A| pid \d+ )[0-9a-f]{16}\Z")
 
 
 def is_mark(key: bytes) -> bool:
@@ -30,11 +32,29 @@ def is_mark(key: bytes) -> bool:
 
 
 def is_held(pair: KeyValue) -> bool:
-    """Whether it stands for a client: in a lock, semaphore, election, double barrier or claim."""
-    key = pair.key
-    return bool(pair.lease) and (
-        key.endswith(b"/%x" % pair.lease) or is_mark(key) or _HELPER.search(key) is not None
+    """Whether it surely stands for a client: in a lock, semaphore, double barrier or claim."""
+    if _is_named_after_lease(pair) and _HOLDER.search(pair.value):
+        return True
+    return bool(pair.lease) and (is_mark(pair.key) or _HELPER.search(pair.key) is not None)
+
+
+def may_be_held(pair: KeyValue) -> bool:
+    """Whether it is either a candidate of an election or a registered service: they look alike."""
+    return _is_named_after_lease(pair) and not is_held(pair)
+
+
+def ends_work(deleted: list[KeyValue]) -> bool:
+    """Whether a claim or a signature is among them, which a recipe deletes with its key."""
+    if any(map(delayed_item, deleted)):  # the claim of a delayed item is no worker's
+        return False
+    return any(
+        pair.lease and (CLAIMS in pair.key or pair.key.endswith(b"\0%x" % pair.lease))
+        for pair in deleted
     )
+
+
+def _is_named_after_lease(pair: KeyValue) -> bool:
+    return bool(pair.lease) and pair.key.endswith(b"/%x" % pair.lease)
 
 
 def queue_of(key: bytes) -> bytes:

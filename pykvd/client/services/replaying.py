@@ -31,6 +31,8 @@ CHECK_S: Final = 1.0
 """Seconds between checks that the server still answers, while it searches in silence."""
 LONGEST_SILENCE_S: Final = 600.0
 """No server searches that long; a proxy that drops requests for progress is silent for ever."""
+VALUE_BYTES: Final = 32
+"""Enough of a value's end to recognize that of a lock."""
 
 
 def no_progress(_done: int, _total: int) -> None:
@@ -40,7 +42,7 @@ def no_progress(_done: int, _total: int) -> None:
 class Replay:
     """The changes of `keys` up to revision `last`; `timeout` is for each request.
 
-    Values are cut to their first byte, which tells whether they are empty.
+    Values are cut to their last `VALUE_BYTES`.
     """
 
     def __init__(
@@ -120,9 +122,9 @@ class _Search(Watcher):
             self.reported = response.header.revision
         # Copies, because a message keeps the memory of its values as long as any part of it lives.
         for event in response.events:
-            event.kv.value = event.kv.value[:1]
+            event.kv.value = event.kv.value[-VALUE_BYTES:]
             if event.HasField("prev_kv"):
-                event.prev_kv.value = event.prev_kv.value[:1]
+                event.prev_kv.value = event.prev_kv.value[-VALUE_BYTES:]
         return super().read(rpc.WatchResponse.FromString(response.SerializeToString()))
 
 

@@ -2,26 +2,36 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import TYPE_CHECKING, NamedTuple
 
 from pykvd.client import errors, txn
 from pykvd.client.inputs import arguments, requests
 from pykvd.client.services import calls, delays, history, leases
 from pykvd.client.services.replaying import no_progress
-from pykvd.client.services.undoing_prefix import PrefixUndo, keeping_history
+from pykvd.client.services.undoing_prefix import PrefixUndo, keeping_history, note_stop
 from pykvd.client.values import KeyChange, UndoResult
+from pykvd.common.caller_warnings import warn_caller
 from pykvd.common.gotext.quoting import quote
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from pykvd.client.core.engine import Engine
     from pykvd.client.core.steps import Plan
     from pykvd.client.services.replaying import Progress
+    from pykvd.client.services.undoing_prefix import Stop
     from pykvd.client.values import KeyValue
     from pykvd.common.clocks import Duration
 
 
 class WouldNotExpireError(errors.LeaseNotFound):
     """Undoing a `touch` would make permanent a key that was meant to expire before it, too."""
+
+
+def is_touch(before: KeyValue, after: KeyValue) -> bool:
+    """Whether a change gave a key a new expiry, and left its value."""
+    return before.value == after.value and after.lease not in {0, before.lease}
 
 
 class Undo(NamedTuple):
@@ -32,6 +42,18 @@ class Undo(NamedTuple):
     dry_run: bool
     timeout: Duration | None
     progress: Progress = no_progress
+    on_stop: Callable[[BaseException, Stop], None] = note_stop
+
+    def run_and_warn(self, key: arguments.Data, revision: int, *, prefix: bool) -> Plan[UndoResult]:
+        """Like `run`, with a warning for a program if a change of the value remains."""
+        result = yield from self.run(key, revision, prefix=prefix)
+        if result.earlier and not self.dry_run:
+            warn_caller(
+                f"only the expiry of {quote(result.earlier.key)} was undone; to take back its "
+                "value too, put the result's `earlier.value`",
+                may_raise=False,
+            )
+        return result
 
     def run(self, key: arguments.Data, revision: int, *, prefix: bool) -> Plan[UndoResult]:
         """See `Client.undo`."""
@@ -44,6 +66,7 @@ class Undo(NamedTuple):
                 arguments.data("key", key),
                 self.timeout,
                 self.progress,
+                self.on_stop,
                 without_lease=self.without_lease,
                 dry_run=self.dry_run,
             ).run(revision)
@@ -57,6 +80,9 @@ class Undo(NamedTuple):
         if change.after is None:
             cut_short = delays.cut_short(self.engine, [key], change.revision, self.timeout)
             result.freed_early = yield from cut_short
+        elif change.before and is_touch(change.before, change.after):
+            with suppress(errors.Compacted):
+                _, result.earlier = yield from self._last_value_change(change.before)
         if not self.dry_run:
             yield from self.write_back(key, change)
         return result
@@ -70,19 +96,24 @@ class Undo(NamedTuple):
                 raise errors.NothingToUndo(f"no change of {quote(key)} is left in the history")
             return found[0]
         before = yield from self._before(current)
-        if before and before.value == current.value and current.lease not in {0, before.lease}:
-            # A `touch`. To undo only that would keep the bad value, and for ever.
-            written = before
-            while (older := (yield from self._before(written))) and older.value == current.value:
-                written = older
+        if before and before.lease and is_touch(before, current):
+            # To undo only that would keep the bad value, and for ever: the old lease has ended.
+            revision, older = yield from self._last_value_change(before)
             if older:
-                return KeyChange(written.mod_revision, older, current)
-            if before.lease and (self.without_lease or (yield from self._has_ended(before.lease))):
+                return KeyChange(revision, older, current)
+            if self.without_lease or (yield from self._has_ended(before.lease)):
                 raise WouldNotExpireError(
-                    f"{quote(key)} has had no other value, and its earlier expiry cannot be "
-                    "restored; nothing was written: delete the key, or give it another ttl"
+                    f"{quote(key)} has had no other value since it was created at revision "
+                    f"{revision}, and its earlier expiry cannot be restored; nothing was written: "
+                    "delete the key, give it another ttl, or put a value from its history"
                 )
         return KeyChange(current.mod_revision, before, current)
+
+    def _last_value_change(self, pair: KeyValue) -> Plan[tuple[int, KeyValue | None]]:
+        """The revision that gave a key its value, and the key before that."""
+        while (older := (yield from self._before(pair))) and older.value == pair.value:
+            pair = older
+        return pair.mod_revision, older
 
     def _has_ended(self, lease: int) -> Plan[bool]:
         return (

@@ -4,21 +4,21 @@ from __future__ import annotations
 
 from contextlib import contextmanager
 from datetime import timedelta
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from pykvd.client import errors, txn
 from pykvd.client.core.engine import prefix_of
 from pykvd.client.inputs import requests
 from pykvd.client.services import batches, calls, delays, history, leases
-from pykvd.client.services.accidents import Deletions
-from pykvd.client.services.recipe_keys import is_held
+from pykvd.client.services.accidents import FAR_MORE, Deletions
+from pykvd.client.services.recipe_keys import is_held, may_be_held
 from pykvd.client.services.replaying import Replay, compact_revision
 from pykvd.client.values import Deletion, KeyChange, TxnResult, UndoResult
 from pykvd.common import clocks
 from pykvd.common.gotext.quoting import quote
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Sequence
+    from collections.abc import Callable, Iterable, Iterator, Sequence
 
     from pykvd.client.core.engine import Engine
     from pykvd.client.core.steps import Plan
@@ -33,6 +33,25 @@ LISTED: Final = 20
 """The most deletions in a message."""
 
 
+class Stop(NamedTuple):
+    """How far an undo had come when a write failed or was interrupted."""
+
+    revision: int
+    restored: int
+    total: int
+
+    def __str__(self) -> str:
+        return (
+            f"at least {self.restored} of {self.total} keys of revision {self.revision} "
+            "are restored"
+        )
+
+
+def note_stop(error: BaseException, stop: Stop) -> None:
+    """Tell a program's user how to go on."""
+    error.add_note(f"{stop}; undo with revision={stop.revision} does the rest")
+
+
 class PrefixUndo:
     """One undo below a prefix; `timeout` is for each request."""
 
@@ -42,6 +61,7 @@ class PrefixUndo:
         prefix: bytes,
         timeout: Duration | None,
         progress: Progress,
+        on_stop: Callable[[BaseException, Stop], None],
         *,
         without_lease: bool,
         dry_run: bool,
@@ -50,17 +70,18 @@ class PrefixUndo:
         self._prefix = prefix
         self._timeout = timeout
         self._progress = progress
+        self._on_stop = on_stop
         self._without_lease = without_lease
         self._dry_run = dry_run
 
     def run(self, wanted: int) -> Plan[UndoResult]:
         """Undo the deletions of revision `wanted`, or for 0 the accident."""
-        if not wanted and (result := (yield from self._undo_own())):
+        if wanted:
+            return (yield from self._undo(wanted, is_named=True))
+        if result := (yield from self._undo_own()):
             return result
-        others: list[Deletion] = []
-        if not wanted:
-            wanted, others = yield from self._accident()
-        result = yield from self._undo(wanted)
+        revision, others = yield from self._accident()
+        result = yield from self._undo(revision)
         result.other_deletions = others
         return result
 
@@ -72,11 +93,23 @@ class PrefixUndo:
         since = engine.clock() - AT_ONCE.total_seconds()
         if not (own := engine.deleted_ranges.last(prefix_of(engine), request, since)):
             return None
+        later = Deletions(0)
+        try:
+            yield from self._search(later, own + 1)
+        except errors.Compacted:
+            return None
+        # A single key is more likely the application's; several were a deletion like our own.
+        lacking = [each for each in later.unrestored() if each.emptied]
+        if any(len(each.missing) > 1 for each in lacking):
+            return None
+        lacking += [each for each in (yield from self._doubtful(later)) if each.missing]
+        others = yield from self._described(lacking)
         try:
             result = yield from self._undo(own)
         except errors.KeyChanged:  # a later deletion has taken its keys
             return None
-        return result if result.changes or result.skipped or result.lease_ended else None
+        result.other_deletions = others
+        return result
 
     def _accident(self) -> Plan[tuple[int, list[Deletion]]]:
         """The revision that is meant, and other deletions whose keys are missing.
@@ -85,6 +118,12 @@ class PrefixUndo:
         """
         deletions = yield from self._deletions()
         chosen, expiry = deletions.emptying, deletions.expiry
+        doubtful = yield from self._doubtful(deletions)
+        if doubtful and not (chosen and chosen.missing):
+            settled = max(deletions.repaired, expiry.revision if expiry else 0)
+            if doubtful[-1].revision > settled:
+                return (yield from self._last_doubtful(deletions, doubtful)), []
+        doubtful = [each for each in doubtful if each.missing]
         rivals: list[Candidate] = []
         if expiry and not (chosen and chosen.missing):
             chosen = expiry
@@ -93,42 +132,69 @@ class PrefixUndo:
         if chosen is None:
             text = self._none("of all keys")
             if partial := (yield from self._described(deletions.unrestored())):
-                text += f"; these deleted some:\n{listing(partial)}"
-            raise _with_hint(errors.NothingToUndo(text), partial)
+                text += "; these deleted some"
+            raise _offering(errors.NothingToUndo, text, partial)
         rivals += deletions.rivals(chosen)
         others = deletions.others(chosen)
+        if chosen.has_data and len(chosen.missing) > FAR_MORE:
+            others += doubtful
+        elif chosen.missing:
+            rivals += doubtful
         if rivals or (others and not (yield from self._is_recent(chosen))):
-            found = yield from self._described([chosen, *rivals, *others])
-            error = errors.AmbiguousUndo(
-                f"several deletions below {quote(self._prefix)} could be meant; "
-                f"nothing was written:\n{listing(found)}"
+            text = (
+                f"several deletions below {quote(self._prefix)} could be meant; nothing was written"
             )
-            error.deletions = found
-            raise _with_hint(error, found)
-        return chosen.revision, (yield from self._described(others))
+            found = yield from self._described([chosen, *rivals, *others])
+            raise _offering(errors.AmbiguousUndo, text, found)
+        return chosen.revision, (yield from self._described([*others, *doubtful]))
+
+    def _last_doubtful(self, deletions: Deletions, doubtful: list[Candidate]) -> Plan[int]:
+        """Its revision, if it is undone at once and nothing else could be meant; else raise."""
+        last = doubtful[-1]
+        others = deletions.others(last) + [each for each in doubtful[:-1] if each.missing]
+        if deletions.expiry and (yield from self._could_be_meant(deletions.expiry)):
+            others.append(deletions.expiry)
+        at_once = last.revision == deletions.newest and (yield from self._is_recent(last))
+        if not others and (at_once or not last.missing):
+            return last.revision
+        text = (
+            f"the last deletion of all keys below {quote(self._prefix)} may be the everyday work "
+            "of a queue, barrier or election; nothing was written"
+        )
+        raise _offering(errors.NothingToUndo, text, (yield from self._described([*others, last])))
+
+    def _doubtful(self, deletions: Deletions) -> Plan[list[Candidate]]:
+        """Without those whose lease has ended, as they cannot be undone."""
+        ended = yield from self._ended(each.lease for each in deletions.doubtful)
+        return [each for each in deletions.doubtful if each.lease not in ended]
 
     def _deletions(self) -> Plan[Deletions]:
         engine, timeout = self._engine, self._timeout
         while True:
             keys = requests.range_request(self._prefix, prefix=True, count_only=True)
-            last = (yield from calls.range_(engine, keys, timeout)).revision
             compacted = yield from compact_revision(engine, keys, timeout)
             keys.revision = compacted or 1
             try:
                 deletions = Deletions((yield from calls.range_(engine, keys, timeout)).count)
-                replay = Replay(engine, keys, last, timeout, self._progress)
-                yield from replay.run(compacted + 1, deletions.take, prev_kv=True)
+                yield from self._search(deletions, compacted + 1)
             except errors.Compacted:  # again, just now
                 continue
             return deletions
+
+    def _search(self, deletions: Deletions, first: int) -> Plan[None]:
+        yield from (yield from self._replay()).run(first, deletions.take, prev_kv=True)
+
+    def _replay(self) -> Plan[Replay]:
+        """Of the prefix, up to now."""
+        keys = requests.range_request(self._prefix, prefix=True, count_only=True)
+        last = (yield from calls.range_(self._engine, keys, self._timeout)).revision
+        return Replay(self._engine, keys, last, self._timeout, self._progress)
 
     def _could_be_meant(self, expiry: Candidate) -> Plan[bool]:
         """Whether it has several keys with one lease, which this undo would put back."""
         if len(expiry.missing) <= 1:
             return False
-        some, before = expiry.keys[:1], expiry.revision - 1
-        found = yield from batches.read(self._engine, some, before, self._timeout)
-        return not (yield from self._ended_leases([kv for kv in found if kv]))
+        return self._without_lease or not (yield from self._ended([expiry.lease]))
 
     def _is_recent(self, deletion: Candidate) -> Plan[bool]:
         """True also if the server does not know the time."""
@@ -159,52 +225,58 @@ class PrefixUndo:
             else:
                 changed.update(event.key for event in events if event.key in deleted)
 
-        keys = requests.range_request(self._prefix, prefix=True, count_only=True)
-        last = (yield from calls.range_(self._engine, keys, self._timeout)).revision
-        replay = Replay(self._engine, keys, last, self._timeout, self._progress)
+        replay = yield from self._replay()
         try:
             yield from replay.run(revision, take)
         except errors.Compacted:
             return [], set()
         return sorted(deleted), changed
 
-    def _undo(self, revision: int) -> Plan[UndoResult]:
+    def _undo(self, revision: int, *, is_named: bool = False) -> Plan[UndoResult]:
         engine, timeout = self._engine, self._timeout
         keys, changed = yield from self._deleted_at(revision)
         if not keys:
             raise errors.NothingToUndo(self._none(f"at revision {revision}"))
         unchanged = [key for key in keys if key not in changed]
         found = yield from batches.read(engine, unchanged, revision - 1, timeout)
+        pairs = [kv for kv in found if kv]
         # Their clients have gone on, and a lock that came back would block until its lease ends.
-        held = [kv.key for kv in found if kv and is_held(kv)]
-        pairs = [kv for kv in found if kv and not is_held(kv)]
-        ended = yield from self._ended_leases(pairs)
+        held = {kv.key for kv in pairs if is_held(kv) or may_be_held(kv)}
+        # A service comes back if nothing else can be meant; an election must never be permanent.
+        services = [kv for kv in pairs if may_be_held(kv) and not self._without_lease]
+        leased = [kv for kv in pairs if kv.key not in held and not self._without_lease]
+        ended = yield from self._ended(kv.lease for kv in services + leased)
+        need_revision = {kv.key for kv in services if kv.lease not in ended}
+        if is_named or len(held) == len(keys):
+            held, need_revision = held - need_revision, set()
+        pairs = [kv for kv in pairs if kv.key not in held]
         lease_ended = [kv.key for kv in pairs if kv.lease in ended]
         pairs = [kv for kv in pairs if kv.lease not in ended]
         delayed = yield from delays.cut_short(engine, [kv.key for kv in pairs], revision, timeout)
         if not self._dry_run:
             with keeping_history(revision):
-                pairs = yield from self._restore(pairs)
+                pairs = yield from self._restore(revision, pairs)
         restored = {kv.key for kv in pairs}
         explained = {*restored, *held, *lease_ended}
         skipped = [key for key in keys if key not in explained]
         if not pairs:
-            yield from self._check_nothing_is_due(revision, skipped, lease_ended)
+            yield from self._check_nothing_is_due(revision, skipped, lease_ended, held)
         changes = [KeyChange(revision, kv, None) for kv in pairs]
         result = UndoResult(revision, changes, skipped, lease_ended)
-        result.held, result.freed_early = held, [key for key in delayed if key in restored]
+        result.held, result.need_revision = sorted(held), sorted(need_revision)
+        result.freed_early = [key for key in delayed if key in restored]
         return result
 
     def _check_nothing_is_due(
-        self, revision: int, skipped: list[bytes], lease_ended: list[bytes]
+        self, revision: int, skipped: list[bytes], lease_ended: list[bytes], held: set[bytes]
     ) -> Plan[None]:
         """After an undo that put nothing back, raise if keys are missing and none has worked."""
         old = yield from batches.read(self._engine, skipped, revision - 1, self._timeout)
         new = yield from batches.read(self._engine, skipped, 0, self._timeout)
         both = [(was, now) for was, now in zip(old, new, strict=True) if was and not is_held(was)]
-        missing = len(lease_ended) + sum(now is None for _, now in both)
-        if not missing or any(
-            now and not now.lease and now.value == was.value for was, now in both
+        deleted_again = any(now is None for _, now in both)
+        if not (lease_ended or deleted_again or held) or any(
+            now and now.lease in {0, was.lease} and now.value == was.value for was, now in both
         ):
             return
         text = (
@@ -215,20 +287,25 @@ class PrefixUndo:
         if lease_ended:
             error = errors.LeaseNotFound(f"{text}: the leases of {len(lease_ended)} have ended")
             error.add_note("hint: without_lease=True restores them; touch() then gives them a ttl")
-        else:
+        elif deleted_again:
             error = errors.KeyChanged(f"{text}: they were written and deleted again since")
             error.add_note("hint: history(prefix=True) lists the later deletions")
+        else:
+            error = errors.NothingToUndo(
+                f"{text}: they may stand for a lock, election or claim, which would block; "
+                f"if one does not, undo it as a single key, such as {quote(min(held))}"
+            )
         raise error
 
-    def _ended_leases(self, pairs: list[KeyValue]) -> Plan[set[int]]:
+    def _ended(self, ids: Iterable[int]) -> Plan[set[int]]:
         ended = set()
-        for lease in () if self._without_lease else {kv.lease for kv in pairs} - {0}:
+        for lease in set(ids) - {0}:
             info = yield from leases.time_to_live(self._engine, lease, self._timeout, keys=False)
             if info.ttl <= 0:
                 ended.add(lease)
         return ended
 
-    def _restore(self, pairs: list[KeyValue]) -> Plan[list[KeyValue]]:
+    def _restore(self, revision: int, pairs: list[KeyValue]) -> Plan[list[KeyValue]]:
         """Put those of the keys that are still absent, and return them."""
         restored: list[KeyValue] = []
 
@@ -249,7 +326,12 @@ class PrefixUndo:
         prefix = prefix_of(self._engine)
         # The condition has the key too.
         sizes = [len(prefix) + 2 * len(kv.key) + len(kv.value) for kv in pairs]
-        yield from batches.in_batches(self._engine, sizes, send, lambda max_ops: max_ops - 1)
+        try:
+            yield from batches.in_batches(self._engine, sizes, send, lambda max_ops: max_ops - 1)
+        except (errors.EtcdError, KeyboardInterrupt) as error:
+            if restored or isinstance(error, KeyboardInterrupt) or error.maybe_applied:
+                self._on_stop(error, Stop(revision, len(restored), len(pairs)))
+            raise
         return restored
 
 
@@ -261,8 +343,8 @@ def keeping_history(revision: int) -> Iterator[None]:
     except errors.NoSpace as error:
         error.add_note(
             "hint: a compaction of all history would drop the old values for good. If you make "
-            f"room so, go no further than `pykvctl compaction --physical {revision - 1}`; then "
-            "`pykvctl defrag --cluster`, and undo again"
+            f"room so, go no further than `pykvctl compaction --physical {revision - 1}`, "
+            "whatever the doctor suggests; then `pykvctl defrag --cluster`, and undo again"
         )
         raise
 
@@ -281,7 +363,13 @@ def listing(deletions: Sequence[Deletion]) -> str:
     return "\n".join(lines)
 
 
-def _with_hint(error: errors.EtcdError, deletions: list[Deletion]) -> errors.EtcdError:
-    if deletions:
-        error.add_note("hint: pass revision= for each deletion that you want to undo")
+def _offering(
+    kind: type[errors.AmbiguousUndo | errors.NothingToUndo], text: str, deletions: list[Deletion]
+) -> errors.EtcdError:
+    """An error that lists the deletions to choose from, if there are any."""
+    if not deletions:
+        return kind(text)
+    error = kind(f"{text}:\n{listing(deletions)}")
+    error.deletions = deletions
+    error.add_note("hint: pass revision= for each deletion that you want to undo")
     return error

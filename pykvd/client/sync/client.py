@@ -553,10 +553,11 @@ class Client:
     ) -> UndoResult:
         """Write back what a key held before its last change; a second `undo` redoes the change.
 
-        After a `touch`, that is the last change of the value, if there was one.
+        After a `touch` that replaced an expiry, that is the last change of the value. One that gave
+        a permanent key an expiry is undone itself, with a RuntimeWarning if it had another value.
 
         With `prefix`, put back the keys of the last deletion that left no key below the prefix:
-        this client's own, if it has just made one, and never what recipes delete in their work.
+        this client's own, if it has just made one, and no everyday work of recipes.
         Keys that have changed since are skipped, so that call may be repeated after a failure.
 
         Args:
@@ -570,7 +571,8 @@ class Client:
             timeout: for each request.
 
         Raises:
-            NothingToUndo: no such change is left in the history.
+            NothingToUndo: no such change is left in the history, or it may be everyday work; its
+                `deletions` are for `revision`.
             Compacted: the earlier value is compacted.
             AmbiguousUndo: several deletions below the prefix could be meant; pass `revision`.
             KeyChanged: another client changed the key during the call, or all missing keys of the
@@ -581,7 +583,7 @@ class Client:
         from pykvd.client.services.undoing import Undo  # noqa: PLC0415 - starts sooner
 
         undo = Undo(self._engine, without_lease, dry_run, timeout)
-        return self._runner.run(undo.run(key, revision, prefix=prefix))
+        return self._runner.run(undo.run_and_warn(key, revision, prefix=prefix))
 
     def revision_at(
         self, time: datetime | timedelta | float, *, timeout: Duration | None = None

@@ -8,7 +8,7 @@ from datetime import timedelta
 
 import pytest
 
-from pykvd.client import AmbiguousUndo, KeyChanged, LeaseNotFound, NothingToUndo
+from pykvd.client import AmbiguousUndo, KeyChanged, LeaseNotFound, NothingToUndo, errors
 from tests.harness import PYKVD, running, wait_until
 
 DATA = {f"item/{number:02}": str(number) for number in range(20)}
@@ -68,7 +68,11 @@ def test_everyday_work_is_not_the_accident(app, rescuer):
     app.existing_lease(app.get("sessions/a").lease).revoke()  # as an expiry
     assert values(app) == {}
     done = rescuer.undo("", prefix=True)
-    assert (done.revision, done.other_deletions, values(app)) == (revision, [], DATA)
+    assert (done.revision, values(app)) == (revision, DATA)
+    # The barrier, and the jobs that ended without a claim.
+    assert [(each.revision > revision, each.missing) for each in done.other_deletions] == [
+        (True, 1)
+    ] * 3
     everyday_work(app)
     again = rescuer.undo("", prefix=True)
     assert (again.revision, again.changes, values(app)) == (revision, [], DATA)
@@ -194,6 +198,154 @@ def test_a_program_undoes_its_own_deletion_every_time(app, rescuer):
         thread.join()
 
 
+def a_job(db):
+    db.queue("mail").put("invoice")
+
+
+def an_empty_key(db):
+    db.put("maintenance", "")
+
+
+def a_long_id(db):
+    db.put("orders/1798742704817496517", "paid")
+
+
+def a_service(db):
+    lease = db.lease(600)
+    db.put(f"services/{lease.id:x}", "10.0.0.1:80", lease=lease.id)
+
+
+def doubtful(db, write):
+    """Delete a prefix whose only key an application might have deleted too."""
+    write(db)
+    had = values(db)
+    return db.delete("", prefix=True).revision, had
+
+
+def cleared_jobs(db):
+    db.queue("mail").put_many(["a", "b", "c"])
+    db.queue("mail").clear()
+
+
+def two_keys(db):
+    accident(db, {"a": "1", "b": "2"})
+
+
+@pytest.mark.parametrize("write", [a_job, an_empty_key, a_long_id, a_service])
+def test_a_doubtful_deletion_is_undone_at_once(app, rescuer, write):
+    accident(app)
+    rescuer.undo("", prefix=True)
+    with app.lease(600) as lease:  # the repaired keys end without a deletion that lacks them
+        for key in DATA:
+            app.put(key, "", lease=lease.id)
+    revision, had = doubtful(app, write)
+    for _ in range(2):
+        assert (rescuer.undo("", prefix=True).revision, values(app)) == (revision, had)
+
+
+@pytest.mark.parametrize(
+    ("earlier", "write"),
+    [(cleared_jobs, a_job), (two_keys, an_empty_key), (two_keys, a_service)],
+)
+def test_a_doubtful_deletion_is_listed_with_an_earlier_one(app, rescuer, earlier, write):
+    earlier(app)
+    revision, had = doubtful(app, write)
+    with pytest.raises(AmbiguousUndo) as refusal:
+        rescuer.undo("", prefix=True)
+    _, last = refusal.value.deletions
+    assert (last.revision, values(app)) == (revision, {})
+    rescuer.undo("", prefix=True, revision=revision)
+    assert values(app) == had
+
+
+def test_a_doubtful_deletion_is_named_after_a_repaired_one(app, rescuer):
+    cleared_jobs(app)
+    rescuer.undo("", prefix=True)
+    for _ in range(3):
+        app.queue("mail").get()
+    revision, _ = doubtful(app, a_job)
+    with pytest.raises(NothingToUndo, match=f"revision {revision}.*1 still missing"):
+        rescuer.undo("", prefix=True)
+    assert values(app) == {}
+
+
+@pytest.mark.parametrize(("earlier", "error"), [(accident, AmbiguousUndo), (id, NothingToUndo)])
+def test_a_doubt_is_not_decided_later(app, rescuer, kind, monkeypatch, earlier, error):
+    earlier(app)
+    revision, _ = doubtful(app, a_job)
+    monkeypatch.setattr("pykvd.client.services.undoing_prefix.AT_ONCE", timedelta(seconds=-5))
+    with pytest.raises(error, match=f"revision {revision}") if kind is PYKVD else nullcontext():
+        rescuer.undo("", prefix=True)
+
+
+def test_a_finished_claim_and_a_resignation_are_not_doubtful(app, rescuer):
+    a_job(app)
+    with app.queue("mail").claim():
+        pass
+    with app.lease(600) as lease:
+        election = app.election("leader", lease=lease)
+        election.campaign("me")
+        election.resign()
+        with pytest.raises(NothingToUndo) as refusal:
+            rescuer.undo("", prefix=True)
+    assert not refusal.value.deletions
+
+
+def test_a_later_deletion_is_not_hidden_by_the_clients_own(app, rescuer):
+    own = accident(app)
+    later, _ = doubtful(rescuer, a_job)
+    done = app.undo("", prefix=True, dry_run=True)
+    assert (done.revision, [each.revision for each in done.other_deletions]) == (own, [later])
+    last = accident(rescuer, {"a": "1", "b": "2"})
+    done = app.undo("", prefix=True)
+    assert (done.revision, done.other_deletions[0].revision) == (last, own)
+
+
+def test_a_revision_brings_back_a_service_but_no_lock(app, rescuer):
+    a_service(app)
+    service = values(app)
+    with app.lease(600) as lease:
+        app.put(f"etcd-lock/{lease.id:x}", "", lease=lease.id)
+        with app.lock("lock", lease=lease, on_lost="ignore"):
+            revision = accident(app)
+        assert (len(rescuer.undo("", prefix=True).held), values(app)) == (3, DATA)
+        rescuer.undo("", prefix=True, revision=revision, without_lease=True)
+        assert values(app) == DATA
+        assert len(rescuer.undo("", prefix=True, revision=revision).held) == 2
+        assert values(app) == DATA | service
+
+
+def test_the_undo_of_a_release_fails(app, rescuer):
+    with app.lease(600) as lease:
+        with app.lock("lock", lease=lease):
+            pass
+        revision = app.history("", prefix=True)[-1].revision
+        with pytest.raises(NothingToUndo, match=r"none of the missing keys.*lock"):
+            rescuer.undo("", prefix=True, revision=revision)
+        assert values(app) == {}
+
+
+def test_an_undo_that_stops_says_how_far_it_came(make, kind):
+    with running(kind, ["--max-request-bytes=20000"]) as server:
+        db = make(server.endpoint)
+        db.put_many(dict.fromkeys("ab", "v" * 15_000))
+        db.put("c", "v" * 19_970)  # fits into a put, but not into a transaction
+        revision = db.delete("", prefix=True).revision
+        with pytest.raises(
+            errors.RequestTooLarge, match=f"at least 2 of 3 keys.*revision={revision}"
+        ):
+            db.undo("", prefix=True)
+
+
+def test_an_expiry_that_a_permanent_value_got_is_undone_itself(app):
+    app.put("k", "v1")
+    app.put("k", "v2")
+    app.touch("k", 600)
+    with pytest.warns(RuntimeWarning, match="only the expiry"):
+        done = app.undo("k")
+    assert (app.get_text("k"), app.get("k").lease, done.earlier.value) == ("v2", 0, b"v1")
+
+
 def test_restoring_none_of_the_missing_keys_fails(app, rescuer):
     with app.lease(600) as lease:
         app.put("a", "1", lease=lease.id)
@@ -250,7 +402,7 @@ def test_the_only_value_of_an_expiring_key_does_not_become_permanent(app, withou
     with app.lease(600) as lease:
         app.put("k", "bad", lease=lease.id)
         app.touch("k", 300)
-    with pytest.raises(LeaseNotFound, match="no other value"):
+    with pytest.raises(LeaseNotFound, match="no other value since it was created"):
         app.undo("k", without_lease=without_lease)
     assert app.ttl("k") <= 300
 

@@ -10,6 +10,7 @@ from datetime import datetime
 
 import pytest
 
+from pykvd.client import Client, errors, txn
 from pykvd.client.services.undoing import Undo
 from pykvd.common.levels import HIGHEST
 from pykvd.common.version import VERSION, build
@@ -282,6 +283,64 @@ def test_undo_of_a_prefix_fails_if_it_restores_nothing(cli: Cli) -> None:
     line, status = cli.fails("undo", "/app/", "--prefix")
     assert (status, "--without-lease restores them" in line) == (1, True)
     assert "1 of 1 keys" in cli("undo", "/app/", "--prefix", "--without-lease")
+
+
+def warned(cli: Cli, *words: str) -> tuple[str, str, int]:
+    out, err, status = run_cli(list(words), cli.environ)
+    return out.decode(), err.decode(), status
+
+
+def test_undo_names_the_way_to_a_key_that_is_named_after_its_lease(cli: Cli) -> None:
+    lease = cli("lease", "grant", "1000").split()[1].lstrip("0")
+    for words in (f"put /s/{lease} here --lease {lease}", "put /s/k 1", "del /s/ --prefix"):
+        cli(*words.split())
+    advice = re.search("named after its lease.*`pykvctl (.*)`", cli("undo", "/s/", "--prefix"))
+    cli(*advice[1].split())
+    assert cli("get", f"/s/{lease}", "--print-value-only") == "here\n"
+
+
+def test_undo_after_a_compaction_names_backups(cli: Cli) -> None:
+    for words in ("put /c/1 x", "put /c/2 x", "del /c/ --prefix", "compaction 4"):
+        cli(*words.split())
+    for more in ([], ["--rev=4"], ["--rev=3"]):
+        hint, status = cli.fails("undo", "/c/", "--prefix", *more)
+        assert (status, "backup restore" in hint, "--rev" in hint) == (1, True, False)
+
+
+def test_undo_says_what_it_does_with_an_expiry(cli: Cli) -> None:
+    for words in ("put t v1", "put t v2", "put t v2 --ttl 600"):
+        cli(*words.split())
+    out, err, _ = warned(cli, "undo", "t")
+    assert out == 'undid revision 4: "t" = "v2"\n'
+    found = re.search(r"only the expiry.*`pykvctl (.*) \| head -c (\d+) \| pykvctl (.*)`", err)
+    cli(*found[3].split(), stdin=cli(*found[1].split()).encode()[: int(found[2])])
+    assert cli("get", "t") == "t\nv1\n"
+    for words in ("put t bad --ttl 600", "put t bad --ttl 900"):
+        cli(*words.split())
+    assert cli("undo", "t").splitlines() == [
+        'undid revision 7: "t" = "v1"',
+        "passed over revision 8, which changed only the expiry",
+    ]
+
+
+def test_undo_that_loses_its_server_says_how_to_go_on(monkeypatch: pytest.MonkeyPatch) -> None:
+    commit, commits = txn.commit, []
+
+    def failing(*args):
+        commits.append(args)
+        if len(commits) == 2:
+            raise errors.DeadlineExceeded("context deadline exceeded")
+        return commit(*args)
+
+    with running(PYKVD) as server, Client(server.endpoint) as db:
+        db.put_many({f"/app/{number}": "1" for number in range(200)})
+        db.delete("/app/", prefix=True)
+        monkeypatch.setattr(txn, "commit", failing)
+        _, err, status = warned(cli := Cli(server), "undo", "/app/", "--prefix")
+        assert (status, err.splitlines()[0]) == (1, "Error: context deadline exceeded")
+        advice = re.search("at least 127 of 200 keys of revision 3.*`pykvctl (.*)`", err)
+        cli(*advice[1].split())
+        assert db.count("/app/", prefix=True) == 200
 
 
 def test_history_of_a_prefix(cli: Cli) -> None:
