@@ -108,7 +108,8 @@ def _way_to_room(member: MemberFacts) -> str:
         return f"live keys fill the store, so a compaction frees nothing: {LIVE_KEYS}"
     return (
         f"drop all history with `pykvctl compaction --physical {revision or 'REVISION'}`, then "
-        f"{defragment}; if that frees too little, {LIVE_KEYS}"
+        f"{defragment} (if you still have a deletion to undo, compact only to the revision before "
+        f"it); if that frees too little, {LIVE_KEYS}"
     )
 
 

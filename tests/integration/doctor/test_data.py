@@ -67,6 +67,7 @@ def test_quota_that_history_or_free_pages_fill(is_compacted):
         doctor = Doctor(server)
         finding = doctor.finds("quota", "left below the quota")
         assert finding["advice"].startswith("drop all history")
+        assert "if you still have a deletion to undo" in finding["advice"]
         doctor.follow(finding, 1 if is_compacted else 2)
         if is_compacted:
             wait_until(lambda: "free the unused" in str(doctor.examine()), "free pages", pause=0.5)
