@@ -28,7 +28,7 @@ from pykvd.common.steps import fitting
 from pykvd.store.mvcc.backend.contents import Records, Size
 from pykvd.store.mvcc.backend.environment import Environment
 from pykvd.store.mvcc.backend.export import Export, corrupt, exporting
-from pykvd.store.mvcc.backend.export_spill import ExportSpill, Receiver, spilling
+from pykvd.store.mvcc.backend.export_spill import Receiver, Spills
 from pykvd.store.mvcc.backend.jobs import BackendStatistics, Jobs, JobThread
 from pykvd.store.mvcc.backend.written_ids import WrittenIds
 from pykvd.store.mvcc.hash import hash_all, hash_kv
@@ -134,7 +134,7 @@ class Backend:
         #: Reads in progress; the writer thread adds them.
         self._exports: set[Export] = set()
         #: For those of them that have a receiver.
-        self.spills: dict[Export, ExportSpill] = {}
+        self.spills = Spills()
         self.digest = _load_digest(environment)
         """The checksum of all records of the file, including removed ones; replaced with it."""
         self._jobs = jobs(self._job_failed)
@@ -339,7 +339,7 @@ class Backend:
         self._retain(batch)
         for export in list(self._exports):
             export.check_growth(self.size, self.size_in_use)
-        self._check_spills()
+        self.spills.check()
         if done:
             done()
 
@@ -374,7 +374,7 @@ class Backend:
         """Rewrite the data file without its free pages, check the new one, and switch to it."""
         self._refuse_if_altered()
         if self._earlier_files() >= EARLIER_FILES:
-            await _spilled(list(self.spills.values()))
+            await self.spills.spill_all()
         if (count := self._earlier_files()) >= EARLIER_FILES:
             raise OSError(f"snapshots are still being sent from {count} earlier files")
         statistics, path, size = self.statistics, self.environment.path, self.size
@@ -386,15 +386,7 @@ class Backend:
                 )
         finally:
             statistics.defragmenting -= 1
-        # The old file stays on the disk while it is exported. Many copies of it would take more.
-        spills = [each for each in self.spills.values() if each.export.path == path]
-        if sum(each.export.size for each in spills) <= size:
-            await _spilled(spills)
-        self._check_spills()
-
-    def _check_spills(self) -> None:
-        for spill in self.spills.values():
-            spill.check()
+        await self.spills.free_replaced(path, size)
 
     def _earlier_files(self) -> int:
         return len({export.path for export in list(self._exports)} - {self.environment.path})
@@ -474,7 +466,7 @@ class Backend:
         """
         opening = self.read(self._open_export)
         exported = exporting(opening, self.close_export, self.statistics.copy_seconds)
-        return exported if receiver is None else spilling(exported, self, receiver)
+        return exported if receiver is None else self.spills.during(exported, self, receiver)
 
     def _refuse_if_altered(self) -> None:
         if self.altered:
@@ -494,7 +486,7 @@ class Backend:
     def release_export(self, export: Export) -> None:
         """Take back the pages of an export that needs them no longer; may be repeated."""
         self._exports.discard(export)
-        self.spills.pop(export, None)
+        self.spills.forget(export)
         export.release()
 
     async def hash(self) -> int:
@@ -591,13 +583,6 @@ class Backend:
         for export in list(self._exports):
             self.close_export(export)
         self.environment.close()
-
-
-async def _spilled(spills: list[ExportSpill]) -> None:
-    """Spill these exports, one after the other; one that does not fit stays as it is."""
-    for spill in spills:
-        if task := spill.start():
-            await asyncio.wait([task])
 
 
 def _load_digest(environment: Environment) -> Digest:

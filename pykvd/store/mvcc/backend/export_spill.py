@@ -15,6 +15,7 @@ from pykvd.store.mvcc.backend.spool import Chunk, SpoolError
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Iterator
+    from pathlib import Path
 
     from pykvd.store.mvcc.backend.backend import Backend
     from pykvd.store.mvcc.backend.export import Export, Pipe
@@ -126,14 +127,47 @@ class ExportSpill:
             skipped = 0
 
 
-@asynccontextmanager
-async def spilling(
-    exported: AbstractAsyncContextManager[Export], backend: Backend, receiver: Receiver
-) -> AsyncIterator[Export]:
-    """The block of an export, during which the backend spills it when that is needed."""
-    async with exported as export:
-        backend.spills[export] = spill = ExportSpill(export, backend, receiver)
-        try:
-            yield export
-        finally:
-            spill.cancel()
+class Spills:
+    """Those of a store's exports that have a receiver, until their pages are released."""
+
+    def __init__(self) -> None:
+        self._spills: dict[Export, ExportSpill] = {}
+
+    @asynccontextmanager
+    async def during(
+        self, exported: AbstractAsyncContextManager[Export], backend: Backend, receiver: Receiver
+    ) -> AsyncIterator[Export]:
+        """The block of an export, during which it is spilled when that is needed."""
+        async with exported as export:
+            self._spills[export] = spill = ExportSpill(export, backend, receiver)
+            try:
+                yield export
+            finally:
+                spill.cancel()
+
+    def forget(self, export: Export) -> None:
+        """Note that an export has released its pages."""
+        self._spills.pop(export, None)
+
+    def check(self) -> None:
+        """As `ExportSpill.check`, for each."""
+        for spill in self._spills.values():
+            spill.check()
+
+    async def spill_all(self) -> None:
+        """Spill all that fit."""
+        await _spill(list(self._spills.values()))
+
+    async def free_replaced(self, path: Path, size: int) -> None:
+        """Spill the exports that keep a replaced file, unless their copies would take more."""
+        spills = [each for each in self._spills.values() if each.export.path == path]
+        if sum(each.export.size for each in spills) <= size:
+            await _spill(spills)
+        self.check()
+
+
+async def _spill(spills: list[ExportSpill]) -> None:
+    """One after the other; an export that does not fit stays as it is."""
+    for spill in spills:
+        if task := spill.start():
+            await asyncio.wait([task])
