@@ -120,6 +120,8 @@ class ExportSpill:
 
     def _pieces(self, start: int) -> Iterator[bytes]:
         """The spilled bytes from `start` on; blocks."""
+        if start == self.export.size:  # its last chunk was not spilled
+            return
         take = self._chunks.__getitem__ if self._receiver.reopens else self._chunks.pop
         skipped = start % PIPE_BYTES
         for position in range(start - skipped, self.export.size, PIPE_BYTES):

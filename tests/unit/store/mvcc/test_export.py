@@ -96,7 +96,7 @@ def test_a_slow_reader_does_not_make_the_store_grow_for_ever(
 
 
 @pytest.mark.parametrize("reopens", [False, True])
-@pytest.mark.parametrize("begun", [0, 100_000, (2 << 20) + 1])
+@pytest.mark.parametrize("begun", [0, 100_000, (2 << 20) + 1, -1])
 def test_a_slow_receiver_gets_the_rest_from_the_spool(disk, tmp_path, begun, reopens) -> None:
     """Its pages are used again, and the store stops growing."""
 
