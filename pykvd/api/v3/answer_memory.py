@@ -22,7 +22,7 @@ SMALL_BYTES = 256 << 10
 #: Bytes that all Ranges together may read ahead; one that fits need not measure its length first.
 AHEAD_BYTES = 32 << 20
 #: Bytes of unread answers that stay in memory after a compaction, if temporary files have room.
-KEPT_BYTES = 64 << 20
+KEPT_BYTES = 32 << 20
 #: A list that is written as it is read takes no more, unless its records are very large.
 LIST_BYTES = 1 << 20
 #: A client that has taken nothing for so many seconds is stalled.
