@@ -51,7 +51,9 @@ class CallError(RpcError):
     """
 
     def __init__(self, code: int, message: str, *, sent: bool = True, absent: bool = False) -> None:
-        super().__init__(code, message)
+        # etcd may send its own timeout as UNKNOWN.
+        timed_out = code == Code.UNKNOWN and message == "context deadline exceeded"
+        super().__init__(Code.DEADLINE_EXCEEDED if timed_out else code, message)
         self.sent = sent
         self.absent = absent
 

@@ -41,8 +41,6 @@ _UNCERTAIN: Final = frozenset(
 
 _GAVE_UP: Final = frozenset({Code.UNAVAILABLE, Code.DEADLINE_EXCEEDED, Code.CANCELLED})
 """Codes of a server that did not finish the call; another one may."""
-_ABOUT_MEMBER: Final = _REFUSED | {"context deadline exceeded"}
-"""Error texts that blame the member, whatever the code; etcd 3.4 sends its timeout as UNKNOWN."""
 
 
 class Verdict(Enum):
@@ -73,7 +71,7 @@ def judge(failure: CallError, *, repeatable: bool, has_login: bool, alone: bool)
 
 def blames_member(failure: CallError) -> bool:
     """Whether a call has failed because of the member, so that another one may do better."""
-    return failure.code in _GAVE_UP or failure.message in _ABOUT_MEMBER
+    return failure.code in _GAVE_UP or failure.message in _REFUSED
 
 
 def pause(failures: int, endpoints: int) -> float:

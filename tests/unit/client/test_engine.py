@@ -197,6 +197,7 @@ def test_another_member_may_not_be_a_learner(
     [
         CallError(Code.CANCELLED, "stream reset by the server (8)"),
         CallError(Code.CANCELLED, errors.RequestCanceled.text),
+        CallError(Code.UNKNOWN, "context deadline exceeded"),
     ],
 )
 def test_a_call_that_the_server_gives_up_is_like_one_that_it_does_not_answer(
