@@ -6,6 +6,7 @@ import sys
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from functools import partial
+from operator import contains
 
 import grpc
 import pytest
@@ -24,13 +25,14 @@ from tests.integration.client.conftest import make  # noqa: F401 - a fixture
 
 class Collector(trace_service_pb2_grpc.TraceServiceServicer):
     def __init__(self):
-        #: The names of the server's spans, by their parents' ids.
-        self.children = {}
+        #: The server's spans: the id of the parent, and the method.
+        self.children = set()
 
     def Export(self, request, _):
         for scope in (each for one in request.resource_spans for each in one.scope_spans):
             self.children |= {
-                int.from_bytes(each.parent_span_id): each.name for each in scope.spans
+                (int.from_bytes(each.parent_span_id), each.name.rpartition("/")[2])
+                for each in scope.spans
             }
         return trace_service_pb2.ExportTraceServiceResponse()
 
@@ -95,8 +97,9 @@ def test_a_request_is_a_span_between_the_programs_and_the_servers(traced, spans,
     for span in ours:
         assert (span.kind, span.parent) == (SpanKind.CLIENT, parent.get_span_context())
         assert "secret" not in span.to_json()
-        wait_until(partial(collector.children.get, span.context.span_id), "the server's span")
-        assert collector.children[span.context.span_id].endswith(f"/{span.name}")
+        # A write that fetches a ticket has a second child, which may arrive first.
+        child = span.context.span_id, span.name
+        wait_until(partial(contains, collector.children, child), "the server's span")
     common = {"db.system.name": "pykvd", "db.operation.name": "Put"}
     common["server.address"] = f"{path}/daemon/socket"
     failure = {"error.type": "pykvd.client.errors.LeaseNotFound", "db.response.status_code": "5"}
