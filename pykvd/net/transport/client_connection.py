@@ -122,6 +122,7 @@ class ClientConnection:
         """End the call with this status, and reset its stream."""
         if call.code is None:
             self._reset(call, code, text)
+            self._drop_unwanted_tail()
 
     def take(self, call: Call) -> bytes:
         """Take the oldest message, of which there must be one, so that the server may send more."""
@@ -276,13 +277,24 @@ class ClientConnection:
         if self.closed:
             return
         if self._tail:
-            data = self._tail + data
+            data, self._tail = self._tail + data, b""
         try:
             self._tail = data[self._parse(data) :]
+            self._drop_unwanted_tail()
         except Http2ConnectionError as fault:
             self.terminate(fault.code, fault.debug, f"{_FAULT}: {fault.debug}")
         except HpackError as error:
             self.terminate(ErrorCode.COMPRESSION_ERROR, str(error), f"{_FAULT}: {error}")
+
+    def _drop_unwanted_tail(self) -> None:
+        """Keep no part of a DATA frame of an ended call: its rest may not be read for long."""
+        received = len(self._tail) - frames.HEADER_BYTES
+        if received <= 0:
+            return
+        high, low, kind, _, stream_id = frames.unpack_header(self._tail, 0)
+        if kind == frames.DATA and stream_id & frames.MAX_STREAM_ID not in self.calls:
+            self._receive_window -= received
+            self._tail = frames.frame_header((high << 8 | low) - received, kind, 0, stream_id)
 
     def _parse(self, data: bytes) -> int:
         """Process all complete frames; returns the position after them."""

@@ -459,3 +459,22 @@ def test_frames_of_every_kind_never_raise(shapes: list[tuple[int, int, int, byte
 )
 def test_timeouts_are_rounded_up(seconds: float, text: str) -> None:
     assert timeout_text(seconds) == text
+
+
+@pytest.mark.parametrize("cut", [5, frames.HEADER_BYTES, 4000])
+@pytest.mark.parametrize("cancelled_first", [True, False])
+def test_half_a_frame_of_a_cancelled_call_is_not_kept(cut: int, cancelled_first: bool) -> None:
+    """A blocking client may not read from the connection again for a long time."""
+    pair = Pair()
+    call, other = pair.start(), pair.start()
+    frame = frames.frame_header(9000, frames.DATA, 0, call.stream_id) + bytes(9000)
+    if cancelled_first:
+        pair.client.cancel(call)
+    pair.client.receive(frame[:cut])
+    pair.client.cancel(call)
+    assert len(pair.client._tail) <= frames.HEADER_BYTES
+    pair.client.receive(frame[cut:])
+    assert pair.client._receive_window == LIMITS.connection_window_bytes - 9000
+    pair.answer(other, b"reply")
+    pair.pump(chunk=3)
+    assert (other.code, list(other.messages)) == (Code.OK, [b"reply"])
