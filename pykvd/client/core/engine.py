@@ -77,7 +77,8 @@ class Engine(PerProcess):
         self._signal = signal
         self.clock = clock or clocks.monotonic
         self._login = login
-        self._timeout = timeout
+        self.timeout = timeout
+        """Seconds for a call that names no timeout."""
         self._max_request_bytes = max_request_bytes
         self._token: str | None = None
         """None before the first login; empty while the server has auth switched off."""
@@ -110,7 +111,7 @@ class Engine(PerProcess):
     def deadline(self, timeout: Duration | None) -> float:
         """The deadline of a call with this timeout; None means the client's timeout."""
         if timeout is None:
-            return self.clock() + self._timeout
+            return self.clock() + self.timeout
         return self.clock() + arguments.seconds("timeout", timeout)
 
     def left(self, deadline: float) -> float:
@@ -121,7 +122,7 @@ class Engine(PerProcess):
         """The timeout of one call within an operation's deadline; at most the client's timeout."""
         if deadline is None:
             return None
-        return min(self._timeout, max(deadline - self.clock(), SHORTEST_TIMEOUT))
+        return min(self.timeout, max(deadline - self.clock(), SHORTEST_TIMEOUT))
 
     def call(
         self,

@@ -122,7 +122,7 @@ class Items:
         engine, hints = self._engine, self._hints
         if self._are_delays and not hints.reads_delays:
             if engine.clock() >= hints.denied_until:
-                hints.reads_delays = yield from _may_read(engine, self._claims, deadline)
+                hints.reads_delays = yield from may_read(engine, self._claims, deadline)
                 hints.denied_until = engine.clock() + DENIED_S
             self._claims = self._claims if hints.reads_delays else b""
         search = partial(self._first, attempt, deadline, blocking=blocking)
@@ -333,7 +333,7 @@ class Items:
         return found.kvs if isinstance(found, RangeResult) else []
 
 
-def _may_read(engine: Engine, key: bytes, deadline: float | None) -> Plan[bool]:
+def may_read(engine: Engine, key: bytes, deadline: float | None) -> Plan[bool]:
     """False only if the servers certainly refuse the user to read a key; raises Unavailable."""
     # It asks for the roles, because trying to read would leave a denial in the audit log.
     key = engine.namespace.enter(key) if engine.namespace else key
