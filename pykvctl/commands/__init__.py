@@ -54,6 +54,7 @@ ROOT = Group(
         "doctor": f"{_PACKAGE}.doctor:doctor",
         "top": f"{_PACKAGE}.top:top",
         "quota": f"{_PACKAGE}.quota:quota",
+        "queue": f"{_PACKAGE}.queue:queue",
         "slow": f"{_PACKAGE}.load:slow",
         "backup": f"{_PACKAGE}.backup:backup",
         "ui": f"{_PACKAGE}.ui:ui",
@@ -73,4 +74,6 @@ ROOT = Group(
         "rmdir": f"{_PACKAGE}.retired:rmdir",
         "exec-watch": f"{_PACKAGE}.retired:exec_watch",
     },
+    # Scripts may use these beginnings, which were unique up to 0.8.0.
+    aliases={"q": "quota", "qu": "quota"},
 )

@@ -7,6 +7,7 @@ TOPICS = (
     "Keys",
     "The past of keys",
     "Leases, locks, elections",
+    "Queues",
     "Cluster",
     "Maintenance",
     "Files without a server",
@@ -14,7 +15,7 @@ TOPICS = (
     "Habits of etcd v2",
     "This program",
 )
-(KEYS, PAST, LEASES, CLUSTER, MAINTENANCE, FILES, ACCESS, V2, PROGRAM) = TOPICS
+(KEYS, PAST, LEASES, QUEUES, CLUSTER, MAINTENANCE, FILES, ACCESS, V2, PROGRAM) = TOPICS
 
 
 class CatalogEntry(NamedTuple):
@@ -53,6 +54,9 @@ CATALOG: dict[str, CatalogEntry] = {
     "lease keep-alive": CatalogEntry(LEASES, "pykvctl lease keep-alive 694d8bd16d5f6d0b"),
     "lock": CatalogEntry(LEASES, "pykvctl lock nightly -- ./backup.sh"),
     "elect": CatalogEntry(LEASES, "pykvctl elect scheduler $(hostname)"),
+    "queue status": CatalogEntry(QUEUES, "pykvctl queue status queues/mail"),
+    "queue failed": CatalogEntry(QUEUES, "pykvctl queue failed queues/mail --namespace /shop/"),
+    "queue retry": CatalogEntry(QUEUES, "pykvctl queue retry queues/mail --all"),
     "init": CatalogEntry(CLUSTER, "pykvctl init n1.example.com n2.example.com n3.example.com"),
     "hosts install": CatalogEntry(CLUSTER, "pykvctl hosts install ./pykvd --compile"),
     "hosts apply": CatalogEntry(CLUSTER, "pykvctl hosts apply --dry-run"),

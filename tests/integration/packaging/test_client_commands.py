@@ -53,6 +53,10 @@ lease timetolive {lease}
 lease keep-alive --once {lease}
 lease revoke {lease}
 lock l -- {python} -c pass
+put __failed/jobs/a/1 job
+queue failed jobs
+queue retry jobs --all
+queue status jobs
 init 127.0.0.1
 hosts apply 127.0.0.2 ! is not a host
 hosts install . ! neither a wheel

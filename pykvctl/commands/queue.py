@@ -1,0 +1,143 @@
+"""queue: count the items of a queue, list those that have failed, and put them back."""
+
+import os
+from collections.abc import Sequence
+from itertools import islice
+
+from pykvctl.errors import BadArgumentsError, CommandError
+from pykvctl.options.command import Group, flag
+from pykvctl.output.json import pair_to_json
+from pykvctl.output.table import draw_table
+from pykvctl.session import Session
+from pykvctl.tasks.queues import NamedQueue
+from pykvctl.terminal.fancy import progress_of_keys
+from pykvd.common.flags.values import BOOL, INT, STRING
+from pykvd.common.gotext.quoting import quote, unquote
+
+queue = Group("queue", short_help="Shows the queues of the Python client, and retries failed items")
+
+_namespace = flag(
+    "--namespace", type=STRING, default="", help="The prefix that the program gives to namespace()"
+)
+
+
+@queue.command(
+    "status",
+    usage="status [options] <name>",
+    short_help="Counts the waiting, claimed, delayed and failed items of a queue",
+    help="The name is that of queue() or priority_queue(). Queues below it count too.",
+)
+@_namespace
+def status(session: Session, args: list[str], namespace: str) -> None:
+    """Print the counts."""
+    named = _open(session, args, namespace)
+    counts = named.counts()
+    if session.printer.name == "table":
+        _table(session, counts._fields, [list(map(str, counts))])
+    else:
+        states = counts._asdict()
+        session.printer.report((f"{state}\t{count}" for state, count in states.items()), states)
+    if not (counts.claimed or counts.delayed or counts.failed):
+        named.warn_of_wrong_name()
+
+
+@queue.command(
+    "failed",
+    usage="failed [options] <name>",
+    short_help="Lists the items that were set aside after their last attempt",
+    help='One line an item: its key and its value, in quotes. "queue retry" takes that key, and\n'
+    '"del" drops the item.',
+)
+@_namespace
+@flag("--limit", type=INT, default=0, help="Most items to show (0: all)")
+def failed(session: Session, args: list[str], namespace: str, limit: int) -> None:
+    """Print the failed items."""
+    if limit < 0:
+        raise BadArgumentsError("--limit must not be negative")
+    named = _open(session, args, namespace)
+    # With the namespace, because `get` and `del` take whole keys.
+    items = (
+        item._replace(key=named.namespace + item.key)
+        for item in islice(named.failed(), limit or None)
+    )
+    if session.printer.name == "json":
+        pairs = [pair_to_json(item, keys_only=False) for item in items]
+        session.printer.report((), {"items": pairs})
+    elif session.printer.name == "table":
+        _table(session, ["key", "value"], [[quote(item.key), quote(item.value)] for item in items])
+    else:
+        session.printer.report((f"{quote(item.key)}\t{quote(item.value)}" for item in items), None)
+    if not named.failed_count:
+        named.warn_of_wrong_name()
+
+
+@queue.command(
+    "retry",
+    usage="retry [options] <name> (<key> | --all)",
+    short_help="Puts failed items back into their queue",
+    help='The key is one that "queue failed" prints. An item goes behind those of its priority,\n'
+    "with a new key and new attempts. --all leaves the items that fail while it runs; if it is\n"
+    "interrupted, run it again.",
+)
+@_namespace
+@flag("--all", type=BOOL, default=False, help="Put back all failed items")
+def retry(session: Session, args: list[str], namespace: str, all: bool) -> None:  # noqa: A002  # the flag
+    """Put items back, and print their number."""
+    if len(args) != (1 if all else 2):
+        raise BadArgumentsError("queue retry needs the name of a queue, and either a key or --all")
+    if all:
+        _retry_all(session, _open(session, args, namespace))
+        return
+    key = _key(args[1])
+    named = _open(session, args[:1], namespace)
+    if not named.retry_key(key):
+        named.warn_of_wrong_name()
+        raise CommandError(
+            f"the queue {quote(args[0])} has no failed item {quote(key)}",
+            hint='"pykvctl queue failed" lists the keys',
+        )
+    _report_retried(session, 1)
+
+
+def _retry_all(session: Session, named: NamedQueue) -> None:
+    retried = 0
+    try:
+        with progress_of_keys(session, "putting back", unit="items") as progress:
+            for item in named.failed():
+                retried += named.retry(item)
+                progress(retried, named.failed_count)
+    except BaseException:
+        if retried:
+            _report_retried(session, retried)
+        raise
+    _report_retried(session, retried)
+    if not named.failed_count:
+        named.warn_of_wrong_name()
+
+
+def _report_retried(session: Session, count: int) -> None:
+    if session.printer.name == "json":
+        session.printer.report((), {"retried": count})
+    else:
+        session.streams.line(f"put back {count} {'item' if count == 1 else 'items'}")
+
+
+def _open(session: Session, args: list[str], namespace: str) -> NamedQueue:
+    if len(args) != 1 or not args[0]:
+        raise BadArgumentsError("queue command needs the name of one queue")
+    if session.printer.name not in {"simple", "table", "json"}:
+        session.printer.unsupported()
+    return NamedQueue(session, os.fsencode(args[0]), os.fsencode(namespace))
+
+
+def _key(word: str) -> bytes:
+    """A key as it is, or in the quotes that `failed` prints."""
+    key = os.fsencode(word)
+    try:
+        return unquote(key[1:-1]) if key.startswith(b'"') and key.endswith(b'"') else key
+    except ValueError:
+        raise BadArgumentsError("the key in quotes has an invalid escape") from None
+
+
+def _table(session: Session, columns: Sequence[str], rows: list[list[str]]) -> None:
+    session.streams.write(draw_table(columns, rows).encode())

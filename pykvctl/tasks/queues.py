@@ -1,0 +1,85 @@
+"""Runs the library's plans for a queue, with the timeouts, errors and hints of a command."""
+
+from collections.abc import Iterator
+from contextlib import suppress
+from typing import TypeVar
+
+from pykvctl.connection.client import NANOSECOND, seconds
+from pykvctl.errors import CommandError, RequestError
+from pykvctl.session import Session
+from pykvctl.terminal.hints import hint
+from pykvd.client.core.steps import Plan
+from pykvd.client.core.view import in_namespace
+from pykvd.client.errors import PermissionDenied
+from pykvd.client.recipes import inspection
+from pykvd.client.recipes.queue import Queue
+from pykvd.client.values import KeyValue, QueueCounts
+from pykvd.common.etcd.methods import RANGE, TXN
+from pykvd.common.gotext.quoting import quote
+
+T = TypeVar("T")
+
+
+class NamedQueue:
+    """A queue of either kind. Its calls raise RequestError or CommandError."""
+
+    def __init__(self, session: Session, name: bytes, namespace: bytes) -> None:
+        self._session = session
+        self.namespace = namespace
+        self.failed_count = 0
+        """How many items `failed` has found at its start."""
+        engine = session.client.engine
+        engine.timeout = seconds(session.full_timeout_s) or NANOSECOND
+        engine.user = lambda: session.credentials[0] if session.credentials else ""
+        self._queue = Queue(in_namespace(engine, namespace) if namespace else engine, name)
+
+    def counts(self) -> QueueCounts:
+        """The numbers of items in each state."""
+        return self._run(self._queue.counts(), TXN.path)
+
+    def failed(self) -> Iterator[KeyValue]:
+        """The items that have failed until now; their keys lack the namespace."""
+        items = inspection.FailedItems(self._queue)
+        while items.has_more:
+            page = self._run(items.next_page(), RANGE.path)
+            self.failed_count = items.count
+            yield from page
+
+    def retry(self, item: KeyValue) -> bool:
+        """Put back an item of `failed`; False if it is gone."""
+        return self._run(inspection.retry(self._queue, item), TXN.path)
+
+    def retry_key(self, key: bytes) -> bool:
+        """As `retry`, by a key with or without the namespace."""
+        if key.startswith(self.namespace + self._queue.aside):
+            key = key.removeprefix(self.namespace)
+        return self._run(inspection.retry_key(self._queue, key), TXN.path)
+
+    def warn_of_wrong_name(self) -> None:
+        """After an empty result, say if the queue is in another namespace, or has no key at all."""
+        session, client = self._session, self._session.client
+        prefix = self.namespace + self._queue.prefix
+        with suppress(RequestError):  # the command has its result already
+            used = client.run(inspection.namespaces_in_use(client.engine, prefix))
+            for other in used:
+                if other != self.namespace:
+                    name = quote(prefix[len(other) : -1])
+                    flag = f"--namespace {quote(other)}" if other else "without --namespace"
+                    session.warn(f"to see this queue's claims and failed items, use {name} {flag}")
+            if not used and not any(client.run(self._queue.counts())):
+                text = f"no key begins with {quote(prefix)}; if the queue is not empty, "
+                hint(session.streams, text + "check the name and --namespace")
+
+    def _run(self, plan: Plan[T], path: str) -> T:
+        try:
+            return self._session.client.run_logged(plan, path)
+        except ValueError as error:  # the request is too large to be sent
+            raise CommandError(str(error), hint="raise --max-request-bytes") from None
+        except RequestError as error:
+            if not error.is_a(PermissionDenied):
+                raise
+            prefixes = self._queue.prefix, self._queue.claims, self._queue.aside
+            names = ", ".join(quote(self.namespace + each) for each in prefixes)
+            advice = "" if self.namespace else "; a user with one prefix gives it as --namespace"
+            text = f"the keys of this queue are below {names}{advice}"
+            raise CommandError(str(error), hint=text) from None

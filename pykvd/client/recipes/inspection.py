@@ -1,0 +1,94 @@
+"""A queue for an operator, who knows its name but not its kind; `queue` lists the keys."""
+
+from __future__ import annotations
+
+import contextlib
+import re
+from typing import TYPE_CHECKING, Final
+
+from pykvd.client import errors
+from pykvd.client.inputs.requests import range_request
+from pykvd.client.recipes.items import may_read
+from pykvd.client.recipes.queue import BaseQueue, PriorityQueue, Queue
+from pykvd.client.recipes.waiting import only, read
+from pykvd.client.services.paging import FIRST_PAGE, advance_page
+from pykvd.client.services.recipe_keys import CLAIMS, mark_prefixes
+
+if TYPE_CHECKING:
+    from pykvd.client.core.engine import Engine
+    from pykvd.client.core.steps import Plan
+    from pykvd.client.values import KeyValue
+
+PAGE: Final = 1000
+"""The most failed items in one answer."""
+# The name of a failed item ends with what `unique_key` has added, if anything, and a revision.
+_FAILED: Final = re.compile(
+    rb"(?P<folder>(?:[^/]*/)*?)(?:\d{34}/\d{19}|(?P<plain>\d{34}|\d{19})|[^/]*)"
+    rb"(?:/at-\d+/[^/]*)?/\d+"
+)
+_LANE: Final = re.compile(rb"/\d{5}/\Z")
+
+
+class FailedItems:
+    """Reads failed items in pages, without those that fail after the first page."""
+
+    def __init__(self, queue: BaseQueue) -> None:
+        self._queue = queue
+        self._request = range_request(queue.aside, prefix=True, limit=FIRST_PAGE)
+        self._revision = 0
+        self.count = 0
+        """How many there were at the first page."""
+        self.has_more = True
+
+    def next_page(self) -> Plan[list[KeyValue]]:
+        """The next items, in the order of their keys; a page may be empty."""
+        # Each page is read at the newest revision, because the first one may be compacted.
+        page = yield from read(self._queue.engine, self._request)
+        if not self._revision:
+            self._revision, self.count = page.revision, page.count
+        self.has_more = page.more and bool(page.kvs)
+        if self.has_more:
+            advance_page(self._request, page.kvs, PAGE)
+        return [item for item in page if item.create_revision <= self._revision]
+
+
+def retry(queue: BaseQueue, item: KeyValue) -> Plan[bool]:
+    """Put a failed item back with its priority, and into its own queue if that is a nested one.
+
+    Returns False if it is gone.
+    """
+    if parts := _FAILED.fullmatch(item.key.removeprefix(queue.aside)):
+        folder = queue.prefix + parts["folder"]
+        if (lane := _LANE.search(folder)) and not parts["plain"]:
+            queue = PriorityQueue(queue.engine, folder[: lane.start()])
+        else:
+            queue = Queue(queue.engine, folder)
+    return queue.put_back(item)
+
+
+def retry_key(queue: BaseQueue, key: bytes) -> Plan[bool]:
+    """As `retry`; False if the queue has no failed item with this key."""
+    if not key.startswith(queue.aside):
+        return False
+    item = only((yield from read(queue.engine, range_request(key))))
+    return item is not None and (yield from retry(queue, item))
+
+
+def namespaces_in_use(engine: Engine, prefix: bytes) -> Plan[list[bytes]]:
+    """The namespaces, b"" too, that hold claims or failed items for the items below `prefix`."""
+    found = []
+    for place in mark_prefixes(prefix):
+        namespace, _, name = place.partition(CLAIMS)
+        if name:
+            aside = namespace + Queue(engine, name).aside
+            if (yield from _has_keys(engine, place)) or (yield from _has_keys(engine, aside)):
+                found.append(namespace)
+    return found
+
+
+def _has_keys(engine: Engine, prefix: bytes) -> Plan[bool]:
+    with contextlib.suppress(errors.PermissionDenied):
+        if (yield from may_read(engine, prefix, None)):
+            request = range_request(prefix, prefix=True, count_only=True)
+            return (yield from read(engine, request)).count > 0
+    return False

@@ -1,0 +1,206 @@
+"""`pykvctl queue` beside the library's queues, on both servers."""
+
+import json
+from base64 import b64decode
+from contextlib import suppress
+from socket import create_server
+from uuid import uuid4
+
+import pytest
+
+import pykvd
+from pykvd.client.recipes.queue import BaseQueue
+from tests.harness import PYKVD, running
+from tests.integration.pykvctl.runner import run_cli
+from tests.integration.pykvctl.test_past import Cli
+from tests.integration.pykvctl.test_terminal import on_pty
+
+
+@pytest.fixture(scope="module")
+def client(server):
+    with pykvd.Client(server.endpoint, timeout=60) as client:
+        yield client
+
+
+@pytest.fixture
+def cli(server):
+    return Cli(server)
+
+
+@pytest.fixture
+def name():
+    return f"queues/{uuid4().hex}"
+
+
+def fail(queue, many=1):
+    for _ in range(many):
+        with suppress(ZeroDivisionError), queue.claim(attempts=1, blocking=False):
+            raise ZeroDivisionError
+
+
+def with_failed(queue, *values):
+    queue.put_many(values)
+    fail(queue, len(values))
+    return queue
+
+
+def drained(queue):
+    return [queue.get(blocking=False) for _ in range(queue.counts().waiting)]
+
+
+def test_status_counts_each_state(cli, client, name):
+    queue = with_failed(client.queue(name), "a", "b")
+    queue.put_many(["later"] * 3, delay=600)
+    queue.put_many(["now"] * 5)
+    with queue.claim():
+        assert cli("queue", "status", name) == "waiting\t4\nclaimed\t1\ndelayed\t3\nfailed\t2\n"
+        assert json.loads(cli("queue", "status", f"{name}/", "-wjson")) == queue.counts()._asdict()
+        assert "|4|1|3|2|" in cli("queue", "status", name, "-wtable").replace(" ", "")
+
+
+def test_failed_items_are_listed_with_escapes(cli, client, name):
+    items = with_failed(client.queue(name), b"\x1b[2J\xff\n", b"plain").failed()
+    first, second = (item.key.decode() for item in items)
+    assert cli("queue", "failed", name) == f'"{first}"\t"\\x1b[2J\\xff\\n"\n"{second}"\t"plain"\n'
+    assert '"\\x1b[2J\\xff\\n"' in cli("queue", "failed", name, "-wtable")
+    (shown,) = json.loads(cli("queue", "failed", name, "-wjson", "--limit=1"))["items"]
+    assert (b64decode(shown["key"]), b64decode(shown["value"])) == (items[0].key, items[0].value)
+
+
+def test_one_item_is_retried_by_its_key_as_it_is_printed(cli, client, name):
+    queue = client.queue(name)
+    client.put(name.encode() + b"/\xff\t", "by hand")
+    fail(queue)
+    with_failed(queue, "stays")
+    key = cli.lines("queue", "failed", name)[-1][0]
+    assert cli("queue", "retry", name, key) == "put back 1 item\n"
+    assert (drained(queue), queue.counts().failed) == ([b"by hand"], 1)
+    assert cli.fails("queue", "retry", name, key)[1] == 1
+
+
+def test_retried_items_keep_their_priority(cli, client, name):
+    queue = client.priority_queue(name)
+    queue.put("failed 1", 1)
+    queue.put("failed 5", 5)
+    client.put(f"{name}/00007/{0:016}", "failed 7")  # as etcd's client writes it
+    fail(queue, 3)
+    for priority in (1, 3, 9):
+        queue.put(str(priority), priority)
+    client.put(f"{name}/00005/{9 * 10**18}", "5")  # from a host whose clock is ahead
+    assert json.loads(cli("queue", "retry", name, "--all", "-wjson")) == {"retried": 3}
+    assert drained(queue) == [b"1", b"failed 1", b"3", b"5", b"failed 5", b"failed 7", b"9"]
+
+
+@pytest.mark.parametrize("inner", ["high", "12345", "1" * 19])
+def test_an_item_of_a_nested_queue_returns_to_that_queue(cli, client, name, inner):
+    queue = with_failed(client.queue(f"{name}/{inner}"), "job")
+    cli("queue", "retry", name, "--all")
+    (item,) = client.range(name, prefix=True)
+    assert item.key.decode().rpartition("/")[0] == f"{name}/{inner}"
+    assert drained(queue) == [b"job"]
+
+
+def test_all_retries_each_item_once_although_it_fails_again(cli, client, name, monkeypatch):
+    values = [b"%d" % number for number in range(40)]  # more than a page
+    client.put_many({f"__failed/{name}/{at:034}/1": value for at, value in enumerate(values)})
+    queue, put_back = client.queue(name), BaseQueue.put_back
+    again = set(values[:3])
+
+    def beside_a_worker(self, item):
+        done = yield from put_back(self, item)
+        if item.value in again:
+            again.remove(item.value)
+            fail(queue)
+            client.delete(f"__failed/{name}/{5:034}/1")
+            client.compact(client.put("other", "").revision)
+        return done
+
+    monkeypatch.setattr(BaseQueue, "put_back", beside_a_worker)
+    assert len(cli.lines("queue", "failed", name)) == 40
+    assert cli("queue", "retry", name, "--all") == "put back 39 items\n"
+    assert [item.value for item in queue.failed()] == values[:3]
+    assert [item.value for item in client.range(name, prefix=True)] == values[3:5] + values[6:]
+
+
+def test_a_namespace(cli, client, name):
+    queue = with_failed(client.namespace("/shop/").queue(name), "a", "b")
+    place = name, "--namespace=/shop/"
+    assert "failed\t2" in cli("queue", "status", *place)
+    printed = cli.lines("queue", "failed", *place)[0][0].strip('"')
+    assert client.get_text(printed) == "a"
+    for key in (printed, queue.failed()[1].key.decode()):
+        cli("queue", "retry", *place, key)
+    assert drained(queue) == [b"a", b"b"]
+
+
+@pytest.mark.parametrize("words", [["status"], ["failed"], ["retry", "--all"]])
+def test_a_namespace_as_part_of_the_name_is_noticed(cli, client, name, words):
+    with_failed(client.namespace("/shop/").queue(name), "a")
+    told = run_cli(["queue", *words, f"/shop/{name}"], cli.environ)[1]
+    assert f'"{name}" --namespace "/shop/"' in told.decode()
+    assert run_cli(["queue", *words, name, "--namespace=/shop/"], cli.environ)[1] == b""
+
+
+def test_a_mistyped_name_gets_a_hint(cli, client, name):
+    client.queue(name).put("a")
+    assert b"hint" not in on_pty(["queue", "failed", name], cli.environ)
+    assert b"check the name" in on_pty(["queue", "failed", name[:-1]], cli.environ)
+
+
+def test_bad_input_changes_nothing(cli, client, name):
+    key = with_failed(client.queue(name), "a").failed()[0].key.decode()
+    revision = client.put("data", "").revision
+    for words, text in [
+        (["status"], "needs the name"),
+        (["status", ""], "needs the name"),
+        (["failed", name, "more"], "needs the name"),
+        (["failed", name, "--limit=-1"], "--limit"),
+        (["retry", "--all"], "either a key or --all"),
+        (["retry", name], "either a key or --all"),
+        (["retry", name, key, "--all"], "either a key or --all"),
+        (["retry", name, ""], "no failed item"),
+        (["retry", name, "data"], "no failed item"),
+        (["retry", "other", key], "no failed item"),
+        (["retry", name, '"\\q"'], "escape"),
+        (["retry", name, "--all", "-wfields"], "not supported"),
+        (["retry", name, "--all", "-wprotobuf"], "not supported"),
+        (["retry", name, key, "--max-request-bytes=200"], "limit"),
+    ]:
+        out, told, status = run_cli(["queue", *words], cli.environ)
+        assert (out, status != 0, text in told.decode()) == (b"", True, True), (words, told)
+    assert client.range("data").revision == revision
+
+
+def test_a_tenant_with_a_quota():
+    with running(PYKVD, ["--bcrypt-cost=4"]) as server, pykvd.Client(server.endpoint) as client:
+        cli = Cli(server)
+        with_failed(client.namespace("/shop/").queue("jobs"), "a", "b", "c")
+        cli("quota", "set", "/shop/jobs/", "--keys=2")
+        for user in ("root", "shop"):
+            client.auth.add_user(user, "secret")
+            client.auth.add_role(user)
+            client.auth.grant_role(user, user)
+        client.auth.grant_permission("shop", "readwrite", "/shop/", prefix=True)
+        client.auth.enable()
+        cli.environ["ETCDCTL_USER"] = "shop:secret"
+        told = run_cli(["queue", "status", "/shop/jobs"], cli.environ)[1]
+        assert b'"__failed//shop/jobs/"' in told
+        place = "jobs", "--namespace=/shop/"
+        out, told, status = run_cli(["queue", "retry", *place, "--all"], cli.environ)
+        assert (out, status) == (b"put back 2 items\n", 1)
+        assert b"No room in the quota" in told
+        assert cli("queue", "status", *place) == "waiting\t2\nclaimed\t0\ndelayed\t0\nfailed\t1\n"
+
+
+def test_a_silent_server_ends_the_command():
+    with create_server(("127.0.0.1", 0)) as silent:
+        flags = f"--endpoints=127.0.0.1:{silent.getsockname()[1]}", "--command-timeout=50ms"
+        _, told, status = run_cli(["queue", "status", "jobs", *flags], {})
+    assert (status, b"deadline exceeded" in told) == (1, True)
+
+
+def test_completion_and_the_short_names_of_quota():
+    offered = run_cli(["__complete", "queue", ""], {})[0].decode()
+    assert [line.split("\t")[0] for line in offered.splitlines()] == ["status", "failed", "retry"]
+    for word in ("q", "qu"):
+        assert b"pykvctl quota list" in run_cli([word, "list", "--help"], {})[0]
