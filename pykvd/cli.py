@@ -101,6 +101,7 @@ def run(arguments: Sequence[str]) -> int:
         _report(error)
     except click.ClickException as error:
         error.show()
+        _print_hint(error.message)
     except ImportError as error:
         sys.stderr.write(f"{remedy(error) or error}\n")
     except click.Abort:
@@ -174,14 +175,18 @@ def _report(error: ConfigError) -> None:
     if isinstance(error, UsageError):
         suggestion = f"Did you mean --{error.similar}? " if error.similar else ""
         sys.stderr.write(f"{error}\n{suggestion}`pykvd --help` lists all flags.\n")
-        if hint := hint_for(str(error)):
-            sys.stderr.write(f"hint: {hint}\n")
+        _print_hint(str(error))
         return
     with open_log():
         if isinstance(error, ShadowedVariableError):
             _log.fatal(error.event, **error.fields)
         else:
             _log.warn(error.event, **error.fields, **hint_field(str(error)))
+
+
+def _print_hint(message: str) -> None:
+    if hint := hint_for(message):
+        sys.stderr.write(f"hint: {hint}\n")
 
 
 def version_text() -> str:

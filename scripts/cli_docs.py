@@ -54,8 +54,8 @@ def server_flags() -> Iterator[str]:
         "These are the flags of `pykvd` and `pykvd discovery`; the proxies' come last. A server "
         "flag has a variable: `--data-dir` is `ETCD_DATA_DIR`.\n"
         "Sizes in bytes take units, as in `8GB` or `64MiB`.\n"
-        "Durations are written `300ms` or "
-        "`1h30m`, and `--flag=false` turns a switch off. "
+        "[Durations](cli-details.md#durations) are written `300ms`, `1h30m` or "
+        "`7d`, and `--flag=false` turns a switch off. "
         "[Installing](../installing.md#configuring-the-server) covers the configuration file."
     )
     for title, options in GROUPS.items():

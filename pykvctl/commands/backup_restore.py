@@ -94,7 +94,8 @@ def restore(
     time_ns = moment(at, revision, latest=latest)
     from pykvd.backup.restore_point import Moment  # noqa: PLC0415 - slow to import
 
-    chosen = Moment(revision or None, time_ns, history)
+    with explained():
+        chosen = Moment(revision or None, time_ns, history)
     if into:
         if any((data_dir, wal_dir, replace, exact, bump_revision, later_auth)) or not (
             prefix or match

@@ -148,7 +148,10 @@ def restore(
     moment = "--latest" if latest else f"--revision={revision}"
     if at:  # in this machine's time zone
         seconds, rest = divmod(parse_time(at, time.time_ns()), SECOND)
-        moment = f"--at={datetime.fromtimestamp(seconds, UTC):%FT%T}.{rest // 1000:06}Z"
+        try:
+            moment = f"--at={datetime.fromtimestamp(seconds, UTC):%FT%T}.{rest // 1000:06}Z"
+        except (ValueError, OverflowError, OSError):
+            raise BadArgumentsError("that time is outside the years 1 to 9999") from None
 
     def confirm(question: str) -> None:
         if not yes:

@@ -6,10 +6,9 @@ from pykvctl.commands.put import check_ttl
 from pykvctl.connection.client import seconds
 from pykvctl.errors import BadArgumentsError
 from pykvctl.options.command import command, flag
-from pykvctl.options.spans import SECONDS
 from pykvctl.session import Session
 from pykvd.client.services import counters
-from pykvd.common.flags.values import INT
+from pykvd.common.flags.values import INT, SECONDS
 from pykvd.pb import rpc_pb2 as rpc
 
 

@@ -14,7 +14,8 @@ from pykvctl.provisioning.hosts import check_user, parse_hosts, shared_settings,
 from pykvctl.session import Session
 from pykvctl.terminal.prompt import read_password
 from pykvd.common.files.oserrors import opening
-from pykvd.common.flags.values import BOOL, INT, PATH, STRING
+from pykvd.common.flags.values import BOOL, INT, PATH, STRING, Counted
+from pykvd.common.gotext.durations import DAY
 from pykvd.common.platforms import open_descriptor, require_unix
 
 if TYPE_CHECKING:
@@ -37,7 +38,9 @@ DIRECTORY = "pykvd-cluster"
 @flag("--backup-to", type=STRING, default=None, help="Object store or shared directory for backups")
 @flag("--ca-cert", type=PATH, default=None, help="Certificate of an existing CA to use")
 @flag("--ca-key", type=PATH, default=None, help="Key of that CA; it is copied")
-@flag("--days", type=INT, default=DAYS, help="Days for which new certificates are valid")
+@flag(
+    "--days", type=Counted(INT, DAY), default=DAYS, help="Days for which new certificates are valid"
+)
 @flag("--add", type=BOOL, default=False, help="Add the hosts to the cluster")
 @flag("--user-cert", type=STRING, default=None, help="Issue a certificate for this user")
 @flag("--renew", type=BOOL, default=False, help="Renew the certificates of all hosts and users")

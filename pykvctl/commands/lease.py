@@ -9,6 +9,7 @@ from pykvctl.session import Session
 from pykvd.client.errors import LeaseNotFound
 from pykvd.common.etcd.methods import LEASE_GRANT, LEASE_LEASES, LEASE_REVOKE, LEASE_TIME_TO_LIVE
 from pykvd.common.flags.values import BOOL
+from pykvd.common.gotext.durations import SECOND, as_count
 from pykvd.common.gotext.numbers import parse_int
 from pykvd.pb import rpc_pb2 as rpc
 
@@ -28,13 +29,18 @@ def _one_lease(args: list[str], complaint: str) -> int:
         raise BadArgumentsError(f"bad lease ID arg ({error}), expecting ID in Hex") from None
 
 
-@lease.command("grant", usage="grant <ttl>", short_help="Creates leases")
+@lease.command(
+    "grant",
+    usage="grant <ttl>",
+    short_help="Creates leases",
+    help="The time to live is 90 (seconds), 10m or 2d.",
+)
 def grant(session: Session, args: list[str]) -> None:
-    """Create a lease with a time to live in seconds."""
+    """Create a lease with a time to live."""
     if len(args) != 1:
         raise BadArgumentsError("lease grant command needs TTL argument")
     try:
-        ttl = parse_int(args[0])
+        ttl = parse_int(as_count(args[0], SECOND))
     except ValueError as error:
         raise BadArgumentsError(f"bad TTL ({error})") from None
     client = session.client

@@ -5,11 +5,11 @@ from typing import TYPE_CHECKING
 
 from pykvctl.errors import BadArgumentsError, CommandError
 from pykvctl.options.command import command, flag
-from pykvctl.options.spans import SECONDS
 from pykvctl.session import Session
 from pykvctl.terminal.interrupts import uninterrupted
 from pykvctl.terminal.platforms import own_status
 from pykvctl.terminal.programs import run_program
+from pykvd.common.flags.values import SECONDS
 
 if TYPE_CHECKING:
     from pykvctl.tasks.locking import Held

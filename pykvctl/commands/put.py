@@ -5,13 +5,12 @@ from typing import BinaryIO
 
 from pykvctl.errors import BadArgumentsError
 from pykvctl.options.command import command, flag
-from pykvctl.options.spans import SECONDS
 from pykvctl.session import Session
 from pykvctl.terminal.hints import hint
 from pykvd.client.inputs.arguments import MAX_TTL
 from pykvd.client.inputs.requests import set_ttl
 from pykvd.common.etcd.methods import PUT
-from pykvd.common.flags.values import BOOL, STRING
+from pykvd.common.flags.values import BOOL, SECONDS, STRING
 from pykvd.common.gotext.numbers import parse_int
 from pykvd.common.hints import ONE_VALUE
 from pykvd.pb import rpc_pb2 as rpc

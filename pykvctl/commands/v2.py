@@ -14,11 +14,10 @@ from pykvctl.connection.paging import Pages
 from pykvctl.connection.ranges import prefix_end
 from pykvctl.errors import ExitCode, ReportedError, RequestError
 from pykvctl.options.command import command, flag
-from pykvctl.options.spans import SECONDS
 from pykvctl.session import Session
 from pykvd.client.inputs.requests import set_ttl
 from pykvd.common.etcd.methods import TXN
-from pykvd.common.flags.values import BOOL, INT, LIST, STRING, Option
+from pykvd.common.flags.values import BOOL, INT, LIST, SECONDS, STRING, Option
 from pykvd.pb import kv_pb2 as kvpb
 from pykvd.pb import rpc_pb2 as rpc
 

@@ -7,12 +7,12 @@ from datetime import UTC, datetime
 
 from pykvctl.connection.client import Client, seconds
 from pykvctl.errors import BadArgumentsError, CommandError, RequestError
-from pykvctl.options.spans import parse_span
 from pykvctl.session import Session
 from pykvctl.terminal.fancy import progress_of_keys
 from pykvd.client.core.steps import Plan
 from pykvd.client.errors import Compacted, Unimplemented
 from pykvd.client.services import history
+from pykvd.common.gotext.durations import parse_span
 from pykvd.common.gotext.quoting import quote
 
 _NS = 1_000_000_000

@@ -7,8 +7,8 @@
     pykvd.backup.restore("s3://bucket/cluster", pykvd.backup.Target(data_dir=Path("new.etcd")))
 
 `place` is a directory, as text or `Path`, or an object store URL; `key_file` is what
-`--backup-key-file` was given. Errors are ArchiveError, and RestoreError for a target that cannot
-be made.
+`--backup-key-file` was given. `at` is a datetime, nanoseconds since the epoch, or an age as a
+timedelta. Errors are ArchiveError, and RestoreError for a target that cannot be made.
 
 Start reading at `operations`. A restore goes through `restore_point`, `time_lookup` and
 `rebuilding`; `selection` chooses the keys of a partial one. `snapshots` restores a snapshot file.

@@ -7,7 +7,7 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing, contextmanager
 from dataclasses import dataclass, replace
-from datetime import datetime
+from datetime import datetime, timedelta
 from pathlib import Path
 from typing import Any
 
@@ -16,8 +16,10 @@ from pykvd.backup.restore_point import INEXACT, Moment, Restored, no_progress, r
 from pykvd.backup.selection import Selection, selected
 from pykvd.client.inputs.requests import span
 from pykvd.common.formats import BUMP_REVISION
+from pykvd.common.gotext.durations import from_timedelta
 from pykvd.config.backup import Keep
 from pykvd.config.urls import parse_members
+from pykvd.config.values import format_timedelta
 from pykvd.offline.restore import Target, make_member, restored_cluster_id
 from pykvd.offline.store_check import check_store
 from pykvd.pb.kv_pb2 import KeyValue
@@ -78,12 +80,16 @@ def _catalog(archive: Archive, place: str | Path, history: str = "") -> Catalog:
     return catalog
 
 
+def _time_of(at: datetime | timedelta | int | None) -> datetime | int | None:
+    return time.time_ns() - from_timedelta(at) if isinstance(at, timedelta) else at
+
+
 def restore(
     place: str | Path,
     target: Target,
     *,
     revision: int | None = None,
-    at: datetime | int | None = None,
+    at: datetime | timedelta | int | None = None,
     history: str = "",
     exact: bool = False,
     later_auth: bool = False,
@@ -102,7 +108,7 @@ def restore(
     return restore_moment(
         os.fspath(place),
         target,
-        Moment(revision, at, history),
+        Moment(revision, _time_of(at), history),
         exact=exact,
         later_auth=later_auth,
         bump_revision=bump_revision,
@@ -208,7 +214,7 @@ def read(
     prefix: bytes = b"",
     *,
     revision: int | None = None,
-    at: datetime | int | None = None,
+    at: datetime | timedelta | int | None = None,
     history: str = "",
     key_file: str | Path = "",
     progress: Progress = no_progress,
@@ -218,7 +224,7 @@ def read(
     Raises ArchiveError, RestoreError, OSError.
     """
     selection = Selection([span(prefix, None, prefix=True)[0]] if prefix else ())
-    moment = Moment(revision, at, history)
+    moment = Moment(revision, _time_of(at), history)
     with reading(place, selection, moment, key_file=key_file, progress=progress) as (done, pairs):
         return done, [*pairs]
 
@@ -280,7 +286,7 @@ def _try_newest(archive: Archive, history: RestorableHistory) -> tuple[int, Sequ
 
 def prune(
     place: str | Path,
-    keep: str,
+    keep: str | timedelta,
     *,
     history: str = "",
     dry_run: bool = False,
@@ -292,7 +298,7 @@ def prune(
     with the number of objects that the store refuses to remove. Raises ArchiveError.
     """
     try:
-        rule = Keep.parse(keep)
+        rule = Keep.parse(format_timedelta(keep) if isinstance(keep, timedelta) else keep)
     except ValueError as error:
         raise ArchiveError(str(error)) from None
     archive = Archive.open(place)

@@ -72,6 +72,10 @@ class Moment:
     def __post_init__(self) -> None:
         if self.revision is not None and self.at is not None:
             raise ArchiveError("give a revision or a time, not both")
+        try:
+            show_time(self.time_ns or 0)
+        except OverflowError:
+            raise ArchiveError("that time is outside the years 1 to 9999") from None
 
     @property
     def time_ns(self) -> int | None:

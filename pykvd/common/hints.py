@@ -33,6 +33,9 @@ AFTER_HANDSHAKE = (
     "right after the TLS handshake: the other end refuses our certificate, or is stopping"
 )
 TOO_SHORT = "this file is too short to be a snapshot: check its name, and how it was saved"
+_UNITS = "a duration has a unit (ns, us, ms, s, m, h, d or w), as in 300ms, 1h30m or 7d"
+#: What follows the name of an option whose value is refused.
+_NO_NUMBER = r'(" flag: strconv|( is .*)?: parse error)'
 _ADDRESS = r"([\w.:\[\]-]*:\d+)"
 _SCHEME = r"a URL begins with http:// or https://, as in http://\1"
 
@@ -61,8 +64,17 @@ HINTS = {
     ),
     "bad number of arguments$": "type `pykvctl watch KEY`, or `pykvctl watch PREFIX --prefix`",
     "unsupported output format": "the formats are simple, json, table, fields and protobuf",
-    r"bad TTL \(": "the TTL is a whole number of seconds, as in `pykvctl lease grant 10`",
-    'for "--ttl" flag': "a TTL is a whole number of seconds, or has a unit: 90, 10m or 2d",
+    # Durations, in flags, variables and a Config
+    rf"bad TTL \(|(?i:[-_]ttl){_NO_NUMBER}": (
+        "a TTL is a whole number of seconds, or has a unit: 90, 10m or 2d"
+    ),
+    f"--days{_NO_NUMBER}": "give whole days: 90, 90d or 12w",
+    f"(?i)cert.validity{_NO_NUMBER}": "give whole years of 365 days: 2 or 730d",
+    rf"(?i)(heartbeat.interval|election.timeout|proxy.\w+.(wait|interval|timeout)){_NO_NUMBER}": (
+        "give whole milliseconds, bare or with a unit: 500, 1.5s or 1d"
+    ),
+    f"(?i)[-_](time|timeout|interval|duration|after|every|lag){_NO_NUMBER}": _UNITS,
+    "time: (invalid duration|missing unit|unknown unit)": _UNITS,
     # Connections; the words about TLS are pykvctl's, as a server has other flags
     r"unknown service etcdserverpb\.(KV|Watch|Lease|Cluster|Maintenance|Auth)\b": (
         "this looks like a peer port (usually 2380): use the client port (usually 2379)"

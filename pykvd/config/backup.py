@@ -3,15 +3,11 @@
 import re
 from typing import NamedTuple, Self
 
-from pykvd.config.fields import Bool, FilePath, Seconds
-from pykvd.config.options import BOOL, DURATION, PATH, TEXT, Options, option
-from pykvd.config.values import parse_duration, quote
+from pykvd.common.gotext.durations import SECOND, parse_span
+from pykvd.config.fields import Bool, FilePath, Retention, Seconds
+from pykvd.config.options import BOOL, DURATION, PATH, RETENTION, TEXT, Options, option
+from pykvd.config.values import quote
 
-_HOUR = 3600.0
-_DAY = 24 * _HOUR
-_WEEK = 7 * _DAY
-_LONG_UNITS = {"d": _DAY, "w": _WEEK}
-_LONG_PART = re.compile(r"([0-9]{1,6})([dw])", re.ASCII)
 _SCHEMES = re.compile(r"([a-z][a-z0-9+.-]*)://", re.IGNORECASE)
 #: URL schemes that `obstore` supports; `file` is a directory.
 STORES = ("file", "s3", "s3a", "gs", "az", "azure", "adl", "abfs", "abfss")
@@ -28,9 +24,9 @@ class BackupOptions(Options):
         "empty turns backups off. Give it to every member.",
     )
     backup_every: Seconds = option(3600.0, DURATION, "Time between two whole snapshots.")
-    backup_keep: str = option(
+    backup_keep: Retention = option(
         DEFAULT_KEEP,
-        TEXT,
+        RETENTION,
         "How long every moment can be restored, then how many hourly, daily and weekly snapshots "
         "are kept beyond that: 7d, or 2d,daily=14,weekly=8.",
     )
@@ -78,20 +74,11 @@ class Keep(NamedTuple):
 
 
 def parse_age(text: str) -> float:
-    """Seconds of a duration that may begin with weeks and days: `7d`, `1w2d`, `1d12h`, `90m`.
-
-    Raises ValueError.
-    """
-    seconds, rest = 0.0, text
-    while found := _LONG_PART.match(rest):
-        seconds += int(found[1]) * _LONG_UNITS[found[2]]
-        rest = rest[found.end() :]
-    if rest or rest == text:
-        try:
-            seconds += parse_duration(rest)
-        except ValueError:
-            raise ValueError(f"bad duration {quote(text)}, expecting 7d, 36h or 90m") from None
-    return seconds
+    """Seconds of a duration such as `7d`, `1w2d`, `1d12h` or `90m`. Raises ValueError."""
+    try:
+        return parse_span(text) / SECOND
+    except ValueError:
+        raise ValueError(f"bad duration {quote(text)}, expecting 7d, 36h or 90m") from None
 
 
 def check_place(text: str) -> None:

@@ -24,12 +24,14 @@ _log = get_logger("config")
 class Config(AllOptions):
     """The options of one server; fields are named as etcd's flags, with underscores.
 
-    Values are ready for use: durations are float seconds, except `heartbeat_interval` and
-    `election_timeout`, which are milliseconds; a 0 that means "the default" is replaced by it; an
-    empty `data_dir` becomes `<name>.etcd`. The fields are in the base classes, by subject.
+    Values are ready for use: durations are float seconds, unless the flag's help names a unit, as
+    the milliseconds of `election_timeout`; the two retentions are texts; a 0 that means "the
+    default" is replaced by it; an empty `data_dir` becomes `<name>.etcd`. The fields are in the
+    base classes, by subject.
 
-    Each takes its type or the text of its flag. Anything else raises TypeError, and a text that
-    cannot be parsed ConfigError, with the field's name. `validate()` checks the rest.
+    Each takes its type or the text of its flag, and every duration a `timedelta`. Anything else
+    raises TypeError, and a text that cannot be parsed ConfigError, with the field's name.
+    `validate()` checks the rest.
     """
 
     @classmethod

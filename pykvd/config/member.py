@@ -1,13 +1,14 @@
 """Options of the member itself: its addresses, its storage, its clocks and its limits."""
 
 from pykvd.common.etcd import quota
-from pykvd.config.fields import AutoBool, Bool, FilePath, Int, Seconds, Urls
+from pykvd.config.fields import AutoBool, Bool, Counted, FilePath, Int, Seconds, Urls
 from pykvd.config.options import (
     AUTO_BOOL,
     BOOL,
     DURATION,
     INT,
     INT64,
+    MILLISECONDS,
     PATH,
     TEXT,
     UINT,
@@ -150,9 +151,13 @@ class StorageOptions(Options):
 class TimingOptions(Options):
     """Raft timing, the intervals of maintenance, and the thresholds for slowness warnings."""
 
-    heartbeat_interval: Int = option(100, UINT, "Milliseconds between a leader's heartbeats.")
-    election_timeout: Int = option(
-        1000, UINT, "Milliseconds without a leader after which a follower starts an election."
+    heartbeat_interval: Counted = option(
+        100, MILLISECONDS, "Milliseconds between a leader's heartbeats."
+    )
+    election_timeout: Counted = option(
+        1000,
+        MILLISECONDS,
+        "Milliseconds without a leader after which a follower starts an election.",
     )
     initial_election_tick_advance: Bool = option(
         True, BOOL, "Skip most of the first election timeout at start."

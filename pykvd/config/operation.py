@@ -1,14 +1,15 @@
 """Options for operators: compaction, metrics, tracing, logs, old APIs."""
 
-from pykvd.config.fields import Bool, Converted, Int, Seconds, Strings
+from pykvd.config.fields import Bool, Converted, Counted, Int, Retention, Seconds, Strings
 from pykvd.config.gates import FEATURE_GATES, FeatureGates
 from pykvd.config.options import (
     BOOL,
     DURATION,
     INT,
     LIST_SET,
+    MILLISECONDS,
+    RETENTION,
     TEXT,
-    UINT,
     Options,
     UnsetText,
     choice,
@@ -26,10 +27,10 @@ class UpkeepOptions(Options):
     auto_compaction_mode: str = option(
         "periodic", TEXT, "How the retention is read: periodic (time) or revision (count)."
     )
-    auto_compaction_retention: str = option(
+    auto_compaction_retention: Retention = option(
         UnsetText("0"),
-        TEXT,
-        "History kept by auto compaction: 1h30m, hours, or revisions; 0 turns it off.",
+        RETENTION,
+        "History kept by auto compaction: 30m or 7d, hours, or revisions; 0 turns it off.",
     )
     auto_disarm: Bool = option(
         True,
@@ -126,12 +127,16 @@ class LegacyOptions(Options):
     enable_v2: Bool = option(False, BOOL, "Serve the v2 API.")
     experimental_enable_v2v3: str = option("", TEXT, "Prefix for a v2 API kept in v3 keys.")
     proxy: str = option("off", choice("off", "readonly", "on"), "Run as a v2 proxy.")
-    proxy_failure_wait: Int = option(
-        5000, UINT, "Milliseconds that the proxy avoids a failed member."
+    proxy_failure_wait: Counted = option(
+        5000, MILLISECONDS, "Milliseconds that the proxy avoids a failed member."
     )
-    proxy_refresh_interval: Int = option(
-        30000, UINT, "Milliseconds between the proxy's looks at the member list."
+    proxy_refresh_interval: Counted = option(
+        30000, MILLISECONDS, "Milliseconds between the proxy's looks at the member list."
     )
-    proxy_dial_timeout: Int = option(1000, UINT, "Milliseconds to connect; 0 means no limit.")
-    proxy_write_timeout: Int = option(5000, UINT, "Milliseconds to write; 0 means no limit.")
-    proxy_read_timeout: Int = option(0, UINT, "Milliseconds to read; 0 means no limit.")
+    proxy_dial_timeout: Counted = option(
+        1000, MILLISECONDS, "Milliseconds to connect; 0 means no limit."
+    )
+    proxy_write_timeout: Counted = option(
+        5000, MILLISECONDS, "Milliseconds to write; 0 means no limit."
+    )
+    proxy_read_timeout: Counted = option(0, MILLISECONDS, "Milliseconds to read; 0 means no limit.")

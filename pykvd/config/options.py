@@ -15,11 +15,18 @@ from functools import partial
 from inspect import Parameter, Signature
 from typing import TYPE_CHECKING, Any, Generic, NamedTuple, NoReturn, TypeVar, dataclass_transform
 
+from pykvd.common.gotext import durations
 from pykvd.common.gotext.numbers import NumberError, parse_size, parse_uint
 from pykvd.common.hints import with_hint
 from pykvd.config.errors import ConfigError
 from pykvd.config.urls import URL, format_urls, parse_urls
-from pykvd.config.values import format_duration, parse_bool, parse_duration, parse_integer
+from pykvd.config.values import (
+    format_duration,
+    format_timedelta,
+    parse_bool,
+    parse_duration,
+    parse_integer,
+)
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -41,6 +48,7 @@ class Kind(NamedTuple, Generic[T]):
     show: converts a value back to text.
     file_type: its type in a configuration file, as a Go type name for error texts.
     low, high: the range of an integer in a file.
+    timedelta_as_text: whether a `timedelta` is taken, by giving its text to `parse`.
     """
 
     name: str
@@ -49,6 +57,7 @@ class Kind(NamedTuple, Generic[T]):
     file_type: str = "string"
     low: int = 0
     high: int = 0
+    timedelta_as_text: bool = False
 
 
 def _integer(file_type: str, low: int, high: int) -> Kind[int]:
@@ -66,6 +75,15 @@ def sized(kind: Kind[int]) -> Kind[int]:
         return kind.parse(text if size is None else str(size))
 
     return kind._replace(parse=parse)
+
+
+def _counted(unit: int) -> Kind[int]:
+    """A duration as a whole number of `unit` nanoseconds; a bare number counts that unit."""
+
+    def parse(text: str) -> int:
+        return UINT.parse(durations.as_count(text, unit))
+
+    return UINT._replace(parse=parse, timedelta_as_text=True)
 
 
 def _parse_uint32(text: str) -> int:
@@ -127,6 +145,11 @@ UINT64 = _integer("uint64", 0, 2**64 - 1)
 DURATION: Kind[float] = Kind(
     "duration", _parse_flag_duration, format_duration, "time.Duration", -(2**63), 2**63 - 1
 )
+MILLISECONDS = _counted(durations.MILLISECOND)
+SECONDS = _counted(durations.SECOND)
+YEARS = _counted(durations.YEAR)
+#: A text that is, or begins with, a duration; `validate` reads it.
+RETENTION = TEXT._replace(timedelta_as_text=True)
 URLS: Kind[tuple[URL, ...]] = Kind("urls", parse_urls, format_urls)
 #: Keeps the order; a YAML list in a file.
 LIST: Kind[tuple[str, ...]] = Kind("list", _parse_list, ",".join, "[]string")
@@ -293,6 +316,8 @@ def _checked(name: str, kind: Kind[Any], default: object, given: object) -> obje
             return default
         default = "" if isinstance(default, str) else ()
     try:
+        if isinstance(given, timedelta) and kind.timedelta_as_text:
+            return kind.parse(format_timedelta(given))
         if isinstance(given, str) and not isinstance(default, str):
             return () if not given and kind.name == "urls" else kind.parse(given)
         return _typed(kind, default, given)

@@ -1,15 +1,17 @@
 """Options of transport security and of authentication."""
 
-from pykvd.config.fields import Bool, FilePath, Int, Strings
+from pykvd.config.fields import Bool, Counted, FilePath, Int, Strings
 from pykvd.config.options import (
     BOOL,
     LIST,
     LIST_SET,
     ORIGINS,
     PATH,
+    SECONDS,
     TEXT,
     TEXT_SET,
     UINT,
+    YEARS,
     Options,
     option,
 )
@@ -50,7 +52,9 @@ class ClientSecurityOptions(Options):
     auto_tls: Bool = option(
         False, BOOL, "Make a self-signed certificate for clients.", file=_CLIENT + "auto-tls"
     )
-    self_signed_cert_validity: Int = option(1, UINT, "Years that certificates made here are valid.")
+    self_signed_cert_validity: Counted = option(
+        1, YEARS, "Years that certificates made here are valid."
+    )
     cipher_suites: Strings = option((), LIST, "Cipher suites of TLS 1.2, by Go's names.")
     tls_min_version: str = option("TLS1.2", TEXT, "Lowest TLS version: TLS1.2 or TLS1.3.")
     tls_max_version: str = option("", TEXT, "Highest TLS version; empty means the newest known.")
@@ -109,5 +113,5 @@ class AuthOptions(Options):
         TEXT,
         "Kind of token: simple, or jwt,pub-key=..,priv-key=..,sign-method=..,ttl=..",
     )
-    auth_token_ttl: Int = option(300, UINT, "Seconds that a simple token lives.")
+    auth_token_ttl: Counted = option(300, SECONDS, "Seconds that a simple token lives.")
     bcrypt_cost: Int = option(10, UINT, "Cost of a password's hash, 4 to 31.")

@@ -31,7 +31,7 @@ Examples:
         --advertise-client-urls http://n1.example:2379
 
 One dash is as good as two. Every flag can be given as a variable instead: --data-dir is
-ETCD_DATA_DIR. Durations are written 300ms, 5s, 1h30m. The value shown is the default.
+ETCD_DATA_DIR. Durations are written 300ms, 1h30m, 7d. The value shown is the default.
 """
 
 

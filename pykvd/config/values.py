@@ -1,15 +1,22 @@
 """The text forms of options' values, read and printed as Go's `flag` package does.
 
-A value is accepted here exactly when etcd accepts it. Every parser raises ValueError whose text is
-the reason.
+A value is accepted here exactly when etcd accepts it, except that durations take days and weeks.
+Every parser raises ValueError whose text is the reason.
 """
 
-from __future__ import annotations
+from datetime import timedelta
 
 from pykvd.common.gotext import durations, numbers
 from pykvd.common.gotext.quoting import quote
 
-__all__ = ["format_duration", "parse_bool", "parse_duration", "parse_integer", "quote"]
+__all__ = [
+    "format_duration",
+    "format_timedelta",
+    "parse_bool",
+    "parse_duration",
+    "parse_integer",
+    "quote",
+]
 
 
 def parse_bool(text: str) -> bool:
@@ -46,3 +53,8 @@ def parse_duration(text: str) -> float:
 def format_duration(seconds: float) -> str:
     """`seconds` as Go prints a duration: `1h30m0s`, `2m0s`, `1.5s`, `300ms`, `0s`."""
     return durations.format_duration(round(seconds * durations.SECOND))
+
+
+def format_timedelta(duration: timedelta) -> str:
+    """`duration` as one would type it: `24h`, `1h30m`."""
+    return durations.format_as_typed(durations.from_timedelta(duration))

@@ -141,5 +141,7 @@ def _parse(flag: Flag, text: str) -> object:
             "number": "a size such as 8GB" if flag.name.endswith("-bytes") else "a whole number",
             "duration": "a duration such as 300ms or 1h30m",
         }.get(flag.kind.name, flag.kind.name.replace("|", " or ") if "|" in flag.kind.name else "")
+        if flag.kind.timedelta_as_text:
+            expected = "a whole number of the option's unit, bare or as in 300ms or 365d"
         problem = f"expected {expected}" if expected else error
         raise ValueError(f"invalid value {quote(text)}: {problem}") from None

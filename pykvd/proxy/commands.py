@@ -9,7 +9,8 @@ from typing import TYPE_CHECKING, Any
 
 from pykvd.common.certificates.pem import PemError
 from pykvd.common.flags.commands import Command, Group
-from pykvd.common.flags.values import BOOL, STRING, UINT, FlagType, ListType, Option, Sized
+from pykvd.common.flags.values import BOOL, STRING, UINT, Counted, FlagType, ListType, Option, Sized
+from pykvd.common.gotext.durations import SECOND, YEAR
 from pykvd.common.logs import get_logger, open_log
 from pykvd.common.logs.unhandled import new_event_loop
 from pykvd.common.optional import warn_of_fallbacks
@@ -24,7 +25,7 @@ _log = get_logger()
 
 
 class _Seconds(FlagType):
-    """A duration as Go writes it, in seconds."""
+    """A duration with units, in seconds."""
 
     name = "duration"
 
@@ -49,11 +50,15 @@ class _Several(ListType):
 
 #: Flag types by the type of the default; durations are the only floats among the options.
 _TYPES = {str: STRING, bool: BOOL, int: UINT, float: _Seconds(), tuple: _Several()}
+#: Durations that etcd takes as bare numbers, and their units.
+_UNITS = {"resolver_ttl": SECOND, "self_signed_cert_validity": YEAR}
 
 
 def _option(name: str, default: object, text: str, *, hidden: bool = False) -> Option:
     flag = "--" + name.replace("_", "-")
     kind = Sized(UINT) if flag.endswith("-bytes") else _TYPES[type(default)]
+    if name in _UNITS:
+        kind = Counted(UINT, _UNITS[name])
     return Option([flag], type=kind, default=default, help=text, hidden=hidden)
 
 

@@ -31,6 +31,7 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
     from pykvd.client.transport import Metadata
+    from pykvd.common.clocks import Duration
     from pykvd.net.tls import TlsServer
     from pykvd.net.transport import AsyncStream, Call, StreamHandler, UnaryHandler
     from pykvd.net.transport.limits import Limits
@@ -347,11 +348,11 @@ class GrpcProxy:
                 continue
         return found
 
-    async def probe(self, seconds: float) -> str:
+    async def probe(self, seconds: Duration) -> str:
         """Read a key through the cluster; returns why that fails, or an empty text."""
         request = rpc.RangeRequest(key=b"a")
         try:
-            async with asyncio.timeout(seconds):
+            async with asyncio.timeout(clocks.in_seconds(seconds)):
                 await self.upstream.unary(methods.RANGE.path, request.SerializeToString())
         except TimeoutError:
             return "GET ERROR:context deadline exceeded"

@@ -19,4 +19,6 @@ INSERTED: list[tuple[str, str, str]] = [
     ),
     # This test tries every method of today's client, and needs a value for `save_snapshot`.
     ("tests/unit/client/test_any_argument.py", '"values": ["v"],', ' "path": "/dev/null",'),
+    # `lease grant` now takes units, and refuses only what is no whole number of seconds.
+    ("tests/integration/pykvctl/test_hints.py", '"lease grant 10s', "1ms"),
 ]

@@ -10,7 +10,7 @@ from typing import Any
 import click
 
 from pykvd.common.files.directories import data_dir_meant, path_meant
-from pykvd.common.gotext.durations import format_duration, parse_duration
+from pykvd.common.gotext.durations import SECOND, as_count, format_duration, parse_duration
 from pykvd.common.gotext.numbers import parse_bool, parse_int, parse_size, parse_uint
 from pykvd.common.gotext.quoting import quote
 
@@ -143,6 +143,22 @@ class Sized(FlagType):
     show = FlagType.text
 
 
+class Counted(FlagType):
+    """A duration as a whole number of `unit` nanoseconds; a bare number counts that unit."""
+
+    name = "duration"
+
+    def __init__(self, number: IntType | UintType, unit: int) -> None:
+        self._number = number
+        self._unit = unit
+
+    def parse(self, text: str) -> int:
+        """The number of units."""
+        return self._number.parse(as_count(text, self._unit))
+
+    show = FlagType.text
+
+
 class DurationType(FlagType):
     """A duration with units; the value is nanoseconds."""
 
@@ -186,4 +202,5 @@ BOOL = BoolType()
 INT = IntType()
 UINT = UintType()
 DURATION = DurationType()
+SECONDS = Counted(INT, SECOND)
 LIST = ListType()

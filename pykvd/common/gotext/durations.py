@@ -1,6 +1,10 @@
-"""Durations as package time writes and reads them; values are integer nanoseconds."""
+"""Durations as package time writes and reads them; values are integer nanoseconds.
+
+Unlike in Go, days (`d`, 24 hours) and weeks (`w`) are read too. They are never written.
+"""
 
 import re
+from datetime import timedelta
 
 from pykvd.common.gotext.quoting import quote
 
@@ -10,6 +14,9 @@ MILLISECOND = 1_000_000
 SECOND = 1_000_000_000
 MINUTE = 60 * SECOND
 HOUR = 60 * MINUTE
+DAY = 24 * HOUR
+WEEK = 7 * DAY
+YEAR = 365 * DAY
 
 _UNITS = {
     "ns": NANOSECOND,
@@ -20,9 +27,12 @@ _UNITS = {
     "s": SECOND,
     "m": MINUTE,
     "h": HOUR,
+    "d": DAY,
+    "w": WEEK,
 }
 _MAX_CHARS = 1000  # Python reads no integers of several thousand digits
 _ITEM = re.compile(r"([0-9]*)(?:\.([0-9]*))?([^0-9.]*)")
+_WHOLE_DAYS = re.compile(r"(\d{1,18})([dw])")
 
 
 def parse_duration(text: str) -> int:
@@ -50,6 +60,37 @@ def parse_duration(text: str) -> int:
     if total >= 1 << 63:
         raise ValueError(f"time: invalid duration {quoted}")
     return -total if text.startswith("-") else total
+
+
+def parse_span(text: str) -> int:
+    """As `parse_duration`, but leading days and weeks may exceed Go's limit of 292 years."""
+    total, rest = 0, text
+    while found := _WHOLE_DAYS.match(rest):
+        total += int(found[1]) * _UNITS[found[2]]
+        rest = rest[found.end() :] or "0"
+    return total + parse_duration(rest)
+
+
+def as_count(text: str, unit: int) -> str:
+    """Rewrite a duration as a whole number of `unit`: `10m` is `600` seconds.
+
+    Any other text stays, for a parser of numbers to read, or to refuse in etcd's words.
+    """
+    try:
+        count, rest = divmod(parse_span(text), unit)
+    except ValueError:
+        return text
+    return text if rest else str(count)
+
+
+def from_timedelta(duration: timedelta) -> int:
+    """Its exact nanoseconds."""
+    return duration // timedelta(microseconds=1) * MICROSECOND
+
+
+def format_as_typed(nanoseconds: int) -> str:
+    """As `format_duration`, without the parts that are zero: `24h`, `1h30m`."""
+    return re.sub("(?<=[hm])0[ms]", "", format_duration(nanoseconds))
 
 
 def format_duration(nanoseconds: int) -> str:

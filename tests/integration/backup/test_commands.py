@@ -4,7 +4,7 @@ import json
 import re
 import shutil
 from collections.abc import Iterator
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 import pytest
@@ -304,3 +304,21 @@ def test_python_takes_a_path_for_the_place(backups: Backups, tmp_path: Path) -> 
     assert [each.value for each in pykvd.backup.read(place, b"path")[1]] == [b"v"]
     assert pykvd.backup.prune(place, "1000h", dry_run=True) == []
     assert pykvd.backup.restore(place, pykvd.backup.Target(data_dir=tmp_path / "new")).revision
+
+
+def test_python_takes_a_timedelta_where_the_commands_take_an_age(backups: Backups) -> None:
+    backups("put", "age", "v")
+    backups.archived()
+    assert pykvd.backup.prune(backups.place, timedelta(weeks=6), dry_run=True) == []
+    age = datetime.now(UTC) - datetime(2001, 2, 3, 12, tzinfo=UTC)
+    with pytest.raises(pykvd.backup.ArchiveError, match="2001-02-03T"):
+        pykvd.backup.read(backups.place, b"age", at=age)
+
+
+def test_an_age_beyond_the_calendar_is_refused(backups: Backups, tmp_path: Path) -> None:
+    backups.archived()
+    target = f"--data-dir={tmp_path / 'new'}"
+    _, said, status = backups.run("backup", "restore", backups.place, target, "--at=999999d")
+    assert (status, "outside the years" in said) == (1, True), said
+    with pytest.raises(pykvd.backup.ArchiveError, match="outside the years"):
+        pykvd.backup.read(backups.place, b"age", at=timedelta.min)

@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import AsyncIterator
 from dataclasses import replace
+from datetime import timedelta
 from pathlib import Path
 
 import pytest
@@ -76,7 +77,7 @@ async def test_health_with_auth_and_without_a_member(tmp_path: Path) -> None:
         GrpcProxy(Upstream([server.endpoint])) as proxy,
     ):
         await enable_auth(direct)
-        assert await proxy.probe(60) == ""
+        assert await proxy.probe(timedelta(minutes=1)) == ""
         await server.stop()
         assert "no member of the cluster can be reached" in await proxy.probe(60)
 

@@ -62,7 +62,7 @@ def the_hint(lines):
         ("restore s.db", 1, "unknown command", "`pykvctl snapshot restore FILE`"),
         ("watch", 128, "bad number of arguments", "`pykvctl watch KEY`"),
         ("get k -w yaml", 4, "unsupported output format", "simple, json, table"),
-        ("lease grant 10s", 128, "strconv.ParseInt", "seconds"),
+        ("lease grant 1500ms", 128, "strconv.ParseInt", "seconds"),
         ("member add n --peer-urls 127.0.0.1:1", 1, "first path segment", "http://127.0.0.1:1"),
         ("member update 1 --peer-urls localhost:1", 1, "URL scheme", "http://localhost:1"),
         ("member remove n3", 128, "strconv.ParseUint", "scripts must give the ID"),
@@ -120,6 +120,12 @@ def test_a_success_has_a_hint_only_on_a_terminal(ctl, line, step):
 )
 def test_no_hint_without_a_mistake(ctl, line):
     assert ctl(line, Terminal) == (0, [])
+
+
+@pytest.mark.parametrize(("text", "ttl"), [("10m", 600), ("1w1d", 691_200), ("010", 10)])
+def test_a_lease_takes_the_units_that_its_hint_names(member, text, ttl):
+    words = ["--endpoints", member.endpoint, "--command-timeout=60s", "lease", "grant", text]
+    assert run_cli(words, {})[0].decode().endswith(f" granted with TTL({ttl}s)\n")
 
 
 def test_a_watch_of_a_folder(ctl):

@@ -4,6 +4,7 @@ import json
 import pickle
 import socket
 from dataclasses import replace
+from datetime import timedelta
 from pathlib import Path
 
 import pytest
@@ -37,6 +38,26 @@ def test_the_commands_defaults_can_be_asked_for():
     assert config.compaction_retention == 0
     assert list(map(str, config.listen_urls)) == [url, SOCKET]
     assert list(map(str, config.advertise_client_urls)) == [url]
+
+
+@pytest.mark.parametrize(
+    ("name", "given", "stored"),
+    [
+        ("auto_compaction_retention", "1d", "24h"),
+        ("auto_compaction_retention", timedelta(minutes=90), "1h30m"),
+        ("backup_keep", "1.5d,daily=3", "36h,daily=3"),
+        ("backup_keep", "12h1d", "36h"),
+        ("auth_token", "jwt,ttl=1w,priv-key=/1d", "jwt,ttl=168h,priv-key=/1d"),
+        ("election_timeout", "2s", 2000),
+        # Another spelling would count as a change for a caller of an earlier release.
+        ("auto_compaction_retention", "90m", "90m"),
+        ("backup_keep", "1w2d90m,daily=3", "1w2d90m,daily=3"),
+        # The server refuses it, with the text that was given.
+        ("auto_compaction_retention", "1day", "1day"),
+    ],
+)
+def test_durations_are_stored_as_earlier_releases_read_them(name, given, stored):
+    assert settings_of(Config(**{name: given})) == {name: stored}
 
 
 def test_every_kind_of_value_arrives():

@@ -55,6 +55,7 @@ def test_an_edit_of_a_copy_is_not_overwritten(folder):
         ("install pykvd-1.whl", "no such file"),
         ("install pykvd-1.whl --compile", "needs a checkout"),
         ("restore", "give one of"),
+        ("restore --at 999999d", "outside the years"),
         ("restore --latest", "name an archive"),
         ("restore --at never", "never"),
         ("restore --snapshot missing", "not a file"),

@@ -28,7 +28,7 @@ def files(tmp_path: Path) -> dict[str, str]:
 def test_kinds(files: dict[str, str]) -> None:
     assert isinstance(make("simple"), SimpleTokens)
     assert isinstance(make(""), NoTokens)
-    option = f"jwt,sign-method=RS256,priv-key={files['priv']},pub-key={files['pub']},ttl=1h"
+    option = f"jwt,sign-method=RS256,priv-key={files['priv']},pub-key={files['pub']},ttl=1w1d1h"
     assert isinstance(make(option), JwtTokens)
     assert isinstance(make(f"jwt,sign-method=HS256,priv-key={files['secret']}"), JwtTokens)
     assert isinstance(make(f"jwt,pub-key={files['pub']},sign-method=PS512,x=y"), JwtTokens)
