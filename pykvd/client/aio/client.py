@@ -228,13 +228,15 @@ class AsyncClient:
         self, key: Data, default: object = None, *, timeout: Duration | None = None
     ) -> object:
         """The value of a key as text, or `default`; raises ValueError if it is not UTF-8."""
-        return formats.text_of(await self.get(key, timeout=timeout), default)
+        found = await self.get(key, **arguments.only_given(timeout=timeout))
+        return formats.text_of(found, default)
 
     async def get_json(
         self, key: Data, default: Any = None, *, timeout: Duration | None = None
     ) -> Any:
         """The value of a key, parsed, or `default`; raises ValueError if it is not JSON."""
-        return formats.json_of(await self.get(key, timeout=timeout), default)
+        found = await self.get(key, **arguments.only_given(timeout=timeout))
+        return formats.json_of(found, default)
 
     async def get_many(
         self, keys: Iterable[K], *, timeout: Duration | None = None
@@ -395,7 +397,8 @@ class AsyncClient:
         timeout: Duration | None = None,
     ) -> bool:
         """Write a key unless it exists, and say whether it wrote; the rest is as for `put`."""
-        return await self.compare_and_swap(key, None, value, ttl=ttl, lease=lease, timeout=timeout)
+        options = arguments.only_given(ttl=ttl, lease=lease, timeout=timeout)
+        return await self.compare_and_swap(key, None, value, **options)
 
     async def compare_and_swap(
         self,
@@ -476,16 +479,11 @@ class AsyncClient:
         timeout: Duration | None = None,
     ) -> PutResult:
         """Write a value as JSON; the rest is as for `put`. With `ignore_value` it must be None."""
-        return await self.put(
-            key,
-            b"" if ignore_value and value is None else formats.as_json(value),
-            lease=lease,
-            ttl=ttl,
-            prev_kv=prev_kv,
-            ignore_value=ignore_value,
-            ignore_lease=ignore_lease,
-            timeout=timeout,
-        )
+        options = arguments.only_given(lease=lease, ttl=ttl, timeout=timeout)
+        flags = {"prev_kv": prev_kv, "ignore_value": ignore_value, "ignore_lease": ignore_lease}
+        options |= {name: flag for name, flag in flags.items() if flag is not False}
+        data = b"" if ignore_value and value is None else formats.as_json(value)
+        return await self.put(key, data, **options)
 
     async def delete(
         self,

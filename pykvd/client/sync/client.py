@@ -231,11 +231,13 @@ class Client:
         self, key: Data, default: object = None, *, timeout: Duration | None = None
     ) -> object:
         """The value of a key as text, or `default`; raises ValueError if it is not UTF-8."""
-        return formats.text_of(self.get(key, timeout=timeout), default)
+        found = self.get(key, **arguments.only_given(timeout=timeout))
+        return formats.text_of(found, default)
 
     def get_json(self, key: Data, default: Any = None, *, timeout: Duration | None = None) -> Any:
         """The value of a key, parsed, or `default`; raises ValueError if it is not JSON."""
-        return formats.json_of(self.get(key, timeout=timeout), default)
+        found = self.get(key, **arguments.only_given(timeout=timeout))
+        return formats.json_of(found, default)
 
     def get_many(self, keys: Iterable[K], *, timeout: Duration | None = None) -> dict[K, KeyValue]:
         """Read any number of keys, all as of one revision; `timeout` is for each request.
@@ -393,7 +395,8 @@ class Client:
         timeout: Duration | None = None,
     ) -> bool:
         """Write a key unless it exists, and say whether it wrote; the rest is as for `put`."""
-        return self.compare_and_swap(key, None, value, ttl=ttl, lease=lease, timeout=timeout)
+        options = arguments.only_given(ttl=ttl, lease=lease, timeout=timeout)
+        return self.compare_and_swap(key, None, value, **options)
 
     def compare_and_swap(
         self,
@@ -474,16 +477,11 @@ class Client:
         timeout: Duration | None = None,
     ) -> PutResult:
         """Write a value as JSON; the rest is as for `put`. With `ignore_value` it must be None."""
-        return self.put(
-            key,
-            b"" if ignore_value and value is None else formats.as_json(value),
-            lease=lease,
-            ttl=ttl,
-            prev_kv=prev_kv,
-            ignore_value=ignore_value,
-            ignore_lease=ignore_lease,
-            timeout=timeout,
-        )
+        options = arguments.only_given(lease=lease, ttl=ttl, timeout=timeout)
+        flags = {"prev_kv": prev_kv, "ignore_value": ignore_value, "ignore_lease": ignore_lease}
+        options |= {name: flag for name, flag in flags.items() if flag is not False}
+        data = b"" if ignore_value and value is None else formats.as_json(value)
+        return self.put(key, data, **options)
 
     def delete(
         self,
