@@ -126,6 +126,10 @@ class DeadlineExceeded(Unavailable, TimeoutError):
 # Of this client.
 
 
+class PermanentlyUnavailable(Unavailable):
+    """Waiting cannot help: the store's directory is gone, or its embedded server is."""
+
+
 class ClientClosed(EtcdError, RuntimeError):
     """The client, or what was made from it, is closed."""
 

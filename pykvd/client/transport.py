@@ -47,15 +47,25 @@ Metadata = tuple[tuple[str, str], ...]
 class CallError(RpcError):
     """A call that ended with another status than OK; `sent` is False if it was not carried out.
 
-    `absent` says that no server listens at the endpoint.
+    `absent` says that no server listens at the endpoint. `permanent` says that no later attempt
+    can succeed, at any endpoint: the client then ends its calls and waits.
     """
 
-    def __init__(self, code: int, message: str, *, sent: bool = True, absent: bool = False) -> None:
+    def __init__(
+        self,
+        code: int,
+        message: str,
+        *,
+        sent: bool = True,
+        absent: bool = False,
+        permanent: bool = False,
+    ) -> None:
         # etcd may send its own timeout as UNKNOWN.
         timed_out = code == Code.UNKNOWN and message == "context deadline exceeded"
         super().__init__(Code.DEADLINE_EXCEEDED if timed_out else code, message)
         self.sent = sent
         self.absent = absent
+        self.permanent = permanent
 
 
 def decode(kind: type[M], data: bytes) -> M:

@@ -16,6 +16,7 @@ from pykvd.client.inputs import arguments
 from pykvd.client.runtime.log import logger
 from pykvd.client.runtime.threads import make_thread
 from pykvd.client.services.read_cache import ReadCache
+from pykvd.client.wire.reasons import PermanentDialError
 from pykvd.common import clocks
 from pykvd.common.caller_warnings import warn_caller
 from pykvd.common.files.pinned_paths import Pins
@@ -66,6 +67,10 @@ _SILENT = "it does not answer"
 _CLOSED = "the client is closed"
 
 
+class _StoreLostError(OpenError):
+    """The client's directory or store is no longer at its path."""
+
+
 class Retry(NamedTuple):
     """The attempt got no final answer. `has_died`: the daemon that it launched has ended."""
 
@@ -94,6 +99,8 @@ class Attachment:
         self._waiting_for = _SILENT
         #: Until when no new start is tried, and why the last one has failed.
         self._backoff = (-math.inf, "")
+        #: How many attempts in a row have found the store lost.
+        self._losses = 0
         self._supervisor_pid = 0
         weakref.finalize(self, _close_all, self._connections).atexit = False
         self._pins, self._store = Pins(), Pins()
@@ -137,7 +144,7 @@ class Attachment:
             if settings.get("join") or (self._was_alone and in_cluster(settings)):
                 self._store.close()  # a member's new store gets the keys from its cluster
         if loss := self._pins.loss() or self._store.loss():
-            raise OpenError(f"{loss}: open the directory again")
+            raise _StoreLostError(f"{loss}: open the directory again")
 
     def ensure(self, deadline: float) -> None:
         """Attach again if the daemon has ended; raises OSError.
@@ -158,6 +165,9 @@ class Attachment:
             self._start = start
         self._wait_for_start(deadline)
         if reason := self._backoff[1]:
+            # One loss may pass: to join a cluster, a daemon drops its store, then records why.
+            if self._losses > 1:
+                raise PermanentDialError(reason)
             raise OpenError(reason)
 
     def _keep_attaching(self) -> None:
@@ -172,9 +182,11 @@ class Attachment:
         except OSError as error:
             if str(error) != self._backoff[1] and not self._closed:
                 logger().warning("cannot restart the server of %s: %s", self.files.directory, error)
+            self._losses = self._losses + 1 if isinstance(error, _StoreLostError) else 0
             pause = BACKOFF_S if isinstance(error, OpenError) else 0
             self._backoff = clocks.monotonic() + pause, str(error)
             return not isinstance(error, TimeoutError)
+        self._losses = 0
         self._backoff = -math.inf, ""
         return True
 
@@ -266,7 +278,7 @@ class Attachment:
         if self._closed:
             raise OpenError(_CLOSED)
         if not os.path.isdir(self.files.home):
-            raise OpenError("the directory was removed or renamed")
+            raise _StoreLostError("the directory was removed or renamed")
         self._check_store()
         if os.geteuid():
             check_owner(self.files.home)

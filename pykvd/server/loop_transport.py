@@ -11,8 +11,10 @@ from pykvd.api.v3.in_process import ForkedError, new_peer
 from pykvd.client.transport import CallError
 from pykvd.client.wire.carrying import ours
 from pykvd.common import clocks, cycles
+from pykvd.common.files.pinned_paths import LostError
 from pykvd.common.hints import with_hint
 from pykvd.common.status import Code, RpcError
+from pykvd.server.running import RemovedError
 
 if TYPE_CHECKING:
     from pykvd.api.v3.calls import ClientEvent, LocalCall, LocalStream
@@ -45,11 +47,14 @@ class InProcessTransport:
         if self._closed:
             raise CallError(Code.CANCELLED, CLOSED, sent=False)
         if self._host.closed:
-            raise CallError(Code.CANCELLED, SERVER_CLOSED, sent=False)
+            raise CallError(Code.CANCELLED, SERVER_CLOSED, sent=False, permanent=True)
         services = self._host.in_process
         if services is None:
-            why = f": {self._host.failure}" if self._host.failure else ""
-            raise CallError(Code.UNAVAILABLE, with_hint(NOT_RUNNING + why), sent=False)
+            failure = self._host.failure
+            text = with_hint(f"{NOT_RUNNING}: {failure}" if failure else NOT_RUNNING)
+            # After other failures, the program can start the server again on the same store.
+            permanent = isinstance(failure, LostError | RemovedError)
+            raise CallError(Code.UNAVAILABLE, text, sent=False, permanent=permanent)
         self._check_caller(services)
         if deadline <= clocks.monotonic():
             raise CallError(Code.DEADLINE_EXCEEDED, DEADLINE, sent=False)

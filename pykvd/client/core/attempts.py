@@ -194,6 +194,8 @@ class Attempts:
         elif failure.sent:
             engine.pool.answered(endpoint, recovered=False)
         if verdict is Verdict.RAISE:
+            if failure.permanent:  # it says nothing about the earlier attempts
+                error.maybe_applied = self.in_doubt and not reads
             return error
         if verdict is Verdict.LOGIN and token is not None:
             self._logged_in = engine.forget_token(token)

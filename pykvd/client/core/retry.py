@@ -56,8 +56,10 @@ class Verdict(Enum):
 
 def judge(failure: CallError, *, repeatable: bool, has_login: bool, alone: bool) -> Verdict:
     """Decide what to do after a failure; `alone` says that there is only one endpoint."""
+    if failure.permanent:
+        return Verdict.RAISE
     if failure.code == Code.CANCELLED and not failure.sent:
-        return Verdict.RAISE  # the client, or the server in this process, was closed
+        return Verdict.RAISE  # the client was closed
     if has_login and failure.message in NO_LOGIN:
         return Verdict.LOGIN
     if failure.message in _REFUSED:
@@ -102,6 +104,8 @@ def translate(failure: CallError, *, repeatable: bool) -> errors.EtcdError:
     """The exception for the caller; `repeatable` says that the call changes nothing."""
     uncertain = not repeatable and may_be_applied(failure)
     code, message = failure.code, failure.message
+    if failure.permanent and code == Code.UNAVAILABLE:
+        return errors.PermanentlyUnavailable(message, maybe_applied=uncertain)
     if message not in errors.BY_TEXT and code == Code.CANCELLED and failure.sent:
         # Servers end a call in this way when its time is over, or when they stop.
         code, message = Code.UNAVAILABLE, f"the server gave the call up: {message}"

@@ -240,7 +240,8 @@ class Watches:
         try:
             self._metadata = yield from engine.metadata(until)
         except errors.Unavailable as error:
-            raise CallError(error.code, error.message) from None
+            permanent = isinstance(error, errors.PermanentlyUnavailable)
+            raise CallError(error.code, error.message, permanent=permanent) from None
         self._endpoint = yield from engine.pick()
         metadata = (*self._metadata, *REQUIRE_LEADER)
         try:
@@ -348,6 +349,11 @@ class Watches:
         now = engine.clock()
         if failure.message in NO_LOGIN and engine.has_login and not self._logged_in:
             self._logged_in = engine.forget_token(self._metadata)
+            return
+        if failure.permanent:
+            for watcher in list(self._watchers):
+                ending = errors.PermanentlyUnavailable(failure.message, code=failure.code)
+                self._end(watcher, ending)
             return
         if failure.code not in _TRANSIENT:
             for watcher in list(self._watchers):

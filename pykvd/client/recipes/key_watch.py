@@ -55,6 +55,9 @@ class KeyWatch(Generic[L]):
             except errors.PermissionDenied:  # it would no longer notice a deletion
                 reason = "the user may not read the key"
                 break
+            except errors.PermanentlyUnavailable as error:
+                reason = error.message
+                break
             except errors.EtcdError:  # such as Compacted; each round reads the key again
                 failures += 1
                 pause = retry.pause(failures, 1)

@@ -89,6 +89,8 @@ class Leadership(Generic[L]):
                     logger().info("leading %r", self._name)
                     return candidacy, lease
                 yield from self._session.give_up(None, None)
+            except errors.PermanentlyUnavailable:
+                raise
             except (errors.Unavailable, errors.LeaseLost, errors.LeaseNotFound) as error:
                 if not failures:
                     logger().warning("campaigning for %r again: %s", self._name, error)

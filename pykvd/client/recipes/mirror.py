@@ -163,6 +163,7 @@ class Replica(Generic[V]):
         if watcher:
             watcher.close()
         passes = isinstance(error, errors.Unavailable | errors.Compacted)
+        passes &= not isinstance(error, errors.PermanentlyUnavailable)
         seconds = retry.pause(failures, 1) if passes else REFUSED_PAUSE
         with contextlib.suppress(TimeoutError):
             yield Await(self._closing, self._engine.clock() + seconds)
@@ -281,8 +282,12 @@ class Replica(Generic[V]):
                     signal.clear()
                 except TimeoutError:
                     pause = min(2 * pause, 1.0)
-                    with contextlib.suppress(errors.Unavailable):
+                    try:
                         yield from self._probe(deadline)
+                    except errors.PermanentlyUnavailable:
+                        raise
+                    except errors.Unavailable:
+                        pass
         finally:
             self._waiters.discard(signal)
 

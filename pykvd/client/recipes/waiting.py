@@ -39,11 +39,13 @@ def patiently(
 ) -> Plan[T]:
     """Repeat a request while no server answers and the caller `waits`; raises DeadlineExceeded.
 
-    A write that may have been applied is not repeated: its error is raised.
+    A write that may have been applied is not repeated: its error is raised, as is a permanent one.
     """
     while True:
         try:
             return (yield from request())
+        except errors.PermanentlyUnavailable:
+            raise
         except errors.Unavailable as error:
             if error.maybe_applied or not waits():
                 raise

@@ -296,6 +296,11 @@ class Keeper:
             yield from self._renew(batch, metadata, now + patience)
             self._round_s = max(self._engine.clock() - now, 0.75 * self._round_s)
         except (CallError, TimeoutError, errors.EtcdError) as failure:
+            if isinstance(failure, errors.PermanentlyUnavailable) or (
+                isinstance(failure, CallError) and failure.permanent
+            ):
+                self._lose_all(failure.message)
+                return
             stale = isinstance(failure, CallError) and failure.message in retry.NO_LOGIN
             if stale and metadata is not None:
                 self._engine.forget_token(metadata)
@@ -348,6 +353,11 @@ class Keeper:
             renewal.renewed(answer.TTL, sent)
         elif self._renewals.pop(renewal.lease_id, None) is not None:
             renewal.lose("it has expired or was revoked")
+
+    def _lose_all(self, reason: str) -> None:
+        for lease_id in list(self._renewals):
+            if renewal := self._renewals.pop(lease_id, None):
+                renewal.lose(reason)
 
     def _expire(self, renewals: Iterable[Renewal]) -> None:
         """Mark expired leases as lost, as the servers do."""

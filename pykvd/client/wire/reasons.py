@@ -31,6 +31,10 @@ _REFUSALS: Final = {
 _NOT_TLS: Final = ("WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE", "PACKET_LENGTH_TOO_LONG")
 
 
+class PermanentDialError(OSError):
+    """No later attempt to connect can succeed either."""
+
+
 def reason(error: BaseException) -> str:
     """Say why a connection failed, never with an empty text."""
     name = getattr(error, "reason", None)  # of an ssl.SSLError
@@ -69,7 +73,8 @@ def dial_failure(error: OSError, endpoint: Endpoint, deadline: float, *, secure:
     # A timeout at the caller's deadline is less informative than an earlier failure.
     late = isinstance(error, TimeoutError) and clocks.monotonic() >= deadline - TIMER_SLACK_S
     code = Code.DEADLINE_EXCEEDED if late else Code.UNAVAILABLE
-    return CallError(code, text, sent=False, absent=_nothing_listens(error))
+    permanent = isinstance(error, PermanentDialError)
+    return CallError(code, text, sent=False, absent=_nothing_listens(error), permanent=permanent)
 
 
 def _nothing_listens(error: OSError) -> bool:
