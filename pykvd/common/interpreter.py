@@ -1,5 +1,6 @@
 """The Python of pykvd's own processes: its command line and its garbage collector."""
 
+import os
 import sys
 from pathlib import Path
 
@@ -8,9 +9,28 @@ from pathlib import Path
 GC_THRESHOLDS = (50_000, 2, 5000)
 
 
+class NoPythonError(OSError):
+    """`sys.executable` is another program, such as uWSGI or a frozen application."""
+
+
+def python_executable() -> str:
+    """`sys.executable`, if it is a Python; raises NoPythonError.
+
+    The name decides, because another program could take our arguments for anything.
+    """
+    path = sys.executable or ""
+    names = (os.path.basename(each).lower() for each in (path, path and os.path.realpath(path)))
+    if getattr(sys, "frozen", False) or not any("python" in name for name in names):
+        raise NoPythonError(f"sys.executable is {path!r}, which is no Python")
+    return path
+
+
 def module_command(module: str, *arguments: str) -> list[str]:
-    """Return `python -m`, without imports from the current directory unless pykvd is there."""
+    """Return `python -m`, without imports from the current directory unless pykvd is there.
+
+    Raises NoPythonError.
+    """
     here = Path(__file__).absolute().parents[2]
     safe = () if here.is_dir() and here.samefile(".") else ("-P",)
     quiet = "-Wignore::RuntimeWarning:google_crc32c"  # the parent has warned of its fallback
-    return [sys.executable, *safe, quiet, "-m", module, *arguments]
+    return [python_executable(), *safe, quiet, "-m", module, *arguments]

@@ -2,11 +2,12 @@
 
 import os
 import signal
-import sys
 from contextlib import suppress
 from functools import cache
 from pathlib import Path
 from typing import BinaryIO
+
+from pykvd.common.interpreter import NoPythonError, python_executable
 
 #: `MFD_CLOEXEC | MFD_ALLOW_SEALING`
 _CLOEXEC_AND_SEALABLE = 3
@@ -28,11 +29,14 @@ def is_io_uring_fatal() -> bool:
         return False
     import subprocess  # noqa: PLC0415 - slow to import
 
-    with suppress(OSError, subprocess.SubprocessError):
-        command = sys.executable, "-I", "-S", "-c", _TRY_IO_URING
+    try:
+        command = python_executable(), "-I", "-S", "-c", _TRY_IO_URING
         done = subprocess.run(command, capture_output=True, check=False, timeout=10)
-        return done.returncode == -signal.SIGSYS
-    return False
+    except NoPythonError:
+        return True  # it cannot be tried, and a slower event loop is better than being killed
+    except (OSError, subprocess.SubprocessError):
+        return False
+    return done.returncode == -signal.SIGSYS
 
 
 def memory_file(name: str) -> BinaryIO:

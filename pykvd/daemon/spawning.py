@@ -11,6 +11,7 @@ import sys
 from contextlib import suppress
 
 from pykvd.client.runtime.threads import make_thread
+from pykvd.common.interpreter import NoPythonError, python_executable
 from pykvd.daemon.protocol import OpenError
 
 #: Seconds between checks of whether a child has ended.
@@ -40,15 +41,13 @@ def spawn(directory: str) -> tuple[int, socket.socket]:
 
 
 def _python() -> str:
-    """By name, because another program could take our arguments for anything."""
-    path = sys.executable or ""
-    names = (os.path.basename(each).lower() for each in (path, path and os.path.realpath(path)))
-    if getattr(sys, "frozen", False) or not any("python" in name for name in names):
+    try:
+        return python_executable()
+    except NoPythonError as error:
         raise OpenError(
-            f"sys.executable is {path!r}, which is no Python: set it to the interpreter that has "
-            "pykvd (in uWSGI with py-sys-executable), or use pykvd.serve"
-        )
-    return path
+            f"{error}: set it to the interpreter that has pykvd (in uWSGI with "
+            "py-sys-executable), or use pykvd.serve"
+        ) from None
 
 
 def _import_path() -> list[str]:

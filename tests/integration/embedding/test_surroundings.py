@@ -204,6 +204,19 @@ def test_it_works_under_the_filter_of_a_hardened_unit(path, name, denied):
     output(*HARDENED, *denied, *python(at_entrance(name, options, WORK), path))
 
 
+def test_a_frozen_program_under_that_filter_does_not_start_itself(path):
+    program = path.with_name("python-tool")
+    program.write_text("#!/bin/sh\n: > $0.ran\n")
+    program.chmod(0o755)
+    code = f"""
+sys.frozen, sys.executable = True, {str(program)!r}
+with pykvd.serve(data_dir=path) as server, server.client() as client:
+    client.put("k", "v")
+"""
+    output(*HARDENED, "~@aio", *python(code, path))
+    assert not program.with_suffix(".ran").exists()
+
+
 def test_reads_from_memory_keys_from_pipes_and_pykvctl_work_under_that_filter(path):
     pair = CertificateAuthority(path.parent).issue("client")
     code = f"""
