@@ -57,6 +57,7 @@ nav:
       - Console: console.md
       - HTTP and JSON: http.md
   - Setting up:
+      - A single server: single-server.md
       - Production: production.md
       - Certificates: certificates.md
       - Security: security.md

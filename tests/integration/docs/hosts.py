@@ -29,7 +29,8 @@ _NO_OPTIONS = 'while [ "${1#-}" != "$1" ]; do shift; done\n'
 _ETC = {
     "passwd": f"root:x:0:0::/root:/bin/sh\nada:x:{USER}:{USER}::/home/ada:/bin/sh\n",
     "group": f"root:x:0:\nada:x:{USER}:\n",
-    "login.defs": "",
+    "login.defs": "USERGROUPS_ENAB yes\n",
+    "ssl/openssl.cnf": "",
     "nsswitch.conf": "passwd: files\ngroup: files\nhosts: files dns\n",
     "pam.d/runuser": "auth sufficient pam_rootok.so\nsession required pam_permit.so\n",
 }

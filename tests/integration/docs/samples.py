@@ -3,7 +3,8 @@
 - `python` blocks of a page are one program, in order.
 - `python` blocks with a title are files of that name; pytest runs those called `test_*.py`.
 - A `text` block is what the `python` block before it prints.
-- `console` blocks are commands after `$ ` with their output; `...` stands for any lines.
+- `console` blocks are commands after `$ ` with their output; `...` stands for any lines, and
+  a last line `^C` for the Ctrl-C that ends the command.
 """
 
 import re

@@ -70,8 +70,13 @@ def main(words: str) -> None:
     if words in ("enable --now --no-block pykvd", "start --no-block pykvd"):
         if not is_running():
             start(wait=False)
+    elif words in ("enable --now pykvd", "start pykvd"):
+        if not is_running():
+            start(wait=True)
     elif words == "show --property SubState --value pykvd":
         print("running" if is_running() else "dead")
+    elif words == "show --property MainPID --value pykvd":
+        print(PID.read_text())
     elif words in ("stop pykvd", "disable --now pykvd"):
         stop()
     elif words == "restart pykvd":

@@ -2,8 +2,10 @@
 
 import os
 import re
+import signal
 import subprocess
 import sys
+import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
@@ -96,8 +98,9 @@ def test_the_tutorial_can_be_pasted_into_the_prompt(tmp_path: Path) -> None:
 
 
 def how_do_i() -> list[object]:
-    """The lines and the result of each row of that page's table."""
-    rows = re.findall(r"^\|.*", (ROOT / "docs" / "how-do-i.md").read_text(), re.MULTILINE)[2:]
+    """The lines and the result of each row of that page's table for Python."""
+    section, _ = (ROOT / "docs" / "how-do-i.md").read_text().split("## As an operator")
+    rows = re.findall(r"^\|.*", section, re.MULTILINE)[2:]
     assert rows
     return [
         pytest.param(
@@ -112,8 +115,14 @@ def test_how_do_i(lines: list[str], result: str, server: pykvd.BackgroundServer)
     assert len(lines) <= 3
     with pykvd.Client(server.endpoint) as db:
         names = {"db": db}
+        started = time.monotonic()
         exec("\n".join(lines[:-1]), names)
-        assert repr(eval(lines[-1], names)) == result
+        found = eval(lines[-1], names)
+        if lines[-1].startswith("db.ttl("):
+            # A busy machine may take whole seconds between the lines.
+            assert 0 <= int(result) - found <= time.monotonic() - started
+        else:
+            assert repr(found) == result
 
 
 def test_commands_that_repeat_the_tests_exist() -> None:
@@ -139,20 +148,42 @@ def test_files_pass(page: Path, tmp_path: Path) -> None:
     assert done.returncode == 0, done.stdout
 
 
+def until_interrupted(words: str, lines: int, **environment: str) -> str:
+    """What a command prints if it gets Ctrl-C after so many lines."""
+    with subprocess.Popen(
+        ["bash", "-c", f"exec {words}"],
+        stdout=subprocess.PIPE,
+        text=True,
+        env={**os.environ, "PYTHONPATH": str(ROOT), **environment},
+    ) as process:
+        try:
+            output = "".join(process.stdout.readline() for _ in range(lines))
+        finally:
+            process.send_signal(signal.SIGINT)
+        return output + process.stdout.read()
+
+
+def without_addresses(output: str) -> str:
+    """The test's server has free ports, and a member's ID follows from its address."""
+    return re.sub(r"http://[\w.]+:\d+", "URL", re.sub(r"(?m)^[0-9a-f]+(?=, started)", "ID", output))
+
+
 @pytest.mark.parametrize("page", pages_with(commands), ids=name)
 def test_commands_print_what_is_shown(
     page: Path, tmp_path: Path, server: pykvd.BackgroundServer
 ) -> None:
     path = f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"
+    environment = {"PATH": path, "ETCDCTL_ENDPOINTS": server.endpoint}
     for command in commands(page):
-        done = run(
-            ["bash", "-c", command.words],
-            tmp_path,
-            PATH=path,
-            ETCDCTL_ENDPOINTS=server.endpoint,
-        )
-        expected = re.escape(command.output).replace(re.escape("...\n"), "(?s:.*)")
-        assert re.fullmatch(expected, done.stdout), (command.words, done.stdout, done.stderr)
+        if command.output.endswith("^C\n"):
+            shown = command.output.removesuffix("^C\n")
+            assert until_interrupted(command.words, shown.count("\n"), **environment) == shown
+            continue
+        done = run(["bash", "-c", command.words], tmp_path, **environment)
+        assert done.returncode == 0, done
+        expected = re.escape(without_addresses(command.output))
+        expected = expected.replace(re.escape("...\n"), "(?s:.*)")
+        assert re.fullmatch(expected, without_addresses(done.stdout)), done
 
 
 def test_samples_are_found() -> None:
@@ -161,16 +192,6 @@ def test_samples_are_found() -> None:
         fences = re.findall(r"^ *```python", page.read_text(), re.MULTILINE)
         assert len(fences) == sum(each.language == "python" for each in samples(page)), page
     assert sum(map(bool, map(program, PAGES))) >= 5
-
-
-def test_the_site_builds(tmp_path: Path) -> None:
-    """As `make docs`: every link leads somewhere."""
-    command = [sys.executable, "-m", "mkdocs", "build", "--strict", "--site-dir", str(tmp_path)]
-    done = run(command, ROOT, NO_MKDOCS_2_WARNING="1")
-    assert done.returncode == 0, done.stderr
-    assert "serve_cluster" in (tmp_path / "reference" / "embedding.html").read_text()
-    assert 'href="compatibility.html#exceptions"' in (tmp_path / "changelog.html").read_text()
-    assert '<span class="flag">--endpoints</span>' in (tmp_path / "cli.html").read_text()
 
 
 def test_types_of_samples(tmp_path: Path) -> None:

@@ -1,0 +1,101 @@
+"""The manual's procedures for one host, and what must hold after each.
+
+They run on the stand-ins of `hosts.py`, and under real systemd in `tests/hosts`.
+"""
+
+import json
+from collections.abc import Callable
+
+from tests.harness.wait import wait_until
+from tests.integration.docs.samples import ROOT, sample, samples
+
+#: Runs a script that must succeed on the host, and returns its output.
+Shell = Callable[[str], str]
+
+INSTALL, COMPACT, BACK_UP, VERIFY, RESTORE = (
+    each.text for each in samples(ROOT / "docs" / "single-server.md")
+)
+TRUST, SET_PASSWORD, DISTRUST = (
+    each.text for each in samples(ROOT / "docs" / "recovery.md") if "rescue.key" in each.text
+)
+NEW_PASSWORD = "sesame"
+TYPE_PASSWORD = f"printf '%s\\n' {NEW_PASSWORD} {NEW_PASSWORD} | {SET_PASSWORD}"
+#: The variables that the running server has got.
+ENVIRONMENT = "sudo cat /proc/$(sudo systemctl show --property MainPID --value pykvd)/environ"
+
+
+def refusal(run: Shell, command: str) -> str:
+    """What a command that must fail prints."""
+    return run(f"if {command.strip()} 2>&1; then exit 1; fi")
+
+
+def revision(run: Shell) -> int:
+    return json.loads(run("pykvctl get greeting -w json"))["header"]["revision"]
+
+
+def back_up_and_restore(run: Shell) -> None:
+    assert "RETENTION=1h" in run(ENVIRONMENT)
+    run(COMPACT)
+    assert "RETENTION=24h" in run(ENVIRONMENT)
+    run(BACK_UP)
+    listing = VERIFY.strip().replace("verify", "list")
+    wait_until(lambda: "every revision" in run(f"{listing} || true"), "a backup", 120, pause=0.5)
+    run(VERIFY)
+
+    run("pykvctl put greeting later")
+    before = revision(run)
+    assert run(RESTORE).endswith("greeting\nlater\n")
+    assert revision(run) > before
+    assert "member.set-aside-1" in run("sudo ls /var/lib/pykvd/default.etcd")
+
+
+def restore_on_a_new_machine(run: Shell) -> None:
+    """Step 1 is done, and the archive is that of `back_up_and_restore`."""
+    assert run(RESTORE).endswith("greeting\nlater\n")
+    run(BACK_UP + VERIFY)
+
+
+def restore_a_snapshot(run: Shell) -> None:
+    run("pykvctl put greeting saved; pykvctl snapshot save backup.db; pykvctl put greeting oops")
+    before = revision(run)
+    run(sample("recovery.md", "snapshot restore backup.db"))
+    assert run("pykvctl get greeting") == "greeting\nsaved\n"
+    assert revision(run) > before
+
+
+def change_the_port(run: Shell) -> None:
+    run(sample("installing.md", ":3000"))
+    assert "http://127.0.0.1:3000" in run("pykvctl --endpoints :3000 member list")
+    refusal(run, "curl --silent http://127.0.0.1:2379/health")
+
+
+def reset_the_password(run: Shell, meanwhile: Callable[[], object] = lambda: None) -> None:
+    run("pykvctl auth init; pykvctl --user root:$(cat root.password) auth app shop /shop/")
+    as_shop = "pykvctl --user shop:$(cat shop.password)"
+    run(f"{as_shop} put /shop/order paid")
+    settings = run("sudo cat /etc/pykvd/pykvd.conf")
+
+    run(TRUST)
+    assert "permission denied" in refusal(run, TYPE_PASSWORD.replace("sudo ", "")).lower()
+    health = "curl --silent --cacert /etc/pykvd/rescue.crt https://127.0.0.1:2389/version"
+    run(f"sudo {health} --cert /etc/pykvd/rescue.crt --key /etc/pykvd/rescue.key")
+    refusal(run, health)
+    meanwhile()
+    run(TYPE_PASSWORD + DISTRUST)
+
+    assert run(f"pykvctl --user root:{NEW_PASSWORD} user list") == "root\nshop\n"
+    assert run(f"{as_shop} get /shop/order") == "/shop/order\npaid\n"
+    assert "authentication failed" in refusal(run, "pykvctl --user root:$(cat root.password) get k")
+    assert "user name is empty" in refusal(run, "pykvctl get /shop/order")
+    assert run("sudo cat /etc/pykvd/pykvd.conf").strip() == settings.strip()
+    assert "rescue" not in run("ls /etc/pykvd")
+
+
+def uninstall(run: Shell) -> None:
+    left = "sudo find /etc -name 'pykv*' -prune; find /opt /var/lib -maxdepth 1 -name 'pykv*'"
+    run(sample("installing.md", "disable --now"))
+    assert run("sudo systemctl show --property SubState --value pykvd") == "dead\n"
+    assert run(left).split() == ["/etc/pykvd", "/var/lib/pykvd"]
+    run(sample("installing.md", "userdel"))
+    assert run(left) == ""
+    assert "pykvd" not in run("cat /etc/passwd /etc/group")

@@ -1,0 +1,110 @@
+"""docs/single-server.md, and what "How do I" advises operators, as it is written."""
+
+import re
+from collections.abc import Iterator
+from functools import partial
+
+import pytest
+
+from tests.integration.cluster.namespaces import available
+from tests.integration.deploy.machines import lan
+from tests.integration.docs import one_host
+from tests.integration.docs.hosts import Hosts, hosts_on
+from tests.integration.docs.samples import ROOT, sample
+from tests.integration.docs.test_production import NAMES, START, wait_for
+
+pytestmark = [pytest.mark.interop, pytest.mark.timeout(600)]
+
+
+@pytest.fixture
+def hosts() -> Iterator[Hosts]:
+    if not available():
+        pytest.skip("network namespaces need root and iproute2")
+    with lan() as network, hosts_on(network) as hosts:
+        yield hosts
+
+
+def install(hosts: Hosts, name: str, script: str = one_host.INSTALL) -> one_host.Shell:
+    """These hosts have /opt/pykvd, no package index and a read-only /usr; see tests/hosts."""
+    hosts.add(name)
+    script = re.sub(".*(-m venv|pip install).*\n", "", script)
+    run = partial(hosts.run, on=name)
+    run(f"ln -s {ROOT}/deploy .\n{script.replace('/usr/local/bin', '/opt/stand-ins')}")
+    return run
+
+
+def test_a_single_server_from_install_to_restore(hosts: Hosts) -> None:
+    first = install(hosts, NAMES[0])
+    one_host.back_up_and_restore(first)
+    one_host.uninstall(first)
+    one_host.restore_on_a_new_machine(install(hosts, NAMES[1]))
+
+
+def test_a_snapshot_is_restored_and_the_port_changed(hosts: Hosts) -> None:
+    run = install(hosts, NAMES[0])
+    one_host.restore_a_snapshot(run)
+    one_host.change_the_port(run)
+
+
+def test_a_single_server_gets_a_new_root_password(hosts: Hosts) -> None:
+    one_host.reset_the_password(install(hosts, NAMES[0]))
+
+
+def test_a_cluster_serves_while_it_gets_a_new_root_password(hosts: Hosts) -> None:
+    files = one_host.INSTALL.partition("sudo systemctl")[0]
+    for name in NAMES:
+        run = install(hosts, name, files)
+        edits = f"s/^#(ETCD_(JOIN|BOOT|LISTEN|INITIAL))/\\1/; s,(NAME=|//)n1,\\1{name[:2]},"
+        run(f"sudo sed -i -E '{edits}' /etc/pykvd/pykvd.conf")
+        run("sudo systemctl start --no-block pykvd")
+
+    def write_through_another() -> None:
+        password = (hosts.path(NAMES[0]) / "shop.password").read_text().strip()
+        hosts.run(f"pykvctl --user shop:{password} put /shop/meanwhile written", NAMES[1])
+
+    one_host.reset_the_password(partial(hosts.run, on=NAMES[0]), write_through_another)
+    for name in NAMES:
+        read = f"pykvctl --user root:{one_host.NEW_PASSWORD} get /shop/meanwhile"
+        assert "written" in hosts.run(read, name)
+
+
+def test_the_directory_of_an_application_gets_a_new_root_password(hosts: Hosts) -> None:
+    hosts.add(NAMES[0])
+
+    def run(script: str) -> str:
+        as_application = script.replace("sudo ", "").replace("/etc/pykvd", "/home/ada")
+        return hosts.run(f"PATH=/opt/pykvd/bin:$PATH\n{as_application}", NAMES[0])
+
+    opened = "import pykvd; db = pykvd.open('app.pykvd')"
+    run(f"python -c \"{opened}; db.put('k', 'kept')\"; pykvctl --endpoints app.pykvd auth init")
+    run(f'python -c "{opened}; db.close(); db.wait_stopped()"')
+    run(re.sub(".*(chown|systemctl).*\n", "", one_host.TRUST))
+    start = re.search("`(pykvd --data-dir app.*?)`", (ROOT / "docs/recovery.md").read_text())[1]
+    run(
+        f"(set -a; . ./pykvd.conf; exec {start}) &\ntrap 'kill $!; wait' EXIT\n"
+        f"export ETCDCTL_COMMAND_TIMEOUT=60s\n{one_host.TYPE_PASSWORD}"
+    )
+    assert "kept" in run(f"pykvctl --endpoints app.pykvd --user root:{one_host.NEW_PASSWORD} get k")
+
+
+@pytest.mark.long
+def test_a_cluster_of_init_from_a_third_site_to_its_removal(hosts: Hosts) -> None:
+    for name in NAMES:
+        hosts.add(name)
+    hosts.run(START)
+    second_port = "ETCD_LISTEN_CLIENT_URLS=https://0.0.0.0:2379,https://0.0.0.0:3000"
+    hosts.run(f"echo {second_port} >>pykvd-cluster/hosts/{NAMES[2]}/pykvd.conf")
+    hosts.run(sample("sizing.md", "LEADER_PRIORITY"))
+    assert "LEADER_PRIORITY=0" in hosts.run(one_host.ENVIRONMENT, NAMES[2])
+    hosts.run(f"ETCDCTL_ENDPOINTS=https://{NAMES[2]}:3000 pykvctl put greeting hello")
+
+    hosts.run("printf 'first\\nfirst\\n' | pykvctl user passwd root")
+    hosts.run("pykvctl --user root:first user list")
+    hosts.run(one_host.TRUST + one_host.TYPE_PASSWORD + one_host.DISTRUST, NAMES[0])
+    hosts.run(f"pykvctl --user root:{one_host.NEW_PASSWORD} user list")
+    assert "restarting" not in hosts.run("pykvctl hosts apply")
+
+    one_host.uninstall(partial(hosts.run, on=NAMES[0]))
+    status = f"ETCDCTL_ENDPOINTS=https://{NAMES[1]}:2379 pykvctl endpoint status -w json"
+    wait_for(hosts, f"{status} | jq -e '.[0].Status | .leader == .header.member_id'")
+    assert "hello" in hosts.run("pykvctl put greeting again --prev-kv")
