@@ -5,14 +5,19 @@ from pathlib import Path
 from typing import Any
 
 CHANGELOG = Path(__file__).resolve().parent.parent / "CHANGELOG.md"
+#: The search counts a word in a heading as so many in the text.
+HEADING_WEIGHT = 1000
+BELOW_THE_GUIDES = ("reference/", "adr/", "architecture.md", "changelog.md")
 #: Code blocks and tags match first, so that flags in them are left alone.
 FLAG = re.compile(r"<pre\b.*?</pre>|<[^>]*>|(?<![\w-])(--[a-z][\w-]*)", re.DOTALL)
 
 
 def on_page_markdown(markdown: str, page: Any, **_: object) -> str:
-    """Rank "How do I" first in searches, and show CHANGELOG.md, which lies outside of `docs/`."""
+    """Rank the page for searches, and show CHANGELOG.md, which lies outside of `docs/`."""
     if page.file.src_uri == "how-do-i.md":
-        page.meta["search"] = {"boost": 2000}  # a word in a heading counts 1000
+        page.meta["search"] = {"boost": 2 * HEADING_WEIGHT}
+    elif page.file.src_uri.startswith(BELOW_THE_GUIDES):
+        page.meta["search"] = {"boost": 1 / HEADING_WEIGHT}
     if page.file.src_uri == "changelog.md":
         return CHANGELOG.read_text().replace("](docs/", "](")
     return markdown
