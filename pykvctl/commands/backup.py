@@ -24,7 +24,7 @@ backup = Group(
     extra={"restore": "pykvctl.commands.backup_restore:restore"},
 )
 
-HISTORY_HELP = "Only this cluster's timeline, where there are several (also --timeline)"
+HISTORY_HELP = "Only this cluster's timeline, where there are several (also --history)"
 _HEADS = ("FROM", "TO", "REVISIONS", "SIZE", "WHAT")
 
 

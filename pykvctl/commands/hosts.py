@@ -169,6 +169,7 @@ def restore(
         if not (archive or snapshot):
             raise BadArgumentsError("ETCD_BACKUP_TO is not set: name an archive")
         name = os.path.abspath(snapshot) if snapshot else f"{archive} {history} {at or moment}"
+        # Hosts may run a release that knows --timeline only by its older name.
         words = [archive, moment, f"--history={history}", *["--later-auth"] * later_auth]
         restoring.restore(rollout, restoring.Backup(name, snapshot, words), confirm)
         rollout.say("The cluster is restored. Check it with `pykvctl doctor`.")

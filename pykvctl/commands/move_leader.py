@@ -1,6 +1,8 @@
 """move-leader: hand the leadership to another member."""
 
-from pykvctl.connection.members import find_member
+import shlex
+
+from pykvctl.connection.members import find_member, known_members
 from pykvctl.errors import BadArgumentsError, RequestError
 from pykvctl.options.command import command
 from pykvctl.session import Session
@@ -20,7 +22,7 @@ def move_leader(session: Session, args: list[str]) -> None:
     target = find_member(session, args[0])
     client = session.client
 
-    has_leader = False
+    leader = 0
     for endpoint in client.endpoints:
         member = client.only(endpoint)
         try:
@@ -32,8 +34,15 @@ def move_leader(session: Session, args: list[str]) -> None:
             answer = member.unary(MOVE_LEADER, request, session.full_timeout_s)
             session.printer.move_leader(status.leader, target, answer)
             return
-        has_leader |= bool(status.leader)
-    if has_leader:
-        session.hint_at_endpoints("the leader")
+        leader = status.leader or leader
+    if leader:
+        session.hint_at_endpoints("the leader", _urls_of(session, leader))
     texts = " ".join(endpoint.text for endpoint in session.endpoints)
     raise BadArgumentsError(f"no leader endpoint given at [{texts}]")
+
+
+def _urls_of(session: Session, member_id: int) -> str:
+    """A member's client URLs as one word for a shell; a placeholder if they are unknown."""
+    members = known_members(session.client, session.full_timeout_s)
+    urls = [url for each in members if member_id == each.ID for url in each.clientURLs]
+    return shlex.quote(",".join(urls) or "URL")

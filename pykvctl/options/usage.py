@@ -64,7 +64,9 @@ def leaves(group: Group, prefix: str = "") -> Iterable[tuple[str, str]]:
 
 
 def _flag_rows(options: Iterable[Option]) -> list[str]:
-    return _columns([_flag_row(option) for option in sorted(options, key=lambda o: o.name)])
+    return _columns(
+        [_flag_row(option) for option in sorted(options, key=lambda o: o.long.lstrip("-"))]
+    )
 
 
 def _flag_row(option: Option) -> tuple[str, str]:

@@ -1,7 +1,8 @@
 """Colours, progress bars and live output, used only on a terminal.
 
-In pipes, with NO_COLOR and with TERM=dumb or none everything is plain lines that stay the same from
-release to release. `rich` takes 50 ms to import, hence only here and only then.
+In pipes and with TERM=dumb or none everything is plain lines that stay the same from release to
+release. With NO_COLOR, `rich` leaves out the colours and keeps the layout. It takes 50 ms to
+import, hence only here and only on a terminal.
 """
 
 import io
@@ -23,7 +24,7 @@ def is_fancy(stream: BinaryIO, environ: Mapping[str, str]) -> bool:
     A terminal of unknown type counts as one that does not, as for curses.
     """
     known = environ.get("TERM", "") not in {"", "dumb"}
-    return known and stream.isatty() and not environ.get("NO_COLOR")
+    return known and stream.isatty()
 
 
 @contextmanager

@@ -36,6 +36,8 @@ TOO_SHORT = "this file is too short to be a snapshot: check its name, and how it
 _UNITS = "a duration has a unit (ns, us, ms, s, m, h, d or w), as in 300ms, 1h30m or 7d"
 #: What follows the name of an option whose value is refused.
 _NO_NUMBER = r'(" flag: strconv|( is .*)?: parse error)'
+#: What other servers call the flags for where they listen.
+_PLACE = "(p|port|host|bind|listen|addr|address|bind-addr|listen-addr)"
 _ADDRESS = r"([\w.:\[\]-]*:\d+)"
 _SCHEME = r"a URL begins with http:// or https://, as in http://\1"
 
@@ -118,6 +120,14 @@ HINTS = {
         "servers with --auto-compaction-retention"
     ),
     # Starting a server
+    f"flag provided but not defined: -(client-)?{_PLACE}$": (
+        "host and port are given as two URLs, as in --listen-client-urls=http://127.0.0.1:3000 "
+        "--advertise-client-urls=http://127.0.0.1:3000"
+    ),
+    f"flag provided but not defined: -peer-{_PLACE}$": (
+        "host and port are given as two URLs, as in --listen-peer-urls=http://127.0.0.1:3001 "
+        "--initial-advertise-peer-urls=http://127.0.0.1:3001"
+    ),
     "is not a valid flag|--config is ignored": (
         "name a file of options with --config-file FILE; a switch takes its value as --flag=false"
     ),

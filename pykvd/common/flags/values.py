@@ -59,7 +59,8 @@ class Option(click.Option):
 
     def __init__(self, names: Sequence[str], **attributes: Any) -> None:
         super().__init__(names, multiple=True, **attributes)
-        self.long = self.opts[-1]
+        #: The name that help shows; further long names are older ones.
+        self.long = next((name for name in self.opts if name.startswith("--")), self.opts[0])
         if self.type.switch:
             self.metavar = ""
 

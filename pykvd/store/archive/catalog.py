@@ -109,7 +109,7 @@ class Catalog:
         if len(own or lineages) > 1:
             choices = " or ".join(_describe(each[-1]) for each in own or lineages)
             raise ArchiveError(
-                f"the archive has the backups of several clusters: choose with --history {choices}"
+                f"the archive has the backups of several clusters: choose with --timeline {choices}"
             )
         return (own or lineages)[0]
 

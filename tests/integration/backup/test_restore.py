@@ -234,7 +234,7 @@ def test_clusters_in_one_place_are_not_mixed_up(site: Site) -> None:
     for name in ("one", "two"):
         with site.serving(name, initial_cluster_token=name) as client:
             client.put("who", name)
-    with pytest.raises(ArchiveError, match="several clusters: choose with --history"):
+    with pytest.raises(ArchiveError, match="several clusters: choose with --timeline"):
         site.restore("three")
     with site.serving("one") as client:
         client.delete("who")

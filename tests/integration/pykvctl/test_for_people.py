@@ -23,7 +23,9 @@ def test_members_by_name():
             cluster.leader()
         follower = cluster.followers()[0]
         shown = on_pty(["--endpoints", follower.url, "move-leader", follower.name], {}, 128)
-        assert b"hint: name the leader: --endpoints=URL\r\n" in shown
+        assert f"hint: name the leader: --endpoints={cluster.leader().url}\r\n" in shown.decode()
+        shown = on_pty(["move-leader", follower.name], {"ETCDCTL_ENDPOINTS": follower.url}, 128)
+        assert f"put ETCDCTL_ENDPOINTS={cluster.leader().url} before" in shown.decode()
         offered = run_cli(["__complete", *both, "member", "remove", "n"], {})[0]
         assert offered.decode() == f"node\t{cluster['node'].id:x}\n"
         assert b"hint: the members are " in on_pty([*both, "member", "remove", "nod"], {}, 128)

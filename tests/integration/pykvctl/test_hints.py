@@ -128,6 +128,11 @@ def test_a_lease_takes_the_units_that_its_hint_names(member, text, ttl):
     assert run_cli(words, {})[0].decode().endswith(f" granted with TTL({ttl}s)\n")
 
 
+@pytest.mark.parametrize("command", ["backup restore", "backup prune", "hosts restore"])
+def test_the_help_has_the_name_that_refusals_and_guides_use(command):
+    assert b"  --timeline=" in run_cli([*command.split(), "--help"], {})[0]
+
+
 def test_a_watch_of_a_folder(ctl):
     assert "`pykvctl watch /app/ --prefix`" in ctl("watch /app/ --rev=-1", Terminal)[1][0]
 

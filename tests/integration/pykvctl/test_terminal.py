@@ -1,4 +1,4 @@
-"""What people see on a terminal, and that pipes, NO_COLOR and dumb terminals see plain lines."""
+"""What people see on a terminal, and that pipes and dumb terminals see plain lines."""
 
 import os
 import pty
@@ -33,8 +33,8 @@ def filled() -> Iterator[Server]:
         yield server
 
 
-def on_pty(words: list[str], environ: Mapping[str, str], status: int = 0) -> bytes:
-    """What a command writes to a terminal; it must end with the status."""
+def on_pty(words: list[str], environ: Mapping[str, str], status: int | None = 0) -> bytes:
+    """What a command writes to a terminal; it must end with the status, if one is given."""
     master, slave = pty.openpty()
     process = Forked(
         "pykvctl",
@@ -53,10 +53,13 @@ def on_pty(words: list[str], environ: Mapping[str, str], status: int = 0) -> byt
         pass  # Linux says so when the other end is closed.
     finally:
         os.close(master)
-    assert process.wait() == status, written
+    assert status in {process.wait(), None}, written
     return written
 
 
+STYLE = re.compile(rb"\x1b\[([0-9;]*)m")
+#: Normal, bold and dim.
+NO_COLOURS = {b"0", b"1", b"2"}
 DRAWN = ["history os/name", "history os/ --prefix", "diff 2 0", "tree", "--help", "help get"]
 
 
@@ -67,12 +70,28 @@ def test_people_get_colours(filled: Server, line: str) -> None:
 
 
 @pytest.mark.parametrize("line", DRAWN)
-@pytest.mark.parametrize("variable", [("NO_COLOR", "1"), ("TERM", "dumb"), ("TERM", "")], ids=str)
+@pytest.mark.parametrize("variable", [("TERM", "dumb"), ("TERM", "")], ids=str)
 def test_others_get_what_pipes_get(filled: Server, line: str, variable: tuple[str, str]) -> None:
     environ = environment(filled) | dict([variable])
     piped, _, _ = run_cli(line.split(), environ)
     assert on_pty(line.split(), environ).replace(b"\r\n", b"\n") == piped
     assert ESCAPE not in piped
+
+
+@pytest.mark.parametrize("line", DRAWN)
+def test_no_color_keeps_the_layout(filled: Server, line: str) -> None:
+    coloured = on_pty(line.split(), environment(filled))
+    plain = on_pty(line.split(), environment(filled) | {"NO_COLOR": "1"})
+    assert set(STYLE.findall(plain)) <= NO_COLOURS
+    assert STYLE.sub(b"", plain) == STYLE.sub(b"", coloured)
+
+
+def test_no_color_keeps_the_table_of_the_doctor(filled: Server) -> None:
+    # On a busy machine the doctor may warn of the disk.
+    shown = on_pty(["doctor"], environment(filled) | {"NO_COLOR": "1"}, status=None)
+    assert set(STYLE.findall(shown)) <= NO_COLOURS
+    assert b"OK" in shown
+    assert b"\t" not in shown
 
 
 def test_nothing_of_a_history_is_cut_on_a_narrow_terminal(filled: Server) -> None:

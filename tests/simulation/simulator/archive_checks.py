@@ -127,7 +127,7 @@ class Restores:
 
     def _follow(self, catalog: Catalog, moment: Moment, error: str, hops: int) -> None:
         """Do what a refusal says. Only one that has met no damage may advise a damaged object."""
-        if "--history" in error or "no snapshot" in error:
+        if "choose with --timeline" in error or "no snapshot" in error:
             return
         advice = _ADVICE.search(error)
         if not advice or hops > bool(self._store.damaged):
@@ -186,7 +186,7 @@ class Restores:
                 raise Violation(f"revision {revision} gives {found}, not {allowed[-1]}")
 
     def _is_in_a_fork(self, catalog: Catalog, revision: int) -> bool:
-        """Whether --history restores it: two histories of format 1 may be of two clusters."""
+        """Whether --timeline restores it: two histories of format 1 may be of two clusters."""
         forks = [each.id.short for each in catalog.histories if each.id.format == 1]
         moments = (Moment(revision, history=each) for each in forks)
         return len(forks) > 1 and any(self._restore(catalog, each) for each in moments)

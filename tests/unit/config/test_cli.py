@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import signal
 import subprocess
 import sys
@@ -10,6 +11,8 @@ from pathlib import Path
 
 import pytest
 
+from pykvd import Config
+from pykvd.cli import run
 from pykvd.common import histogram
 from pykvd.common.version import API_VERSION, VERSION
 
@@ -55,6 +58,23 @@ def test_unknown_flag(flag: str, hint: str) -> None:
     done = pykvd(flag, "x")
     assert (done.returncode, done.stdout) == (1, "")
     assert done.stderr.splitlines() == [f"flag provided but not defined: {flag[1:]}", hint]
+
+
+@pytest.mark.parametrize("flag", ["-port", "-p", "-client-port", "-host", "-bind", "-peer-port"])
+def test_a_port_or_host_leads_to_the_flags_for_urls(flag: str, capsys) -> None:
+    assert run([f"-{flag}", "3000"]) == 1
+    error, *_, hint = capsys.readouterr().err.splitlines()
+    assert error == f"flag provided but not defined: {flag}"
+    config = Config.from_args(re.findall(r"--\S+", hint), {})
+    urls = (*config.listen_client_urls, *config.advertise_client_urls)
+    if "peer" in flag:
+        urls = (*config.listen_peer_urls, *config.initial_advertise_peer_urls)
+    assert [url.port for url in urls] == [3001 if "peer" in flag else 3000] * 2
+
+
+def test_a_proxy_says_how_a_duration_is_written(capsys) -> None:
+    assert run(["gateway", "start", "--retry-delay=5"]) == 1
+    assert "\nhint: a duration has a unit" in capsys.readouterr().err
 
 
 def test_wrong_configuration_is_one_log_line() -> None:

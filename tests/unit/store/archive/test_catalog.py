@@ -149,7 +149,7 @@ def test_two_live_clusters_at_one_place_are_told_apart() -> None:
         snapshot(15, 1000, history=ELSEWHERE),
         log(15, 30, 1000, 5001, history=ELSEWHERE),
     )
-    with pytest.raises(ArchiveError, match=r"--history 00000001 .* or 00000003 \(cluster 9, "):
+    with pytest.raises(ArchiveError, match=r"--timeline 00000001 .* or 00000003 \(cluster 9, "):
         found.plan()
     assert found.plan(12, cluster_id=1).snapshot.history == ONE
 
@@ -194,7 +194,7 @@ def test_a_missing_log_refuses_the_newest_state(old: History) -> None:
 def test_a_restart_on_an_empty_disk_is_another_cluster(old: History, new: History) -> None:
     found = catalog(snapshot(10, 100, history=old), snapshot(1, 9000, history=new))
     for revision in (None, 10):
-        with pytest.raises(ArchiveError, match="several clusters: choose with --history"):
+        with pytest.raises(ArchiveError, match="several clusters: choose with --timeline"):
             found.plan(revision)
     assert found.lineage(found.histories[-1]) == found.histories[-1:]
 
@@ -422,7 +422,7 @@ def test_a_history_of_format_1_without_a_link_outlives_the_parent_of_format_2() 
     stray = snapshot(1, DAY)
     upgraded = snapshot(12, DAY - HOUR, history=A)._replace(parent=TWO.number)
     found = catalog(stray, upgraded)
-    with pytest.raises(ArchiveError, match=f"choose with --history {A.short}"):
+    with pytest.raises(ArchiveError, match=f"choose with --timeline {A.short}"):
         found.plan()
     assert found.only(A.short).plan().snapshot == upgraded
 
@@ -432,7 +432,7 @@ def test_histories_of_format_1_that_end_at_one_revision_are_not_ordered(label: i
     """A deposed leader began one, while leases went on changing in the other (seed 7701871)."""
     names = snapshot(21, 100), log(21, 22, 100, 110), log(22, 22, 110, 120)
     late = snapshot(22, label, history=TWO)
-    with pytest.raises(ArchiveError, match="choose with --history"):
+    with pytest.raises(ArchiveError, match="choose with --timeline"):
         catalog(*names, late).plan()
     assert catalog(*names, late, log(22, 23, label, 600, TWO)).plan().snapshot == late
 

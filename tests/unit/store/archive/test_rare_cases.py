@@ -104,7 +104,7 @@ async def test_only_labels_link_an_upgrade_after_an_unarchived_compaction(
     if is_linked:
         assert restore(member.archive, Moment(), tmp_path).revision == 5
     else:
-        with pytest.raises(ArchiveError, match="several clusters: choose with --history") as error:
+        with pytest.raises(ArchiveError, match="several clusters: choose with --timeline") as error:
             restore(member.archive, Moment(), tmp_path)
         assert all(each.id.short in str(error.value) for each in (old, new))
     assert restore(member.archive, Moment(history=old.id.short), tmp_path).revision == 2
