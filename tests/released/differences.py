@@ -6,7 +6,11 @@ RENAMED: dict[str, str] = {}
 
 #: Tests that must fail, each with its reason: `FILE::TEST`, `FILE::TEST[CASE]`, or a `FILE` that
 #: cannot be imported. No program that was right may notice the difference.
-ACCEPTED: dict[str, str] = {}
+ACCEPTED: dict[str, str] = {
+    "tests/integration/pykvctl/test_terminal.py::test_others_get_what_pipes_get"
+    f"[('NO_COLOR', '1')-{line}]": "on a terminal, NO_COLOR now keeps the layout"
+    for line in ("history os/name", "diff 2 0", "tree", "--help", "help get")
+}
 
 #: For a difference in one step of a test whose other steps should run: a file, a text in it, and
 #: what to put behind that text.
@@ -21,4 +25,10 @@ INSERTED: list[tuple[str, str, str]] = [
     ("tests/unit/client/test_any_argument.py", '"values": ["v"],', ' "path": "/dev/null",'),
     # `lease grant` now takes units, and refuses only what is no whole number of seconds.
     ("tests/integration/pykvctl/test_hints.py", '"lease grant 10s', "1ms"),
+    # The hint now has the leader's URL in place of the word.
+    (
+        "tests/integration/pykvctl/test_for_people.py",
+        r'--endpoints=URL\r\n"',
+        '.replace(b"URL", cluster.leader().url.encode())',
+    ),
 ]
