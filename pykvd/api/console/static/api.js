@@ -242,6 +242,17 @@ export async function counts(ranges, revision = 0, options) {
   return found;
 }
 
+/** The pair, or null, for each request `{key, keys_only}`, in few transactions. */
+export async function readKeys(requests, options) {
+  const found = [];
+  for (let at = 0; at < requests.length; at += 100) {
+    const success = requests.slice(at, at + 100).map((each) => ({ request_range: { ...each, key: toBase64(each.key) } }));
+    const reply = await call("kv/txn", { success }, { ...options, waits: true });
+    found.push(...reply.responses.map((each) => each.response_range?.kvs?.map(pair)[0] ?? null));
+  }
+  return found;
+}
+
 let plain = null;
 
 /** Whether the server is a real etcd, which does not know pykvd's own services. */

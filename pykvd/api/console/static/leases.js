@@ -1,10 +1,11 @@
-// Leases with their keys; locks and elections with their holders, waiters and waiting times.
+// Leases with their keys and jobs; locks, semaphores and elections with their holders and waiters.
 
-import { below, call, isDenied, range, times } from "./api.js";
-import { after, EMPTY, equal, fromBase64, fromText, prefixEnd, show, startsWith, toBase64, toText } from "./bytes.js";
+import { call, isDenied, range, times } from "./api.js";
+import { after, compare, EMPTY, equal, fromBase64, fromText, prefixEnd, show, toBase64, toText } from "./bytes.js";
 import { button, dialog, failure, h, replace, since, table, tell } from "./dom.js";
 import { count, counted, hex, seconds } from "./format.js";
 import { may, permissions, readableBelow } from "./permissions.js";
+import { contested, jobStates, line, withJobs } from "./recipes.js";
 import { addressOf } from "./route.js";
 import { preview } from "./value.js";
 
@@ -14,6 +15,17 @@ const SHOWN = 100;
 /** How many keys one refresh reads to find the leases of a restricted user. */
 const SCANNED = 10000;
 const PAGE = 1000;
+/** How many keys of a lease, and how many waiters of a lock, are listed. */
+const KEYS = 5;
+const WAITERS = 20;
+
+/** By the state of a job: what its mark is called, and what revoking the lease does. */
+const MARKS = {
+  claimed: { title: "Claim of the job", effect: "Its job goes to the next worker while this worker goes on, so the job may run twice." },
+  delayed: { title: "Delay of the job", effect: "The jobs that it delays are free at once." },
+  gone: { title: "Left by the deleted job" },
+  unknown: { title: "Claim or delay of the job", effect: "Its jobs are free at once, and may run twice." },
+};
 
 /** The leases of the keys that the user may read: `{all, limit}`, where `limit` explains that. */
 async function ownLeases(signal) {
@@ -42,25 +54,23 @@ async function leases(signal) {
   const found = await Promise.all(
     all.slice(0, SHOWN).map(async ({ ID, own }) => {
       const reply = await call("lease/timetolive", { ID, keys: !own }, { signal });
-      const keys = own ?? (reply.keys ?? []).map(fromBase64);
-      return { id: ID, ttl: Number(reply.TTL ?? -1), granted: Number(reply.grantedTTL ?? 0), keys };
+      const keys = own ?? (reply.keys ?? []).map(fromBase64).sort(compare);
+      return { id: ID, ttl: Number(reply.TTL ?? -1), granted: Number(reply.grantedTTL ?? 0), keys, entries: withJobs(keys) };
     }),
   );
-  return { total: all.length, limit, found: found.filter(({ ttl }) => ttl >= 0) };
+  return { total: all.length, alive: new Set(all.map(({ ID }) => ID)), limit, found: found.filter(({ ttl }) => ttl >= 0) };
 }
 
-/** Names of locks and elections: keys that end with the number of their own lease. */
-function lockNames(found) {
-  const names = new Map();
-  for (const { id, keys } of found) {
-    const end = fromText(`/${hex(id)}`);
-    for (const key of keys) {
-      const name = key.subarray(0, key.length - end.length + 1);
-      if (key.length > end.length && startsWith(key.subarray(key.length - end.length), end)) names.set(show(name), name);
-    }
-  }
-  return [...names.values()];
+/** Give the listed entries that hide a job their `mark`, one of `MARKS`. */
+async function describeMarks(found, allowed, signal) {
+  const marks = found.flatMap(({ entries }) => entries.slice(0, KEYS)).filter(({ job }) => job);
+  const states = await jobStates(marks.filter(({ job }) => may(allowed, "read", job)), signal);
+  for (const each of marks) each.mark = MARKS[states.get(each) ?? "unknown"];
 }
+
+const link = (key) => h("a", { href: addressOf(key, false) }, show(key));
+
+const entry = ({ key, job, mark }) => h("span", { class: "each" }, mark && `${mark.title} `, link(job ?? key));
 
 export function mount(root) {
   const controller = new AbortController();
@@ -79,7 +89,7 @@ export function mount(root) {
       h("h1", {}, "Leases, locks, elections"),
       state,
       limits,
-      h("h2", {}, "Locks and elections"),
+      h("h2", {}, "Locks, semaphores and elections"),
       held,
       h("h2", {}, "Leases"),
       note,
@@ -90,14 +100,17 @@ export function mount(root) {
   async function look() {
     if (!document.hidden) {
       try {
-        const { total, limit, found } = await leases(signal);
+        const { total, alive, limit, found } = await leases(signal);
         const allowed = await permissions();
+        await describeMarks(found, allowed, signal);
         limits.textContent = limit;
         note.textContent = total > SHOWN ? `${SHOWN} of ${count(total)}` : total ? counted(total, "lease") : "There are none.";
         replace(rows, found.toSorted((a, b) => a.ttl - b.ttl).map((lease) => row(lease, allowed)));
-        const names = lockNames(found).filter((name) => may(allowed, "read", name, prefixEnd(name)));
-        const cards = (await Promise.all(names.map((name) => lockCard(name, found, signal)))).filter(Boolean);
-        replace(held, cards.length ? cards : h("p", { class: "note" }, "No lock is held, and no election has a leader."));
+        const names = contested(found).filter((name) => may(allowed, "read", name, prefixEnd(name)));
+        const cards = (await Promise.all(names.map((name) => lockCard(name, found, alive, signal)))).filter(Boolean);
+        const none = !cards.length && "No lock or semaphore is held, and no election has a leader.";
+        const remark = total > SHOWN ? `Only those of the ${SHOWN} leases below are shown.` : none;
+        replace(held, cards, remark && h("p", { class: "note" }, remark));
         replace(state);
       } catch (error) {
         if (!signal.aborted) replace(state, failure(error));
@@ -113,7 +126,7 @@ export function mount(root) {
       h("td", {}, h("code", {}, hex(lease.id))),
       h("td", { "data-label": "Expires in" }, seconds(lease.ttl)),
       h("td", { "data-label": "TTL" }, seconds(lease.granted)),
-      h("td", { class: "content" }, lease.keys.slice(0, 5).map((key) => h("a", { class: "each", href: addressOf(key, false) }, show(key))), lease.keys.length > 5 && `and ${count(lease.keys.length - 5)} more`),
+      h("td", { class: "content" }, lease.entries.slice(0, KEYS).map(entry), lease.entries.length > KEYS && `and ${count(lease.entries.length - KEYS)} more`),
       h("td", {}, lease.keys.every((key) => may(allowed, "write", key)) && button("Revoke …", () => revoke(lease))),
     );
 
@@ -138,13 +151,13 @@ function clientOf(pair, lease) {
   return other ? `Owner of ${show(other)}` : "Unnamed client";
 }
 
-/** One lock or election: its keys in the order in which they came. */
-async function lockCard(name, found, signal) {
-  const body = { ...below(name), sort_target: "CREATE", sort_order: "ASCEND", limit: 20 };
-  const { pairs, count: all } = await range(body, { signal });
-  const known = await times(pairs.map((pair) => pair.created));
-  const [holder, ...waiting] = pairs;
-  if (!holder) return null;
+/** One lock, semaphore or election: its contenders in the order in which they came. */
+async function lockCard(name, found, alive, signal) {
+  const contenders = await line(name, found, alive, signal);
+  if (!contenders) return null;
+  const { places, holders, waiters, blocker, partial } = contenders;
+  const listed = waiters.slice(0, WAITERS);
+  const known = await times([...holders, ...listed].map((pair) => pair.created));
   const who = (pair) => {
     const lease = found.find(({ id }) => id === pair.lease);
     return h(
@@ -155,16 +168,27 @@ async function lockCard(name, found, signal) {
       h("small", {}, `lease ${hex(pair.lease)}`, lease && `, TTL ${seconds(lease.granted)}`),
     );
   };
+  const list = (kind, title, items) => [h("p", { class: kind }, title), h("ul", { class: "holders" }, items)];
+  const waiting = `${blocker ? count(waiters.length) : counted(waiters.length, "other")} wait${waiters.length === 1 ? "s" : ""}`;
   return h(
     "section",
     { class: "card", "aria-label": show(name) },
     h("h3", {}, show(name.subarray(0, -1))),
-    h("p", { class: "role leads" }, "Held by"),
-    h("ul", { class: "holders" }, who(holder)),
-    waiting.length
-      ? [h("p", { class: "role" }, `${counted(all - 1, "other")} wait${all === 2 ? "s" : ""}`), h("ul", { class: "holders" }, waiting.map(who))]
-      : h("p", { class: "note" }, "No one else waits."),
+    blocker
+      ? list("role", "Blocked by another key below this name", h("li", {}, link(blocker.key)))
+      : list("role leads", places === 1 ? "Held by" : `Held by ${count(holders.length)} of ${count(places)}`, holders.map(who)),
+    waiters.length ? list("role", waiting, listed.map(who)) : h("p", { class: "note" }, "No one else waits."),
+    // Its keys are those of a lock.
+    blocker && h("p", { class: "note" }, "If this is a semaphore of 1, that key does not block it, and the first client holds it."),
+    partial && h("p", { class: "note" }, "Too many keys lie below this name to read them all, so an earlier holder may be missing."),
   );
+}
+
+/** What revoking a lease does. */
+function effects({ keys, entries }) {
+  if (!keys.length) return "No key is attached to it.";
+  const found = new Set(entries.map(({ job, mark }) => (job ? mark?.effect : "Locks, semaphores and elections that it holds go to the next waiter.")));
+  return [`This deletes ${counted(keys.length, "key")} at once.`, ...found].filter(Boolean).join(" ");
 }
 
 const revoke = (lease) =>
@@ -181,7 +205,7 @@ const revoke = (lease) =>
     };
     return [
       told,
-      h("p", {}, lease.keys.length ? `This deletes ${counted(lease.keys.length, "key")} at once. Locks and elections that it holds go to the next waiter.` : "No key is attached to it."),
+      h("p", {}, effects(lease)),
       h("footer", {}, button("Cancel", () => close()), button("Revoke", go, { kind: "danger", autofocus: true })),
     ];
   });

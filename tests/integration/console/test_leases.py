@@ -1,0 +1,106 @@
+"""The page Leases agrees with the library about holders, waiters, claims and delays."""
+
+from contextlib import ExitStack, suppress
+
+import pytest
+
+from tests.integration.console.browser import console
+from tests.integration.console.test_pages import CUT_OFF
+
+
+@pytest.fixture(autouse=True)
+def without_leases(client):
+    yield
+    for lease in client.leases():
+        client.existing_lease(lease).revoke()
+
+
+def opened(tab):
+    tab.open("#/watch")
+    page = tab.open("#/leases")
+    page.locator(".cards > *").first.wait_for()
+    return page
+
+
+def card(page, name):
+    """The titles of a card's lists, each with the number of its entries."""
+    found = page.get_by_role("region", name=f"{name}/", exact=True)
+    sizes = [each.locator("li").count() for each in found.locator("ul").all()]
+    return dict(zip(found.locator(".role").all_inner_texts(), sizes, strict=True))
+
+
+def contend(client, prefix):
+    lease = client.lease(600)
+    client.put(f"{prefix}/{lease.id:x}", "", lease=lease)
+
+
+def test_a_semaphore_has_its_name_and_all_its_holders(tab, client):
+    with ExitStack() as stack:
+        shared = stack.enter_context(client.lease(600))
+        for _ in range(2):
+            stack.enter_context(client.semaphore("api", 25, lease=shared))
+        for _ in range(23):
+            stack.enter_context(client.semaphore("api", 25))
+        contend(client, "api/of-25")
+        page = opened(tab)
+        assert page.locator(".card h3").all_inner_texts() == ["api"]
+        assert card(page, "api") == {"Held by 25 of 25": 25, "1 other waits": 1}
+
+
+def test_semaphores_with_nested_names_are_apart(tab, client):
+    with (
+        client.semaphore("net/host", 2),
+        client.lock("net/log"),
+        client.semaphore("net", 2, timeout=30),
+        client.semaphore("net", 2, timeout=30),
+    ):
+        page = opened(tab)
+        assert card(page, "net") == {"Held by 2 of 2": 2}
+        assert card(page, "net/host") == {"Held by 1 of 2": 1}
+        assert card(page, "net/log") == {"Held by": 1}
+
+
+def test_a_lock_waits_for_older_leased_keys_and_not_for_data(tab, client):
+    client.put("outer/data", "")
+    with client.lock("outer"), client.lock("outer/later"), client.lock("blocked/inner"):
+        contend(client, "blocked")
+        page = opened(tab)
+        assert card(page, "outer") == {"Held by": 1}
+        assert card(page, "blocked") == {"Blocked by another key below this name": 1, "1 waits": 1}
+
+
+def test_a_holder_whose_key_was_taken_off_its_lease_still_holds(tab, client):
+    with client.lock("edited") as lock:
+        client.put(lock.key, "edited by hand")
+        contend(client, "edited")
+        assert card(opened(tab), "edited") == {"Held by": 1, "1 other waits": 1}
+
+
+@pytest.mark.long
+def test_holders_are_found_behind_much_data(tab, client):
+    client.put_many({f"big/-{number}": "" for number in range(10_001)})
+    with client.semaphore("big", 2), client.semaphore("big", 2):
+        assert card(opened(tab), "big") == {"Held by 2 of 2": 2}
+
+
+def test_claims_and_delays_name_their_jobs(browser, server, client):
+    queue = client.namespace("/shop/").queue("mail")
+    failed, claimed, gone = (f"/shop/{key.decode()}" for key in queue.put_many(["a", "b", "c"]))
+    delayed = client.priority_queue("reports").put("d", 3, delay=600).decode()
+    with suppress(ZeroDivisionError), queue.claim(retry_delay=900):
+        raise ZeroDivisionError
+    phone = {"width": 360, "height": 700}
+    with queue.claim(), queue.claim(), console(browser, server.url, viewport=phone) as tab:
+        client.delete(gone)
+        page = opened(tab)
+        assert sorted(page.locator("tbody .each").all_inner_texts()) == [
+            f"Claim of the job {claimed}",
+            f"Delay of the job {failed}",
+            f"Delay of the job {delayed}",
+            f"Left by the deleted job {gone}",
+        ]
+        assert page.evaluate(CUT_OFF) == []
+        for job, warning in ((claimed, "may run twice"), (delayed, "free at once")):
+            page.get_by_role("row").filter(has_text=job).get_by_role("button").click()
+            assert warning in page.get_by_role("dialog").inner_text()
+            page.get_by_role("button", name="Cancel").click()
