@@ -37,8 +37,7 @@ def status(session: Session, args: list[str], namespace: str) -> None:
     else:
         states = counts._asdict()
         session.printer.report((f"{state}\t{count}" for state, count in states.items()), states)
-    if not (counts.claimed or counts.delayed or counts.failed):
-        named.warn_of_wrong_name()
+    named.warn_of_wrong_name()
 
 
 @queue.command(

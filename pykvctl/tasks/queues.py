@@ -1,5 +1,6 @@
 """Runs the library's plans for a queue, with the timeouts, errors and hints of a command."""
 
+import warnings
 from collections.abc import Iterator
 from contextlib import suppress
 from typing import TypeVar
@@ -35,7 +36,9 @@ class NamedQueue:
 
     def counts(self) -> QueueCounts:
         """The numbers of items in each state."""
-        return self._run(self._queue.counts(), TXN.path)
+        # The library warns of another namespace at a line of Python; `warn_of_wrong_name` says it.
+        with warnings.catch_warnings(action="ignore"):
+            return self._run(self._queue.counts(), TXN.path)
 
     def failed(self) -> Iterator[KeyValue]:
         """The items that have failed until now; their keys lack the namespace."""
@@ -56,7 +59,7 @@ class NamedQueue:
         return self._run(inspection.retry_key(self._queue, key), TXN.path)
 
     def warn_of_wrong_name(self) -> None:
-        """After an empty result, say if the queue is in another namespace, or has no key at all."""
+        """Say if the queue is used in another namespace, or has no key at all."""
         session, client = self._session, self._session.client
         prefix = self.namespace + self._queue.prefix
         with suppress(RequestError):  # the command has its result already
@@ -65,7 +68,7 @@ class NamedQueue:
                 if other != self.namespace:
                     name = quote(prefix[len(other) : -1])
                     flag = f"--namespace {quote(other)}" if other else "without --namespace"
-                    session.warn(f"to see this queue's claims and failed items, use {name} {flag}")
+                    session.warn(f"this queue has claims or failed items as {name} {flag}")
             if not used and not any(client.run(self._queue.counts())):
                 text = f"no key begins with {quote(prefix)}; if the queue is not empty, "
                 hint(session.streams, text + "check the name and --namespace")

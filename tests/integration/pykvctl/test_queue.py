@@ -141,6 +141,14 @@ def test_a_namespace_as_part_of_the_name_is_noticed(cli, client, name, words):
     assert run_cli(["queue", *words, name, "--namespace=/shop/"], cli.environ)[1] == b""
 
 
+def test_status_warns_once_of_a_queue_that_is_used_in_two_namespaces(cli, client, name):
+    client.namespace("/shop/").queue(name).put("a", delay=600)
+    client.put(f"__failed//shop/{name}/b/1", "b")
+    shown = on_pty(["queue", "status", f"/shop/{name}"], cli.environ).decode()
+    (warning,) = shown.splitlines()[4:]
+    assert warning.endswith('--namespace "/shop/"')
+
+
 def test_a_mistyped_name_gets_a_hint(cli, client, name):
     client.queue(name).put("a")
     assert b"hint" not in on_pty(["queue", "failed", name], cli.environ)
