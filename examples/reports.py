@@ -7,6 +7,7 @@ curl -X POST 127.0.0.1:8000/reports/march  # GET shows the result, DELETE cancel
 """
 
 import sys
+from http.client import HTTPException
 from urllib.request import urlopen
 
 from django.conf import settings
@@ -18,7 +19,7 @@ import pykvd
 from pykvd.client import put, version
 
 db = pykvd.open("app.pykvd")
-jobs = db.queue("jobs")
+jobs = db.queue("queues/reports")
 
 
 def report(request: HttpRequest, name: str) -> HttpResponse:
@@ -26,23 +27,27 @@ def report(request: HttpRequest, name: str) -> HttpResponse:
         job = jobs.put_operation(name)
         writes = job, put(f"results/{name}", "waiting"), put(f"job-keys/{name}", job.key)
         db.txn().when(version(f"results/{name}") == 0).then(*writes).commit()
-    elif request.method == "DELETE" and (job_key := db.get(f"job-keys/{name}")):
-        jobs.cancel(job_key.value)
+    if (job_key := db.get_text(f"job-keys/{name}")) is None:
+        return HttpResponse(status=404)
+    if request.method == "DELETE":
         db.compare_and_swap(f"results/{name}", "waiting", "cancelled")
-    result = db.get_text(f"results/{name}")
-    return HttpResponse(result or "", "text/plain", status=404 if result is None else 200)
+        jobs.cancel(job_key)
+    has_ended = db.get(job_key) is None  # read first: a job writes its result, and then ends
+    result = db.range(f"results/{name}")[0].value
+    return HttpResponse("failed" if has_ended and result == b"waiting" else result, "text/plain")
 
 
 def work(api: str) -> None:
     while True:
         claim = jobs.claim(attempts=5, retry_delay=lambda attempt: 2**attempt, on_lost="ignore")
         try:
-            with claim as name, db.semaphore("slow-api", 2):
-                with urlopen(f"{api}/{name.decode()}", timeout=30) as answer:  # noqa: S310
-                    result = put(b"results/" + name, answer.read())
-                db.txn().when(claim.held()).then(result).commit()  # not if it was cancelled
-        except OSError as error:
-            print(f"will try again: {error}", flush=True)
+            with claim as name, db.semaphore("locks/slow-api", 2):
+                result = db.get(b"results/" + name)
+                if result and result.value == b"waiting":  # it may have been cancelled meanwhile
+                    with urlopen(f"{api}/{name.decode()}", timeout=30) as answer:  # noqa: S310
+                        db.compare_and_swap(result.key, result, answer.read())
+        except (OSError, HTTPException, ValueError) as error:  # all that urlopen and read raise
+            print(f"an attempt has failed: {error!r}", flush=True)
 
 
 settings.configure(ROOT_URLCONF=__name__, ALLOWED_HOSTS=["127.0.0.1"])

@@ -9,6 +9,7 @@ when the claim has ended. After a third death or exception the item would be set
 import multiprocessing
 import os
 import signal
+from contextlib import suppress
 
 import pykvd
 
@@ -16,8 +17,10 @@ import pykvd
 def work(name: str, dies_at: bytes | None) -> None:
     """Take items until none is left."""
     with pykvd.open("app.pykvd") as db:
-        while db.count("mails/", prefix=True):
-            with db.queue("mails").claim(ttl=5, attempts=3, retry_delay=10) as item:
+        while db.count("queues/mails/", prefix=True):
+            # With a timeout: the last item may be set aside, or done by another worker.
+            claim = db.queue("queues/mails").claim(timeout=2, ttl=5, attempts=3, retry_delay=10)
+            with suppress(TimeoutError), claim as item:
                 if item == dies_at:
                     os.kill(os.getpid(), signal.SIGKILL)
                 print(f"{name} sent {item.decode()}", flush=True)
@@ -26,11 +29,11 @@ def work(name: str, dies_at: bytes | None) -> None:
 if __name__ == "__main__":
     with pykvd.open("app.pykvd") as db:
         for mail in ("welcome", "invoice", "reminder"):
-            db.queue("mails").put(mail)
+            db.queue("queues/mails").put(mail)
     for arguments in (("first", b"invoice"), ("second", None)):
         worker = multiprocessing.Process(target=work, args=arguments)
         worker.start()
         worker.join()
     with pykvd.open("app.pykvd") as db:
-        for failed in db.queue("mails").failed():
+        for failed in db.queue("queues/mails").failed():
             print(f"could not send {failed.value.decode()}")

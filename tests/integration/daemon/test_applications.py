@@ -120,6 +120,7 @@ def site(path, *command, stop=signal.SIGINT):
         finally:
             print(log.read_text())
     assert "Traceback" not in log.read_text()
+    assert "Warning: " not in log.read_text()
 
 
 def edit(path, file, old, new):
@@ -140,6 +141,10 @@ def test_gunicorn(path, kind, preload):
         kill(path)
         web.check_counter()
         with pykvd.open(path) as db:
+            db.put("config/greeting", "Hi")
+            web.wait_for(1, "Hi")
+            db.put("config/greeting", b"no text: \xff")
+            web.wait_for(2, "Hello")
             db.put("config/greeting", "Howdy")
         assert web.wait_for(2, "Howdy") == first
         web.process.send_signal(signal.SIGHUP)

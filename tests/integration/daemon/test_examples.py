@@ -1,13 +1,39 @@
 """The programs in examples/; test_applications.py runs those with a web server."""
 
 import shutil
+import subprocess
 import sys
-from contextlib import ExitStack
+from contextlib import ExitStack, contextmanager, suppress
+from tempfile import TemporaryFile
 
 import pykvd
 from tests.harness import free_port
 from tests.integration.daemon.processes import EXAMPLES, kill, output, running, wait_for_reason
 from tests.integration.docs.test_samples import NO_ASYNCIO, PYTEST
+
+#: The arguments of Python for job.py, whose work then lasts until its input ends.
+HELD_JOB = (
+    "-c",
+    "import runpy, sys, time; time.sleep = lambda _: sys.stdin.read(); runpy.run_path(sys.argv[1])",
+    EXAMPLES / "job.py",
+)
+
+
+@contextmanager
+def without_warnings(*arguments, cwd):
+    """Runs Python until the block ends; it must print no warning and no traceback."""
+    with TemporaryFile("w+") as log:
+        with running(sys.executable, *arguments, cwd=cwd, stderr=log) as process:
+            yield process
+        log.seek(0)
+        assert [line for line in log if "Warning" in line or "Traceback" in line] == []
+
+
+def printed_by(*arguments, cwd):
+    with without_warnings(*arguments, cwd=cwd) as process:
+        printed, _ = process.communicate(timeout=60)
+    assert process.returncode == 0
+    return printed
 
 
 def test_all_are_short_and_tested():
@@ -25,19 +51,49 @@ def test_all_are_short_and_tested():
 
 
 def test_job(path):
-    job = f"'{sys.executable}' '{EXAMPLES}/job.py' &"
+    job = f"'{sys.executable}' '{EXAMPLES}/job.py' 2>&1 &"
     printed = output("sh", "-c", f"{job} {job} {job} wait", cwd=path.parent)
     assert printed == "".join(f"run {n} begins\nrun {n} is done\n" for n in (1, 2, 3))
 
 
+def test_job_after_a_killed_holder(path):
+    with without_warnings(*HELD_JOB, cwd=path.parent) as killed:
+        assert killed.stdout.readline() == "run 1 begins\n"
+    assert printed_by(*HELD_JOB, cwd=path.parent) == "run 1 begins\nrun 1 is done\n"
+
+
+def test_job_that_has_lost_its_lock_writes_nothing_and_says_so(path):
+    with (
+        pykvd.open(path) as db,
+        running(sys.executable, *HELD_JOB, cwd=path.parent, stderr=subprocess.PIPE) as job,
+    ):
+        assert job.stdout.readline() == "run 1 begins\n"
+        assert db.delete("locks/nightly-job/", prefix=True).deleted == 1
+        printed, warned = job.communicate(timeout=60)
+        assert (printed, db.get("runs")) == ("", None)
+        assert "LeaseLostWarning" in warned
+
+
 def test_work_queue(path):
-    printed = output(sys.executable, EXAMPLES / "work_queue.py", cwd=path.parent).splitlines()
+    printed = printed_by(EXAMPLES / "work_queue.py", cwd=path.parent).splitlines()
     assert sorted(printed) == ["first sent welcome", "second sent invoice", "second sent reminder"]
+
+
+def test_work_queue_ends_when_its_last_item_is_set_aside(path):
+    with pykvd.open(path) as db:
+        mails = db.queue("queues/mails")
+        mails.put("poison")
+        for _ in range(3):  # as three deaths do, this leaves the item for the next claim
+            with suppress(KeyError), mails.claim(attempts=4):
+                raise KeyError
+        work = "import runpy, sys; runpy.run_path(sys.argv[1])['work']('last', None)"
+        assert printed_by("-c", work, EXAMPLES / "work_queue.py", cwd=path.parent) == ""
+        assert [each.value for each in mails.failed()] == [b"poison"]
 
 
 def test_partition(tmp_path):
     shutil.copy(EXAMPLES / "test_partition.py", tmp_path)
-    assert "3 passed" in output(sys.executable, *PYTEST, *NO_ASYNCIO, cwd=tmp_path)
+    assert "3 passed in" in output(sys.executable, *PYTEST, *NO_ASYNCIO, cwd=tmp_path)
 
 
 def test_replicated_survives_and_replaces_a_lost_host(path):
@@ -46,8 +102,8 @@ def test_replicated_survives_and_replaces_a_lost_host(path):
 
         def start(host):
             (path / host).mkdir(parents=True)
-            command = (sys.executable, EXAMPLES / "replicated.py", ",".join(hosts), host)
-            return stack.enter_context(running(*command, cwd=path / host))
+            command = (EXAMPLES / "replicated.py", ",".join(hosts), host)
+            return stack.enter_context(without_warnings(*command, cwd=path / host))
 
         def sees(process, names):
             return f"running on {' '.join(names)}\n" in process.stdout

@@ -3,7 +3,6 @@
 import json
 import shutil
 import signal
-import sys
 import threading
 import time
 from collections import defaultdict
@@ -17,8 +16,9 @@ import pytest
 
 import pykvd
 from tests.harness import wait_until
-from tests.integration.daemon.processes import BIN, EXAMPLES, running
+from tests.integration.daemon.processes import BIN, EXAMPLES, kill
 from tests.integration.daemon.test_applications import site
+from tests.integration.daemon.test_examples import without_warnings
 
 pytestmark = pytest.mark.interop
 
@@ -27,7 +27,7 @@ def ask(web, method, page, headers=None):
     with closing(HTTPConnection("127.0.0.1", web.port, timeout=60)) as connection:
         connection.request(method, page, headers=headers or {})
         answer = connection.getresponse()
-        return answer.status, answer.read().decode()
+        return answer.status, answer.read().decode("latin-1")
 
 
 def wait_for(web):
@@ -54,18 +54,32 @@ def test_the_shop(path):
             assert answers == [(200, '{"new":false}')] * 3 + [(200, '{"new":true}')]
             assert db.ttl(f"sessions/{alice}") > 100
             assert order("nobody", 1)[0] == 401
+            assert ask(web, "POST", "/orders/tea")[0] == 422
 
             def is_limited():
                 return 429 in dict(pool.map(partial(order, bob), range(12)))
 
             wait_until(is_limited, "more requests in a second than are allowed")
         wait_until(lambda: order(bob, 1)[0] == 200, "the next second", pause=0.3)
+        kill(path)
+        repeated = 200, '{"new":false}'
+        wait_until(lambda: order(alice, 1) == repeated, "the store's restart", pause=0.3)
+        db.existing_lease(db.get(f"sessions/{bob}").lease).revoke()
+        assert order(bob, 2)[0] == 401
         db.put("flags/closed", "yes")
         wait_until(lambda: order(alice, 2)[0] == 503, "the flag", pause=0.3)
 
 
+BROKEN = {
+    "cut": b"HTTP/1.0 200 OK\r\nContent-Length: 100\r\n\r\nhalf",
+    "silent": b"",
+    "garbled": b"no HTTP\r\n",
+    "misdirected": b"HTTP/1.0 302 Found\r\nLocation: http://[\r\n\r\n",
+}
+
+
 class SlowApi(ThreadingHTTPServer):
-    """Answers when `opened` is set; the report `flaky` fails twice."""
+    """Answers when `opened` is set; the report `flaky` fails twice, the `BROKEN` ones always."""
 
     def __init__(self):
         super().__init__(("127.0.0.1", 0), Handler)
@@ -77,9 +91,12 @@ class Handler(BaseHTTPRequestHandler):
         calls = self.server.calls[self.path[1:]]
         calls.append(time.monotonic())
         self.server.opened.wait()
+        if self.path[1:] in BROKEN:
+            self.wfile.write(BROKEN[self.path[1:]])
+            return
         self.send_response(503 if self.path == "/flaky" and len(calls) < 3 else 200)
         self.end_headers()
-        self.wfile.write(b"done")
+        self.wfile.write(b"\xff" if self.path == "/binary" else b"done")
 
 
 @contextmanager
@@ -93,32 +110,60 @@ def slow_api():
             api.shutdown()
 
 
-def test_the_reports(path):
+@pytest.fixture
+def reports(path):
     shutil.copy(EXAMPLES / "reports.py", path.parent)
     command = BIN / "gunicorn", "-b", "127.0.0.1:PORT", "reports:application"
-    with (
-        site(path, *command, stop=signal.SIGTERM) as web,
-        pykvd.open(path) as db,
-        slow_api() as api,
-        ExitStack() as workers,
-    ):
+    with site(path, *command, stop=signal.SIGTERM) as web:
         wait_for(web)
-        names = ["flaky", "taken", "late", "unwanted"]
+        yield web
+
+
+def worker(path, api):
+    url = f"http://127.0.0.1:{api.server_port}"
+    return without_warnings("reports.py", url, cwd=path.parent)
+
+
+def test_reports_are_retried_and_cancelled(path, reports):
+    with pykvd.open(path) as db, slow_api() as api, ExitStack() as workers:
+        jobs, names = db.queue("queues/reports"), ["flaky", "running", "claimed", "queued", "late"]
         for name in [*names, "late"]:
-            assert ask(web, "POST", f"/reports/{name}") == (200, "waiting")
-        assert db.queue("jobs").counts().waiting == 4
-        for _ in range(3):
-            worker = sys.executable, "reports.py", f"http://127.0.0.1:{api.server_port}"
-            workers.enter_context(running(*worker, cwd=path.parent))
-        wait_until(lambda: db.count("slow-api/", prefix=True) == 3, "three workers", timeout=120)
-        wait_until(lambda: len(api.calls) >= 2, "two calls")
-        for name in ("taken", "unwanted"):
-            assert ask(web, "DELETE", f"/reports/{name}") == (200, "cancelled")
+            assert ask(reports, "POST", f"/reports/{name}") == (200, "waiting")
+        assert jobs.counts().waiting == 5
+        for _ in range(2):
+            workers.enter_context(worker(path, api))
+        wait_until(lambda: len(api.calls) == 2, "two calls", timeout=120)
+        workers.enter_context(worker(path, api))
+        wait_until(lambda: db.count("locks/slow-api/", prefix=True) == 3, "the third worker")
+        for name in ("running", "claimed", "queued"):
+            assert ask(reports, "DELETE", f"/reports/{name}") == (200, "cancelled")
         assert len(api.calls) == 2
         api.opened.set()
-        wait_until(lambda: not any(db.queue("jobs").counts()), "all jobs", timeout=120)
-        results = [ask(web, "GET", f"/reports/{name}")[1] for name in names]
-        assert results == ["done", "cancelled", "done", "cancelled"]
-        assert "unwanted" not in api.calls
+        wait_until(lambda: not any(jobs.counts()), "all jobs", timeout=120)
+        results = [ask(reports, "GET", f"/reports/{name}")[1] for name in names]
+        assert results == ["done", "cancelled", "cancelled", "cancelled", "done"]
+        assert api.calls.keys() == {"flaky", "running", "late"}
         first, second, third = api.calls["flaky"]
         assert (second - first >= 2, third - second >= 4) == (True, True)
+        assert ask(reports, "DELETE", "/reports/late") == (200, "done")
+        assert ask(reports, "DELETE", "/reports/unknown")[0] == 404
+
+
+def test_a_report_fails_with_its_last_attempt_and_the_worker_goes_on(path, reports):
+    with pykvd.open(path) as db, slow_api() as api:
+        jobs, names = db.queue("queues/reports"), ["deadly", *BROKEN]
+        for name in [*names, "binary"]:
+            ask(reports, "POST", f"/reports/{name}")
+        for _ in range(4):  # the example's own attempts would pause for 30 s
+            with suppress(KeyError), ExitStack() as claims:
+                for _ in names:
+                    claims.enter_context(jobs.claim(attempts=5))
+                raise KeyError
+        with worker(path, api):
+            wait_until(lambda: "deadly" in api.calls, "the call in which its worker is killed")
+        api.opened.set()
+        with worker(path, api) as second:
+            wait_until(lambda: second.poll() or not db.count("queues/", prefix=True), "all jobs")
+            assert second.poll() is None
+        assert {ask(reports, "GET", f"/reports/{name}") for name in names} == {(200, "failed")}
+        assert ask(reports, "GET", "/reports/binary") == (200, "\xff")
