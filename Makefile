@@ -17,8 +17,6 @@ TESTS ?= tests
 SERVERS ?= pykvd,$(shell command -v cc >/dev/null && echo build/compiled,)etcd
 BY_FILE := --dist loadfile --no-loadscope-reorder
 WORKERS := -n 8 $(BY_FILE)
-# Named, because collecting the other files takes time, and packages that `make test` lacks.
-QUICK = tests/unit $(shell grep -rl --include 'test_*.py' --exclude-dir unit 'mark\.quick' tests)
 ON_COMPILED := PYTHONSAFEPATH=1 PYTHONPATH="$(CURDIR)/build/compiled:$(CURDIR)"
 # Left out are tests that break a rule in the running code, which compiled code does not allow, and
 # those that count what the interpreter does.
@@ -94,8 +92,9 @@ cluster: $(VENV)/.run
 # Without compiled modules every process that a test starts would compile pykvd anew.
 test integration interop long full-size released dist compiled bench windows arm64: export PYTHONDONTWRITEBYTECODE =
 
+# Without a path or -m, pytest runs the quick tests (tests/harness/plain_run.py).
 test: $(VENV)/.test
-	$(BIN)/python -m pytest -n 3 $(BY_FILE) -m "not long and quick" $(QUICK)
+	$(BIN)/python -m pytest -n 3 $(BY_FILE)
 
 # The slow unit tests run first and alone, so that they take no CPU from tests that wait for elections.
 integration: $(VENV)/.dev

@@ -17,6 +17,7 @@ pytest_plugins = [
     "tests.harness.chosen_cases",
     "tests.harness.isolation",
     "tests.harness.leaks",
+    "tests.harness.plain_run",
     "tests.harness.skips",
     "tests.harness.slowness",
 ]

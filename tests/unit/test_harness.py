@@ -92,7 +92,7 @@ def test_nothing_is_inherited(tmp_path):
 
 
 def test_only_test_files_have_the_mark_quick():
-    """The Makefile searches them for it; a test that got it elsewhere would run in no target."""
+    """`plain_run.py` searches them for it; a test that got it elsewhere would run in no target."""
     marking = [path for path in (ROOT / "tests").rglob("*.py") if "mark.quick" in path.read_text()]
     assert [path for path in marking if not path.match("test_*")] == [ROOT / "tests/conftest.py"]
 
