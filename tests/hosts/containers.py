@@ -109,7 +109,7 @@ class Site:
         enter = f"nsenter --target {self._systemd(on)} -m -u -i -n -p -r -w"
         user = "setpriv --reuid op --regid op --init-groups env -i -C /home/op HOME=/home/op"
         prelude = "[ ! -e pykvd-cluster/admin/env ] || . pykvd-cluster/admin/env\n"
-        shell = "PATH=/home/op/venv/bin:/usr/bin bash -eu -o pipefail -c"
+        shell = "PATH=/home/op/venv/bin:/usr/local/bin:/usr/bin bash -eu -o pipefail -c"
         return [*f"{enter} {user} {shell}".split(), prelude + script]
 
     def run(self, script: str, on: str = "laptop", status: int | None = 0) -> str:

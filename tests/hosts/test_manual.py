@@ -4,12 +4,14 @@ import os
 import re
 import shutil
 from collections.abc import Iterator
+from functools import partial
 
 import pytest
 
 from tests.harness.releases import released
 from tests.hosts.application import writing
 from tests.hosts.containers import FSTAB, N1, N2, N3, N4, Site, call, new_site
+from tests.integration.docs import one_host
 from tests.integration.docs.samples import ROOT, sample
 
 THREE = (N1, N2, N3)
@@ -56,6 +58,20 @@ def metric(site: Site, name: str, hosts=THREE) -> str:
 def wait_archived(site: Site) -> None:
     revision = re.search(r'"revision":(\d+)', site.run("pykvctl put mark x -w json"))[1]
     site.wait_for("sudo venv/bin/pykvctl backup list /mnt/backups/pykvd", f"{revision}\t")
+
+
+def test_a_single_server(site: Site) -> None:
+    first, second = partial(site.run, on=N1), partial(site.run, on=N2)
+    for host in (N1, N2):
+        site.run(f"scp -qr pykvd {host}:")
+        site.run(f"cd pykvd\n{one_host.INSTALL}", host)
+    one_host.back_up_and_restore(first)
+    one_host.reset_the_password(first)
+    one_host.uninstall(first)
+    assert not first("ls /usr/local/bin")
+
+    one_host.restore_a_snapshot(second)
+    one_host.change_the_port(second)
 
 
 def test_settings_and_hosts_change(site: Site) -> None:
@@ -288,3 +304,8 @@ def test_a_single_host_goes_from_a_wheel_to_the_compiled_build(site: Site) -> No
     site.run("pykvctl put greeting hello; pykvctl hosts install ./pykvd --compile")
     assert "compiled" in metric(site, "pykvd_build_info", [N1])
     assert "hello" in site.run("pykvctl get greeting")
+
+
+def test_a_host_is_uninstalled(site: Site) -> None:
+    site.run(f"pykvctl init {N1}\n{INSTALL}{APPLY}")
+    one_host.uninstall(partial(site.run, on=N1))
