@@ -8,6 +8,7 @@ from typing import NamedTuple
 
 from pykvd.client.wire.reasons import reason
 from pykvd.common.certificates import pem
+from pykvd.common.certificates.common_name import common_name
 from pykvd.common.files.directories import path_meant
 
 ALPN = "h2"
@@ -90,11 +91,8 @@ class TLS:
     def _common_name(self) -> str:
         """The user that servers take from `cert`; empty if there is none, or it cannot be read."""
         if self.cert is not None:
-            from cryptography import x509  # noqa: PLC0415 - slow, and seldom needed
-
-            with suppress(OSError, ValueError, IndexError):
-                subject = x509.load_pem_x509_certificate(Path(self.cert).read_bytes()).subject
-                return str(subject.get_attributes_for_oid(x509.NameOID.COMMON_NAME)[-1].value)
+            with suppress(OSError):
+                return common_name(pem.read_file(self.cert))
         return ""
 
     def _load(self) -> ssl.SSLContext:

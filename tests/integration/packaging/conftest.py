@@ -8,9 +8,11 @@ import shutil
 import subprocess
 import sys
 import venv
+from importlib.metadata import Distribution, distribution
 from pathlib import Path
 
 import pytest
+from packaging.requirements import Requirement
 
 from tests.harness.tarballs import unpack
 
@@ -71,3 +73,34 @@ def programs(wheel: Path, tmp_path_factory: pytest.TempPathFactory) -> Path:
     (site,) = (home / "lib").glob("python*/site-packages")
     (site / "lent.pth").write_text(f"{PACKAGES}\n")
     return home / "bin"
+
+
+@pytest.fixture(scope="session")
+def client_wheel(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """The wheel of `pykvd-client`."""
+    home = tmp_path_factory.mktemp("client-wheel")
+    for part in ("pykvd", "pykvctl", "packaging/client"):
+        shutil.copytree(ROOT / part, home / part, ignore=shutil.ignore_patterns("*.pyc", "build"))
+    return build("wheel", home / "packaging/client", home / "out")
+
+
+def install_client(wheel: Path, home: Path, extra: str = "") -> Path:
+    """Make an environment with only that wheel and its requirements; returns its `bin`."""
+    venv.create(home, symlinks=True)
+    pip = [sys.executable, "-m", "pip", "--python", home / "bin/python", "--quiet"]
+    offline = ["--no-index", "--no-deps", "--disable-pip-version-check"]
+    subprocess.run([*pip, "install", *offline, wheel], check=True, env={})
+    (info,) = home.glob("lib/python*/site-packages/pykvd_client-*")
+    lend_requirements(Distribution.at(info), info.parent, extra)
+    return home / "bin"
+
+
+def lend_requirements(package: Distribution, site: Path, extra: str = "") -> None:
+    """Link what a package requires from our own environment, so that nothing is downloaded."""
+    for required in map(Requirement, package.requires or ()):
+        if required.marker is None or required.marker.evaluate({"extra": extra}):
+            found = distribution(required.name)
+            for top in {file.parts[0] for file in found.files} - {"..", "__pycache__"}:
+                if not (site / top).exists():
+                    (site / top).symlink_to(found.locate_file(top))
+            lend_requirements(found, site)

@@ -3,15 +3,11 @@
 import contextlib
 import os
 import shlex
-import shutil
 import subprocess
 import sys
-import venv
-from importlib.metadata import Distribution, distribution
 from pathlib import Path
 
 import pytest
-from packaging.requirements import Requirement
 
 from pykvctl.options.catalog import CATALOG
 from pykvd.client import Client
@@ -19,7 +15,7 @@ from tests.harness import PYKVD, running
 from tests.harness.certificates import CertificateAuthority
 from tests.harness.ports import free_port
 from tests.harness.wait import wait_until
-from tests.integration.packaging.conftest import ROOT, build
+from tests.integration.packaging.conftest import install_client
 
 #: Run in this order. Behind `!` is a part of the error that the whole package gives, too.
 WORKING = """
@@ -153,31 +149,10 @@ verify --data-dir .
 """.strip().splitlines()
 
 
-def lend_requirements(package: Distribution, site: Path, extra: str = "") -> None:
-    """Link what a package requires from our own environment, so that nothing is downloaded."""
-    for required in map(Requirement, package.requires or ()):
-        if required.marker is None or required.marker.evaluate({"extra": extra}):
-            found = distribution(required.name)
-            for top in {file.parts[0] for file in found.files} - {"..", "__pycache__"}:
-                if not (site / top).exists():
-                    (site / top).symlink_to(found.locate_file(top))
-            lend_requirements(found, site)
-
-
 @pytest.fixture(scope="module")
-def program(tmp_path_factory) -> Path:
+def program(client_wheel, tmp_path_factory) -> Path:
     """The `pykvctl` of an environment that has only the client's wheel and its requirements."""
-    home = tmp_path_factory.mktemp("client")
-    for part in ("pykvd", "pykvctl", "packaging/client"):
-        shutil.copytree(ROOT / part, home / part, ignore=shutil.ignore_patterns("*.pyc", "build"))
-    wheel = build("wheel", home / "packaging/client", home / "out")
-    venv.create(home / "env", symlinks=True)
-    pip = [sys.executable, "-m", "pip", "--python", home / "env/bin/python", "--quiet"]
-    offline = ["--no-index", "--no-deps", "--disable-pip-version-check"]
-    subprocess.run([*pip, "install", *offline, wheel], check=True, env={})
-    (info,) = home.glob("env/lib/python*/site-packages/pykvd_client-*")
-    lend_requirements(Distribution.at(info), info.parent, "pykvctl")
-    return home / "env/bin/pykvctl"
+    return install_client(client_wheel, tmp_path_factory.mktemp("client"), "pykvctl") / "pykvctl"
 
 
 @pytest.fixture
