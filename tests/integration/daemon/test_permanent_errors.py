@@ -8,7 +8,7 @@ from contextlib import ExitStack, closing
 import pytest
 
 import pykvd
-from pykvd.client import Client, Unavailable
+from pykvd.client import Client, PermanentlyUnavailable, Unavailable
 from pykvd.client.errors import Cancelled
 from tests.harness import wait_until
 from tests.integration.client.blocked import Blocked, Loop
@@ -19,9 +19,9 @@ LONG = 3600
 
 def begin_waits(db, pool):
     """Start each kind of wait in a thread; returns their futures by name."""
-    lease = db.lease(LONG)
-    for key in ("locks/a/%x", "locks/b/of-2/%x", "locks/b/of-2/1/%x", "locks/c/%x", "locks/d/%x"):
-        db.put(key % lease.id, "", lease=lease.id)
+    for name in ("a", "b/of-2", "b/of-2", "c", "d"):  # the holders' keys
+        lease_id = db.lease(LONG).id
+        db.put(f"locks/{name}/{lease_id:x}", "", lease=lease_id)
     db.barrier("barrier").hold()
     watch, mirror = db.watch("quiet", patience=None), db.mirror("mirrored/")
     waits = {
@@ -87,11 +87,11 @@ def test_all_waits_and_holds_end_with_the_directory(path, connect, change, caplo
         change(path)
         for name, error in errors_of(futures).items():
             assert isinstance(error, Unavailable), name
-            assert isinstance(error, pykvd.client.PermanentlyUnavailable), name
+            assert isinstance(error, PermanentlyUnavailable), name
             assert str(path) in str(error), name
         wait_until(lambda: not (held.locked or registration.registered), "the end of the holds")
         assert "no server has renewed it" not in caplog.text
-        with pytest.raises(pykvd.client.PermanentlyUnavailable) as refused:
+        with pytest.raises(PermanentlyUnavailable) as refused:
             db.put("k", "v")
         assert not refused.value.maybe_applied
 
@@ -102,7 +102,27 @@ def test_all_waits_end_when_the_server_in_this_process_is_closed():
             db = stack.enter_context(Client(transport=server.transport(), timeout=LONG))
             futures = begin_waits(db, pool)
         errors = errors_of(futures)
-        assert isinstance(errors["watch"], pykvd.client.PermanentlyUnavailable)
+        assert isinstance(errors["watch"], PermanentlyUnavailable)
         assert {str(each) for each in errors.values()} == {"the embedded server is closed"}
         with pytest.raises(Cancelled):
             db.get("k")
+
+
+def test_a_wait_outlasts_a_store_that_is_missing_for_a_moment(path, caplog):
+    with ThreadPoolExecutor(1) as pool, pykvd.open(path, timeout=LONG) as db:
+        event = pool.submit(db.watch("k").get)
+        away = (path / "member").rename(path / "away")
+        wait_until(lambda: "cannot restart" in caplog.text, "the first sight of the loss")
+        away.rename(path / "member")
+        db.put("k", "v")
+        assert event.result().value == b"v"
+
+
+def test_a_removed_embedded_member_ends_its_watches():
+    with pykvd.serve_cluster(3, pykvd.Config(strict_reconfig_check=False)) as cluster:
+        leader = cluster.leader()
+        removed = next(each for each in cluster if each is not leader)
+        with leader.client() as admin, removed.client() as client, client.watch("k") as watch:
+            admin.cluster.remove(removed.id)
+            with pytest.raises(PermanentlyUnavailable, match="removed"):
+                watch.get()

@@ -1,8 +1,10 @@
 """Every text of the API has a class of its own."""
 
+from unittest.mock import Mock
+
 import pytest
 
-from pykvd.client import errors
+from pykvd.client import Client, errors
 from pykvd.client.core.retry import translate
 from pykvd.client.errors import BY_TEXT, EtcdError, from_status
 from pykvd.client.transport import CallError
@@ -70,3 +72,15 @@ def test_errors_say_whether_it_may_have_happened(
     failure: CallError, repeatable: bool, uncertain: bool
 ) -> None:
     assert translate(failure, repeatable=repeatable).maybe_applied is uncertain
+
+
+def test_a_permanent_error_keeps_the_doubt_about_an_earlier_attempt() -> None:
+    gone = CallError(Code.UNAVAILABLE, "gone", sent=False, permanent=True)
+    transport = Mock(spec=["unary", "close"])
+    transport.unary.side_effect = [CallError(Code.UNAVAILABLE, "lost"), gone]
+    with (
+        Client(transport=lambda *_: transport) as client,
+        pytest.raises(errors.PermanentlyUnavailable) as caught,
+    ):
+        client.maintenance.arm(1, "NOSPACE")
+    assert caught.value.maybe_applied
