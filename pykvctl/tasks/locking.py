@@ -105,7 +105,7 @@ def _win(
     tell: Callable[[str], None],
 ) -> Held:
     candidacy = Candidacy(name, session)
-    candidacy.line.tell = tell
+    candidacy.line.tell = session.warner.show = tell
 
     def campaign() -> Plan[bool]:
         try:

@@ -11,7 +11,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, ClassVar
 
 from pykvd.common.hints import note_hint
-from pykvd.common.status import NOT_A_NUMBER, OVERFLOW, Code
+from pykvd.common.status import HOLDER_IN_QUEUE, NOT_A_NUMBER, OVERFLOW, Code
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -155,6 +155,12 @@ class SessionExpired(LeaseLost):
 
 class SemaphoreMismatch(FailedPrecondition):
     """The holders of a semaphore have given another `n`; that of a lock is 1."""
+
+
+class NameConflict(FailedPrecondition):
+    """A lock, semaphore, election or double barrier has a key below the name of a queue."""
+
+    text = HOLDER_IN_QUEUE
 
 
 class ElectionNotLeader(EtcdError):

@@ -18,9 +18,11 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, Self, overload
 from pykvd.client import errors
 from pykvd.client.core import methods
 from pykvd.client.core.engine import prefix_of
+from pykvd.client.core.misuse import Warner, quoted
 from pykvd.client.core.steps import mapped
 from pykvd.client.inputs import arguments, requests
 from pykvd.client.services import expiring
+from pykvd.client.services.recipe_keys import queue_of
 from pykvd.client.values import TxnResult
 from pykvd.common.caller_warnings import Reminder
 from pykvd.pb import rpc_pb2 as rpc
@@ -309,7 +311,30 @@ def commit(engine: Engine, request: rpc.TxnRequest, timeout: Duration | None) ->
         plan = expiring.write(engine, method, copy.deepcopy(request), timeout)
     else:
         plan = engine.call(method, request, timeout)
-    return mapped(plan, lambda answer: txn_result(request, answer))
+
+    def result(answer: rpc.TxnResponse) -> TxnResult:
+        if engine.item_puts and method is methods.TXN:
+            _note_items(engine, request, answer)
+        return txn_result(request, answer)
+
+    return mapped(plan, result)
+
+
+def _note_items(engine: Engine, request: rpc.TxnRequest, answer: rpc.TxnResponse) -> None:
+    """Warn if a commit has applied a `put_operation` for the second time."""
+    for each in requests.applied_puts(request, answer):
+        key = prefix_of(engine) + each.key
+        made = engine.item_puts.get(key)
+        # Another value, or the write of its own job, is an update of the item.
+        if made is None or made.value_hash != hash(each.value) or key in engine.claimed:
+            continue
+        if made.is_applied:
+            text = (
+                f"a put_operation was applied twice, and has only the one key {quoted(each.key)}: "
+                "call put_operation() anew for each item"
+            )
+            Warner(engine, made.site).once("put twice", queue_of(each.key), text)
+        made.is_applied = True
 
 
 def txn_result(request: rpc.TxnRequest, answer: rpc.TxnResponse) -> TxnResult:

@@ -4,12 +4,50 @@ import sys
 import warnings
 from opcode import opmap
 from types import CodeType, FrameType
+from typing import NamedTuple
+
+#: Modules between a program's call and our code.
+_PASSING = ("pykvd.", "contextlib", "asyncio.tasks")
+#: Modules that run a call apart from the frame that made it.
+_SCHEDULERS = ("asyncio", "concurrent", "threading", "gevent", "anyio", "uvloop")
 
 
-def warn_caller(text: str, *, may_raise: bool = True) -> None:
+class CallSite(NamedTuple):
+    """A line of the program."""
+
+    filename: str = "<unknown>"
+    line: int = 0
+    module: str = "pykvd"
+
+    @staticmethod
+    def find() -> "CallSite | None":
+        """The line that is calling pykvd; None if a pool or a task of its own runs the call."""
+        frame: FrameType | None = sys._getframe(1)
+        while frame:
+            module = frame.f_globals.get("__name__", "")
+            if not module.startswith(_PASSING):
+                if module.partition(".")[0] in _SCHEDULERS:
+                    return None
+                return CallSite(frame.f_code.co_filename, frame.f_lineno, module)
+            frame = frame.f_back
+        return None
+
+    def warn(self, text: str) -> None:
+        """Warn at this line. `-W error` only shows it: the call may hold a job or a lock by now."""
+        try:
+            warnings.warn_explicit(text, RuntimeWarning, self.filename, self.line, self.module)
+        except RuntimeWarning as warning:
+            warnings.showwarning(
+                warning.with_traceback(None), RuntimeWarning, self.filename, self.line
+            )
+
+
+def warn_caller(
+    text: str, category: type[RuntimeWarning] = RuntimeWarning, *, may_raise: bool = True
+) -> None:
     """Warn at the line that has called pykvd. `may_raise`: whether `-W error` fails the call."""
     try:
-        warnings.warn(text, RuntimeWarning, stacklevel=_caller()[1])
+        warnings.warn(text, category, stacklevel=_caller()[1])
     except RuntimeWarning:
         if may_raise:
             raise

@@ -11,6 +11,7 @@ BUFFERS_FULL = "too many unfinished requests and unread replies"
 # Texts of the Writes service (ADR 20).
 FORGOTTEN = "pykvd: the cluster no longer knows whether it has applied this write"
 ANSWER_DROPPED = "pykvd: this write was carried out before, and its answer is not available"
+HOLDER_IN_QUEUE = "pykvd: a lock or a similar recipe has a key among the items of the queue"
 NOT_A_NUMBER = "pykvd: the value is not a decimal number of 64 bits"
 OVERFLOW = "pykvd: the increment would overflow 64 bits"
 #: Refusals that hold for every attempt at a write: only applying causes them, and receipts keep

@@ -10,6 +10,9 @@ ACCEPTED: dict[str, str] = {
     "tests/integration/pykvctl/test_terminal.py::test_others_get_what_pipes_get"
     f"[('NO_COLOR', '1')-{line}]": "on a terminal, NO_COLOR now keeps the layout"
     for line in ("history os/name", "diff 2 0", "tree", "--help", "help get")
+} | {
+    "tests/integration/client/test_semaphores.py::"
+    "test_a_holder_of_a_name_below_is_not_said_to_have_another_n": "the two are independent now",
 }
 
 #: For a difference in one step of a test whose other steps should run: a file, a text in it, and

@@ -24,6 +24,7 @@ from pykvd.common.clocks import perf_counter
 from pykvd.common.etcd import methods
 from pykvd.common.etcd.errors import Failure, RpcError
 from pykvd.common.levels import Level
+from pykvd.common.status import HOLDER_IN_QUEUE, Code
 from pykvd.common.steps import Budget, Work, finish
 from pykvd.net.transport import AsyncStream, Call, StreamHandler, UnaryHandler, async_stream
 from pykvd.pb import rpc_pb2 as rpc
@@ -267,6 +268,13 @@ class KVService:
         fits: bool = False,
     ) -> bytes | None:
         """Run a transaction whose permissions were checked just now."""
+        if write is not None and write.refuse_holders:
+            write.refuse_holders = False
+            check = self._refuse_holders(request, write)
+            for _ in check:  # it has several steps, as at the first pick of a long queue
+                rest = partial(self._run_txn, call, request, payload, write, caller, valid)
+                self._tasks.run(call, self._propose_after(call, check, rest))
+                return None
         if not (fits or self._space.has_room(len(payload) * COST_FACTOR)):
             cost = max(_put_cost(request.success), _put_cost(request.failure))
             spare = write is not None and write.spare_room
@@ -320,6 +328,18 @@ class KVService:
         seconds = perf_counter() - started
         self._timings.transaction_read(call, request, seconds, len(response), waited)
         return response
+
+    def _refuse_holders(self, template: TxnOp, write: WriteRequest) -> Work[None]:
+        sees_holder = yield from self._applier.picker.sees_holder(template, write.pick)
+        # A repeat must get the item that its first attempt has taken.
+        if sees_holder and not self._applier.receipts.has(write):
+            raise RpcError(Code.FAILED_PRECONDITION, HOLDER_IN_QUEUE)
+
+    async def _propose_after(
+        self, call: Call, check: Work[None], propose: Callable[[], object]
+    ) -> None:
+        await self._scheduler.run(check, lambda _: None, partial(check_connected, call))
+        propose()
 
     def look(self, call: Call, template: TxnOp, order: int) -> None:
         """Answer a pick that only reads, outside the log."""

@@ -19,7 +19,7 @@ from pykvd.client.errors import LeaseNotFound
 from pykvd.client.inputs import arguments, formats, requests, settings
 from pykvd.client.recipes.session import Session
 from pykvd.client.recipes.stm import Memory
-from pykvd.client.services import batches, calls, conditional, counters, leases
+from pykvd.client.services import batches, calls, conditional, counters, leases, touching
 from pykvd.client.txn import Draft, commit
 from pykvd.client.wire.endpoint import IN_PROCESS
 
@@ -435,9 +435,10 @@ class AsyncClient:
         """Let a key expire `ttl` from now, and say whether it exists.
 
         `ttl` is rounded up to whole seconds, and the least is 2 s. The key keeps whatever value it
-        has, and gets a lease of its own. That is a write, which watches see.
+        has, and gets a lease of its own. That is a write, which watches see. `math.inf` makes the
+        key permanent.
         """
-        return await self._runner.settle(conditional.touch(self._engine, key, ttl, timeout))
+        return await self._runner.settle(touching.touch(self._engine, key, ttl, timeout))
 
     async def increment(
         self,

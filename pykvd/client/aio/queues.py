@@ -8,6 +8,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from pykvd.client.aio.acquisition import Acquisition, by_caller
+from pykvd.client.core.misuse import quoted
 from pykvd.client.inputs import arguments
 from pykvd.client.recipes import claim, queue
 from pykvd.client.recipes.acquisitions import Acquisitions, Block
@@ -22,6 +23,7 @@ if TYPE_CHECKING:
     from pykvd.client.aio.runner import Runner
     from pykvd.client.inputs.arguments import Data
     from pykvd.client.recipes.acquisitions import OnLost
+    from pykvd.client.recipes.rewrites import OnRewrite
     from pykvd.client.recipes.session import Session
     from pykvd.client.txn import Condition, ItemPut
     from pykvd.client.values import KeyValue, QueueCounts
@@ -48,16 +50,18 @@ class Claim:
         *,
         blocking: bool = True,
         on_lost: OnLost = "warn",
+        on_rewrite: OnRewrite = "auto",
     ) -> None:
-        options = attempts, retry_delay
         self._acquisitions = Acquisitions(
-            lambda: Acquisition(runner, claim.Claim(items, session.another(), *options)),
+            lambda: Acquisition(
+                runner, claim.Claim(items, session.another(), attempts, retry_delay, on_rewrite)
+            ),
             advice="call `claim` anew for each job",
         )
         self._timeout = timeout
         self._blocking = arguments.flag("blocking", blocking)
         self._name = items.name
-        self._block = Block(f"the claim of an item of {items.name!r}", None, on_lost)
+        self._block = Block(f"the claim of an item of {quoted(items.name)}", None, on_lost)
         self._unused = Reminder(
             "the result of claim() was never entered, so no item was claimed: use it as a context "
             "manager"
@@ -139,7 +143,7 @@ class _Taking:
 
         It is delivered at most once: an item is lost if the process, or the connection, dies at
         that moment. Raises QueueEmpty after `timeout`; with `blocking=False`, at once if no item
-        is free.
+        is free. Raises NameConflict, as `claim` does, if the next key is that of a lock.
         """
         deadline, blocking = arguments.deadline(timeout), arguments.flag("blocking", blocking)
         return await self._runner.settle(self._queue.take(deadline, blocking=blocking))
@@ -153,6 +157,7 @@ class _Taking:
         retry_delay: Duration | Callable[[int], Duration] = 0,
         blocking: bool = True,
         on_lost: OnLost = "warn",
+        on_rewrite: OnRewrite = "auto",
     ) -> Claim:
         """Work on the first item that is free: `async with queue.claim() as item:`.
 
@@ -168,10 +173,22 @@ class _Taking:
             blocking: if False, entering raises QueueEmpty at once if no item is free.
             on_lost: what the end of the block does if the claim was lost meanwhile, as for a lock:
                 `"warn"`, `"raise"` LeaseLost, or `"ignore"`.
+            on_rewrite: what a write to the item during the block is. `"deliver"`: a new job, which
+                is delivered afterwards. `"progress"`: a note of this job, deleted with it.
+                `"auto"`: progress if this client has written it, else a new job.
 
         """
-        options = self._session(ttl), timeout, attempts, retry_delay
-        return Claim(self._runner, self._queue, *options, blocking=blocking, on_lost=on_lost)
+        return Claim(
+            self._runner,
+            self._queue,
+            self._session(ttl),
+            timeout,
+            attempts,
+            retry_delay,
+            blocking=blocking,
+            on_lost=on_lost,
+            on_rewrite=on_rewrite,
+        )
 
     async def failed(self, *, limit: int = 0) -> list[KeyValue]:
         """The items that `claim` has set aside, or `limit` of them; delete a key to drop one."""

@@ -13,11 +13,13 @@ from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar
 from pykvd.client import errors
 from pykvd.client.aio.acquisition import Acquisition, by_caller
 from pykvd.client.aio.queues import Claim, PriorityQueue, Queue  # noqa: F401 - here up to 0.6.0
+from pykvd.client.core.misuse import Warner, quoted
 from pykvd.client.inputs import arguments
 from pykvd.client.recipes import barrier, election, mutex
 from pykvd.client.recipes.acquisitions import ADVICE, Acquisitions, Block
 from pykvd.client.runtime.log import logger
 from pykvd.client.runtime.statements import Statement, with_statement
+from pykvd.common.caller_warnings import CallSite
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
@@ -85,6 +87,11 @@ class _Contest(Generic[C]):
         # A list, not `any` of a generator: closing that could swallow an interrupt.
         return True in [u.recipe.holds for u in self._acquisitions.possible() if not u.abandoned]
 
+    def _new_acquisition(self) -> Acquisition[C]:
+        use = self._acquisitions.new()
+        use.recipe.line.caller = self._acquisitions.flow(use)
+        return use
+
     def _winning(self, use: Acquisition[C], plan: Plan[bool]) -> Plan[bool]:
         """Once the plan has won, watch the contender's key."""
         won = yield from plan
@@ -105,7 +112,9 @@ class _Contest(Generic[C]):
 
     @with_statement
     async def __aexit__(self, *error: object, _statement: Statement | None = None) -> None:
-        block, is_ending, is_owner = Statement(), False, bool(_statement and _statement.acquisition)
+        block = Statement()
+        is_ending = False
+        is_owner = bool(_statement and _statement.acquisition)
         try:
             block.acquisition = use = self._acquisitions.leaving(_statement)
             if not use.recipe.session.inherited:
@@ -138,9 +147,10 @@ class Lock(_Contest["mutex.Mutex[Lease]"]):
         thread_local: bool = True,
     ) -> None:
         self._name = data = arguments.data("name", name)
-        self._runner, n = runner, self._n
+        self._runner = runner
+        places = self._n if isinstance(self, Semaphore) else None
         self._acquisitions = Acquisitions(
-            lambda: Acquisition(runner, mutex.Mutex(data, session.another(), n)),
+            lambda: Acquisition(runner, mutex.Mutex(data, session.another(), places)),
             thread_local=thread_local,
         )
         self._block = Block(f"the {self._kind} {name!r}", timeout, on_lost)
@@ -194,7 +204,7 @@ class Lock(_Contest["mutex.Mutex[Lease]"]):
         orphans = self._acquisitions.orphans() if blocking and deadline is None else []
         if [use.delegated for use in orphans].count(False) >= self._n:
             raise RuntimeError(f"{text}, by a caller that has ended; {ADVICE}")
-        use = self._acquisitions.new()
+        use = self._new_acquisition()
         winning = self._winning(use, use.recipe.acquire(deadline, blocking=blocking))
         return await use.run(self._acquisitions.entering(use, winning))
 
@@ -229,6 +239,11 @@ class Semaphore(Lock):
 
     def __repr__(self) -> str:
         return f"<Semaphore {self._name!r}, n={self._n}>"
+
+
+def _has_not_resigned(use: Acquisition[election.Candidacy[Lease]]) -> bool:
+    """Whether it has won outside a block, so that a `resign` for it may still come."""
+    return (use.recipe.acquired or use.recipe.deposed) and not (use.in_block or use.abandoned)
 
 
 class Election(_Contest["election.Candidacy[Lease]"]):
@@ -292,7 +307,7 @@ class Election(_Contest["election.Candidacy[Lease]"]):
                 await self._runner.run(leader.recipe.proclaim(data))
                 return True
             await leader.abandon()
-        use = self._acquisitions.new()
+        use = self._new_acquisition()
         return await use.run(self._acquisitions.entering(use, self._campaign(use, data, deadline)))
 
     def _present_lead(self) -> Acquisition[election.Candidacy[Lease]] | None:
@@ -313,7 +328,10 @@ class Election(_Contest["election.Candidacy[Lease]"]):
     def _campaign(
         self, use: Acquisition[election.Candidacy[Lease]], value: bytes, deadline: float | None
     ) -> Plan[bool]:
+        others = [each for each in self._acquisitions.active() if each is not use]
+        rivals = [each for each in others if each.waiting or each.recipe.holds]
         if won := (yield from self._winning(use, use.recipe.campaign(value, deadline))):
+            use.replaces_rival = any(map(_has_not_resigned, rivals))
             self._acquisitions.replace_lost()
         return won
 
@@ -338,6 +356,12 @@ class Election(_Contest["election.Candidacy[Lease]"]):
         use = None
         try:
             use = self._acquisitions.ending()
+            if use.recipe.holds and self._acquisitions.may_mean_another(use, _has_not_resigned):
+                Warner(self._session.engine, self._session.warner.site).show(
+                    f"an earlier lead of {quoted(self._name)} was lost and not resigned; if this "
+                    "resign() is for that one, it ends the lead of another caller, with the key "
+                    f"{quoted(use.recipe.key)}: use `with`, or one election object for each"
+                )
             use.checked &= await use.run(use.recipe.resign(check=use.checked))
         except BaseException:
             await _abandon(use or self._acquisitions.own())
@@ -345,7 +369,8 @@ class Election(_Contest["election.Candidacy[Lease]"]):
 
     async def leader(self) -> KeyValue:
         """The leader and its value; raises ElectionNoLeader."""
-        return await self._runner.run(election.Candidacy(self._name, self._session).leader())
+        observer = election.Candidacy(self._name, self._session.another())
+        return await self._runner.run(observer.leader())
 
     def observe(self) -> Observer:
         """The values of the leaders, from the present one on."""
@@ -389,12 +414,14 @@ class Barrier:
         self._runner = runner
         self._engine = engine
         self._name = arguments.key("name", name)
+        self._made_at = CallSite.find()
 
     def __repr__(self) -> str:
         return f"<Barrier {self._name!r}>"
 
     def _new_acquisition(self) -> Acquisition[barrier.Barrier]:
-        return Acquisition(self._runner, barrier.Barrier(self._engine, self._name))
+        warner = Warner(self._engine, self._made_at)
+        return Acquisition(self._runner, barrier.Barrier(self._engine, self._name, warner))
 
     async def hold(self) -> None:
         """Close the barrier; raises KeyExists."""

@@ -15,6 +15,8 @@ from pykvd.client import errors
 from pykvd.client.core import health, identity, methods, retry
 from pykvd.client.core.attempts import Attempts
 from pykvd.client.core.deleted_ranges import DeletedRanges
+from pykvd.client.core.own_writes import OwnWrites, recorded
+from pykvd.client.core.recent import Recent
 from pykvd.client.core.steps import Detach, Open, Pause, Receive, mapped
 from pykvd.client.core.watch_multiplexer import Watches
 from pykvd.client.inputs import arguments
@@ -31,6 +33,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from pykvd.client.core.methods import Method, Req, Resp
+    from pykvd.client.core.misuse import ItemPutUse
     from pykvd.client.core.namespace import Namespace
     from pykvd.client.core.pool import Pool
     from pykvd.client.core.steps import Plan, Signal
@@ -85,6 +88,15 @@ class Engine(PerProcess):
         self._sync_interval = sync_interval
         self._sync_due = self.clock() if sync_interval is not None else math.inf
         self.deleted_ranges = DeletedRanges()
+        # The keys and names below include their namespace.
+        self.warned: Recent[tuple[str, bytes], bool] = Recent(1024)
+        """The kind of each misuse that was reported, and the recipe's name."""
+        self.queue_namespaces: Recent[bytes, bytes] = Recent(1024)
+        """The namespace in which each queue was used."""
+        self.item_puts: Recent[bytes, ItemPutUse] = Recent(4096)
+        """Each `put_operation`, by its key."""
+        self.touch_leases: Recent[tuple[bytes, int], int] = Recent(65_536)
+        """With etcd's calls, the lease that `touch` has granted for a key and a time to live."""
         super().__init__()
 
     def _begin(self) -> None:
@@ -92,6 +104,10 @@ class Engine(PerProcess):
         self._watches: dict[bool, Watches] = {}
         self._logging_in = False
         self._writers = identity.Writers()
+        self.claimed: dict[bytes, OwnWrites] = {}
+        """The items that this process works on."""
+        self.holders: dict[bytes, object] = {}
+        """The keys of the locks and leads that this process holds, each with its `Line.caller`."""
 
     @property
     def writers(self) -> identity.Writers:
@@ -149,7 +165,8 @@ class Engine(PerProcess):
         identified = writes and self._identifies() and method is not methods.GRANT
         attempts = Attempts(self, deadline, method, request, data, only=endpoint, on_doubt=in_doubt)
         attempts.identified = identified
-        return self._call(attempts, extension)
+        plan = self._call(attempts, extension)
+        return recorded(self.claimed, request, plan) if writes and self.claimed else plan
 
     def _call(self, attempts: Attempts, extension: identity.Extension | None) -> Plan[Any]:
         if self._sync_interval and self.clock() >= self._sync_due:

@@ -28,6 +28,11 @@ def in_namespace(engine: Engine, prefix: arguments.Data) -> Engine:
     return cast("Engine", _View(engine, Namespace(added)))
 
 
+def outside_namespace(engine: Engine) -> Engine:
+    """The engine that sees all keys."""
+    return engine.parent if isinstance(engine, _View) else engine
+
+
 class _View:
     """Translates unary calls; watchers translate their own messages by `namespace`."""
 

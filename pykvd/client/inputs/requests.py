@@ -157,6 +157,17 @@ def puts_of(request: object) -> Iterator[rpc.PutRequest]:
                 yield from puts_of(op.request_txn)
 
 
+def applied_puts(request: object, answer: object) -> Iterator[rpc.PutRequest]:
+    """Those of `puts_of` that have run, by the server's answer."""
+    if isinstance(request, rpc.PutRequest):
+        yield request
+    elif isinstance(request, rpc.TxnRequest) and isinstance(answer, rpc.TxnResponse):
+        branch = request.success if answer.succeeded else request.failure
+        for op, response in zip(branch, answer.responses, strict=False):
+            if kind := op.WhichOneof("request"):
+                yield from applied_puts(getattr(op, kind), response.response_txn)
+
+
 def delete_request(
     key: Data, end: Data | None = None, *, prefix: bool = False, prev_kv: bool = False
 ) -> rpc.DeleteRangeRequest:

@@ -12,7 +12,6 @@ from __future__ import annotations
 
 import contextlib
 import itertools
-import warnings
 import weakref
 from abc import abstractmethod
 from contextvars import ContextVar
@@ -22,6 +21,7 @@ from pykvd.client import errors
 from pykvd.client.inputs import arguments
 from pykvd.client.runtime.forking import Owner
 from pykvd.client.runtime.statements import Statement
+from pykvd.common.caller_warnings import CallSite, warn_caller
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -33,7 +33,15 @@ if TYPE_CHECKING:
 ADVICE: Final = "use `with`, or thread_local=False if any thread or task may act for the holder"
 
 _within: ContextVar[dict[object, Statement] | None] = ContextVar("pykvd_within", default=None)
+_flow: ContextVar[_Flow | None] = ContextVar("pykvd_flow", default=None)
 OnLost = Literal["warn", "raise", "ignore"]
+
+
+class _Flow:
+    """A thread or task in one context: a pool's thread serves each request in another context."""
+
+    def __init__(self, owner: weakref.ref[object]) -> None:
+        self.owner = owner
 
 
 class Recipe(Protocol):
@@ -62,6 +70,8 @@ class BaseAcquisition(Owner, Generic[R]):
         self.abandoned = self.in_block = self.waiting = False
         self.checked = False
         """Set when its block ends, so that the release checks for a loss; a loss clears it."""
+        self.replaces_rival = False
+        """Whether it waited for a lead of the same object that was lost, and not resigned."""
         self.endings = itertools.count()
         """Counts the calls that wanted to end it; `next` is atomic."""
 
@@ -152,6 +162,31 @@ class Acquisitions(Generic[U]):
             self._entered[use] = self._entered.pop(use, None)
             use.waiting = False
 
+    def flow(self, use: U) -> object:
+        """The `Line.caller` of the caller's new acquisition; None if another caller may release."""
+        if not self._thread_local or use.delegated or CallSite.find() is None:
+            return None
+        flow = _flow.get()
+        if flow is None or flow.owner() is not use.owner():
+            _flow.set(flow := _Flow(use.owner))
+        return flow
+
+    def active(self) -> list[U]:
+        """The acquisitions that wait or hold."""
+        return [use for use in self._entered.copy() if use.active]
+
+    def may_mean_another(self, use: U, is_unended: Callable[[U], bool]) -> bool:
+        """Whether the caller, who ends `use`, may act for an acquisition that it has replaced."""
+        if self._statement():
+            return False
+        if not self._thread_local:
+            return use.replaces_rival
+        if use.owner() is self._caller():
+            return False
+        others = [self._last.get(caller) for ref in self._last.keyrefs() if (caller := ref())]
+        unended = [each for each in others if each and each is not use and is_unended(each)]
+        return bool(unended)
+
     def replace_lost(self) -> None:
         """Forget earlier holders after a new win; only their owners and blocks still see them."""
         for other in self._holding():
@@ -187,7 +222,7 @@ class Acquisitions(Generic[U]):
         """Like `current`, for a release: two releases at once get different acquisitions."""
         meant = self._meant()
         if meant[0].waiting and meant[0].owner() is not self._caller():
-            self._require_one([use for use in self._entered.copy() if use.active])
+            self._require_one(self.active())
         for use in meant:
             if not next(use.endings):
                 return use
@@ -238,7 +273,7 @@ class Acquisitions(Generic[U]):
 
 
 class Block:
-    """The options of such blocks; `what` names the lock or the election in messages."""
+    """The options of a `with` block; `what` names its lock, lead or claim in messages."""
 
     def __init__(self, what: str, timeout: Duration | None, on_lost: OnLost) -> None:
         self._what = what
@@ -256,4 +291,4 @@ class Block:
         if self._on_lost == "raise" and not failed:
             raise errors.LeaseLost(text)
         if self._on_lost != "ignore":
-            warnings.warn(text, errors.LeaseLostWarning, stacklevel=3)
+            warn_caller(text, errors.LeaseLostWarning)

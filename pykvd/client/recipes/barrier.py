@@ -7,6 +7,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Generic
 
 from pykvd.client import errors
+from pykvd.client.core.misuse import Warner, quoted
 from pykvd.client.inputs.arguments import INT64_MAX
 from pykvd.client.inputs.requests import range_request, watch_request
 from pykvd.client.recipes.contender import ContenderKey, new_token
@@ -35,8 +36,9 @@ if TYPE_CHECKING:
 class Barrier:
     """Closed while its key exists."""
 
-    def __init__(self, engine: Engine, name: bytes) -> None:
+    def __init__(self, engine: Engine, name: bytes, warner: Warner) -> None:
         self._engine = engine
+        self._warner = warner
         self._name = name
         self._made = 0
         """The revision at which `hold` closed it."""
@@ -72,6 +74,7 @@ class Barrier:
         """Open the barrier."""
         found = only((yield from read(self._engine, range_request(self._name))))
         if found is not None:
+            self._warn_of_data(found, "release() deletes it")
             # A delayed copy of this request must not open a barrier that was closed again.
             same = create_revision(self._name) == found.create_revision
             draft = Draft().when(same).then(delete(self._name))
@@ -81,6 +84,7 @@ class Barrier:
         """Wait until it is open; raises TimeoutError."""
         found = yield from read(self._engine, range_request(self._name), deadline)
         if found.kvs:
+            self._warn_of_data(found[0], "wait() lasts until it is deleted")
             revision = found.revision + 1
             yield from until_deleted(
                 self._engine,
@@ -89,6 +93,14 @@ class Barrier:
                 deadline,
                 f"the barrier was not opened in time: {blocks(self._name)}",
             )
+
+    def _warn_of_data(self, pair: KeyValue, effect: str) -> None:
+        if pair.value:
+            text = (
+                f"the key {quoted(pair.key)} has a value, so it may be data and no barrier, and "
+                f"{effect}; give the barrier a name of its own, such as 'barriers/start'"
+            )
+            self._warner.once(effect, self._name, text)
 
 
 class DoubleBarrier(Generic[L]):

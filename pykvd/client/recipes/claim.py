@@ -10,13 +10,15 @@ from __future__ import annotations
 import contextlib
 import inspect
 from functools import partial
-from typing import TYPE_CHECKING, Generic
+from typing import TYPE_CHECKING, Final, Generic, get_args
 
 from pykvd.client import errors
+from pykvd.client.core.misuse import quoted
 from pykvd.client.inputs import arguments
 from pykvd.client.inputs.requests import range_request
 from pykvd.client.recipes.items import Items
 from pykvd.client.recipes.queue import whole_seconds
+from pykvd.client.recipes.rewrites import ClaimedItem, OnRewrite
 from pykvd.client.recipes.session import L
 from pykvd.client.recipes.waiting import commit, commit_spare, only, pair_of, read
 from pykvd.client.runtime.log import logger
@@ -34,13 +36,16 @@ from pykvd.client.txn import (
     put,
     version,
 )
+from pykvd.common.etcd.holders import is_holder
 from pykvd.pb.writes_pb2 import WriteRequest
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+    from pykvd.client.core.engine import Engine
     from pykvd.client.core.steps import Plan
     from pykvd.client.recipes.queue import BaseQueue
+    from pykvd.client.recipes.queue_names import NameChecks
     from pykvd.client.recipes.session import Session
     from pykvd.client.txn import Condition, Operation
     from pykvd.client.values import KeyValue, TxnResult
@@ -48,13 +53,31 @@ if TYPE_CHECKING:
 
     RetryDelay = Duration | Callable[[int], Duration]
 
+MANY_ATTEMPTS: Final = 10
+"""The attempt from which a claim without a limit warns."""
+
+
+class _Rewritten(Exception):  # noqa: N818 - no error
+    """The claimed item has a new job, to which the outcome of the old one does not apply."""
+
+    def __init__(self, now: KeyValue, job: KeyValue) -> None:
+        self.now = now
+        self.job = job
+        """An earlier state than `now` if the old job has written its progress over it."""
+
 
 class Claim(Generic[L]):
     """One item that stays in the queue, hidden from other claims, until it is done."""
 
     def __init__(
-        self, queue: BaseQueue, session: Session[L], attempts: int | None, retry_delay: RetryDelay
+        self,
+        queue: BaseQueue,
+        session: Session[L],
+        attempts: int | None,
+        retry_delay: RetryDelay,
+        on_rewrite: OnRewrite = "auto",
     ) -> None:
+        self._on_rewrite = arguments.choice("on_rewrite", on_rewrite, get_args(OnRewrite))
         self._queue = queue
         self._engine = queue.engine
         self.session = session
@@ -67,7 +90,9 @@ class Claim(Generic[L]):
         """Whether the write that claims an item counts the attempt."""
         self._has_counts = False
         """Whether the item has count keys; only the holder of its claim adds any."""
-        self._item: KeyValue | None = None
+        self._item: ClaimedItem | None = None
+        self._expects_item = False
+        """Whether its block has ended, and has not removed the item itself."""
         self._claim_key = self._count_key = self._returns_key = self.key = b""
         self._lease_id = self.attempt = 0
         self._unlimited = 0
@@ -90,25 +115,37 @@ class Claim(Generic[L]):
 
     def abandon(self) -> Plan[None]:
         """Leave the item to others."""
-        self._item, self.acquired = None, False
+        item, self._item = self._item, None
+        self.acquired = False
+        if item:
+            item.stop_recording()
         yield from self.session.give_up(None, None)
 
     def begin(self, deadline: float | None, *, blocking: bool = True) -> Plan[bytes]:
         """Claim the first item that is free, waiting for one; raises QueueEmpty."""
-        items = Items(self._engine, self._queue.prefix, self._queue.order, self._queue.claims)
+        queue = self._queue
+        checks = queue.begin_call(self.session.warner)
+        items = Items(self._engine, queue.prefix, queue.order, queue.claims, checks)
         attempt = partial(self._claim, items, deadline)
         try:
             while self._item is None:
                 search = items.first(attempt, deadline, blocking=blocking)
-                done = yield from self._queue.explained(search, self._queue.claims)
-                self._item = yield from self._accept(done, deadline)
+                done = yield from queue.explained(search, queue.claims)
+                self._item = yield from self._accept(done, checks, deadline)
         except GeneratorExit:
             raise
         except BaseException as failure:
             yield from self.session.give_up(failure, deadline)
             raise
         self.key, self.acquired, self.was_lost = self._item.key, True, False
-        return self._item.value
+        self._item.record()
+        if not self._attempts and self.attempt >= MANY_ATTEMPTS:
+            self._warn(
+                "attempts",
+                f"has come {self.attempt} times, and will for as long as it fails; give claim() "
+                "attempts= to set it aside, and retry_delay= to let other items pass",
+            )
+        return self._item.pair.value
 
     def choose_delay(self) -> None:
         """Call the function of `retry_delay`, if this attempt has failed and another follows."""
@@ -128,18 +165,39 @@ class Claim(Generic[L]):
         """Free the item at once, and do not count this attempt."""
         return self._let_go(self._return)
 
-    def _let_go(self, how: Callable[[KeyValue], Plan[None]]) -> Plan[None]:
+    def _warn(self, kind: str, text: str) -> None:
+        self.session.warner.once(kind, self._queue.name, f"the item {quoted(self.key)} {text}")
+
+    def _let_go(self, how: Callable[[ClaimedItem], Plan[None]]) -> Plan[None]:
         item, self._item = self._item, None
         self.was_lost = item is not None and not self._is_alive()
         try:
             if item is not None:
-                yield from how(item)
+                self._expects_item = not item.own.may_remove
+                yield from self._unless_rewritten(item, how(item), None)
         except GeneratorExit:
             raise
         except BaseException as failure:
             yield from self.session.give_up(failure, None)
             raise
+        finally:
+            if item:  # only now: a thread of the job may still write its progress
+                item.stop_recording()
         yield from self.session.end_quietly()
+
+    def _unless_rewritten(
+        self, item: ClaimedItem, ending: Plan[object], deadline: float | None
+    ) -> Plan[None]:
+        """End the claim by that plan; but a new job is freed at once, with new attempts."""
+        try:
+            yield from ending
+        except _Rewritten as found:
+            item.on_rewrite = "progress"  # a further write changes nothing
+            if found.job != found.now:
+                draft = Draft().when(*_is_at(item, found.now.version))
+                draft.then(put(item.key, found.job.value, ignore_lease=True))
+                yield from commit_spare(self._engine, draft, bounded(self._engine, deadline))
+            yield from self._release(item, deadline, *self._uncounting())
 
     def _is_alive(self) -> bool:
         return self.session.lease is not None and self.session.lease.alive
@@ -186,10 +244,13 @@ class Claim(Generic[L]):
         draft.then(put(count, b"", prev_kv=True) if self._counts_ahead else get(count))
         return draft.then(get(queue.returns + name))
 
-    def _accept(self, done: TxnResult, deadline: float | None) -> Plan[KeyValue | None]:
+    def _accept(
+        self, done: TxnResult, checks: NameChecks, deadline: float | None
+    ) -> Plan[ClaimedItem | None]:
         """The item that was claimed; None if it had to be given up again."""
-        item, _, count, returns = map(pair_of, done.responses)
-        assert item is not None
+        pair, _, count, returns = map(pair_of, done.responses)
+        assert pair is not None
+        item = ClaimedItem(self._engine, pair, self._on_rewrite)
         queue, name = self._queue, item.key.removeprefix(self._queue.prefix)
         self._claim_key, self._count_key = queue.claims + name, queue.attempts + name
         self._returns_key = queue.returns + name
@@ -198,13 +259,17 @@ class Claim(Generic[L]):
         earlier = max((count.version if count else 0) - given_back, 0)
         self.attempt = earlier + 1 + (0 if self._attempts else self._unlimited)
         self._has_counts = bool(self._counts_ahead or count or returns)
-        if any(each and each.create_revision < item.create_revision for each in (count, returns)):
-            # These counts belong to an earlier item with the same key, which `get` or another
-            # client has taken. Delete them and try again.
-            yield from self._release(item, deadline, *self._uncounting())
+        # Older counts belong to an earlier job with the same key.
+        begun = pair.mod_revision if self._on_rewrite == "deliver" else pair.create_revision
+        has_old_counts = any(each and each.create_revision < begun for each in (count, returns))
+        if has_old_counts or is_holder(pair.key, pair.lease):
+            release = self._release(item, deadline, *self._uncounting())
+            yield from self._unless_rewritten(item, release, deadline)
+            checks.refuse_holder(pair)
         elif 0 < self._attempts < self.attempt:
-            yield from self._set_aside(item, deadline)
+            yield from self._unless_rewritten(item, self._set_aside(item, deadline), deadline)
         else:
+            checks.warn_if_deeper(item.key)
             return item
         yield from self.session.end_quietly(deadline)
         return None
@@ -212,15 +277,15 @@ class Claim(Generic[L]):
     def _uncounting(self) -> list[Operation]:
         return [delete(self._count_key), delete(self._returns_key)]
 
-    def _finish(self, item: KeyValue) -> Plan[None]:
+    def _finish(self, item: ClaimedItem) -> Plan[None]:
         removal, uncounting = delete(item.key), self._uncounting() if self._has_counts else []
         if not (yield from self._release(item, None, removal, *uncounting)):
             # The claim has expired, or the block has deleted the item, but the work is done.
-            draft = Draft().when(_exists(item))
+            draft = Draft().when(*_is_at(item, item.version))
             draft.otherwise(nested(Draft().when(version(item.key) == 0).then(*self._uncounting())))
             yield from commit(self._engine, draft.then(removal, *self._uncounting()), guarded=True)
 
-    def _fail(self, item: KeyValue) -> Plan[None]:
+    def _fail(self, item: ClaimedItem) -> Plan[None]:
         if self.attempt == self._attempts:
             yield from self._set_aside(item, None)
             return
@@ -233,24 +298,24 @@ class Claim(Generic[L]):
         else:
             yield from self._release(item, None)
 
-    def _return(self, item: KeyValue) -> Plan[None]:
+    def _return(self, item: ClaimedItem) -> Plan[None]:
         if self._counts_ahead and self.attempt > 1:
             yield from self._count(item, self._returns_key, self._unlimited)
         yield from self._release(item, None, *(self._uncounting() if self.attempt == 1 else ()))
 
-    def _count(self, item: KeyValue, key: bytes, number: int = 0) -> Plan[None]:
+    def _count(self, item: ClaimedItem, key: bytes, number: int = 0) -> Plan[None]:
         """Count by raising a key's version; a full quota must not stop the release."""
-        draft = self._if_ours(item).then(put(key, b"%d" % number if number else b""))
+        counting = put(key, b"%d" % number if number else b"")
         try:
-            yield from commit_spare(self._engine, draft, None)
+            yield from self._if_ours(item, [counting], commit_spare, None)
         except errors.NoSpace as refusal:
             logger().warning("cannot count the attempts of %r: %s", item.key, refusal)
 
-    def _set_aside(self, item: KeyValue, deadline: float | None) -> Plan[None]:
+    def _set_aside(self, item: ClaimedItem, deadline: float | None) -> Plan[None]:
         now = only((yield from read(self._engine, range_request(item.key), deadline)))
-        value = (now or item).value  # the job may have written to it
+        value = (now or item.pair).value  # the job may have written to it
         # With the revision, because other producers use their keys again.
-        name = b"%b/%d" % (item.key.removeprefix(self._queue.prefix), item.mod_revision)
+        name = b"%b/%d" % (item.key.removeprefix(self._queue.prefix), item.pair.mod_revision)
         move = delete(item.key), *self._uncounting(), put(self._queue.aside + name, value)
         try:
             if (yield from self._release(item, deadline, *move)):
@@ -263,33 +328,80 @@ class Claim(Generic[L]):
             logger().warning("cannot move %r to %r: %s%s", item.key, aside, refusal, hint)
             yield from self._postpone(item, max(self._delay, self.session.ttl), deadline)
 
-    def _postpone(self, item: KeyValue, seconds: int, deadline: float | None) -> Plan[None]:
+    def _postpone(self, item: ClaimedItem, seconds: int, deadline: float | None) -> Plan[None]:
         """Hide the item for `seconds`, by moving its claim to a lease that nobody renews."""
-        draft = self._if_ours(item).then(put(self._claim_key, DELAYED, ttl=seconds))
-        self._note((yield from commit_spare(self._engine, draft, bounded(self._engine, deadline))))
+        delaying = put(self._claim_key, DELAYED, ttl=seconds)
+        self._note((yield from self._if_ours(item, [delaying], commit_spare, deadline)))
 
-    def _release(self, item: KeyValue, deadline: float | None, *also: Operation) -> Plan[bool]:
+    def _release(self, item: ClaimedItem, deadline: float | None, *also: Operation) -> Plan[bool]:
         """Delete the claim and apply `also`; False if the item is no longer ours."""
-        draft, doubts = self._if_ours(item).then(*also, delete(self._claim_key)), list[bool]()
-        timeout, tell = bounded(self._engine, deadline), partial(doubts.append, True)
-        done = yield from commit(self._engine, draft, timeout, guarded=True, in_doubt=tell)
+        doubts = list[bool]()
+        send = partial(commit, guarded=True, in_doubt=partial(doubts.append, True))
+        done = yield from self._if_ours(item, [*also, delete(self._claim_key)], send, deadline)
         # Without an identity, a repeat fails if the first attempt has deleted the claim. That is no
         # lost claim.
         if done or not doubts:
             self._note(done)
         return done.succeeded
 
-    def _if_ours(self, item: KeyValue) -> Draft:
-        draft = Draft().when(_exists(item), lease_of(self._claim_key) == self._lease_id)
-        return draft.otherwise(get(self._claim_key))
+    def _if_ours(
+        self,
+        item: ClaimedItem,
+        operations: list[Operation],
+        send: Callable[[Engine, Draft, float | None], Plan[TxnResult]],
+        deadline: float | None,
+    ) -> Plan[TxnResult]:
+        """Apply operations if the claim and its item are still there; raises _Rewritten."""
+        expected = item.version
+        while True:
+            draft = Draft().when(
+                *_is_at(item, expected), lease_of(self._claim_key) == self._lease_id
+            )
+            draft.then(*operations).otherwise(get(self._claim_key), get(item.key))
+            done = yield from send(self._engine, draft, bounded(self._engine, deadline))
+            if done or not self._has_claim(done):
+                return done
+            now = pair_of(done.responses[1])
+            if now is None or now.create_revision != item.pair.create_revision:
+                self._warn_if_taken()
+                return done
+            if job := (yield from self._new_job(item, now, deadline)):
+                raise _Rewritten(now, job)
+            expected = now.version
+
+    def _new_job(
+        self, item: ClaimedItem, now: KeyValue, deadline: float | None
+    ) -> Plan[KeyValue | None]:
+        try:
+            return (yield from item.new_job(now, deadline))
+        except errors.Compacted:
+            self.session.warner.show(
+                f"the job of {quoted(item.key)} may have overwritten another client's value, which "
+                "is compacted; the item comes again as it is: keep progress in another key"
+            )
+            return now
+
+    def _warn_if_taken(self) -> None:
+        if self._expects_item:
+            self._warn(
+                "taken",
+                "was deleted during its claim; if get() has taken it, the job has run twice: use "
+                "only one of get() and claim() on a queue, and remove items with cancel()",
+            )
+
+    def _has_claim(self, refused: TxnResult) -> bool:
+        claim = pair_of(refused.responses[0])
+        return claim is not None and claim.lease == self._lease_id
 
     def _note(self, done: TxnResult) -> None:
         """After an `_if_ours` write, record that our lease is empty, or the claim was lost."""
         if done:
             self.session.emptied()
-        elif not (claim := pair_of(done.responses[0])) or claim.lease != self._lease_id:
+        elif not self._has_claim(done):
             self.was_lost = True
 
 
-def _exists(item: KeyValue) -> Condition:
-    return create_revision(item.key) == item.create_revision
+def _is_at(item: ClaimedItem, expected: int | None) -> list[Condition]:
+    """Conditions that the item exists, with the expected version if there is one."""
+    exists = create_revision(item.key) == item.pair.create_revision
+    return [exists] if expected is None else [exists, version(item.key) == expected]

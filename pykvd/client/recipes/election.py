@@ -6,6 +6,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Generic
 
 from pykvd.client import errors
+from pykvd.client.core.misuse import Warner
 from pykvd.client.core.watching import Watcher
 from pykvd.client.inputs.requests import watch_request
 from pykvd.client.recipes import line
@@ -33,7 +34,7 @@ class Candidacy(Generic[L]):
         self.name = name
         self._prefix = name + b"/"
         self.session = session
-        self.line = Line(self._engine, name, warns=False)
+        self.line = Line(self._engine, name, session.warner, warns=False)
         self._entry: ContenderKey | None = None
         """The key of this candidate, once there is one."""
         self.key_watch: KeyWatch[L] | None = None
@@ -61,7 +62,8 @@ class Candidacy(Generic[L]):
     def campaign(self, value: bytes, deadline: float | None) -> Plan[bool]:
         """Be a candidate until elected; withdraws and returns False at the deadline."""
         try:
-            self.key_watch = KeyWatch(self.session, (yield from self._stand(value, deadline)))
+            entry = yield from self._stand(value, deadline)
+            self.key_watch = KeyWatch(self.session, entry, self.line.caller)
         except GeneratorExit:
             raise
         except BaseException as failure:
@@ -115,6 +117,7 @@ class Candidacy(Generic[L]):
         found = only((yield from find(self._engine, self.name)))
         if found is None:
             raise errors.ElectionNoLeader
+        _check_leader(self.session.warner, self.name, found)
         return found
 
     def _step_down(self) -> None:
@@ -135,6 +138,11 @@ class Candidacy(Generic[L]):
         return entry
 
 
+def _check_leader(warner: Warner, name: bytes, leader: KeyValue) -> None:
+    if not line.is_contender(name, leader):
+        line.warn_of_stranger(warner, name, leader.key)
+
+
 class Observation:
     """The values that leaders announce, in order; some may be skipped, never the last."""
 
@@ -142,6 +150,7 @@ class Observation:
         self._engine = engine
         self.name = name
         self._prefix = name + b"/"
+        self.warner = Warner(engine)
         self._watcher: Watcher | None = None
         self._leader = b""
         """The key that is watched; empty while the watch is for the first candidate."""
@@ -183,6 +192,7 @@ class Observation:
 
     def _watch_leader(self, leader: KeyValue, revision: int) -> None:
         """Announce a leader and watch it."""
+        _check_leader(self.warner, self.name, leader)
         self._pending.append(leader)
         self._leader, self._leased = leader.key, bool(leader.lease)
         request = watch_request(leader.key, start_revision=revision + 1)

@@ -23,6 +23,7 @@ from pykvd.client.services import calls
 from pykvd.client.services.cancellation import bounded
 from pykvd.client.txn import Draft, create_revision, delete, get, lease_of, mod_revision, nested
 from pykvd.client.values import RangeResult, TxnResult
+from pykvd.common.etcd.holders import is_holder
 from pykvd.common.etcd.keyrange import FROM_KEY
 from pykvd.pb.writes_pb2 import WriteRequest
 
@@ -31,6 +32,7 @@ if TYPE_CHECKING:
 
     from pykvd.client.core.engine import Engine
     from pykvd.client.core.steps import Plan
+    from pykvd.client.recipes.queue_names import NameChecks
     from pykvd.client.txn import Operation
     from pykvd.client.values import KeyValue
     from pykvd.pb import rpc_pb2 as rpc
@@ -100,6 +102,7 @@ class Items:
         prefix: bytes,
         order: WriteRequest.Pick,
         claims: bytes,
+        checks: NameChecks,
         *,
         are_delays: bool = False,
     ) -> None:
@@ -112,6 +115,9 @@ class Items:
         self._claims = claims
         self._seen: _Look | None = None
         self._waits = False
+        self.checks = checks
+        self.saw_holder = False
+        """Whether it has seen the key of a lock or a similar recipe, which a pick could take."""
 
     def first(
         self, attempt: Callable[[], Plan[T | None]], deadline: float | None, *, blocking: bool
@@ -163,8 +169,12 @@ class Items:
         return (draft.when(create_revision(self._claims) == 0) if self._claims else draft).request
 
     def pick(self, make: Callable[[bytes], Draft], timeout: float | None) -> Plan[TxnResult | None]:
-        """Send the Txn of `template`, for a caller that needs no lease; raises Unimplemented."""
-        template, extension = self.template(make), Extension(WriteRequest(pick=self._order))
+        """Send the Txn of `template`, for a caller that needs no lease; raises Unimplemented.
+
+        For one that writes, a member raises NameConflict if it sees a lock's key among the items.
+        """
+        template = self.template(make)
+        extension = Extension(WriteRequest(pick=self._order, refuse_holders=True))
         answer = yield from self._engine.call(methods.TXN, template, timeout, extension=extension)
         return self.picked(template, answer)
 
@@ -210,6 +220,7 @@ class Items:
                 continue
             if seen.free:
                 self._seen = seen
+                self.saw_holder = any(is_holder(each.key, each.lease) for each in seen.free)
                 return
             if not blocking:
                 raise errors.QueueEmpty("no item is free")
@@ -234,13 +245,16 @@ class Items:
         until, revision = min(until, end), seen.revision + 1
         try:
             limit = None if until == math.inf else until
-            yield from until_put(self._engine, self._prefix, revision, limit, _MISSED, prefix=True)
+            new = yield from until_put(
+                self._engine, self._prefix, revision, limit, _MISSED, prefix=True
+            )
         except errors.EtcdError:
             raise
         except TimeoutError:
             if until == end and not seen.items:
                 raise errors.QueueEmpty(_MISSED) from None
             return False
+        self.saw_holder = is_holder(new.key, new.lease)
         return True
 
     def _sweep(self, seen: _Look, deadline: float | None) -> Plan[bool]:
@@ -304,17 +318,14 @@ class Items:
             draft.then(get(self._claims + b"attempts/", self._claims + b"returns0", limit=PAGE))
         while True:
             timeout = bounded(self._engine, deadline)
-            done = yield from txn.commit(self._engine, draft.request, timeout)
-            if not done:
-                raise errors.DataLoss("the server has refused a read without a condition")
-            items, *claims = (each for each in done.responses if isinstance(each, RangeResult))
+            revision, (items, *claims) = yield from self.checks.read(draft, timeout)
             found = list({claim.key: claim for each in claims for claim in each}.values())
             if not self._are_delays:
                 self._hints.has_many_claims = claims[0].count > CLAIMS_PAGE
             if items and claims and claims[0].more:
                 with contextlib.suppress(errors.Unimplemented, errors.InvalidArgument):
                     # A pick that only reads needs level 5.
-                    return _Look((yield from self._ask(deadline)), items, done.revision, found)
+                    return _Look((yield from self._ask(deadline)), items, revision, found)
                 draft.request.success[1].request_range.limit = 0
                 continue
             taken = {claim.key.removeprefix(self._claims) for claim in found if claim.lease}
@@ -322,7 +333,7 @@ class Items:
             if free or not (items.more and taken):
                 copies = {claim.key.removeprefix(self._claims) for claim in found} - taken
                 has_copies = any(item.key.removeprefix(self._prefix) in copies for item in free)
-                return _Look(free, items, done.revision, found, has_copies)
+                return _Look(free, items, revision, found, has_copies)
             draft.request.success[0].request_range.limit += len(taken)
 
     def _ask(self, deadline: float | None) -> Plan[list[KeyValue]]:

@@ -5,7 +5,8 @@ a plain put takes a key off its lease, and its owner goes on holding. So a rewri
 counts while the lease in its name lives.
 
 The first `n` contenders of a semaphore hold it. Each has its `n` in its key, and holds only once
-all earlier ones agree. So holders never disagree, whichever contenders come and go.
+all earlier ones agree. So holders never disagree, whichever contenders come and go. A semaphore
+counts only contenders for its own name. A lock waits behind any key with a lease, as etcd's does.
 """
 
 from __future__ import annotations
@@ -16,6 +17,8 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from pykvd.client import errors
+from pykvd.client.core.engine import prefix_of
+from pykvd.client.core.misuse import quoted
 from pykvd.client.core.watching import Watcher
 from pykvd.client.inputs.requests import watch_request
 from pykvd.client.recipes.waiting import blocks, only, patiently, read
@@ -23,12 +26,14 @@ from pykvd.client.runtime.log import logger
 from pykvd.client.services import leases
 from pykvd.client.services.cancellation import bounded
 from pykvd.client.values import RangeResult
+from pykvd.common.etcd.holders import is_named_after
 from pykvd.pb import rpc_pb2 as rpc
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
     from pykvd.client.core.engine import Engine
+    from pykvd.client.core.misuse import Warner
     from pykvd.client.core.steps import Plan
     from pykvd.client.values import KeyValue
 
@@ -38,12 +43,44 @@ LONG_WAIT_S = 10.0
 LOOK_S = 1.0
 #: Keys that are read at once to skip those that are no contenders.
 PAGE = 256
+#: What a semaphore's key adds to its name: `n`, a token under the caller's lease, and the lease.
+_PLACE = re.compile(rb"/of-(\d{1,19})/([0-9a-f]{16}/)?-?[0-9a-f]{1,16}")
+
+
+def is_contender(name: bytes, pair: KeyValue) -> bool:
+    """Whether a lock or an election of exactly this name has made the key."""
+    is_direct = pair.key.rpartition(b"/")[0] == name
+    return is_direct and is_named_after(pair.key, pair.lease or _former_lease(pair))
+
+
+def _is_own(name: bytes, pair: KeyValue) -> bool:
+    """The same, or a semaphore."""
+    return is_contender(name, pair) or _PLACE.fullmatch(pair.key, len(name)) is not None
+
+
+def warn_of_stranger(warner: Warner, name: bytes, key: bytes) -> None:
+    """Report a key that holds a lock or leads an election without being a contender."""
+    text = (
+        f"the key {quoted(key)} has a lease and so counts as a holder of {quoted(name)}, although "
+        "it is no contender for that name; give a lock or an election a name with nothing else "
+        "below it, such as 'locks/printer'"
+    )
+    warner.once("stranger", name, text)
 
 
 def find(
-    engine: Engine, name: bytes, deadline: float | None = None, *, before: int = 0, most: int = 1
+    engine: Engine,
+    name: bytes,
+    deadline: float | None = None,
+    *,
+    before: int = 0,
+    most: int = 1,
+    only_own: bool = False,
 ) -> Plan[RangeResult]:
-    """The oldest contender, or the last `most` that were created `before` a revision."""
+    """The oldest contender, or the last `most` that were created `before` a revision.
+
+    `only_own` passes over other keys with a lease.
+    """
     request = rpc.RangeRequest(
         key=name + b"/",
         range_end=name + b"0",  # "0" is the byte after "/"
@@ -59,6 +96,8 @@ def find(
         if not found:  # a watch from here on reports the end of each one that is found
             revision = page.revision
         for pair in page.kvs:
+            if only_own and not _is_own(name, pair):
+                continue
             counts = bool(pair.lease)
             if not counts and (lease := _former_lease(pair)):
                 asked = leases.time_to_live(engine, lease, bounded(engine, deadline), keys=False)
@@ -71,7 +110,7 @@ def find(
             return RangeResult(revision, [*found.values()], len(found), more=False)
         # The keys of one transaction share a revision, so pages overlap and may have to grow.
         last = page.kvs[-1].create_revision
-        if last == page.kvs[0].create_revision:
+        if last == page.kvs[0].create_revision or request.limit < most + PAGE:
             request.limit += PAGE
         if before:
             request.max_create_revision = last
@@ -90,11 +129,18 @@ def _former_lease(pair: KeyValue) -> int:
 class Line:
     """The wait of one contender. A long wait is logged: as a warning with `warns`, else as info."""
 
-    def __init__(self, engine: Engine, name: bytes, *, warns: bool, n: int = 1) -> None:
-        """`n`: how many contenders hold at once."""
+    def __init__(
+        self, engine: Engine, name: bytes, warner: Warner, *, warns: bool, places: int | None = None
+    ) -> None:
+        """`places`: how many contenders of a semaphore hold at once."""
         self._engine = engine
         self._name = name
-        self.n = n
+        self._warner = warner
+        self.is_semaphore = places is not None
+        self._find = partial(find, engine, name, only_own=self.is_semaphore)
+        self.caller: object = None
+        """Stands for the thread or task that waits, if it alone would release."""
+        self.n = n = places or 1
         self.prefix = name + (b"/" if n == 1 else b"/of-%d/" % n)
         """Of this contender's key."""
         self.tell: Callable[[str], None] = lambda text: (
@@ -123,30 +169,50 @@ class Line:
 
     def ahead(self, revision: int, deadline: float | None) -> Plan[RangeResult | None]:
         """The contenders of which one must leave before that of this revision holds, if any."""
-        found = yield from find(self._engine, self._name, deadline, before=revision, most=self.n)
+        found = yield from self._find(deadline, before=revision, most=self.n)
         if all(self._n_of(kv) == self.n for kv in found):
-            return found if len(found.kvs) == self.n else None
+            if len(found.kvs) < self.n:
+                return None
+            self.check_blocker(found[0])
         # The oldest one decides; a contender that disagrees with it is about to leave.
-        if oldest := only((yield from find(self._engine, self._name, deadline))):
-            self.check_agrees(oldest)
+        elif oldest := only((yield from self._find(deadline))):
+            self.check_blocker(oldest)
         return found
 
-    def check_agrees(self, oldest: KeyValue) -> None:
-        """Raises SemaphoreMismatch if the oldest contender has another `n`."""
-        if (other := self._n_of(oldest)) != self.n:
+    def check_blocker(self, pair: KeyValue) -> None:
+        """Raise SemaphoreMismatch if it has another `n`, and warn if it is no contender."""
+        if (other := self._n_of(pair)) != self.n:
             why = f"n is {self.n} for this caller, but {other} for a holder"
-            if other == 1 and b"/" in oldest.key[len(self._name) + 1 :]:
-                why = "a lock or semaphore has a name below this one"
-            raise errors.SemaphoreMismatch(f"{why}: {blocks(oldest.key)}")
+            raise errors.SemaphoreMismatch(f"{why}: {blocks(pair.key)}")
+        if not _is_own(self._name, pair):
+            warn_of_stranger(self._warner, self._name, pair.key)
 
     def _n_of(self, pair: KeyValue) -> int:
-        match = re.match(rb"/of-(\d{1,19})/", pair.key[len(self._name) :])
+        match = _PLACE.fullmatch(pair.key, len(self._name))
         return int(match[1]) if match else 1
+
+    def _warn_of_deadlock(self) -> None:
+        prefix = prefix_of(self._engine) + self.prefix
+        mine = [
+            key
+            for key, caller in self._engine.holders.copy().items()
+            if caller is self.caller and key.startswith(prefix)
+            if self.n > 1 or b"/" not in key.removeprefix(prefix)
+        ]
+        if len(mine) >= self.n:
+            text = (
+                f"this thread or task waits for {quoted(self._name)}, which it holds itself; "
+                "a lock is not reentrant: release it first, or pass thread_local=False if another "
+                "thread or task releases it"
+            )
+            self._warner.once("deadlock", self._name, text)
 
     def behind(
         self, keys: set[bytes], seen: int, deadline: float | None, look: float | None = None
     ) -> Plan[None]:
         """Wait until a key is deleted or loses its lease after revision `seen`, or until `look`."""
+        if self.caller and not self.has_waited:
+            self._warn_of_deadlock()
         self._ahead = min(keys)
         end = max(keys) + b"\0" if len(keys) > 1 else None
         request = watch_request(self._ahead, end, start_revision=seen + 1)
@@ -172,12 +238,11 @@ class Line:
         """Name the holder's key for a message; if servers are slow, the key that was waited for."""
         key = self._ahead
         with contextlib.suppress(errors.EtcdError):
-            if holder := only((yield from find(self._engine, self._name, self._engine.clock()))):
+            if holder := only((yield from self._find(self._engine.clock()))):
                 key = holder.key
         return blocks(key)
 
     def _log(self) -> Plan[None]:
         self._log_at = None
-        name = self._name.decode(errors="backslashreplace")
         blocker = yield from self.blocker()
-        self.tell(f"still waiting for {name!r}: {blocker}")
+        self.tell(f"still waiting for {quoted(self._name)}: {blocker}")

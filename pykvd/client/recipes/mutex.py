@@ -40,12 +40,13 @@ def _holder() -> bytes:
 class Mutex(Generic[L]):
     """One contender for the lock, which acquires it once."""
 
-    def __init__(self, name: bytes, session: Session[L], n: int = 1) -> None:
+    def __init__(self, name: bytes, session: Session[L], places: int | None = None) -> None:
+        """`places` makes it a semaphore."""
         self._engine = session.engine
         self._name = name
         self._prefix = name + b"/"
         self.session = session
-        self.line = Line(self._engine, name, warns=True, n=n)
+        self.line = Line(self._engine, name, session.warner, warns=True, places=places)
         self._entry: ContenderKey | None = None
         """The key of this contender while it has the lock."""
         self.key_watch: KeyWatch[L] | None = None
@@ -95,7 +96,7 @@ class Mutex(Generic[L]):
                 return False
             raise
         self._entry, self.revision = entry, entry.revision
-        self.key_watch = KeyWatch(self.session, entry)
+        self.key_watch = KeyWatch(self.session, entry, self.line.caller)
         return True
 
     def release(self, *, check: bool = False) -> Plan[bool]:
@@ -166,8 +167,8 @@ class Mutex(Generic[L]):
         first = only(oldest)
         if first is None or first.create_revision == entry.revision:
             return True
-        if first.lease and not blocking and self.line.n == 1:
-            self.line.check_agrees(first)
+        if first.lease and not blocking and not self.line.is_semaphore:
+            self.line.check_blocker(first)
             return False
         return (yield from self._wait(entry, deadline, blocking=blocking))
 

@@ -12,7 +12,7 @@ moment. `claim.Claim` delivers it at least once. For the item `<queue>/<name>` t
   `attempts` raise both its version and its value;
 - `__failed/<queue>/<name>/<revision>` in its place, once it is set aside.
 
-An item is the same as long as its create revision is, so a job may write to its key.
+A job may write its progress to its item; `rewrites` tells that from a new job under the same key.
 """
 
 from __future__ import annotations
@@ -21,21 +21,26 @@ import contextlib
 import math
 from datetime import timedelta
 from functools import partial
+from itertools import takewhile
 from typing import TYPE_CHECKING, Final, TypeVar
 
-from pykvd.client import errors, txn
+from pykvd.client import errors
 from pykvd.client.core.engine import prefix_of
+from pykvd.client.core.misuse import Warner
 from pykvd.client.inputs import arguments
 from pykvd.client.inputs.requests import range_request
 from pykvd.client.recipes.items import Items
 from pykvd.client.recipes.keys import new_keys, next_number, unique_key
+from pykvd.client.recipes.queue_names import NameChecks
 from pykvd.client.recipes.waiting import commit, commit_spare, pair_of, read
 from pykvd.client.runtime.log import logger
 from pykvd.client.services import batches
 from pykvd.client.services.cancellation import GRACE, UNDO_TIMEOUT, finished
 from pykvd.client.services.recipe_keys import CLAIMS, DELAYED, DELAYS
-from pykvd.client.txn import Draft, delete, get, nested, put, version
-from pykvd.client.values import DeleteResult, KeyValue, QueueCounts, RangeResult
+from pykvd.client.txn import Draft, delete, get, lease_of, nested, put, version
+from pykvd.client.values import DeleteResult, KeyValue, QueueCounts
+from pykvd.common.caller_warnings import CallSite
+from pykvd.common.etcd.holders import may_be_holder
 from pykvd.common.hints import with_hint
 from pykvd.pb.writes_pb2 import WriteRequest
 
@@ -51,8 +56,11 @@ MAX_PRIORITY: Final = 65_535
 
 
 def whole_seconds(field: str, delay: Duration) -> int:
-    """The time to live of the lease that times a delay; 0 for none."""
-    return 0 if delay in (0, timedelta()) else math.ceil(arguments.seconds(field, delay))
+    """The time to live of the lease that times a delay; 0 if the delay is over."""
+    seconds = delay.total_seconds() if isinstance(delay, timedelta) else delay
+    if seconds == 0 or (isinstance(seconds, int | float) and seconds < 0):
+        return 0
+    return math.ceil(arguments.seconds(field, delay))
 
 
 class BaseQueue:
@@ -69,6 +77,14 @@ class BaseQueue:
         self.attempts = self.claims + b"attempts/"
         self.returns = self.claims + b"returns/"
         self.aside = b"__failed/" + prefix
+        self._made_at = CallSite.find()
+
+    def begin_call(self, warner: Warner | None = None) -> NameChecks:
+        """The checks of a call that uses claims, delays or failed items."""
+        warner = warner or Warner(self.engine, self._made_at)
+        checks = NameChecks(self.engine, self.prefix, warner, is_by_key=self.is_by_key)
+        checks.note_namespace()
+        return checks
 
     def explained(self, plan: Plan[T], *prefixes: bytes) -> Plan[T]:
         """Run a plan that uses the items and these prefixes, and name them all in a refusal."""
@@ -102,15 +118,18 @@ class BaseQueue:
 
         Raises:
             QueueEmpty: none came by the deadline, or others were always faster.
+            NameConflict: the first key is that of a lock or a similar recipe.
 
         """
-        items = Items(self.engine, self.prefix, self.order, self.delays, are_delays=True)
+        checks = self.begin_call()
+        items = Items(self.engine, self.prefix, self.order, self.delays, checks, are_delays=True)
         attempt = partial(self._take, items, deadline)
         return self.explained(items.first(attempt, deadline, blocking=blocking))
 
     def failed(self, limit: int) -> Plan[list[KeyValue]]:
         """The items that were set aside."""
         request = range_request(self.aside, prefix=True, limit=limit)
+        self.begin_call()
         return (yield from self.explained(read(self.engine, request), self.aside)).kvs
 
     def put_back(self, item: object) -> Plan[bool]:
@@ -131,6 +150,7 @@ class BaseQueue:
         """Delete an item with all that belongs to it; whether it was there and not claimed."""
         if not key.startswith(self.prefix) or key == self.prefix:
             raise ValueError(f"key: {key!r} is not an item of this queue")
+        yield from self.explained(self.begin_call().refuse_holder_at(key, None))
         name = key.removeprefix(self.prefix)
         failed = delete(self.aside + name + b"/0", self.aside + name + b"/:")
         draft = Draft().then(get(key, keys_only=True), get(self.claims + name))
@@ -141,17 +161,31 @@ class BaseQueue:
         done = yield from self.explained(write, self.claims, self.delays, self.aside)
         item, claim, restored = done.responses[:3]
         assert isinstance(restored, DeleteResult)
-        return bool(restored.deleted) or _state(pair_of(item), pair_of(claim)) in (
-            "waiting",
-            "delayed",
-        )
+        pair = pair_of(item)
+        state = _state(pair.create_revision if pair else 0, pair_of(claim))
+        return bool(restored.deleted) or state in ("waiting", "delayed")
 
     def clear(self) -> Plan[int]:
         """Delete all keys of the queue; returns the number of its items, with the failed ones."""
-        others = self.aside, self.claims, self.delays
-        draft = Draft().then(*(delete(each, prefix=True) for each in (self.prefix, *others)))
-        done = yield from self.explained(commit(self.engine, draft), *others)
-        return sum(each.deleted for each in done.responses[:2] if isinstance(each, DeleteResult))
+        return self.explained(self._clear(self.begin_call()), self.aside, self.claims, self.delays)
+
+    def _clear(self, checks: NameChecks) -> Plan[int]:
+        # The names of folders sort before or behind the times in the names of items.
+        end = partial(get, self.prefix, prefix=True, limit=1, keys_only=True)
+        prefixes = self.prefix, self.aside, self.claims, self.delays
+        operations = [
+            end(),
+            end(descending=True),
+            *(delete(each, prefix=True) for each in prefixes),
+        ]
+        has_no_lease = lease_of(self.prefix, prefix=True) == 0
+        done = yield from commit(self.engine, Draft().when(has_no_lease).then(*operations))
+        if not done:
+            yield from checks.refuse_any_holder()
+            done = yield from commit(self.engine, Draft().then(*operations))
+        for pair in filter(None, map(pair_of, done.responses[:2])):
+            checks.warn_if_deeper(pair.key)
+        return sum(each.deleted for each in done.responses[2:4] if isinstance(each, DeleteResult))
 
     def counts(self) -> Plan[QueueCounts]:
         """The numbers of items in each state, at one revision."""
@@ -167,39 +201,58 @@ class BaseQueue:
         draft = Draft().then(
             *(get(each, prefix=True, count_only=True) for each in (self.prefix, self.aside))
         )
-        done = yield from txn.commit(
-            self.engine, draft.then(get(self.claims, prefix=True)).request, None
-        )
-        items, failed, marks = (each for each in done.responses if isinstance(each, RangeResult))
+        draft.then(get(self.claims, prefix=True))
+        revision, (items, failed, marks) = yield from self.begin_call().read(draft, None)
         # A claim may outlive its item.
         claims = [each for each in marks if each.lease]
         keys = [self.prefix + each.key.removeprefix(self.claims) for each in claims]
-        hidden = yield from batches.read(self.engine, keys, done.revision, None, keys_only=True)
-        states = list(map(_state, hidden, claims))
+        created = yield from batches.create_revisions(self.engine, keys, revision)
+        states = [
+            _state(created.get(key, 0), claim) for key, claim in zip(keys, claims, strict=True)
+        ]
         claimed, delayed = states.count("claimed"), states.count("delayed")
         return QueueCounts(items.count - claimed - delayed, claimed, delayed, failed.count)
 
     def _take(self, items: Items, deadline: float | None) -> Plan[bytes | None]:
-        with contextlib.suppress(errors.Unimplemented):
-            value = yield from self._remove(items.pick(self._deleting, None), deadline)
-            if value is not None or not items.saw_copies:
-                return value
-        if free := (yield from items.candidates(deadline)):
-            return (yield from self._remove(items.try_each(free, self._deleting, None), deadline))
-        return None
+        item = yield from self._remove_first(items, deadline)
+        if item is None:
+            return None
+        # A member cannot see a key that is still in the log, and one of 0.8.0 does not look.
+        items.checks.refuse_holder(item, is_deleted=True)
+        items.checks.warn_if_deeper(item.key)
+        if own := self.engine.claimed.get(prefix_of(self.engine) + item.key):
+            own.may_remove = False  # it was not the job that deleted its item
+        return item.value
+
+    def _remove_first(self, items: Items, deadline: float | None) -> Plan[KeyValue | None]:
+        if not items.saw_holder:
+            try:
+                item = yield from self._remove(items.pick(self._deleting, None), deadline)
+                if item or not items.saw_copies:
+                    return item
+            except (errors.Unimplemented, errors.NameConflict) as refusal:
+                if refusal.maybe_applied:
+                    raise
+        if not (free := (yield from items.candidates(deadline))):
+            return None
+        yield from items.checks.refuse_holder_at(free[0].key, deadline)
+        free[1:] = takewhile(lambda each: not may_be_holder(each.key), free[1:])
+        return (yield from self._remove(items.try_each(free, self._deleting, None), deadline))
 
     def _deleting(self, name: bytes) -> Draft:
         return Draft().then(delete(self.prefix + name, prev_kv=True))
 
-    def _remove(self, write: Plan[TxnResult | None], deadline: float | None) -> Plan[bytes | None]:
+    def _remove(
+        self, write: Plan[TxnResult | None], deadline: float | None
+    ) -> Plan[KeyValue | None]:
         """The item that a write deletes. If the caller gives up, the item is put back."""
         removed: list[KeyValue] = []
 
-        def remove() -> Plan[bytes | None]:
+        def remove() -> Plan[KeyValue | None]:
             done = yield from write
             if done and isinstance(done.responses[0], DeleteResult):
                 removed.extend(done.responses[0].previous)
-            return removed[0].value if removed else None
+            return removed[0] if removed else None
 
         # A deadline makes the blocking client write in another thread, safe from interrupts.
         deadline = deadline or self.engine.deadline(None)
@@ -231,11 +284,12 @@ class BaseQueue:
             logger().warning("%r may be lost, as putting it back failed: %s", item.key, error)
 
 
-def _state(item: KeyValue | None, claim: KeyValue | None) -> str:
+def _state(created: int, claim: KeyValue | None) -> str:
+    """Of the item with this create revision, which is 0 if there is no item."""
     # A claim that is older than its item was left by a deleted one.
-    if not (item and claim and claim.lease) or claim.create_revision < item.create_revision:
-        return "waiting" if item else "gone"
-    is_delay = claim.create_revision == item.create_revision or claim.value == DELAYED
+    if not (created and claim and claim.lease) or claim.create_revision < created:
+        return "waiting" if created else "gone"
+    is_delay = claim.create_revision == created or claim.value == DELAYED
     return "delayed" if is_delay else "claimed"
 
 

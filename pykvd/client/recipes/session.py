@@ -7,6 +7,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Generic, Protocol, TypeVar
 
 from pykvd.client import errors
+from pykvd.client.core.misuse import Warner
 from pykvd.client.inputs import arguments
 from pykvd.client.services import expiring, leases
 from pykvd.client.services.cancellation import bounded, undo
@@ -16,6 +17,7 @@ if TYPE_CHECKING:
 
     from pykvd.client.core.engine import Engine
     from pykvd.client.core.steps import Plan, Signal
+    from pykvd.common.caller_warnings import CallSite
     from pykvd.common.clocks import Duration
     from pykvd.pb import rpc_pb2 as rpc
     from pykvd.pb.writes_pb2 import WriteRequest
@@ -58,10 +60,16 @@ class Session(Generic[L]):
     """Grants, renews and revokes the lease of one contender."""
 
     def __init__(
-        self, engine: Engine, ttl: Duration, given: L | None, make: Callable[[int, int, float], L]
+        self,
+        engine: Engine,
+        ttl: Duration,
+        given: L | None,
+        make: Callable[[int, int, float], L],
+        made_at: CallSite | None = None,
     ) -> None:
         """`make` turns the id, the time to live and `granted_at` of a lease into an object."""
         self.engine = engine
+        self.warner = Warner(engine, made_at)
         self.given = given is not None
         """Whether the lease is the caller's, and stays when the recipe is over."""
         self.lease = given
@@ -79,7 +87,8 @@ class Session(Generic[L]):
 
     def another(self) -> Session[L]:
         """A session with the same options, for another contender."""
-        return Session(self.engine, self.ttl, self.lease if self.given else None, self._make)
+        given = self.lease if self.given else None
+        return Session(self.engine, self.ttl, given, self._make, self.warner.site)
 
     def begin(self, deadline: float | None) -> Plan[L]:
         """Return the lease; without one from the caller, grant one and keep it alive."""

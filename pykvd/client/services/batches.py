@@ -30,6 +30,10 @@ BYTES_SHARE: Final = 0.73
 """The part of the client's limit that a batch fills; by default the server's is three quarters."""
 OP_BYTES: Final = 32
 """The most that an operation adds to a request, beside its key and value."""
+RUN: Final = 4096
+"""Sorted keys that one list tries to cover."""
+LISTED: Final = 12
+"""Keys that it may list for each wanted one; a read of a single key costs the server more."""
 
 
 def in_batches(
@@ -191,6 +195,25 @@ def read(
 
     yield from in_batches(engine, [len(key) for key in keys], send, lambda max_ops: max_ops)
     return found
+
+
+def create_revisions(
+    engine: Engine, keys: Sequence[bytes], revision: int
+) -> Plan[dict[bytes, int]]:
+    """Of those of the sorted keys that exist at a revision, and of some keys between them."""
+    created: dict[bytes, int] = {}
+    for start in range(0, len(keys), RUN):
+        run = keys[start : start + RUN]
+        if len(run) > MAX_OPS:
+            request = requests.range_request(
+                run[0], run[-1] + b"\0", revision=revision, limit=LISTED * len(run), keys_only=True
+            )
+            page = yield from engine.call(methods.RANGE, request)
+            created.update((pair.key, pair.create_revision) for pair in page.kvs)
+            run = run[bisect_right(run, page.kvs[-1].key) :] if page.more else []
+        rest = yield from read(engine, run, revision, None, keys_only=True)
+        created.update((pair.key, pair.create_revision) for pair in rest if pair)
+    return created
 
 
 def read_versions(

@@ -38,18 +38,6 @@ def swap(
         raise ValueError(f"expected: was read from another key, {expected.key!r}")
     keeps_lease = expected is not None and lease is None and ttl is None
     put = txn.put(key, value, lease=lease, ttl=ttl, ignore_lease=keeps_lease)
-    return _put_if(engine, condition, put, timeout)
-
-
-def touch(engine: Engine, key: Data, ttl: Duration, timeout: Duration | None) -> Plan[bool]:
-    """Give a key a new lease, since other keys may share its old one; says whether it exists."""
-    put = txn.put(key, b"", ttl=arguments.ttl(ttl), ignore_value=True)
-    return _put_if(engine, txn.create_revision(key) > 0, put, timeout)
-
-
-def _put_if(
-    engine: Engine, condition: txn.Condition, put: txn.Operation, timeout: Duration | None
-) -> Plan[bool]:
     request = txn.Draft().when(condition).then(put).request
     return mapped(txn.commit(engine, request, timeout), bool)
 

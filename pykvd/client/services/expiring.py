@@ -8,14 +8,14 @@ from typing import TYPE_CHECKING
 from pykvd.client import errors
 from pykvd.client.core import methods
 from pykvd.client.core.identity import Extension
-from pykvd.client.inputs.requests import puts_of, ttl_of
+from pykvd.client.inputs.requests import applied_puts, puts_of, ttl_of
 from pykvd.client.services import leases
 from pykvd.client.services.cancellation import bounded, undo
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.pb.writes_pb2 import WriteRequest
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator
+    from collections.abc import Callable, Iterable
 
     from pykvd.client.core.engine import Engine
     from pykvd.client.core.identity import Writer
@@ -32,10 +32,12 @@ def write(
     *,
     one_lease: bool = False,
     spare_room: bool = False,
+    on_granted: Callable[[int], object] = lambda _: None,
 ) -> Plan[Resp]:
     """Make a Put or a Txn; each `ttl` in the request is replaced with a new lease.
 
     With `one_lease` all `ttl`s are equal, and share one lease. For `spare_room` see `WriteRequest`.
+    `on_granted` gets each lease that etcd's calls have made, and that so outlives its keys.
     """
     deadline = engine.deadline(timeout)
     fields = WriteRequest(spare_room=spare_room)
@@ -62,22 +64,16 @@ def write(
         if not (is_sent and error.maybe_applied):
             yield from _revoke(engine, granted, error)
         raise
-    if isinstance(request, rpc.TxnRequest) and isinstance(answer, rpc.TxnResponse):
-        yield from _revoke(engine, set(granted).difference(_used(request, answer)), None)
+    used = {put.lease for put in applied_puts(request, answer)}
+    for lease_id in used.intersection(granted):
+        on_granted(lease_id)
+    yield from _revoke(engine, set(granted) - used, None)
     return answer
 
 
 def _attach(puts: list[rpc.PutRequest], lease_id: int) -> None:
     for put in puts:
         put.lease, put.ignore_lease = lease_id, False
-
-
-def _used(request: rpc.TxnRequest, answer: rpc.TxnResponse) -> Iterator[int]:
-    """The leases of the puts that have run."""
-    branch = request.success if answer.succeeded else request.failure
-    for op, response in zip(branch, answer.responses, strict=False):
-        yield op.request_put.lease
-        yield from _used(op.request_txn, response.response_txn)
 
 
 def _revoke(engine: Engine, lease_ids: Iterable[int], error: Exception | None) -> Plan[None]:

@@ -9,6 +9,8 @@ from __future__ import annotations
 import re
 from typing import TYPE_CHECKING, Final
 
+from pykvd.common.etcd.holders import is_named_after
+
 if TYPE_CHECKING:
     from pykvd.client.values import KeyValue
     from pykvd.pb import kv_pb2
@@ -33,14 +35,14 @@ def is_mark(key: bytes) -> bool:
 
 def is_held(pair: KeyValue) -> bool:
     """Whether it surely stands for a client: in a lock, semaphore, double barrier or claim."""
-    if _is_named_after_lease(pair) and _HOLDER.search(pair.value):
+    if is_named_after(pair.key, pair.lease) and _HOLDER.search(pair.value):
         return True
     return bool(pair.lease) and (is_mark(pair.key) or _HELPER.search(pair.key) is not None)
 
 
 def may_be_held(pair: KeyValue) -> bool:
     """Whether it is either a candidate of an election or a registered service: they look alike."""
-    return _is_named_after_lease(pair) and not is_held(pair)
+    return is_named_after(pair.key, pair.lease) and not is_held(pair)
 
 
 def ends_work(deleted: list[KeyValue]) -> bool:
@@ -51,10 +53,6 @@ def ends_work(deleted: list[KeyValue]) -> bool:
         pair.lease and (CLAIMS in pair.key or pair.key.endswith(b"\0%x" % pair.lease))
         for pair in deleted
     )
-
-
-def _is_named_after_lease(pair: KeyValue) -> bool:
-    return bool(pair.lease) and pair.key.endswith(b"/%x" % pair.lease)
 
 
 def queue_of(key: bytes) -> bytes:

@@ -14,7 +14,7 @@ from pykvd.client.errors import LeaseNotFound
 from pykvd.client.inputs import arguments, formats, requests, settings
 from pykvd.client.recipes.session import Session
 from pykvd.client.recipes.stm import Memory
-from pykvd.client.services import batches, calls, conditional, counters, leases
+from pykvd.client.services import batches, calls, conditional, counters, leases, touching
 from pykvd.client.sync import dialling, queues, recipes, stm
 from pykvd.client.sync.admin import Auth, Cluster, Maintenance, Quotas
 from pykvd.client.sync.lease import Lease
@@ -433,9 +433,10 @@ class Client:
         """Let a key expire `ttl` from now, and say whether it exists.
 
         `ttl` is rounded up to whole seconds, and the least is 2 s. The key keeps whatever value it
-        has, and gets a lease of its own. That is a write, which watches see.
+        has, and gets a lease of its own. That is a write, which watches see. `math.inf` makes the
+        key permanent.
         """
-        return self._runner.settle(conditional.touch(self._engine, key, ttl, timeout))
+        return self._runner.settle(touching.touch(self._engine, key, ttl, timeout))
 
     def increment(
         self,

@@ -12,6 +12,7 @@ from typing import Final, NamedTuple
 
 from sortedcontainers import SortedList
 
+from pykvd.common.etcd.holders import is_holder
 from pykvd.common.etcd.keyrange import prefix_end
 from pykvd.common.levels import Level
 from pykvd.common.steps import ITEM_BYTES, Work
@@ -26,6 +27,8 @@ from pykvd.store.mvcc.store import Store
 OPERATIONS_MAX: Final = 4
 #: Keys that a pick scans directly; a queue is followed only if they do not show the next item.
 SHORT = 16
+#: The first keys of a priority queue in which a lock is looked for: picks in flight may take many.
+LOOKAHEAD: Final = 128
 #: The fixed memory cost of a followed queue; each item and each byte of its prefixes adds one.
 QUEUE_WEIGHT = 64
 #: All followed queues weigh at most this many times the store's keys, and WEIGHT_MIN.
@@ -89,6 +92,8 @@ class _FreeItems:
         self.queue = queue
         self.sorted: SortedList[_Item] = SortedList()
         self._by_key: dict[bytes, _Item] = {}
+        #: The keys of locks and similar recipes among the free items.
+        self.holders: set[bytes] = set()
         self.unread: tuple[bytes, bytes] | None = queue.prefix, prefix_end(queue.prefix)
         self.weight = 0
         #: Changes since the last pick.
@@ -97,9 +102,12 @@ class _FreeItems:
     def update(self, key: bytes) -> None:
         if old := self._by_key.pop(key, None):
             self.sorted.remove(old)
+            self.holders.discard(key)
         if new := self.queue.item(self._store, key):
             self._by_key[key] = new
             self.sorted.add(new)
+            if is_holder(key, self._store.lease_of.get(key, 0)):
+                self.holders.add(key)
 
     def read(self) -> Work[None]:
         step = 1 + self._store.step // (2 + len(self.queue.claims) // ITEM_BYTES)
@@ -134,15 +142,37 @@ class Picker:
 
     def pick(self, template: TxnOp, order: int) -> Work[TxnOp]:
         """The Txn for the first free item; an empty one if there is none."""
-        prefix = _prefix(template.success[0])
-        claims = template.compare[0].key if template.compare else b""
-        needs_lease = self._cluster.level >= Level.V0_7
-        queue = _Queue(prefix, claims, order == WriteRequest.BY_KEY, needs_lease)
+        queue = self._queue(template, order)
+        prefix = queue.prefix
         free = [key for _, key in (yield from self._first(queue))]
         ops = [_completed(op, key[len(prefix) :]) for key in free[:1] for op in template.success]
         for key in free[1:]:
             ops.append(RangeOp(key, 0, False, rpc.RangeRequest(key=key, count_only=True)))  # noqa: PERF401
         return TxnOp([], ops, [], True)
+
+    def sees_holder(self, template: TxnOp, order: int) -> Work[bool]:
+        """Whether a pick that is proposed now could take the key of a lock or a similar recipe."""
+        lease_of, index = self._store.lease_of, self._store.index
+        if not lease_of:
+            return False
+        self._catch_up()
+        queue = self._queue(template, order)
+        end = prefix_end(queue.prefix)
+        count = index.count(queue.prefix, end)
+        if count <= SHORT or (queue.by_key and queue not in self._followed):
+            leased = lease_of.keys() & islice(index.keys(queue.prefix, end), LOOKAHEAD)
+            return any(is_holder(key, lease_of[key]) for key in leased)
+        items = self._follow(queue, count)
+        yield from items.read()
+        return bool(items.holders)
+
+    def _queue(self, template: TxnOp, order: int) -> _Queue:
+        return _Queue(
+            prefix=_prefix(template.success[0]),
+            claims=template.compare[0].key if template.compare else b"",
+            by_key=order == WriteRequest.BY_KEY,
+            needs_lease=self._cluster.level >= Level.V0_7,
+        )
 
     def _first(self, queue: _Queue) -> Work[list[_Item]]:
         self._catch_up()

@@ -82,6 +82,11 @@ class Receipts:
             raise RpcError(code, receipt[body_at:].decode())
         return Answer(revision, receipt[body_at:])
 
+    def has(self, write: WriteRequest) -> bool:
+        """Whether a write is a repeat."""
+        receipt = self._all.get(write.writer)
+        return receipt is not None and _HEAD.unpack_from(receipt)[1] == write.sequence
+
     def add(self, write: WriteRequest, user: bytes, code: int, revision: int, body: bytes) -> None:
         """Replace the receipt of a writer."""
         self.count += 1

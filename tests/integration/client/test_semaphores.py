@@ -86,9 +86,7 @@ def test_data_between_the_holders_takes_no_place(client, name, monkeypatch):
     assert not client.semaphore(name, 3).acquire(blocking=False)
 
 
-def test_a_holder_of_a_name_below_is_not_said_to_have_another_n(client, name):
-    with (
-        client.semaphore(f"{name}/v1", 3),
-        pytest.raises(SemaphoreMismatch, match=r"^a lock or semaphore has a name below this one"),
-    ):
-        client.semaphore(name, 3).acquire()
+def test_a_holder_of_a_name_below_takes_no_place(client, name):
+    with client.semaphore(f"{name}/v1", 3):
+        won = [client.semaphore(name, 3).acquire(blocking=False) for _ in range(4)]
+    assert won == [True, True, True, False]

@@ -238,6 +238,30 @@ def test_an_item_is_stored_with_other_writes_or_not_at_all(world, make, delay):
         assert world.loop.time() > delay
 
 
+@pytest.mark.parametrize("delay", [-1, -0.001, timedelta(days=-1)], ids=str)
+def test_a_delay_that_is_over_means_now(make, delay):
+    @running(at_level(5))
+    async def _(client):
+        queue, rest = make(client)
+        await queue.put("a", *rest, delay=delay)
+        await work(queue, fails=True, blocking=False, retry_delay=lambda _: delay)
+        assert await queue.counts() == (1, 0, 0, 0)
+
+
+@pytest.mark.parametrize(("between", "most_reads"), [(0, 5), (2, 5), (30, 210)])
+def test_counts_lists_delayed_items_that_lie_close_together(world, between, most_reads):
+    @running(world)
+    async def _(client):
+        queue = client.queue("q")
+        for _ in range(10):
+            keys = await queue.put_many([""] * 20, delay=600)
+            await queue.put_many([""] * 20 * between)
+            await client.delete(keys[0])
+        world.store.reads.clear()
+        assert await queue.counts() == (200 * between, 0, 190, 0)
+        assert len(world.store.reads) <= most_reads
+
+
 async def one_in_each_state(queue, rest):
     """The keys by state, and the claim that is in its block."""
     states = ("failed", "retried", "claimed", "waiting")
@@ -320,7 +344,7 @@ def test_a_broken_retry_delay_raises_and_frees_the_item(world, delay, error):
         (lambda queue, rest: queue.put_many("abc", *rest), "values: expected a list"),
         (lambda queue, rest: queue.put_many(["a", 1], *rest), "values: expected str"),
         (lambda queue, rest: queue.put_many(["a", b"x" * 2**21], *rest), "values: .* limit"),
-        (lambda queue, rest: queue.put_many(["a"], *rest, delay=-1), "delay"),
+        (lambda queue, rest: queue.put_many(["a"], *rest, delay=float("nan")), "delay"),
         (lambda queue, rest: queue.put_operation(None, *rest), "value: expected str"),
         (lambda queue, _: queue.cancel("other/1"), "not an item of this queue"),
         (lambda queue, _: queue.cancel("q/"), "not an item of this queue"),

@@ -133,7 +133,7 @@ def test_a_cancelled_block_uses_an_attempt(world, jobs):
 def test_a_lost_claim_is_reported_as_a_lost_lock_is(world, ending, on_lost):
     options = {"delay": {"retry_delay": 5}, "aside": {"attempts": 1}}.get(ending, {})
     fails = ending not in {"done", "give_back"}
-    told = nullcontext() if on_lost == "ignore" else pytest.warns(LeaseLostWarning, match="of b'q'")
+    told = nullcontext() if on_lost == "ignore" else pytest.warns(LeaseLostWarning, match="of 'q'")
     if on_lost == "raise" and not fails:
         told = pytest.raises(LeaseLost)
 
@@ -221,7 +221,8 @@ def test_a_queue_takes_the_items_of_those_below_it(world, call):
     async def _(client):
         await client.queue("jobs/high").put("later", delay=600)
         await client.queue("jobs/high").put("now")
-        assert await take(client.queue("jobs"), call, blocking=False) == b"now"
+        with pytest.warns(RuntimeWarning, match="deeper folder"):
+            assert await take(client.queue("jobs"), call, blocking=False) == b"now"
 
 
 @pytest.mark.parametrize(
@@ -231,7 +232,7 @@ def test_a_queue_takes_the_items_of_those_below_it(world, call):
         (lambda queue, _: queue.claim(blocking=None), TypeError),
         (lambda queue, _: queue.claim(on_lost="log"), ValueError),
         (lambda queue, _: queue.claim().give_back(), RuntimeError),
-        (lambda _, put: put("a", delay=-1), ValueError),
+        (lambda _, put: put("a", delay=float("inf")), ValueError),
         (lambda _, put: put("a", delay="1"), TypeError),
     ],
 )

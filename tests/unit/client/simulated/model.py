@@ -56,10 +56,12 @@ class Run:
 
     def check(self):
         """Carry it out; raises Violation, or what the client should not have raised."""
-        with warnings.catch_warnings(action="error"), self._logging():
+        with warnings.catch_warnings(action="error", record=True) as self.warnings, self._logging():
             warnings.simplefilter("ignore", errors.LeaseLostWarning)  # of blocks that fail
             try:
                 self.world.run(self._run())
+                for text in (str(each.message) for each in self.warnings):
+                    require(self.scenario.has_cause(text), f"a correct program is warned: {text}")
             except Exception as error:
                 error.add_note(f"seed {self.seed} at {self.now:.4f} s: {self.plan}")
                 raise

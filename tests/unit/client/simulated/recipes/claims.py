@@ -91,6 +91,13 @@ class Claiming(Queueing):
         else:
             job.check_end()
 
+    def has_cause(self, warning):
+        if "times, and will" in warning:
+            return max(len(item.workers) for item in self.items.values()) >= 10
+        if "may have overwritten" in warning:
+            return "compaction" in self.plan.faults and (self.edited or self.plan.has_outages)
+        return "deleted during its claim" in warning and bool(self.edited)
+
     def is_disturbed(self, actor):
         interrupts = self.plan.way != "with" or "interrupts" in self.plan.faults
         return interrupts or self.run.troubled(actor) or self.run.storm.was_full
@@ -253,6 +260,19 @@ class _Job:
         if self._gives_back:
             require(not self._has_claim(None), f"{value} is given back and stays hidden")
         else:
+            self._check_finished()
+
+    def _check_finished(self):
+        """The item is deleted with its claim, unless the operator has put it since that began."""
+        value, ended = self._kv.value, self._history.end_of(self._mine) or self._history.revision
+        rewrites = self._scenario.rewrites[self._kv.key]
+        if any(self._mine.mod_revision < each < ended for each in rewrites if each):
+            is_deleted = self._history.end_of(self._kv) == ended
+            require(
+                not is_deleted or self._scenario.may_be_removed(self._kv),
+                f"{value} is put again, and deleted undelivered",
+            )
+        elif None not in rewrites:
             require(not self._history.has(self._kv), f"{value} is finished and stays")
 
 

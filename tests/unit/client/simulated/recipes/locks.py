@@ -109,6 +109,11 @@ class Contest(Line):
                 self._revoked.add(lease.id)
                 await (await operator.existing_lease(lease.id)).revoke()
 
+    def has_cause(self, warning):
+        # A helper thread that has acquired for one worker may then wait for another.
+        is_pooled = self.plan.way == "pool takes" and "blocking" in self.plan.clients
+        return "holds itself" in warning and is_pooled
+
     def keeps(self, kv):
         return kv.key.startswith(self.base + b"x\0")  # the marker under a program's lease
 
@@ -266,11 +271,10 @@ class Limiting(Locking):
 class Electing(Contest):
     method = "election"
 
-    def __init__(self, run):
-        super().__init__(run)
-        # A win replaces lost acquisitions, so a helper that resigns for one ends the new lead.
-        if self.plan.way == "pool releases" and self.plan.has_losses:
-            self.plan = self.plan._replace(shared=False)
+    def has_cause(self, warning):
+        if "ends the lead of another" in warning:
+            return self.plan.way.startswith("pool") and self.plan.has_losses
+        return super().has_cause(warning)
 
     def take(self, election, timeout):
         return election.campaign("elected", timeout=timeout)
@@ -280,6 +284,15 @@ class Electing(Contest):
 
     def release(self, election):
         return election.resign()
+
+    def is_lost(self, actor, key):
+        """A helper that resigns for a lost leader may end the new lead, but has to name it."""
+        if any(
+            f"{key.key.removeprefix(self.base).decode()!r}" in str(each.message)
+            for each in self.run.warnings
+        ):
+            self._taken_away.add(key.create_revision)
+        return super().is_lost(actor, key)
 
     async def prepare(self, actor):
         if self.plan.way == "pool takes":  # a helper task has won and ended

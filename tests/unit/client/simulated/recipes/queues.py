@@ -205,12 +205,12 @@ class Queueing(Scenario):
 
     def is_edited(self, kv):
         """Whether an item may be cancelled, or the operator has changed one of its keys."""
-        return self._may_be_removed(kv) or self.is_meddled_with(kv)
+        return self.may_be_removed(kv) or self.is_meddled_with(kv)
 
     def is_meddled_with(self, kv):
         return any(key.endswith(kv.key[len(self.prefix) - 1 :]) for key in self.edited)
 
-    def _may_be_removed(self, kv):
+    def may_be_removed(self, kv):
         return self.items[kv.value].may_be_removed or self.may_be_cleared(kv.value)
 
     def may_be_cleared(self, value):
@@ -280,7 +280,7 @@ class Queueing(Scenario):
             orders = {kv.mod_revision for kv in self.history.puts[value] if self._is_order(kv)}
             is_whole = not orders or keys[0].mod_revision == min(orders)
             require(is_whole, f"{value} is not stored together with its order")
-            is_removed = keys and (keys[-1].key in self.edited or self._may_be_removed(keys[-1]))
+            is_removed = keys and (keys[-1].key in self.edited or self.may_be_removed(keys[-1]))
             if keys and not self.skips("lost items", excused=is_removed):
                 self.check_fate(value, item, keys)
 

@@ -1,5 +1,7 @@
 """What the model asks of the scenario of a recipe."""
 
+from collections import defaultdict
+
 from pykvd.client import delete, errors, mod_revision, put
 from pykvd.client.services.cancellation import GRACE
 from pykvd.common.levels import Level
@@ -39,6 +41,8 @@ class Scenario:
         """Those that programs keep for their recipes."""
         self.edited = set()
         """The keys that the operator has deleted or put again."""
+        self.rewrites = defaultdict(list)
+        """The revisions at which it has done that, by key; None while it has no answer."""
         self._objects = {}
 
     def make(self, actor, *arguments, **options):
@@ -76,6 +80,10 @@ class Scenario:
             has_begun = not self.run.troubled(actor, began - seconds, began + seconds)
             require(is_late or not has_begun, f"the wait of {actor.name} ends with {error!r}")
 
+    def has_cause(self, warning):
+        """Whether the run has done what a warning of misuse says."""
+        return False
+
     def may_lag(self, actor):
         """Whether what the actor gives up may take too long, and be left to the background."""
         return 4 * self.plan.latency > GRACE or self.run.troubled(actor)
@@ -104,7 +112,10 @@ class Scenario:
             kv = self.rng.choice(keys)
             self.edited.add(kv.key)
             same = mod_revision(key := kv.key.removeprefix(self.base)) == kv.mod_revision
-            await operator.txn().when(same).then(make(key, kv.value)).commit()
+            self.rewrites[kv.key].append(None)
+            if done := await operator.txn().when(same).then(make(key, kv.value)).commit():
+                self.rewrites[kv.key].append(done.revision)
+            self.rewrites[kv.key].remove(None)
 
     def editable(self):
         return self.history.now(self.base)

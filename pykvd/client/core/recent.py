@@ -1,0 +1,36 @@
+"""What a client remembers of its calls, in bounded memory."""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from typing import Generic, TypeVar
+
+K = TypeVar("K")
+V = TypeVar("V")
+
+
+class Recent(Generic[K, V]):
+    """A mapping that keeps the `size` entries that were set last. Threads may share it."""
+
+    def __init__(self, size: int) -> None:
+        self._size = size
+        self._entries: OrderedDict[K, V] = OrderedDict()
+
+    def __len__(self) -> int:
+        return len(self._entries)
+
+    def get(self, key: K) -> V | None:
+        """The value, unless it is forgotten."""
+        return self._entries.get(key)
+
+    def pop(self, key: K) -> V | None:
+        """As `get`, and forget it."""
+        return self._entries.pop(key, None)
+
+    def swap(self, key: K, value: V) -> V | None:
+        """Set a value, and return the one before."""
+        before = self.pop(key)
+        self._entries[key] = value
+        if len(self._entries) > self._size:
+            self._entries.popitem(last=False)
+        return before

@@ -1,0 +1,125 @@
+"""Notices what else has a queue's name: a lock, data, or the same queue in another namespace."""
+
+from __future__ import annotations
+
+import re
+from typing import TYPE_CHECKING, Final
+
+from pykvd.client import errors
+from pykvd.client.core.engine import prefix_of
+from pykvd.client.core.misuse import quoted
+from pykvd.client.inputs.requests import range_request
+from pykvd.client.recipes.waiting import only, read
+from pykvd.client.services import batches, paging
+from pykvd.client.services.recipe_keys import CLAIMS
+from pykvd.client.txn import Draft, commit, get
+from pykvd.client.values import RangeResult
+from pykvd.common.etcd.holders import is_holder, may_be_holder
+
+if TYPE_CHECKING:
+    from pykvd.client.core.engine import Engine
+    from pykvd.client.core.misuse import Warner
+    from pykvd.client.core.steps import Plan
+    from pykvd.client.values import KeyValue
+
+NAMESPACES_MAX: Final = 4
+"""Beginnings of a name that are tried as a namespace."""
+SCAN_PAGE: Final = 1000
+_APART: Final = "give each recipe a name of its own, such as 'queues/mail' and 'locks/mail'"
+# An item that `get` has put back ends with `/at-<revision>/<number>`.
+_PLAIN_NAME: Final = re.compile(rb"[^/]*(/at-\d+/[^/]*)?")
+_PRIORITY_NAME: Final = re.compile(rb"(\d{5}/(\d{34}/)?)?" + _PLAIN_NAME.pattern)
+_SEPARATOR: Final = re.compile(rb"[/:._-]")
+
+
+class NameChecks:
+    """The checks of one call of a queue."""
+
+    def __init__(self, engine: Engine, prefix: bytes, warner: Warner, *, is_by_key: bool) -> None:
+        self._engine = engine
+        self._prefix = prefix
+        self._name = prefix[:-1]
+        self._warner = warner
+        self._item_name = _PRIORITY_NAME if is_by_key else _PLAIN_NAME
+
+    def refuse_holder(self, pair: KeyValue, *, is_deleted: bool = False) -> None:
+        """Raise NameConflict if the key is that of another recipe."""
+        if is_holder(pair.key, pair.lease):
+            found = "has deleted" if is_deleted else "has found"
+            raise errors.NameConflict(
+                f"the queue {quoted(self._name)} {found} {quoted(pair.key)}, the key of a lock, "
+                f"semaphore, election or double barrier; {_APART}"
+            )
+
+    def refuse_holder_at(self, key: bytes, deadline: float | None) -> Plan[None]:
+        """The same for a key whose lease is not known."""
+        if not may_be_holder(key):
+            return
+        # With the value, since etcd 3.7 leaves the lease out of a `keys_only` answer.
+        if pair := only((yield from read(self._engine, range_request(key), deadline))):
+            self.refuse_holder(pair)
+
+    def refuse_any_holder(self) -> Plan[None]:
+        """The same for all keys of the queue."""
+        request = range_request(self._prefix, prefix=True, limit=SCAN_PAGE, keys_only=True)
+        while True:
+            page = yield from read(self._engine, request)
+            keys = [pair.key for pair in page if may_be_holder(pair.key)]
+            for pair in filter(None, (yield from batches.read(self._engine, keys, 0, None))):
+                self.refuse_holder(pair)
+            if not page.more:
+                return
+            paging.advance_page(request, page.kvs, SCAN_PAGE)
+
+    def warn_if_deeper(self, key: bytes) -> None:
+        """Warn if an item may be data, or belong to another queue."""
+        if not self._item_name.fullmatch(key, len(self._prefix)):
+            text = (
+                f"the queue {quoted(self._name)} takes {quoted(key)} for an item, although it lies "
+                f"in a deeper folder; if it is data or another queue's, {_APART}"
+            )
+            self._warner.once("deeper", self._name, text)
+
+    def note_namespace(self) -> None:
+        """Warn if this client has used the queue's claims or delays in another namespace."""
+        namespace = prefix_of(self._engine)
+        before = self._engine.queue_namespaces.swap(namespace + self._prefix, namespace)
+        if before is not None and before != namespace:
+            self._warn_of_namespace(max(before, namespace, key=len))
+
+    def read(self, draft: Draft, timeout: float | None) -> Plan[tuple[int, list[RangeResult]]]:
+        """The revision and results of a draft's reads; it also looks for claims in namespaces."""
+        inner = self._inner_namespaces()
+        both = Draft().then(*draft.request.success)
+        for each in inner:
+            claims = each + CLAIMS + self._prefix.removeprefix(each)
+            both.then(get(claims, prefix=True, count_only=True))
+        try:
+            done = yield from commit(self._engine, both.request, timeout)
+        except (errors.PermissionDenied, errors.TooManyOps):
+            if not inner:
+                raise
+            done = yield from commit(self._engine, draft.request, timeout)
+        if not done:
+            raise errors.DataLoss("the server has refused a read without a condition")
+        results = [each for each in done.responses if isinstance(each, RangeResult)]
+        asked = len(draft.request.success)
+        for each, found in zip(inner, results[asked:], strict=False):
+            if found.count:
+                self._warn_of_namespace(prefix_of(self._engine) + each)
+        return done.revision, results[:asked]
+
+    def _inner_namespaces(self) -> list[bytes]:
+        """Where others may have split the name; none if a read there could be denied."""
+        ends = [each.end() for each in _SEPARATOR.finditer(self._name)][:NAMESPACES_MAX]
+        if ends and self._engine.user() in ("", "root"):
+            return [self._name[:end] for end in ends]
+        return []
+
+    def _warn_of_namespace(self, namespace: bytes) -> None:
+        text = (
+            f"the queue {quoted(prefix_of(self._engine) + self._name)} is used both in the "
+            f"namespace {quoted(namespace)} and by a longer name; the two share items, but not "
+            "claims, delays or failed items: make the queue from the same namespace everywhere"
+        )
+        self._warner.once("namespace", self._name, text)

@@ -1,0 +1,60 @@
+"""Gives a key a new expiry.
+
+Other keys may share its old lease, so it gets its own. pykvd ends that lease when the key leaves
+it. etcd does not, and revoking it could delete a key that has just joined it. So with etcd's calls
+the client renews the lease of its last `touch`, as long as no other key has it.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import math
+from functools import partial
+from typing import TYPE_CHECKING
+
+from pykvd.client import errors, txn
+from pykvd.client.core import methods
+from pykvd.client.core.engine import prefix_of
+from pykvd.client.core.view import outside_namespace
+from pykvd.client.inputs import arguments
+from pykvd.client.services import expiring, leases
+
+if TYPE_CHECKING:
+    from pykvd.client.core.engine import Engine
+    from pykvd.client.core.steps import Plan
+    from pykvd.client.inputs.arguments import Data
+    from pykvd.common.clocks import Duration
+    from pykvd.pb import rpc_pb2 as rpc
+
+
+def touch(engine: Engine, key: Data, ttl: Duration, timeout: Duration | None) -> Plan[bool]:
+    """Let a key expire after `ttl`, or never with infinity; says whether it exists."""
+    if ttl == math.inf:
+        return bool((yield from txn.commit(engine, _request(key), timeout)))
+    seconds = arguments.ttl(ttl)
+    whole_key = prefix_of(engine) + arguments.key("key", key)
+    deadline = engine.deadline(timeout)
+    remember = partial(engine.touch_leases.swap, (whole_key, seconds))
+    if lease_id := engine.touch_leases.get((whole_key, seconds)):
+        with contextlib.suppress(errors.LeaseNotFound, errors.PermissionDenied):
+            if (yield from _serves_only(engine, lease_id, whole_key, deadline)):
+                yield from leases.renew_once(engine, lease_id, engine.left(deadline))
+                remember(lease_id)
+                request = _request(key, lease=lease_id)
+                return bool((yield from txn.commit(engine, request, engine.left(deadline))))
+        engine.touch_leases.pop((whole_key, seconds))
+    request = _request(key, ttl=seconds)
+    write = expiring.write(engine, methods.TXN, request, engine.left(deadline), on_granted=remember)
+    return bool(txn.txn_result(request, (yield from write)))
+
+
+def _serves_only(engine: Engine, lease_id: int, whole_key: bytes, deadline: float) -> Plan[bool]:
+    """Whether a lease lives, and has no key but this one in any namespace."""
+    whole = outside_namespace(engine)
+    info = yield from leases.time_to_live(whole, lease_id, engine.left(deadline), keys=True)
+    return info.ttl > 0 and set(info.keys) <= {whole_key}
+
+
+def _request(key: Data, *, lease: int | None = None, ttl: int | None = None) -> rpc.TxnRequest:
+    put = txn.put(key, b"", lease=lease, ttl=ttl, ignore_value=True)
+    return txn.Draft().when(txn.create_revision(key) > 0).then(put).request

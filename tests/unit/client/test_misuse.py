@@ -1,0 +1,278 @@
+"""A misuse of a recipe warns once, at the program's line; on virtual time."""
+
+import asyncio
+import linecache
+import warnings
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager, suppress
+
+import pytest
+
+import pykvd
+from pykvd.client import QueueEmpty, errors, nested, version
+from tests.harness import wait_until
+from tests.unit.client.simulated.network import Faults
+from tests.unit.client.test_queues import at_level, take, work
+from tests.unit.client.test_tasks import running
+
+
+@pytest.fixture(params=[pytest.param("etcd", marks=pytest.mark.slow), 5])
+def world(request):
+    return at_level(request.param)
+
+
+@pytest.fixture(autouse=True)
+def _no_other_warning(recwarn):
+    yield
+    assert [str(each.message) for each in recwarn] == []
+
+
+@contextmanager
+def one_warning(text, *, at):
+    with pytest.warns(RuntimeWarning, match=text) as seen:
+        yield seen
+    (warning,) = seen
+    assert "pykvd/client" not in warning.filename
+    assert at in linecache.getline(warning.filename, warning.lineno)
+
+
+@pytest.mark.parametrize("call", ["get", "claim"])
+@pytest.mark.parametrize("backlog", [3, pytest.param(300, marks=pytest.mark.slow)])
+def test_workers_that_drain_a_backlog_stop_at_a_lock(world, call, backlog):
+    taken = []
+
+    async def drain(queue):
+        while True:
+            taken.append(await take(queue, call, timeout=60))
+
+    @running(world)
+    async def _(client):
+        queue = client.queue("q")
+        await queue.put_many(["job"] * backlog)
+        taken.append(await take(queue, call))
+        async with client.lock("q", on_lost="raise") as lock:
+            ends = await asyncio.gather(*(drain(queue) for _ in range(5)), return_exceptions=True)
+            assert {type(each) for each in ends} == {errors.NameConflict}
+            assert lock.key.decode() in str(ends[0])
+            with pytest.raises(errors.NameConflict):
+                await queue.cancel(lock.key)
+            assert world.store.keys(b"") == [lock.key]
+
+    assert taken == [b"job"] * backlog
+
+
+@pytest.mark.parametrize("call", ["get", "claim"])
+def test_a_worker_that_a_lock_wakes_leaves_it_alone(world, call):
+    @running(world)
+    async def _(client):
+        worker = asyncio.ensure_future(take(client.queue("q"), call))
+        await asyncio.sleep(0.5)
+        async with client.lock("q", on_lost="raise"):
+            with pytest.raises(errors.NameConflict):
+                await worker
+
+
+def test_items_by_hand_may_expire_and_have_any_name(world):
+    @running(world)
+    async def _(client):
+        queue = client.queue("q")
+        await client.put_many({f"q/{name}": name for name in ("1", "2a", "3", "4")}, ttl=600)
+        assert [await take(queue, call) for call in ("get", "claim")] == [b"1", b"2a"]
+        assert (await queue.cancel("q/3"), await queue.clear()) == (True, 1)
+
+
+def test_keys_in_a_deeper_folder(world):
+    @running(world)
+    async def _(client):
+        await client.put_many({"q/1/status": "a", "q/2/status": "b"})
+        queue = client.queue("q")
+        with one_warning("'q/1/status'.*deeper folder", at="queue.get()"):
+            assert [await queue.get(), await queue.get()] == [b"a", b"b"]
+
+
+def test_a_warning_is_shown_instead_of_losing_the_item_to_an_error(world):
+    @running(world)
+    async def _(client):
+        await client.put("q/1/status", "a")
+        with warnings.catch_warnings(record=True, action="error") as seen:
+            assert await asyncio.create_task(client.queue("q").get()) == b"a"
+        assert [each.filename for each in seen] == [__file__]
+
+
+@pytest.mark.parametrize("n", [1, 3])
+def test_a_semaphore_counts_only_its_own_contenders(world, n):
+    @running(world)
+    async def _(client):
+        for number in range(n):
+            assert await client.semaphore(f"api/host{number}", 2).acquire()
+            assert await client.lock(f"api/{number}").acquire()
+            await client.put(f"api/{number}", "session", ttl=600)
+            assert await client.semaphore("api", n).acquire(blocking=False)
+        assert not await client.semaphore("api", n).acquire(blocking=False)
+
+
+def test_a_blocking_call_warns_while_it_waits():
+    def wait_for_lock():
+        return lock.acquire(timeout=60)
+
+    with pykvd.serve(port=0) as server, server.client() as client, ThreadPoolExecutor(1) as pool:
+        client.put("user/session", "token", ttl=600)
+        lock = client.lock("user")
+        with one_warning("'user/session'.*locks/", at="lock.acquire(") as seen:
+            waiting = pool.submit(wait_for_lock)
+            wait_until(lambda: len(seen), "the warning")
+            client.delete("user/session")
+            assert waiting.result()
+
+
+def test_a_lock_that_does_not_wait_names_the_data_too(world):
+    @running(world)
+    async def _(client):
+        await client.put("x/session", "token", ttl=600)
+        with one_warning("'x/session'", at="blocking=False"):
+            for _ in range(2):
+                assert not await client.lock("x").acquire(blocking=False)
+
+
+def test_a_caller_that_waits_for_itself(world):
+    @running(world)
+    async def _(client):
+        async def other_task():
+            async with client.lock("x"):
+                pass
+
+        async with client.lock("x"):
+            between = asyncio.create_task(other_task())
+            await asyncio.sleep(1)
+            assert not await client.lock("x").acquire(blocking=False)
+            with one_warning("not reentrant", at="timeout=1"):
+                assert not await client.lock("x").acquire(timeout=1)
+        async with client.lock("x"):
+            await between
+
+
+def test_a_barrier_on_data(world):
+    @running(world)
+    async def _(client):
+        await client.put("config", "data")
+        with one_warning("'config' has a value", at=".wait("), pytest.raises(TimeoutError):
+            await client.barrier("config").wait(1)
+
+
+def test_get_beside_claim(world):
+    @running(world)
+    async def _(client):
+        queue = client.queue("q")
+        await queue.put_many(["deleted", "a", "b"])
+        async with (claim := queue.claim()):
+            await client.delete(claim.key)
+        with one_warning(r"only one of get\(\) and claim\(\)", at="as job"):
+            for _ in range(2):
+                async with queue.claim() as job:
+                    assert await queue.get() == job
+
+
+def test_a_job_that_comes_for_the_tenth_time(world):
+    @running(world)
+    async def _(client):
+        await client.queue("q").put("poison")
+        for _ in range(9):
+            await work(client.queue("q"), fails=True)
+        with one_warning("10 times.*attempts=", at="async with claim"):
+            for _ in range(2):
+                await work(client.queue("q"), fails=True)
+
+
+@pytest.mark.parametrize("delay", [0, 5])
+def test_a_put_operation_that_is_applied_twice(world, delay):
+    @running(world)
+    async def _(client):
+        job = client.queue("q").put_operation("job", delay=delay)
+        await client.txn().when(version("absent") > 0).then(job).commit()
+        await client.txn().then(job).otherwise(job).commit()
+        with one_warning("put_operation.*for each item", at="nested("):
+            for _ in range(2):
+                await client.txn().then(nested(client.txn().then(job))).commit()
+
+
+@pytest.mark.parametrize("call", ["get", "claim", "counts"])
+def test_a_queue_by_its_full_name_sees_the_claims_of_a_namespace(world, call):
+    @running(world)
+    async def _(client):
+        async with world.client(2) as tenant:
+            await tenant.namespace("/shop/").queue("q").put_many(["a", "b"], delay=600)
+        queue = client.queue("/shop/q")
+        await queue.put("a plain put needs no claims")
+        with one_warning("same namespace", at=call):
+            for _ in range(2):
+                await (queue.counts() if call == "counts" else take(queue, call))
+
+
+def test_one_client_with_both_names_of_a_queue(world):
+    @running(world)
+    async def _(client):
+        await client.queue("/shop/q").put("tomorrow", delay=600)
+        with one_warning("same namespace", at=".get("), suppress(QueueEmpty):
+            await client.namespace("/shop/").queue("q").get(blocking=False)
+
+
+@pytest.mark.parametrize("thread_local", [True, False])
+def test_a_resign_that_may_mean_a_lost_lead(world, thread_local):
+    @running(world)
+    async def _(client):
+        election, done = client.election("x", thread_local=thread_local), asyncio.Event()
+
+        async def candidate():
+            await election.campaign()
+            await done.wait()
+
+        candidates = asyncio.gather(candidate(), candidate())
+        await asyncio.sleep(1)
+        await client.delete((await election.leader()).key)
+        await asyncio.sleep(1)
+        with one_warning("ends the lead of another", at="election.resign()"):
+            await election.resign()
+        done.set()
+        await candidates
+
+
+@pytest.mark.parametrize("thread_local", [True, False])
+def test_a_candidate_may_win_again_and_resign(world, thread_local):
+    @running(world)
+    async def _(client):
+        election = client.election("x", thread_local=thread_local)
+        await election.campaign()
+        await client.delete(election.key)
+        await asyncio.sleep(1)
+        await election.campaign()
+        await election.resign()
+        assert not world.store.keys(b"")
+
+
+def test_a_lost_claim_warns_at_its_block(world):
+    @running(world)
+    async def _(client):
+        queue = client.queue("q")
+        await queue.put("a")
+        with one_warning("an item of 'q' was lost", at="queue.claim()"):
+            async with queue.claim():
+                await queue.clear()
+
+
+def test_a_repeated_get_keeps_its_item_when_a_lock_appears():
+    world = at_level(5)
+
+    @running(world)
+    async def _(client):
+        queue = client.queue("q")
+        await queue.put_many(["a", "b", "c"])
+        await queue.get()
+        lease = await client.lease(600)
+        world.network.faults = Faults(answer_lost=1)
+        getting = asyncio.ensure_future(queue.get())
+        await asyncio.sleep(0.5)
+        with suppress(errors.Unavailable):
+            await client.put(b"q/%x" % lease.id, "", lease=lease, timeout=0.5)
+        assert len(world.store.keys(b"q/")) == 2
+        world.network.faults = Faults()
+        assert await getting == b"b"

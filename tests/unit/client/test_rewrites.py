@@ -1,0 +1,168 @@
+"""A write to a claimed item is the job's progress, or a new job; on virtual time."""
+
+import asyncio
+from contextlib import suppress
+
+import pytest
+
+from pykvd.client import QueueEmpty, Unavailable, nested, put, version
+from tests.unit.client.simulated.network import Faults
+from tests.unit.client.test_queues import at_level, work
+from tests.unit.client.test_tasks import running
+
+KEY = "q/doc"
+
+
+@pytest.fixture(params=[pytest.param("etcd", marks=pytest.mark.slow), 5])
+def world(request):
+    return at_level(request.param)
+
+
+def next_job(world, block, **options):
+    """What a worker gets after `block` has run on an item, and as which attempt."""
+    jobs = []
+
+    @running(world)
+    async def _(client):
+        async with world.client(2) as producer:
+            await producer.put(KEY, "1")
+            claim = client.queue("q").claim(on_lost="raise", **options)
+            with suppress(ZeroDivisionError):
+                async with claim:
+                    await block(client, producer, claim)
+        with suppress(QueueEmpty):
+            jobs.append(await work(client.queue("q"), blocking=False, **options))
+        assert not world.store.keys(b"")
+
+    return jobs[0] if jobs else None
+
+
+@pytest.mark.parametrize("ending", ["succeeds", "fails", "gives back"])
+@pytest.mark.parametrize(
+    "options",
+    [
+        {"attempts": 1},
+        pytest.param({}, marks=pytest.mark.slow),
+        pytest.param({"attempts": 3, "retry_delay": 600}, marks=pytest.mark.slow),
+    ],
+    ids=str,
+)
+def test_the_value_of_another_client_is_a_new_job(world, ending, options):
+    async def block(_, producer, claim):
+        await producer.put(KEY, "2")
+        if ending == "gives back":
+            await claim.give_back()
+        if ending == "fails":
+            raise ZeroDivisionError
+
+    assert next_job(world, block, **options) == (b"2", 1)
+
+
+@pytest.mark.parametrize(("writers", "value"), [("wp", b"p1"), ("pw", b"p0"), ("pwpww", b"p2")])
+def test_progress_hides_no_value_of_a_producer(world, writers, value):
+    async def block(worker, producer, _):
+        for number, writer in enumerate(writers):
+            await (worker if writer == "w" else producer).put(KEY, f"{writer}{number}")
+
+    assert next_job(world, block) == (value, 1)
+
+
+def test_an_overwritten_value_that_was_compacted_is_reported(world):
+    async def block(worker, producer, _):
+        await producer.put(KEY, "2")
+        await worker.compact((await worker.put(KEY, "50%")).revision)
+
+    with pytest.warns(RuntimeWarning, match="may have overwritten"):
+        assert next_job(world, block) == (b"50%", 1)
+
+
+def test_every_kind_of_write_of_the_claiming_client_is_progress(world):
+    async def block(worker, _, claim):
+        await worker.increment(KEY)
+        await worker.compare_and_swap(KEY, "2", "3")
+        await worker.put_many({KEY: "4"})
+        await worker.touch(KEY, 600)
+        await worker.namespace("q/").put("doc", "5")
+        inner = worker.txn().when(version(KEY) == 0).otherwise(put(KEY, "6"))
+        await worker.txn().when(claim.held()).then(nested(inner)).commit()
+
+    assert next_job(world, block) is None
+
+
+def test_a_write_that_did_not_happen_excuses_no_other(world):
+    async def block(worker, producer, _):
+        await producer.put(KEY, "2")
+        assert not await worker.compare_and_swap(KEY, "1", "2")
+
+    assert next_job(world, block) == (b"2", 1)
+
+
+def test_progress_without_an_answer_is_progress(world):
+    async def block(worker, _, __):
+        world.network.faults = Faults(answer_lost=1)
+        with pytest.raises(Unavailable):
+            await worker.put(KEY, "50%", timeout=1)
+        world.network.faults = Faults()
+        assert await worker.get_text(KEY) == "50%"
+        await worker.put(KEY, "90%")
+
+    assert next_job(world, block) is None
+
+
+@pytest.mark.parametrize(("on_rewrite", "job"), [("deliver", (b"2", 1)), ("progress", None)])
+def test_the_option_overrules_who_has_written(world, on_rewrite, job):
+    async def block(worker, producer, _):
+        await (worker if on_rewrite == "deliver" else producer).put(KEY, "2")
+
+    assert next_job(world, block, on_rewrite=on_rewrite) == job
+
+
+def test_a_lost_claim_deletes_no_new_value(world):
+    @running(world)
+    async def _(client):
+        await client.put(KEY, "1")
+        async with world.client(2) as producer, client.queue("q").claim(on_lost="ignore"):
+            await producer.delete("__claims/", prefix=True)
+            await producer.put(KEY, "2")
+        assert await client.get_text(KEY) == "2"
+
+
+def test_with_deliver_a_value_inherits_no_attempts(world):
+    @running(world)
+    async def _(client):
+        await client.put(KEY, "1")
+        await work(client.queue("q"), fails=True, attempts=2)
+        await client.put(KEY, "2")
+        assert await work(client.queue("q"), attempts=2, on_rewrite="deliver") == (b"2", 1)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("attempts", [None, 1])
+def test_the_last_value_of_each_key_is_delivered(world, attempts):
+    last, delivered = {}, set()
+
+    async def run_worker(client):
+        with suppress(QueueEmpty):
+            while True:
+                claim = client.queue("q").claim(timeout=20, attempts=attempts)
+                with suppress(ZeroDivisionError):
+                    async with claim as value:
+                        delivered.add(value)
+                        if world.rng.random() < 0.5:
+                            await client.put(claim.key, "50%")
+                        if world.rng.random() < 0.2:
+                            raise ZeroDivisionError
+
+    @running(world)
+    async def _(client):
+        world.network.faults = Faults(latency=0.05)
+        workers = asyncio.gather(*(run_worker(client) for _ in range(3)))
+        async with world.client(2) as producer:
+            for number in range(300):
+                key = f"q/doc-{number // 3}"
+                last[key] = b"%d" % number
+                await producer.put(key, last[key])
+                await asyncio.sleep(world.rng.uniform(0, 0.3))
+        await workers
+
+    assert delivered >= set(last.values())

@@ -1,0 +1,50 @@
+"""`touch` leaves few leases, and changes the life of no other key; on virtual time."""
+
+import asyncio
+import math
+
+import pytest
+
+from tests.unit.client.test_queues import at_level
+from tests.unit.client.test_tasks import running
+
+
+@pytest.fixture(params=["etcd", pytest.param(5, marks=pytest.mark.slow)])
+def world(request):
+    return at_level(request.param)
+
+
+def test_a_sliding_session_keeps_one_lease(world):
+    @running(world)
+    async def _(client):
+        await client.put("k", "v")
+        for _ in range(6):
+            assert await client.touch("k", 3)
+            await asyncio.sleep(1)
+            assert len(await client.leases()) == 1
+        await asyncio.sleep(4)
+        assert not await client.touch("k", 3)
+        assert not await client.leases()
+
+
+def test_a_key_that_has_joined_the_lease_expires_in_its_time(world):
+    @running(world)
+    async def _(client):
+        view = client.namespace("app/")
+        await view.put("k", "v")
+        await view.touch("k", 6)
+        await client.put("other", "v", lease=(await view.get("k")).lease)
+        await asyncio.sleep(4)
+        await view.touch("k", 6)
+        assert await client.ttl("other") <= 2 < await view.ttl("k")
+
+
+def test_another_ttl_counts_and_infinity_is_permanent(world):
+    @running(world)
+    async def _(client):
+        await client.put("k", "v")
+        for ttl in (600, 5, math.inf, 600):
+            assert await client.touch("k", ttl)
+            assert ttl - 2 <= await client.ttl("k") <= ttl
+        assert await client.get_text("k") == "v"
+        assert not await client.touch("absent", math.inf)
