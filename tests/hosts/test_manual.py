@@ -261,7 +261,7 @@ def test_all_hosts_are_lost(site: Site) -> None:
     site.run(f"echo ETCD_BACKUP_KEEP=2d >>{SHARED}; sh pykvd-cluster/deploy.sh")
     site.run("sudo grep KEEP=2d /etc/pykvd/pykvd.conf", N3)
     site.wait_for(GREETING, "only root is served")
-    site.wait_for(f"echo no | {RESTORE}", "--history")  # the empty cluster is archived too
+    site.wait_for(f"echo no | {RESTORE}", "with --timeline")  # the empty one is archived too
     assert "hello" in site.run(f"echo yes | {sample('recovery.md', '--snapshot')}{GREETING}")
 
     with writing(site):
