@@ -103,7 +103,8 @@ def restore(
     Each member is restored in the same way, with the same revision or time. Unless `exact` is set,
     the revision is raised above all in the archive, or by `bump_revision`, and the history counts
     as compacted. With `later_auth` a moment of which only the keys are known gets the users, roles
-    and leases of a later one. Raises ArchiveError, RestoreError, OSError.
+    and leases of a later one. A `timedelta` for `at` is an age. Raises ArchiveError, RestoreError,
+    OSError.
     """
     return restore_moment(
         os.fspath(place),
@@ -221,7 +222,7 @@ def read(
 ) -> tuple[Restored, Sequence[KeyValue]]:
     """Read the pairs below a prefix as of a moment, in the order of keys, without a server.
 
-    Raises ArchiveError, RestoreError, OSError.
+    A `timedelta` for `at` is an age. Raises ArchiveError, RestoreError, OSError.
     """
     selection = Selection([span(prefix, None, prefix=True)[0]] if prefix else ())
     moment = Moment(revision, _time_of(at), history)
