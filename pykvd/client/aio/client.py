@@ -118,7 +118,7 @@ class AsyncClient:
             tls=tls,
         )
         dial = partial(dialling.dial, transport, tls, times)
-        self._runner = Runner(dial, redials=transport is None)
+        self._runner = Runner(dial, redials=transport is None, tracing=tracing)
         self._leases = Renewer(self._runner, leases.Keeper(self._engine))
         self.cluster = Cluster(self._runner, self._engine)
         """Lists, adds and removes members."""

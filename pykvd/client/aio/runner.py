@@ -35,10 +35,13 @@ T = TypeVar("T")
 class Runner(PerProcess):
     """Executes the steps of plans, with one transport per endpoint. Belongs to one event loop."""
 
-    def __init__(self, dial: Callable[[str], AsyncTransport], *, redials: bool = False) -> None:
+    def __init__(
+        self, dial: Callable[[str], AsyncTransport], *, redials: bool = False, tracing: bool = False
+    ) -> None:
         """`redials` says that `dial` makes new connections, so that a child process can use it."""
         self.dial = dial
         self._redials = redials
+        self._tracing = tracing
         self._maker = Owner()
         self.closed = False
         """Whether it refuses new plans."""
@@ -58,7 +61,7 @@ class Runner(PerProcess):
     async def run(self, plan: Plan[T]) -> T:
         """Run a plan and return its result; raises its errors, and ClientClosed."""
         self.check()
-        return await self._drive(plan)
+        return await self._drive(self._as_call(plan))
 
     async def settle(self, plan: Plan[T]) -> T:
         """Like `run`, for a plan that undoes its writes when the client is closed."""
@@ -66,7 +69,7 @@ class Runner(PerProcess):
         settled = asyncio.get_running_loop().create_future()
         self._unsettled.add(settled)
         try:
-            return await self._drive(plan)
+            return await self._drive(self._as_call(plan))
         finally:
             self._unsettled.discard(settled)
             settled.cancel()
@@ -76,6 +79,14 @@ class Runner(PerProcess):
         from pykvd.common.threads import off_loop  # noqa: PLC0415 - other programs start sooner
 
         return await off_loop(work, *arguments)
+
+    def _as_call(self, plan: Plan[T]) -> Plan[T]:
+        """The plan of a call that the application has made; only those are traced."""
+        if not self._tracing:
+            return plan
+        from pykvd.client.core.tracing import traced_call  # noqa: PLC0415 - an extra
+
+        return traced_call(plan)
 
     async def _drive(self, plan: Plan[T]) -> T:
         try:

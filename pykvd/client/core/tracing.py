@@ -1,15 +1,19 @@
 """A client span for each request, by OpenTelemetry's semantic conventions for databases.
 
 Only a client with `tracing=True` imports this. Spans have no key, no value and no error message,
-which could quote a key.
+which could quote a key. A request has a span only as part of a call that the application has made.
 """
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, TypeVar, cast
+import time
+from collections import deque
+from contextlib import suppress
+from contextvars import ContextVar
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar, cast
 
 from pykvd.client.core.engine import Engine
-from pykvd.client.core.steps import Open, Send
+from pykvd.client.core.steps import Await, Finish, Open, Pause, Receive, Send
 from pykvd.client.errors import EtcdError
 from pykvd.client.wire.endpoint import IN_PROCESS, Endpoint
 from pykvd.common.version import VERSION
@@ -21,53 +25,154 @@ except ImportError as error:
     raise ImportError(f"tracing: {error}; pip install opentelemetry-api") from None
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from pykvd.client.core.methods import Method
-    from pykvd.client.core.steps import Plan
+    from pykvd.client.core.steps import Plan, Step
 
 T = TypeVar("T")
 
+READ_ROUNDS: Final = 3
+"""In how many rounds of a call its reads have spans. A round lasts from one wait to the next."""
+WRITE_ROUNDS: Final = 10
+"""The same for writes, which count apart so that the write that ends a long wait has a span."""
+
 #: OpenTelemetry's stand-in, which starts to work when the program sets a provider.
 _tracer = trace.get_tracer("pykvd.client", VERSION)
+#: Set only between two steps of a call's plan, so that work in the background never inherits it.
+_current: ContextVar[_Call | None] = ContextVar("pykvd_traced_call", default=None)
 
 
 class TracingEngine(Engine):
-    """An engine whose calls are spans; a span covers all attempts, and a login."""
+    """An engine whose requests are spans; a span covers all attempts, and a login."""
 
     def call(self, method: Method[Any, Any], *args: Any, **kwargs: Any) -> Plan[Any]:
         """As `Engine.call`."""
-        return _traced(method, super().call(method, *args, **kwargs))
+        return _traced_request(method, super().call(method, *args, **kwargs))
 
     def download(self, method: Method[Any, Any], *args: Any, **kwargs: Any) -> Plan[Any]:
         """As `Engine.download`; the span ends with the first message."""
-        return _traced(method, super().download(method, *args, **kwargs))
+        return _traced_request(method, super().download(method, *args, **kwargs))
 
 
-def _traced(method: Method[Any, Any], plan: Plan[T]) -> Plan[T]:
+def traced_call(plan: Plan[T]) -> Plan[T]:
+    """Run the plan of a call that the application has made, with spans for its requests."""
+    call = _Call()
+    try:
+        result = yield from call.run(plan)
+    except BaseException as failure:
+        call.end(failure)
+        raise
+    call.end(None)
+    return result
+
+
+class _Failed(NamedTuple):
+    """A request that has failed. Its span is an error only if its call fails for that reason."""
+
+    span: trace.Span
+    error: BaseException
+    end_ns: int
+
+
+class _Call:
+    """Decides which requests of one call have spans, and which of those are errors."""
+
+    def __init__(self) -> None:
+        self.round = 0
+        self._read_rounds: set[int] = set()
+        self._write_rounds: set[int] = set()
+        self._failed: deque[_Failed] = deque()
+        self._has_ended = False
+
+    def run(self, plan: Plan[T]) -> Plan[T]:
+        """Run a plan as part of this call."""
+        try:
+            step = self._advance(plan.send, None)
+            while True:
+                if isinstance(step, Await | Pause | Receive):
+                    self.round += 1
+                elif isinstance(step, Finish):
+                    step = step._replace(plan=self.run(step.plan))
+                try:
+                    result = yield step
+                except BaseException as failure:  # noqa: BLE001 - the plan decides
+                    step = self._advance(plan.throw, failure)
+                else:
+                    step = self._advance(plan.send, result)
+        except StopIteration as done:
+            return cast("T", done.value)
+
+    def _advance(self, resume: Callable[[Any], Step], outcome: object) -> Step:
+        token = _current.set(self)
+        try:
+            return resume(outcome)
+        finally:
+            _current.reset(token)
+            del outcome  # an error's traceback has this frame
+
+    def admit(self, method: Method[Any, Any]) -> bool:
+        """Count a request, and say whether it gets a span."""
+        is_read = method.repeatable and not method.changes
+        rounds = self._read_rounds if is_read else self._write_rounds
+        if len(rounds) < (READ_ROUNDS if is_read else WRITE_ROUNDS):
+            rounds.add(self.round)
+        return self.round in rounds and not self._has_ended
+
+    def request_failed(self, span: trace.Span, error: BaseException) -> None:
+        """Keep a span until the call's end shows whether the error was handled."""
+        if isinstance(error, EtcdError):
+            span.set_attribute("db.response.status_code", str(int(error.code)))
+        self._failed.append(_Failed(span, error, time.time_ns()))
+        if self._has_ended:  # the caller has given up on a write that went on
+            self.end(error)
+
+    def end(self, failure: BaseException | None) -> None:
+        """End the spans that were kept; `failure` is what the call raises."""
+        self._has_ended = True
+        with suppress(IndexError):  # the thread of such a write may take the last one
+            while True:
+                failed = self._failed.popleft()
+                if _has_caused(failed.error, failure):
+                    kind = type(failed.error)
+                    name = f"{kind.__module__}.{kind.__qualname__}"
+                    failed.span.set_attribute("error.type", name)
+                    failed.span.set_status(trace.StatusCode.ERROR)
+                failed.span.end(failed.end_ns)
+
+
+def _has_caused(error: BaseException, failure: BaseException | None) -> bool:
+    while failure is not None and failure is not error:
+        failure = failure.__context__
+    return failure is error and not isinstance(error, GeneratorExit)
+
+
+def _traced_request(method: Method[Any, Any], plan: Plan[T]) -> Plan[T]:
+    call = _current.get()
+    if call is None or not call.admit(method):
+        return (yield from plan)
+    first = next(plan)  # raises, before there is a span, for an extension that the server lacks
     name = method.path.rpartition("/")[2]
     attributes = {"db.system.name": "pykvd", "db.operation.name": name}
     # Never the current span: a plan may go on in another thread or task.
     span = _tracer.start_span(name, kind=trace.SpanKind.CLIENT, attributes=attributes)
+    began_in = call.round
     try:
-        return (yield from _as_parent(span, plan))
-    except GeneratorExit:
-        raise
+        result = yield from _as_parent(span, plan, first)
     except BaseException as failure:
-        kind = type(failure)
-        span.set_attribute("error.type", f"{kind.__module__}.{kind.__qualname__}")
-        if isinstance(failure, EtcdError):
-            span.set_attribute("db.response.status_code", str(int(failure.code)))
-        span.set_status(trace.StatusCode.ERROR)
+        call.request_failed(span, failure)
         raise
     finally:
-        span.end()
+        call.round = began_in  # the pauses between attempts are no waits of the call
+    span.end()
+    return result
 
 
-def _as_parent(span: trace.Span, plan: Plan[T]) -> Plan[T]:
-    """Run a plan, and add the span's `traceparent` to what it sends."""
+def _as_parent(span: trace.Span, plan: Plan[T], step: Step) -> Plan[T]:
+    """Run a plan from its first step, and add the span's `traceparent` to what it sends."""
     headers: dict[str, str] = {}
     TraceContextTextMapPropagator().inject(headers, trace.set_span_in_context(span))
     try:
-        step = next(plan)
         while True:
             if isinstance(step, Send | Open):
                 step = step._replace(metadata=(*step.metadata, *headers.items()))

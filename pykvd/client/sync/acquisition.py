@@ -88,7 +88,7 @@ class Acquisition(BaseAcquisition[R]):
         key_watch, self._unwatched = self._unwatched, None
         if key_watch:
             with contextlib.suppress(EtcdError):
-                self._runner.run(key_watch.watch())
+                self._runner.run_untraced(key_watch.watch())
 
     def abandon(self) -> None:
         """Give up what it holds or waits for: at once if servers answer, else in the background."""

@@ -123,7 +123,7 @@ class Client:
             tls=tls,
         )
         dial = partial(dialling.dial, transport, tls, times, Router(proxy))
-        self._runner = Runner(dial, redials=transport is None)
+        self._runner = Runner(dial, redials=transport is None, tracing=tracing)
         self._leases = Renewer(self._runner, leases.Keeper(self._engine))
         self.cluster = Cluster(self._runner, self._engine)
         """Lists, adds and removes members."""

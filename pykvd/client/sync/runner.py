@@ -44,10 +44,13 @@ POLL: Final = 0.005
 class Runner(PerProcess):
     """Executes the steps of plans, with one transport per endpoint. Any thread may use it."""
 
-    def __init__(self, dial: Callable[[str], Transport], *, redials: bool = False) -> None:
+    def __init__(
+        self, dial: Callable[[str], Transport], *, redials: bool = False, tracing: bool = False
+    ) -> None:
         """`redials` says that `dial` makes new connections, so that a child process can use it."""
         self.dial = dial
         self._redials = redials
+        self._tracing = tracing
         self._maker = Owner()
         self._closed = False
         super().__init__()
@@ -74,12 +77,17 @@ class Runner(PerProcess):
     def run(self, plan: Plan[T]) -> T:
         """Run a plan and return its result; raises its errors, and ClientClosed."""
         self.check()
+        return self._drive(self._as_call(plan))
+
+    def run_untraced(self, plan: Plan[T]) -> T:
+        """Like `run`, for work in the background."""
+        self.check()
         return self._drive(plan)
 
     def settle(self, plan: Plan[T]) -> T:
         """Like `run`, for a plan that undoes its writes when the client is closed."""
         self.check()
-        return self.settle_late(plan)
+        return self.settle_late(self._as_call(plan))
 
     def settle_late(self, plan: Plan[T]) -> T:
         """Like `settle`, also while the client closes."""
@@ -92,6 +100,14 @@ class Runner(PerProcess):
     def run_blocking(self, work: Callable[..., T], *arguments: object) -> T:
         """Call a function that may wait for a disk; the asyncio runner needs a thread for that."""
         return work(*arguments)
+
+    def _as_call(self, plan: Plan[T]) -> Plan[T]:
+        """The plan of a call that the application has made; only those are traced."""
+        if not self._tracing:
+            return plan
+        from pykvd.client.core.tracing import traced_call  # noqa: PLC0415 - an extra
+
+        return traced_call(plan)
 
     def _drive(self, plan: Plan[T]) -> T:
         try:

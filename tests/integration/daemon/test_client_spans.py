@@ -17,10 +17,13 @@ from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanE
 from opentelemetry.trace import SpanKind, StatusCode
 
 import pykvd
-from pykvd.client import LeaseNotFound, Unavailable
-from pykvd.client.core import tracing
+from pykvd.client import LeaseNotFound, QueueEmpty, Unavailable, put
+from pykvd.client.core import methods, retry, tracing
+from pykvd.client.core.engine import Engine
+from pykvd.client.recipes import items
+from pykvd.client.recipes import registration as registrar
 from tests.harness import free_port, wait_until
-from tests.integration.client.conftest import make  # noqa: F401 - a fixture
+from tests.integration.client.conftest import kind, make, server  # noqa: F401 - fixtures
 
 
 class Collector(trace_service_pb2_grpc.TraceServiceServicer):
@@ -43,11 +46,11 @@ def traced(tmp_path_factory):
     path, collector = tmp_path_factory.mktemp("spans") / "app.pykvd", Collector()
     with ExitStack() as stack:
         stack.enter_context(pytest.MonkeyPatch.context()).setenv("OTEL_BSP_SCHEDULE_DELAY", "20")
-        server = grpc.server(stack.enter_context(ThreadPoolExecutor(1)))
-        trace_service_pb2_grpc.add_TraceServiceServicer_to_server(collector, server)
-        address = f"127.0.0.1:{server.add_insecure_port('127.0.0.1:0')}"
-        server.start()
-        stack.callback(lambda: server.stop(None).wait())
+        receiver = grpc.server(stack.enter_context(ThreadPoolExecutor(1)))
+        trace_service_pb2_grpc.add_TraceServiceServicer_to_server(collector, receiver)
+        address = f"127.0.0.1:{receiver.add_insecure_port('127.0.0.1:0')}"
+        receiver.start()
+        stack.callback(lambda: receiver.stop(None).wait())
         config = pykvd.Config(enable_distributed_tracing=True, distributed_tracing_address=address)
         stack.callback(pykvd.open(path, config).wait_stopped)
         yield path, collector
@@ -118,6 +121,90 @@ def test_one_span_covers_all_attempts(make, spans):  # noqa: F811
         "127.0.0.1",
         port,
     )
+
+
+@pytest.fixture
+def client(make, server):  # noqa: F811
+    client = make(server.endpoint, tracing=True, timeout=60).namespace(f"{make.kind}/")
+    client.put("first", "the client learns which writes the server knows")
+    return client
+
+
+@pytest.fixture
+def requests(monkeypatch):
+    """Gets an element for each request, whether or not it has a span."""
+    made, call = [], Engine.call
+
+    def counted(engine, method, *args, **kwargs):
+        made.append(method)
+        return call(engine, method, *args, **kwargs)
+
+    monkeypatch.setattr(Engine, "call", counted)
+    return made
+
+
+def failed(spans):
+    return [
+        (each.name, each.attributes["error.type"].rpartition(".")[2])
+        for each in spans()
+        if not each.status.is_ok or "error.type" in each.attributes
+    ]
+
+
+def test_only_the_request_that_fails_a_call_has_a_failed_span(client, spans):
+    client.put("session", "x", ttl=60)
+    client.touch("session", 60)
+    client.increment("visits")
+    queue = client.queue("queues/a")
+    queue.put_many(["a", "b"])
+    queue.get()
+    with client.lock("locks/a"), queue.claim():
+        pass
+    with client.lease(60) as lease:
+        client.existing_lease(lease.id).revoke()
+    client.compact(client.put("visits", "0").revision)
+    client.history("visits")
+    with pytest.raises(QueueEmpty):
+        queue.get(blocking=False)
+    assert failed(spans) == []
+    assert all("server.address" in each.attributes for each in spans()), "one was never sent"
+    with pytest.raises(LeaseNotFound):
+        client.txn().then(put("a", "", ttl=60), put("b", "", lease=1)).commit()
+    assert failed(spans) == [("Txn", "LeaseNotFound")]
+
+
+def test_a_long_wait_adds_no_more_spans_until_it_writes(client, spans, requests, monkeypatch):
+    monkeypatch.setattr(items, "LOOK_PAUSE", 0.005)
+    queue = client.queue("queues/idle")
+    with ThreadPoolExecutor(1) as pool:
+        claimed = pool.submit(queue.claim().__enter__)
+        wait_until(lambda: len(requests) > 30, "many looks at the queue")
+        while_waiting = len(spans())
+        with tracing._tracer.start_as_current_span("producer"):
+            queue.put("job")
+        assert claimed.result() == b"job"
+    assert while_waiting == 3
+    assert "Txn" in [each.name for each in spans()[while_waiting:] if not each.parent]
+
+
+def test_a_campaign_through_an_outage_has_ten_spans(spans, requests, monkeypatch):
+    monkeypatch.setattr(retry, "PAUSE_MAX", 0.001)
+    endpoint = f"127.0.0.1:{free_port()}"
+    with ThreadPoolExecutor(1) as pool, pykvd.Client(endpoint, tracing=True) as client:
+        pool.submit(client.lead, "locks/leader", print)
+        wait_until(lambda: len(requests) > 30, "many campaigns")
+    assert len(spans()) == 10
+
+
+def test_work_in_the_background_has_no_spans(client, spans, requests, monkeypatch):
+    monkeypatch.setattr(registrar, "RENEWALS", 6000)
+    with client.lock("locks/watched"):
+        asked = len(spans())
+        wait_until(lambda: methods.RANGE in requests, "a look at the lock's key")
+        registration = client.register("host", ttl=60)
+        wait_until(lambda: len(requests) > 30, "many looks at the registered key")
+        assert [each.name for each in spans()[asked:]] == ["LeaseGrant", "Put"]
+        registration.close()
 
 
 def test_the_programs_provider_is_used_and_nothing_is_loaded_without_the_option(traced):
