@@ -228,15 +228,13 @@ class AsyncClient:
         self, key: Data, default: object = None, *, timeout: Duration | None = None
     ) -> object:
         """The value of a key as text, or `default`; raises ValueError if it is not UTF-8."""
-        found = await self.get(key, **arguments.only_given(timeout=timeout))
-        return formats.text_of(found, default)
+        return formats.text_of(await self.get(key, timeout=timeout), default)
 
     async def get_json(
         self, key: Data, default: Any = None, *, timeout: Duration | None = None
     ) -> Any:
         """The value of a key, parsed, or `default`; raises ValueError if it is not JSON."""
-        found = await self.get(key, **arguments.only_given(timeout=timeout))
-        return formats.json_of(found, default)
+        return formats.json_of(await self.get(key, timeout=timeout), default)
 
     async def get_many(
         self, keys: Iterable[K], *, timeout: Duration | None = None
@@ -397,8 +395,7 @@ class AsyncClient:
         timeout: Duration | None = None,
     ) -> bool:
         """Write a key unless it exists, and say whether it wrote; the rest is as for `put`."""
-        options = arguments.only_given(ttl=ttl, lease=lease, timeout=timeout)
-        return await self.compare_and_swap(key, None, value, **options)
+        return await self.compare_and_swap(key, None, value, ttl=ttl, lease=lease, timeout=timeout)
 
     async def compare_and_swap(
         self,
@@ -480,11 +477,11 @@ class AsyncClient:
         timeout: Duration | None = None,
     ) -> PutResult:
         """Write a value as JSON; the rest is as for `put`. With `ignore_value` it must be None."""
-        options = arguments.only_given(lease=lease, ttl=ttl, timeout=timeout)
+        # A `put` that a subclass has overridden for 0.7.0 may not take these.
         flags = {"prev_kv": prev_kv, "ignore_value": ignore_value, "ignore_lease": ignore_lease}
-        options |= {name: flag for name, flag in flags.items() if flag is not False}
+        given = {name: flag for name, flag in flags.items() if flag is not False}
         data = b"" if ignore_value and value is None else formats.as_json(value)
-        return await self.put(key, data, **options)
+        return await self.put(key, data, lease=lease, ttl=ttl, timeout=timeout, **given)
 
     async def delete(
         self,

@@ -209,7 +209,7 @@ class Lock(_Contest["mutex.Mutex[Lease]"]):
         return await use.run(self._acquisitions.entering(use, winning))
 
     async def _win_for_block(self) -> bool:
-        return await self.acquire(**arguments.only_given(timeout=self._block.timeout))
+        return await self.acquire(timeout=self._block.timeout)
 
     async def _end_for_block(self) -> None:
         await self.release()
@@ -336,7 +336,7 @@ class Election(_Contest["election.Candidacy[Lease]"]):
         return won
 
     async def _win_for_block(self) -> bool:
-        return await self.campaign(self._value, **arguments.only_given(timeout=self._block.timeout))
+        return await self.campaign(self._value, timeout=self._block.timeout)
 
     async def _end_for_block(self) -> None:
         await self.resign()

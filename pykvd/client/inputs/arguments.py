@@ -7,7 +7,7 @@ import os
 from collections.abc import Iterable
 from contextlib import suppress
 from datetime import timedelta
-from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar
+from typing import TYPE_CHECKING, Final, Protocol, TypeVar
 
 from pykvd.common import clocks
 from pykvd.common.files.directories import path_meant
@@ -97,11 +97,6 @@ def choice(field: str, given: object, choices: Iterable[str]) -> str:
     if not isinstance(given, str) or given not in words:
         raise ValueError(f"{field}: {given!r} is not one of {', '.join(words)}")
     return given
-
-
-def only_given(**options: object) -> dict[str, Any]:
-    """The options that are not None, for a public method: a subclass may not take the others."""
-    return {name: value for name, value in options.items() if value is not None}
 
 
 def flag(field: str, given: object) -> bool:

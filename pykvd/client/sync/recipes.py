@@ -210,7 +210,7 @@ class Lock(_Contest["mutex.Mutex[Lease]"]):
         return use.run(self._acquisitions.entering(use, winning))
 
     def _win_for_block(self) -> bool:
-        return self.acquire(**arguments.only_given(timeout=self._block.timeout))
+        return self.acquire(timeout=self._block.timeout)
 
     def _end_for_block(self) -> None:
         self.release()
@@ -335,7 +335,7 @@ class Election(_Contest["election.Candidacy[Lease]"]):
         return won
 
     def _win_for_block(self) -> bool:
-        return self.campaign(self._value, **arguments.only_given(timeout=self._block.timeout))
+        return self.campaign(self._value, timeout=self._block.timeout)
 
     def _end_for_block(self) -> None:
         self.resign()
