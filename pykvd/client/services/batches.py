@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from bisect import bisect_right
 from collections.abc import Mapping
+from functools import partial
 from itertools import accumulate
 from typing import TYPE_CHECKING, Final, TypeVar
 
@@ -30,10 +31,8 @@ BYTES_SHARE: Final = 0.73
 """The part of the client's limit that a batch fills; by default the server's is three quarters."""
 OP_BYTES: Final = 32
 """The most that an operation adds to a request, beside its key and value."""
-RUN: Final = 4096
-"""Sorted keys that one list tries to cover."""
-LISTED: Final = 12
-"""Keys that it may list for each wanted one; a read of a single key costs the server more."""
+LISTED: Final = 8
+"""Keys that a server lists in about the time in which it reads a single one."""
 
 
 def in_batches(
@@ -201,19 +200,16 @@ def create_revisions(
     engine: Engine, keys: Sequence[bytes], revision: int
 ) -> Plan[dict[bytes, int]]:
     """Of those of the sorted keys that exist at a revision, and of some keys between them."""
-    created: dict[bytes, int] = {}
-    for start in range(0, len(keys), RUN):
-        run = keys[start : start + RUN]
-        if len(run) > MAX_OPS:
-            request = requests.range_request(
-                run[0], run[-1] + b"\0", revision=revision, limit=LISTED * len(run), keys_only=True
-            )
-            page = yield from engine.call(methods.RANGE, request)
-            created.update((pair.key, pair.create_revision) for pair in page.kvs)
-            run = run[bisect_right(run, page.kvs[-1].key) :] if page.more else []
-        rest = yield from read(engine, run, revision, None, keys_only=True)
-        created.update((pair.key, pair.create_revision) for pair in rest if pair)
-    return created
+    if len(keys) <= MAX_OPS:
+        found = yield from read(engine, keys, revision, None, keys_only=True)
+        return {pair.key: pair.create_revision for pair in found if pair}
+    span = partial(requests.range_request, keys[0], keys[-1] + b"\0", revision=revision)
+    if (yield from engine.call(methods.RANGE, span(count_only=True))).count <= LISTED * len(keys):
+        listed = yield from engine.call(methods.RANGE, span(keys_only=True))
+        return {pair.key: pair.create_revision for pair in listed.kvs}
+    half = len(keys) // 2
+    first = yield from create_revisions(engine, keys[:half], revision)
+    return first | (yield from create_revisions(engine, keys[half:], revision))
 
 
 def read_versions(
