@@ -46,6 +46,7 @@ def test_data_is_no_leader(client, name):
             assert seen.result(30).value == election.leader().value == b"me"
 
 
+@pytest.mark.filterwarnings("ignore:the key .* is no contender")
 def test_a_key_blocks_until_it_has_no_lease(client, name, caplog, monkeypatch):
     monkeypatch.setattr(line, "LONG_WAIT_S", 0.01)
     caplog.set_level(logging.WARNING, "pykvd.client")

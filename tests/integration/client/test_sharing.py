@@ -245,6 +245,7 @@ def test_the_acquisition_of_a_thread_that_has_ended_is_not_taken_in_silence(clie
 
 
 @pytest.mark.parametrize("thread_local", [True, False])
+@pytest.mark.filterwarnings("ignore:an earlier lead")  # the `resign` could be for either
 def test_an_election_that_is_won_again_in_a_pool_leads(client, name, thread_local):
     election = client.election(name, thread_local=thread_local)
     with ThreadPoolExecutor(1) as one, ThreadPoolExecutor(1) as two:

@@ -50,7 +50,6 @@ def meet_fates(world, *fates):
 
 
 @pytest.mark.parametrize("gives_up", [False, True])
-@pytest.mark.filterwarnings("ignore:this thread or task waits")
 def test_candidates_with_one_lease_and_one_value_are_told_apart(world, gives_up):
     """They have the same key, and one of them does not know what its request has done."""
 

@@ -53,7 +53,6 @@ async def assert_refused(server, kind, text, call):
         assert other.range("", prefix=True).kvs == before
 
 
-@pytest.mark.filterwarnings("ignore:this thread or task waits")
 async def test_a_lock_is_not_taken_twice_nor_waited_for_too_long(server, client):
     lock = client.lock("x")
     await done(lock.acquire())
