@@ -28,7 +28,8 @@ from pykvctl.options.global_flags import (
     variable_of,
 )
 from pykvctl.output import Printer, make_printer
-from pykvctl.terminal.hints import hint, hint_about, log_line
+from pykvctl.terminal.hints import hint, hint_about
+from pykvctl.terminal.logline import log_line
 from pykvctl.terminal.prompt import read_password
 from pykvctl.terminal.streams import Streams
 from pykvd.common.gotext.durations import SECOND

@@ -1,8 +1,7 @@
-"""Hints and log lines on standard error; `pykvd.common.hints` has the table of hints."""
+"""Hints on standard error; `pykvd.common.hints` has the table of hints."""
 
 import shlex
 from collections.abc import Iterable
-from datetime import UTC, datetime
 
 from pykvctl.terminal.streams import Streams
 from pykvd.common.gotext.quoting import visible
@@ -34,21 +33,3 @@ def hint_at_prefix(streams: Streams, command: str, key: str, *, is_range: bool) 
     if key.endswith("*") or (key.endswith("/") and not is_range):
         words = shlex.join([command, key.rstrip("*")])
         hint(streams, USE_PREFIX.format(visible(words)))
-
-
-def log_line(
-    level: str, message: str, *, logger: str = "", caller: str = "", **fields: object
-) -> str:
-    """One line: level, ts, logger, caller, msg, then `fields` in their order (`_` becomes `-`)."""
-    # Most runs have nothing to log, and json is one more module to load.
-    import json  # noqa: PLC0415
-
-    stamp = datetime.now(UTC).strftime("%Y-%m-%dT%H:%M:%S.%fZ")
-    line: dict[str, object] = {"level": level, "ts": stamp}
-    if logger:
-        line["logger"] = logger
-    if caller:
-        line["caller"] = caller
-    line["msg"] = message
-    line |= {name.replace("_", "-"): value for name, value in fields.items()}
-    return json.dumps(line, ensure_ascii=False, separators=(",", ":"))

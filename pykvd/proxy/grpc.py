@@ -22,8 +22,9 @@ from pykvd.pb import migration_pb2, pykvd_pb2, quota_pb2
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.proxy.auth_watch import AuthWatch
 from pykvd.proxy.cache import Cache
+from pykvd.proxy.history import EventHistory
 from pykvd.proxy.leases import Leases
-from pykvd.proxy.namespace import WITHOUT_KEYS, EventHistory, outside
+from pykvd.proxy.namespace import WITHOUT_KEYS, outside
 from pykvd.proxy.upstream import credentials_of, metadata_of
 from pykvd.proxy.watches import Watches
 

@@ -33,7 +33,7 @@ class Outbox:
         self._kept: list[tuple[Entry, int]] = []
         self._first = 1
         self._ticks = 0
-        #: Counts the repeats: the many answers to one gap must cause only one.
+        #: Numbers each resend, so that several rejections of one gap cause one resend.
         self._attempt = 0
 
     def forward(self, entry: Entry) -> None:

@@ -8,9 +8,10 @@ from typing import TYPE_CHECKING
 
 from pykvd.api.v3.in_process import InProcessServices
 from pykvd.api.v3.services import make_services
-from pykvd.cluster.node.config import THIS_MACHINE, NodeConfig
+from pykvd.cluster.node.config import NodeConfig
 from pykvd.cluster.node.feature_level import random_identity
 from pykvd.cluster.node.force_new_cluster import RemovedMemberError, expel_others, logged_peer_urls
+from pykvd.cluster.node.machine import THIS_MACHINE
 from pykvd.cluster.node.node import Node
 from pykvd.common.corruption import DamagedError
 from pykvd.common.files import pinned_paths

@@ -2,7 +2,18 @@
 
 #: Private names that have changed, such as {"pykvd.daemon.users": "pykvd.daemon.callers"}. The
 #: words are replaced in the old tests, which then run as before.
-RENAMED: dict[str, str] = {}
+RENAMED: dict[str, str] = {
+    "node.config import THIS_MACHINE, Machine, NodeConfig": (
+        "node.config import NodeConfig\n"
+        "from pykvd.cluster.node.machine import THIS_MACHINE, Machine"
+    ),
+    "node.config import THIS_MACHINE": "node.machine import THIS_MACHINE",
+    "node.config import Machine": "node.machine import Machine",
+    "feature_level import LeaseComparison": "lease_comparison import LeaseComparison",
+    "logs import repeats": "logs import progress as repeats",
+    "receipts import SMALL_BYTES": "receipts import SMALL_RECEIPT_BYTES as SMALL_BYTES",
+    'long_reads, "SMALL_BYTES': 'long_reads, "UNRESERVED_ANSWER_BYTES',
+}
 
 #: Tests that must fail, each with its reason: `FILE::TEST`, `FILE::TEST[CASE]`, or a `FILE` that
 #: cannot be imported. No program that was right may notice the difference.

@@ -48,7 +48,7 @@ def endings(monkeypatch):
 
     monkeypatch.setattr(client, "ClientCall", PartedCall)
     monkeypatch.setattr(answer_memory, "AHEAD_BYTES", 0)
-    monkeypatch.setattr(long_reads, "SMALL_BYTES", 0)
+    monkeypatch.setattr(long_reads, "UNRESERVED_ANSWER_BYTES", 0)
     monkeypatch.setattr(read_scheduler, "SLICE_BYTES", 0)
     monkeypatch.setattr(read_scheduler, "PARTS_BYTES", 0)
     return counts

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from pykvd.net.transport.budget import MemoryBudget
 
 #: An answer of up to so many bytes never waits.
-SMALL_BYTES = 256 << 10
+UNRESERVED_ANSWER_BYTES = 256 << 10
 #: Bytes that all Ranges together may read ahead; one that fits need not measure its length first.
 AHEAD_BYTES = 32 << 20
 #: Bytes of unread answers that stay in memory after a compaction, if temporary files have room.
@@ -129,9 +129,9 @@ class AnswerMemory:
     def try_reserve(self, answer: Reservation, size: int) -> bool:
         """As `reserve`, if that need not wait. A read that begins again does not wait twice."""
         is_free = not (self._waiting or self.is_crowded) and self._used <= self._most_beside(size)
-        if not (size <= SMALL_BYTES or answer.size or is_free):
+        if not (size <= UNRESERVED_ANSWER_BYTES or answer.size or is_free):
             return False
-        if size > SMALL_BYTES:
+        if size > UNRESERVED_ANSWER_BYTES:
             self.count(answer, size=size - answer.size)
         return True
 
@@ -219,7 +219,7 @@ class AnswerMemory:
             return True
         limit = self._budget.limit
         # One at a time passes for each connection, or a large answer might never begin.
-        may_pass = not is_behind_another or use.by_peer[peer] <= SMALL_BYTES
+        may_pass = not is_behind_another or use.by_peer[peer] <= UNRESERVED_ANSWER_BYTES
         if size > MODEST * limit or not may_pass or use.total + size > FULL * limit:
             return False
         return size <= LIST_BYTES or use.within_shares <= self._most_beside(size)

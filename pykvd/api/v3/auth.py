@@ -14,7 +14,7 @@ from pykvd.api.v3.decode import decode
 from pykvd.api.v3.passwords import Passwords, check_length
 from pykvd.api.v3.read_scheduler import ReadScheduler
 from pykvd.api.v3.tasks import CallTasks
-from pykvd.cluster.node.config import Machine
+from pykvd.cluster.node.machine import Machine
 from pykvd.cluster.node.observation.audit import Audit, check_log, when_logged
 from pykvd.cluster.node.read.local_reads import LocalReads
 from pykvd.cluster.node.write.proposals import Proposals

@@ -9,7 +9,7 @@ from typing import Final
 from google.protobuf.message import DecodeError
 
 from pykvd.api.v3.access import Access, Caller
-from pykvd.api.v3.answer_memory import SMALL_BYTES
+from pykvd.api.v3.answer_memory import UNRESERVED_ANSWER_BYTES
 from pykvd.api.v3.decode import decode, malformed
 from pykvd.api.v3.long_reads import LongReads
 from pykvd.api.v3.read_scheduler import ReadScheduler, check_connected
@@ -138,7 +138,9 @@ class KVService:
         if request.revision > 0:
             check_revision(store, request.revision)
         response = encode_range(store, self._header.at(store.revision), request, alone=True)
-        if response is None or (len(response) > SMALL_BYTES and self._memory.is_crowded):
+        if response is None or (
+            len(response) > UNRESERVED_ANSWER_BYTES and self._memory.is_crowded
+        ):
             self._tasks.run_while_wanted(call, self._long_reads.range(call, request.message))
             return None
         waited = started - arrived if arrived else 0.0
@@ -321,7 +323,9 @@ class KVService:
     def _read_txn(self, call: Call, request: TxnOp, arrived: float) -> bytes | None:
         started = perf_counter()
         response = self._applier.read_txn(request)
-        if response is None or (len(response) > SMALL_BYTES and self._memory.is_crowded):
+        if response is None or (
+            len(response) > UNRESERVED_ANSWER_BYTES and self._memory.is_crowded
+        ):
             self._tasks.run_while_wanted(call, self._long_reads.txn(call, request))
             return None
         waited = started - arrived if arrived else 0.0

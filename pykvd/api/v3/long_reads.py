@@ -14,7 +14,7 @@ from contextlib import suppress
 from functools import partial
 
 from pykvd.api.v3.access import Access, Asking, Login
-from pykvd.api.v3.answer_memory import LOOK_S, SMALL_BYTES, Reservation
+from pykvd.api.v3.answer_memory import LOOK_S, UNRESERVED_ANSWER_BYTES, Reservation
 from pykvd.api.v3.calls import HIGH_WATER
 from pykvd.api.v3.paced_answers import PacedAnswers
 from pykvd.api.v3.read_scheduler import SLICE_BYTES, ResponseBuilder, check_still_wanted
@@ -112,7 +112,9 @@ class LongReads:
                 measuring = counted(measure_range(store, request, revision))
                 total, largest = await self._scheduler.run(measuring, _ignore, check)
                 size = header + total
-                is_paced = not sorts and size > SMALL_BYTES and in_parts(call) is not None
+                is_paced = (
+                    not sorts and size > UNRESERVED_ANSWER_BYTES and in_parts(call) is not None
+                )
                 needed = min(size, WINDOW_BYTES + largest) if is_paced else size
                 await self._reserve(reservation, needed, hold)
                 check()
@@ -179,7 +181,7 @@ class LongReads:
             for _ in range(SMALL_STEPS):
                 next(steps)
         except StopIteration as end:
-            return bool(end.value <= SMALL_BYTES)
+            return bool(end.value <= UNRESERVED_ANSWER_BYTES)
         return False
 
     async def write(

@@ -11,7 +11,7 @@ from pykvd.api.v3.access import Access, Caller
 from pykvd.api.v3.decode import decode
 from pykvd.api.v3.read_scheduler import ReadScheduler, check_still_wanted
 from pykvd.api.v3.tasks import CallTasks
-from pykvd.cluster.node.config import Machine
+from pykvd.cluster.node.machine import Machine
 from pykvd.cluster.node.read.local_reads import LocalReads, Read
 from pykvd.common.etcd import methods
 from pykvd.common.etcd.errors import Code, Failure, RpcError

@@ -3,7 +3,7 @@
 import lmdb
 
 from pykvd.cluster.maintenance.periodic import PeriodicTask
-from pykvd.cluster.node.config import Machine
+from pykvd.cluster.node.machine import Machine
 from pykvd.common.logs import get_logger
 from pykvd.store.mvcc.errors import CorruptStoreError
 from pykvd.store.mvcc.store import Store

@@ -1,11 +1,7 @@
-"""The settings of a node, and the clocks and randomness of its machine."""
+"""The settings of a node."""
 
-import time
-from collections.abc import Callable, Mapping
-from random import Random, SystemRandom
+from collections.abc import Mapping
 from typing import NamedTuple
-
-from pykvd.common import clocks
 
 
 class NodeConfig(NamedTuple):
@@ -52,21 +48,3 @@ class NodeConfig(NamedTuple):
     def min_lease_ttl(self) -> int:
         """The shortest TTL granted: one and a half election timeouts, in whole seconds."""
         return -(-3 * round(self.election_timeout * 1000) // 2000)
-
-
-class Machine(NamedTuple):
-    """Clocks and randomness; a simulation passes its own, so that runs can be repeated."""
-
-    #: Nanoseconds since the epoch.
-    time_ns: Callable[[], int] = time.time_ns
-    #: Monotonic nanoseconds, which setting the wall clock does not affect.
-    elapsed_ns: Callable[[], int] = clocks.monotonic_ns
-    #: Measures how long work takes, in seconds.
-    stopwatch: Callable[[], float] = clocks.perf_counter
-    #: Also generates login tokens, so it must be unpredictable in production.
-    rng: Random = SystemRandom()
-    #: As `stopwatch`, for applying entries: it is read after every command.
-    apply_stopwatch: Callable[[], float] = clocks.perf_counter
-
-
-THIS_MACHINE = Machine()

@@ -1,30 +1,24 @@
 """Announces this member's feature level, and as leader raises the cluster's when all can follow."""
 
 import asyncio
-from collections.abc import Callable
 from contextlib import suppress
 from random import Random
-from struct import pack, unpack
 
 from pykvd.cluster.node.driver import RaftDriver
+from pykvd.cluster.node.lease_comparison import LeaseComparison
 from pykvd.cluster.node.local_member import LocalMember
 from pykvd.cluster.node.peers import Peers
 from pykvd.common.etcd.errors import Code, RpcError
 from pykvd.common.levels import HIGHEST, Level
 from pykvd.common.logs import get_logger
-from pykvd.common.logs.repeats import Repeats
 from pykvd.pb import pykvd_pb2 as pb
-from pykvd.pb.pykvd_pb2 import LevelRequest
 from pykvd.raft import ProposalDropped, Role
 from pykvd.store.announcement import Announcement, holds_back
 from pykvd.store.apply.applier import Applier
 from pykvd.store.apply.commands import BatchId, Command, encode_batch
-from pykvd.store.lessor import Lessor
 from pykvd.store.wal import Wal
 
 _log = get_logger("level")
-#: The peer call that asks for a member's ordinary leases at a mark.
-ORDINARY_LEASES = "ordinary-leases"
 
 
 def random_identity(rng: Random) -> str:
@@ -150,85 +144,3 @@ class FeatureLevel:
         command = Command.LEVEL, request.SerializeToString()
         self._driver.raft.propose(encode_batch(BatchId(0, 0), 0, [command]))
         self._driver.process()
-
-
-class LeaseComparison:
-    """Finds the leases in which members differ, before the level rises from 4.
-
-    `migrate-from` of 0.6.0 stored leases that end with their last key as ordinary ones. Members
-    that restarted then kept such a lease, and the others ended it. So a lease that only some
-    members have as an ordinary one is of the other kind, and the command that raises the level says
-    so to all.
-
-    Leases come and go, so the members compare them as of one entry of the log: a *mark*.
-    `append` puts a command into the log; `done` gets the ids of the disputed leases.
-    """
-
-    def __init__(
-        self,
-        local: LocalMember,
-        peers: Peers,
-        lessor: Lessor,
-        append: Callable[[LevelRequest], None],
-        done: Callable[[list[int]], None],
-    ) -> None:
-        self._local = local
-        self._peers = peers
-        self._lessor = lessor
-        self._append = append
-        self._done = done
-        self._task: asyncio.Task[None] | None = None
-        self._repeats = Repeats()
-        #: The last mark, and the packed ids of the ordinary leases at it.
-        self._noted: dict[bytes, bytes] = {}
-        peers.serve(ORDINARY_LEASES, self._answer)
-
-    def note(self, mark: int) -> None:
-        """Keep the ids of the ordinary leases, while a mark is applied."""
-        ids = [each.id for each in self._lessor.leases.values() if not each.bound]
-        self._noted = {mark.to_bytes(8): pack(f">{len(ids)}q", *ids)}
-
-    async def _answer(self, mark: bytes) -> bytes:
-        config = self._local.config
-        with suppress(TimeoutError):
-            async with asyncio.timeout(config.election_timeout * 2):
-                while mark not in self._noted:  # noqa: ASYNC110 - once in a cluster's life
-                    await asyncio.sleep(config.heartbeat_interval)
-                return self._noted.pop(mark)
-        raise RpcError(Code.FAILED_PRECONDITION, "pykvd: it has not applied the newest entries")
-
-    def start(self) -> None:
-        """Compare, as the leader, unless a comparison is under way."""
-        if not self._local.stopping and (self._task is None or self._task.done()):
-            self._task = asyncio.create_task(self._compare())
-
-    def stop(self) -> None:
-        """End a comparison."""
-        if self._task:
-            self._task.cancel()
-
-    async def _compare(self) -> None:
-        local, config = self._local, self._local.config
-        members, mark = sorted(local.membership.members), local.machine.rng.getrandbits(63) + 1
-        try:
-            self._append(LevelRequest(level=local.level, mark=mark))
-        except ProposalDropped:
-            return
-        answers = []
-        for member in members:
-            try:
-                ids = await self._peers.call(
-                    member, ORDINARY_LEASES, mark.to_bytes(8), config.request_timeout
-                )
-            except RpcError as error:
-                if self._repeats.wants(error.message):
-                    text = "the feature level waits for a member to name its leases"
-                    _log.warn(text, member=self._peers.name_of(member), error=error.message)
-                await asyncio.sleep(config.election_timeout)
-                return
-            answers.append(set(unpack(f">{len(ids) // 8}q", ids)))
-        if members == sorted(local.membership.members):
-            disputed = sorted(set.union(*answers) - set.intersection(*answers))
-            if disputed:
-                _log.warn("members differ in leases; making them equal", leases=len(disputed))
-            self._done(disputed)

@@ -3,7 +3,8 @@
 import math
 from typing import TYPE_CHECKING
 
-from pykvd.cluster.node.config import Machine, NodeConfig
+from pykvd.cluster.node.config import NodeConfig
+from pykvd.cluster.node.machine import Machine
 from pykvd.common.levels import Level
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.raft import ConfState

@@ -21,7 +21,7 @@ from collections.abc import Callable
 from contextlib import suppress
 
 from pykvd.cluster.node.clock import ClusterClock
-from pykvd.cluster.node.config import THIS_MACHINE, Machine, NodeConfig
+from pykvd.cluster.node.config import NodeConfig
 from pykvd.cluster.node.driver import LogWriter, RaftDriver
 from pykvd.cluster.node.event_log import LOOK_INTERVAL, EventLog
 from pykvd.cluster.node.feature_level import FeatureLevel
@@ -29,6 +29,7 @@ from pykvd.cluster.node.leader.leader import Leader
 from pykvd.cluster.node.leader.leadership import Leadership
 from pykvd.cluster.node.leader.leases import EXPIRY_INTERVAL
 from pykvd.cluster.node.local_member import LocalMember
+from pykvd.cluster.node.machine import THIS_MACHINE, Machine
 from pykvd.cluster.node.network import Network
 from pykvd.cluster.node.observation.audit import Audit
 from pykvd.cluster.node.observation.request_timings import RequestTimings

@@ -21,7 +21,8 @@ from pykvd.common.clocks import perf_counter
 from pykvd.common.etcd.errors import Code, RpcError
 from pykvd.common.histogram import DISK_BOUNDS, Histogram, exponential, timing
 from pykvd.common.logs import get_logger
-from pykvd.common.logs.repeats import Progress, Repeats
+from pykvd.common.logs.progress import Progress
+from pykvd.common.logs.repeats import Repeats
 from pykvd.common.system import start_writeback, sync_data, sync_file
 from pykvd.common.tasks import shield
 from pykvd.common.threads import off_loop

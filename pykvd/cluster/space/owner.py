@@ -55,7 +55,7 @@ GROWTH = 0.05
 #: The part of the disk's room that counts as capacity; the log and copies need the rest.
 DISK_SHARE = 0.5
 #: The capacity on any disk: a smaller store is not what fills it.
-SMALL_BYTES = 16 << 20
+CAPACITY_MIN_BYTES = 16 << 20
 #: Seconds that writes wait at most, for the disk or for history that is still being read.
 WAIT_S = 30.0
 WAITING_BYTES_MAX = 256 << 20
@@ -307,7 +307,7 @@ class Space(PeriodicTask):
         assert self._reserve
         backend = self._backend
         await self._reserve.refresh(self._store.revision)
-        fills_disk = self._reserve.is_disk_full and backend.size > SMALL_BYTES
+        fills_disk = self._reserve.is_disk_full and backend.size > CAPACITY_MIN_BYTES
         is_short = self._is_alarmed() and backend.size_in_use >= CROWDED * self._limit
         if self._drops_history and (fills_disk or is_short):
             async with self._dropping:
@@ -345,7 +345,7 @@ class Space(PeriodicTask):
         if not self._drops_history or self._dropping.locked():
             return False
         disk = self._backend.size + self._free_bytes()
-        capacity = min(self._limit, max(DISK_SHARE * disk, SMALL_BYTES))
+        capacity = min(self._limit, max(DISK_SHARE * disk, CAPACITY_MIN_BYTES))
         return used > max(CROWDED * capacity, self._dropped_to + GROWTH * capacity)
 
     async def _drop_half(self) -> None:

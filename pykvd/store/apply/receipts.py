@@ -21,7 +21,7 @@ from pykvd.store.mvcc.tables import META_TABLE, RECEIPT_KEY, Save
 # All members must agree on these limits: they are part of level 4.
 RECEIPTS_MAX: Final = 16_384
 #: Receipts above this size share LARGE_BYTES; beyond that the oldest lose their answers.
-SMALL_BYTES: Final = 256
+SMALL_RECEIPT_BYTES: Final = 256
 LARGE_BYTES: Final = 4 << 20
 
 #: Number, sequence, doubted, status code, revision, bytes of the user's name. The name follows,
@@ -58,7 +58,9 @@ class Receipts:
         found = {k[len(RECEIPT_KEY) :]: v for k, v in meta.items() if k.startswith(RECEIPT_KEY)}
         self._dropped, self._dropped_doubted = _DROPPED.unpack(found.pop(b"", bytes(_DROPPED.size)))
         self._all = OrderedDict(sorted(found.items(), key=lambda item: item[1]))
-        self._large = OrderedDict((k, len(v)) for k, v in self._all.items() if len(v) > SMALL_BYTES)
+        self._large = OrderedDict(
+            (k, len(v)) for k, v in self._all.items() if len(v) > SMALL_RECEIPT_BYTES
+        )
         self._large_bytes = sum(self._large.values())
         self.count = _HEAD.unpack_from(max(found.values()))[0] if found else 0
 
@@ -97,7 +99,7 @@ class Receipts:
             self._large_bytes -= self._large.pop(writer, 0)
         self._set(writer, head + user + body if size <= self.large_limit else _without_answer(head))
         self._all.move_to_end(writer)
-        if SMALL_BYTES < size <= self.large_limit:
+        if SMALL_RECEIPT_BYTES < size <= self.large_limit:
             self._large[writer] = size
             self._large_bytes += size
             while self._large_bytes > self.large_limit:

@@ -21,9 +21,9 @@ PARTS_AT_ONCE = 2
 RECEIVED_BYTES = 64 << 10
 #: A request fails after this long without an answer, or without further bytes of it.
 STALL_TIMEOUT = timedelta(seconds=60)
-#: The timeout for uploads above SMALL_BYTES, whose progress the library cannot see.
+#: The timeout for uploads above QUICK_UPLOAD_BYTES, whose progress the library cannot see.
 UPLOAD_TIMEOUT = timedelta(minutes=10)
-SMALL_BYTES = 1 << 20
+QUICK_UPLOAD_BYTES = 1 << 20
 #: The limit of the library's own retries; the archiver tries again later.
 RETRY_TIMEOUT = timedelta(seconds=20)
 #: Seconds to wait before successive attempts to resume a download that makes no progress.
@@ -153,7 +153,7 @@ class ObjectStore:
                 yield piece
 
         content = _joined_if_small(counted())
-        store = self._store if size <= SMALL_BYTES else self._uploads
+        store = self._store if size <= QUICK_UPLOAD_BYTES else self._uploads
         with self._failing("write to"):
             try:
                 self._library.put(

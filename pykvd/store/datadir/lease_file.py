@@ -214,11 +214,11 @@ class LeaseFile:
         self._appended += 1
         if not is_first and lease.ttl > self._renewed:
             return self._rewriting(renewed=2 * lease.ttl)
-        if self._saved and self._has_disk_space():
+        if self._saved and self._may_append():
             return partial(self._append, RECORD.pack(lease.id, end))
         return self._rewriting(self._renewed)
 
-    def _has_disk_space(self) -> bool:
+    def _may_append(self) -> bool:
         return self._appended < len(self._lessor.leases) + SPARE_RECORDS
 
     def check(self) -> None:

@@ -15,7 +15,7 @@ from google.protobuf.message import DecodeError
 from pykvd.common import memory
 from pykvd.common.corruption import DamagedError
 from pykvd.common.files import durable
-from pykvd.common.logs.repeats import Progress
+from pykvd.common.logs.progress import Progress
 from pykvd.common.system import check_machine
 from pykvd.raft import ConfState, HardState
 from pykvd.store.datadir.agreement import MismatchError, StoreFacts, check_together

@@ -63,7 +63,7 @@ _OPERAND_TAGS: Final[dict[int, int]] = {
     STORE_REVISION: COMPARE_MOD_REVISION,
 }
 #: A transaction of single keys up to this size is decoded in a step.
-_SMALL_BYTES: Final = 32 << 10
+_ONE_STEP_TXN_BYTES: Final = 32 << 10
 #: Comparisons and operations, of all levels together, that are decoded and validated in a step.
 _SMALL_OPS: Final = 400
 #: What a nested transaction counts as.
@@ -102,7 +102,7 @@ def decode_delete(data: bytes) -> DeleteOp:
 def decode_small_txn(data: bytes) -> TxnOp | rpc.TxnRequest:
     """Decode a TxnRequest; with many operations it returns the message, for `txn_in_steps`."""
     try:
-        op = _txn(data) if len(data) <= _SMALL_BYTES else None
+        op = _txn(data) if len(data) <= _ONE_STEP_TXN_BYTES else None
     except IndexError:
         op = None
     if op is not None:

@@ -6,13 +6,13 @@ import re
 import pytest
 
 import pykvd
-from pykvd.common.logs import repeats
+from pykvd.common.logs import progress
 from tests.harness import free_port
 
 
 @pytest.mark.parametrize("is_long", [True, False])
 def test_reading_and_receiving_a_store(tmp_path, monkeypatch, caplog, is_long):
-    monkeypatch.setattr(repeats, "INTERVAL_S", 0 if is_long else 600)
+    monkeypatch.setattr(progress, "INTERVAL_S", 0 if is_long else 600)
     caplog.set_level(logging.INFO)
     urls = {name: f"http://127.0.0.1:{free_port()}" for name in ("n1", "n2")}
 

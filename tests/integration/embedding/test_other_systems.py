@@ -44,7 +44,7 @@ assert not notify(READY)
 """
 
 
-def test_a_durable_server_without_the_names_of_linux(tmp_path):
+def test_the_server_runs_without_linux_only_calls(tmp_path):
     command = [sys.executable, "-c", AS_ON_MACOS]
     done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stderr

@@ -8,9 +8,9 @@ from random import Random
 from typing import TYPE_CHECKING
 
 from pykvd.cluster.maintenance.prober import Prober
-from pykvd.cluster.node.config import Machine
 from pykvd.cluster.node.feature_level import random_identity
 from pykvd.cluster.node.force_new_cluster import expel_others
+from pykvd.cluster.node.machine import Machine
 from pykvd.cluster.node.node import Node
 from pykvd.cluster.node.publisher import Publisher
 from pykvd.common.etcd.errors import RpcError

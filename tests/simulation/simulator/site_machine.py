@@ -10,9 +10,9 @@ from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any
 
 from pykvd import Config
-from pykvd.cluster.node.config import Machine as Clocks
 from pykvd.cluster.node.feature_level import random_identity
 from pykvd.cluster.node.force_new_cluster import RemovedMemberError, expel_others
+from pykvd.cluster.node.machine import Machine as Clocks
 from pykvd.cluster.node.node import Node
 from pykvd.cluster.peer import wire
 from pykvd.common.etcd.errors import Code, RpcError

@@ -14,7 +14,7 @@ from pykvd.api.http import make_v2_store
 from pykvd.api.v2.changes import KeyRequest
 from pykvd.api.v2.keys import Keys
 from pykvd.api.v2.records import node_key
-from pykvd.cluster.node.config import THIS_MACHINE
+from pykvd.cluster.node.machine import THIS_MACHINE
 from pykvd.cluster.node.observation.loop_steps import LoopSteps
 from pykvd.common.etcd.errors import Failure, RpcError
 from pykvd.common.steps import READ_SLICE_S

@@ -8,7 +8,7 @@ from tempfile import mkdtemp
 from pykvd import Config
 from pykvd.api.v3.in_process import InProcessServices
 from pykvd.api.v3.services import make_services
-from pykvd.cluster.node.config import Machine
+from pykvd.cluster.node.machine import Machine
 from pykvd.cluster.node.node import Node
 from pykvd.common.etcd import methods
 from pykvd.common.levels import HIGHEST, Level

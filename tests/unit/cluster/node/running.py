@@ -6,8 +6,9 @@ from pathlib import Path
 
 from google.protobuf.message import Message
 
-from pykvd.cluster.node.config import THIS_MACHINE, Machine, NodeConfig
+from pykvd.cluster.node.config import NodeConfig
 from pykvd.cluster.node.driver import LogWriter
+from pykvd.cluster.node.machine import THIS_MACHINE, Machine
 from pykvd.cluster.node.node import Node
 from pykvd.cluster.node.responder import FutureResponder
 from pykvd.common.etcd.errors import RpcError

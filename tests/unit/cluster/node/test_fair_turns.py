@@ -8,7 +8,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from pykvd.cluster.node.config import THIS_MACHINE
+from pykvd.cluster.node.machine import THIS_MACHINE
 from pykvd.cluster.node.observation import request_timings
 from pykvd.cluster.node.write import backlog, proposal
 from pykvd.cluster.node.write.backlog import DEBT_MAX, HOLD_ABOVE

@@ -6,7 +6,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from pykvd.cluster.node.feature_level import LeaseComparison
+from pykvd.cluster.node.lease_comparison import LeaseComparison
 
 
 @pytest.mark.parametrize(

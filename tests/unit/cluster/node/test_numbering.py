@@ -6,7 +6,7 @@ import pytest
 
 from pykvd.api.v3.in_process import InProcessServices
 from pykvd.api.v3.services import make_services
-from pykvd.cluster.node.config import Machine
+from pykvd.cluster.node.machine import Machine
 from pykvd.cluster.node.responder import FutureResponder
 from pykvd.common.etcd.methods import LEASE_GRANT
 from pykvd.config import Config

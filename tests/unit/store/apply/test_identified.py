@@ -15,7 +15,7 @@ from pykvd.pb.writes_pb2 import WriteRequest
 from pykvd.store.apply.cluster_state import identity_request
 from pykvd.store.apply.commands import ENVELOPED, BatchId, Command, decode_commands, encode_batch
 from pykvd.store.apply.identified import start_identified
-from pykvd.store.apply.receipts import SMALL_BYTES, Receipts
+from pykvd.store.apply.receipts import SMALL_RECEIPT_BYTES, Receipts
 from pykvd.store.auth.identity import Identity
 from tests.harness.models import model_settings
 from tests.unit.store.apply.machine import Machine, delete_op, put_op
@@ -186,7 +186,7 @@ def test_attempts_in_any_order_apply_a_write_once_within_bounded_memory(rng):
             assert outcome in (FORGOTTEN, ANSWER_DROPPED, done.get(write.sequence))
         sizes = [len(value) for value in steady.stored.values() if value]
         assert len(sizes) <= 3
-        assert sum(size for size in sizes if size > SMALL_BYTES) <= 1000
+        assert sum(size for size in sizes if size > SMALL_RECEIPT_BYTES) <= 1000
 
 
 def test_more_writers_than_receipts_are_not_refused_without_faults():

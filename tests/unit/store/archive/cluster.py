@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Self
 from google.protobuf.message import Message
 
 from pykvd.cluster.archiver.archiver import Archiver
-from pykvd.cluster.node.config import Machine
+from pykvd.cluster.node.machine import Machine
 from pykvd.config import Config
 from pykvd.server.wiring import source_of
 from pykvd.store.archive import MissingError, StoreError
