@@ -50,7 +50,9 @@ def history(
     """Print the changes of a key or a prefix, oldest first."""
     if len(args) != 1:
         raise BadArgumentsError("history command needs one argument as key")
-    key, client, timeout = os.fsencode(args[0]), session.client, seconds(session.timeout_s)
+    key = os.fsencode(args[0])
+    client = session.client
+    timeout = seconds(session.timeout_s)
     client.check_readable(key or FROM_KEY * prefix, session.timeout_s)
     if prefix:
         with progress_of_search(session) as progress:

@@ -187,7 +187,9 @@ def fetch(session: Session, client: "Client", file: BinaryIO) -> str:
 
     endpoint, freshness = client.endpoints[0], Freshness(client.engine)
     started = time.monotonic_ns()
-    version, size, checksum = "", 0, Checksum()
+    version = ""
+    size = 0
+    checksum = Checksum()
     # The file grows with the store, so only an explicit timeout applies.
     timeout_s = session.timeout_s if "command_timeout" in session.given else None
     try:

@@ -122,7 +122,9 @@ def _json(text: str, size: str) -> Readable | None:
     except (ValueError, RecursionError):
         return None
     # Indent the original tokens: printing `parsed` would round numbers.
-    lines, line, depth = [], "", 0
+    lines = []
+    line = ""
+    depth = 0
     for token in _JSON_TOKEN.findall(text):
         if token in {"}", "]"}:
             lines.append(line)

@@ -162,8 +162,13 @@ def _prepare(rollout: Rollout, backup: Backup, host: str, label: str, revision: 
     """Restore beside the member's data, which also shows that the backup is usable."""
     rollout.say(f"{host}: reading the backup")
     if backup.snapshot:
-        words = "prepare_snapshot", label, str(revision + BUMP_REVISION)
-        found = rollout.step(host, *words, extra={"snapshot": Path(backup.snapshot)})
+        found = rollout.step(
+            host,
+            "prepare_snapshot",
+            label,
+            str(revision + BUMP_REVISION),
+            extra={"snapshot": Path(backup.snapshot)},
+        )
     else:
         found = rollout.step(host, "prepare_archive", label, *backup.words)
     rollout.say(f"{host}: {found}")

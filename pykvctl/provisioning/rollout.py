@@ -109,8 +109,14 @@ class Rollout(Inspection):
         release = release.with_extras(x for host in self.states for x in self.folder.settings(host))
         for host in self.states:
             self.say(f"{host}: installing")
-            words = release.name, release.target, str(int(release.is_compiled))
-            highest, version = self.remote.run(host, release.files, "build", *words).split(" ", 1)
+            highest, version = self.remote.run(
+                host,
+                release.files,
+                "build",
+                release.name,
+                release.target,
+                str(int(release.is_compiled)),
+            ).split(" ", 1)
             if int(highest) < level:
                 raise CommandError(
                     f"the cluster is at feature level {level}, and pykvd {version} knows only "

@@ -122,7 +122,9 @@ class Tokens:
             if more.tell() > max(len(kept), CHUNK_BYTES):
                 break
         if more.tell():
-            self._text, self._start, self._end = kept + more.getvalue(), 0, 0
+            self._text = kept + more.getvalue()
+            self._start = 0
+            self._end = 0
         return bool(more.tell())
 
     def unexpected(self, token: str, wanted: str) -> KeyFileError:

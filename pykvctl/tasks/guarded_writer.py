@@ -85,7 +85,9 @@ class GuardedWriter:
                 write.request_delete_range.key = each.key
             else:
                 put, lease = write.request_put, each.before.lease if each.before else 0
-                put.key, put.value, put.lease = each.key, each.after.value, lease
+                put.key = each.key
+                put.value = each.after.value
+                put.lease = lease
         try:
             return self._client.unary(TXN, request, self._timeout_s, quiet=True).succeeded
         except RequestError as error:

@@ -113,13 +113,17 @@ def read_pairs(
 
     It gives up on a value that is far beyond `max_bytes`. `dump` reads other programs' files.
     """
-    pieces, head, start = pieces_of(file), list[str](), ""
+    pieces = pieces_of(file)
+    head = list[str]()
+    start = ""
     for piece in pieces:
         head.append(piece)
         start = (start + piece).lstrip()
         if len(start) > HEAD_CHARS or len(head) > HEAD_CHARS:
             break
-    form, text, dump = form or _recognise(start, name), chain(head, pieces), dump or Dump()
+    form = form or _recognise(start, name)
+    text = chain(head, pieces)
+    dump = dump or Dump()
     if form == "yaml":
         return _read_yaml(_YamlSource(text, max_bytes), dump)
     readers = {"json": _read_json, "jsonl": _read_json_lines}

@@ -114,7 +114,9 @@ def _win(
             raise CommandError(lost) from None
 
     client.run_logged(campaign(), TXN.path)
-    lease, key, created = session.lease, candidacy.key, candidacy.revision
+    lease = session.lease
+    key = candidacy.key
+    created = candidacy.revision
     found = client.unary(RANGE, rpc.RangeRequest(key=key), None)
     if lease is None or [kv.create_revision for kv in found.kvs] != [created]:
         raise CommandError(lost)

@@ -91,7 +91,9 @@ def _operands(line: str, name: str, rest: str) -> tuple[bytes, str, bytes]:
     try:
         key, value = (unquote(texts[i].encode("utf-8", "surrogateescape")) for i in (0, 2))
     except ValueError:
-        key, value, found = b"", b"", []
+        key = b""
+        value = b""
+        found = []
     if len(found) < len(_OPERANDS):
         raise TxnTextError(
             f"malformed comparison: {line}; got {name}({quote(key)}) {texts[1]} {quote(value)}"

@@ -188,8 +188,9 @@ class _Builder:
         timeline, until = Timeline(), self._last.until
         timeline.load(self._samples.items())
         time_ns = timeline.time_of(self._at, until) or 0
-        labels = time_ns or self._sampled(self._at) or until, self._sampled(plan.snapshot.last)
-        return Rebuilt(self._at, time_ns, *labels, replay.inexact, replay.known, corrupt)
+        label_ns = time_ns or self._sampled(self._at) or until
+        base_ns = self._sampled(plan.snapshot.last)
+        return Rebuilt(self._at, time_ns, label_ns, base_ns, replay.inexact, replay.known, corrupt)
 
     def _sampled(self, revision: int) -> int:
         """The label of a revision, right or wrong; 0 if it has none."""

@@ -322,8 +322,9 @@ class Member(NamedTuple):
     @classmethod
     def of(cls, found: rpc.Member) -> Member:
         """Convert the protobuf message."""
-        urls = list(found.peerURLs), list(found.clientURLs)
-        return cls(found.ID, found.name, *urls, found.isLearner)
+        return cls(
+            found.ID, found.name, list(found.peerURLs), list(found.clientURLs), found.isLearner
+        )
 
 
 class Status(NamedTuple):

@@ -17,17 +17,21 @@ class Gate(NamedTuple):
 
 
 GATES = {
-    "StopGRPCServiceOnDefrag": Gate("alpha", False, "experimental-stop-grpc-service-on-defrag"),
-    "InitialCorruptCheck": Gate("alpha", False, "experimental-initial-corrupt-check"),
-    "CompactHashCheck": Gate("alpha", False, "experimental-compact-hash-check-enabled"),
-    "TxnModeWriteWithSharedBuffer": Gate(
-        "beta", True, "experimental-txn-mode-write-with-shared-buffer"
+    "StopGRPCServiceOnDefrag": Gate(
+        "alpha", default=False, was="experimental-stop-grpc-service-on-defrag"
     ),
-    "LeaseCheckpoint": Gate("alpha", False, "experimental-enable-lease-checkpoint"),
-    "LeaseCheckpointPersist": Gate("alpha", False, "experimental-enable-lease-checkpoint-persist"),
-    "SetMemberLocalAddr": Gate("alpha", False),
-    "FastLeaseKeepAlive": Gate("beta", True),
-    "PriorityRequest": Gate("alpha", False),
+    "InitialCorruptCheck": Gate("alpha", default=False, was="experimental-initial-corrupt-check"),
+    "CompactHashCheck": Gate("alpha", default=False, was="experimental-compact-hash-check-enabled"),
+    "TxnModeWriteWithSharedBuffer": Gate(
+        "beta", default=True, was="experimental-txn-mode-write-with-shared-buffer"
+    ),
+    "LeaseCheckpoint": Gate("alpha", default=False, was="experimental-enable-lease-checkpoint"),
+    "LeaseCheckpointPersist": Gate(
+        "alpha", default=False, was="experimental-enable-lease-checkpoint-persist"
+    ),
+    "SetMemberLocalAddr": Gate("alpha", default=False),
+    "FastLeaseKeepAlive": Gate("beta", default=True),
+    "PriorityRequest": Gate("alpha", default=False),
 }
 _STAGES = {"AllAlpha": "alpha", "AllBeta": "beta"}
 

@@ -8,7 +8,12 @@ from contextlib import suppress
 from pathlib import Path
 
 #: sock_diag(7): a request for all connected unix sockets, with their files and peers.
-_NETLINK_SOCK_DIAG, _BY_FAMILY, _DUMP, _ESTABLISHED, _VFS, _PEER = 4, 20, 0x301, 1, 1, 2
+_NETLINK_SOCK_DIAG = 4
+_BY_FAMILY = 20
+_DUMP = 0x301
+_ESTABLISHED = 1
+_VFS = 1
+_PEER = 2
 _REQUEST = struct.pack(
     "=IHH8xB3xI4xI8x",
     *(40, _BY_FAMILY, _DUMP, socket.AF_UNIX, 1 << _ESTABLISHED, 1 << _VFS | 1 << _PEER),

@@ -78,7 +78,7 @@ class _CuttableNetwork(PeerNetwork):
     async def send_snapshot(self, message: Message, path: Path | Content) -> None:
         """As `PeerNetwork.send_snapshot`; a transfer in progress is not cut."""
         if message.to in self._cut:
-            self._handler.snapshot_sent(message.to, False)
+            self._handler.snapshot_sent(message.to, ok=False)
         else:
             await super().send_snapshot(message, path)
 

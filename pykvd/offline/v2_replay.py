@@ -20,7 +20,9 @@ from pykvd.api.v2.watches import CAPACITY
 from pykvd.pb.etcd_files_pb2 import ConfChange, V2Request
 
 CLUSTER, KEYS, AUTH = "/0", "/1", "/2"
-_MEMBERS, _REMOVED, _VERSION = "/0/members", "/0/removed_members", "/0/version"
+_MEMBERS = "/0/members"
+_REMOVED = "/0/removed_members"
+_VERSION = "/0/version"
 _SECOND = 10**9
 _FRACTION = re.compile(r"\.(\d+)")
 
@@ -61,8 +63,13 @@ class V2Replay:
         while waiting:
             fields = waiting.pop()
             children = fields["Children"]
-            indexes = fields["CreatedIndex"], fields["ModifiedIndex"]
-            node = Node(fields["Path"], fields["Value"], *indexes, None if children is None else {})
+            node = Node(
+                fields["Path"],
+                fields["Value"],
+                fields["CreatedIndex"],
+                fields["ModifiedIndex"],
+                None if children is None else {},
+            )
             node.lease, node.expiry = self._expiring(_nanoseconds(fields["ExpireTime"]))
             self.tree.put(node)
             waiting += (children or {}).values()

@@ -221,8 +221,9 @@ def _client_tls(options: FrontOptions) -> TLS | None:
 
 def _server_tls(options: FrontOptions) -> TlsServer | None:
     """TLS towards the clients. Raises ConfigError, TlsError."""
-    versions = options.tls_min_version, options.tls_max_version
-    check_tls_versions(*versions, options.listen_cipher_suites)
+    check_tls_versions(
+        options.tls_min_version, options.tls_max_version, options.listen_cipher_suites
+    )
     cert, key = options.cert_file, options.key_file
     if options.auto_tls and not cert:
         host, _ = parse_listen_address(options.listen_addr)

@@ -316,7 +316,9 @@ class RawNode:
 
     def status(self) -> Status:
         """A copy of the member's state for reports."""
-        raft, log, role = self._raft, self._raft.log, self._raft.role
+        raft = self._raft
+        log = self._raft.log
+        role = self._raft.role
         leader = role if isinstance(role, Leader) else None
         return Status(
             id=raft.id,

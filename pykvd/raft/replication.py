@@ -43,7 +43,9 @@ class Replication:
 
     def follow_configuration(self) -> None:
         """Start to track new members, forget removed ones."""
-        raft, config, old = self.raft, self.raft.config, self.progress
+        raft = self.raft
+        config = self.raft.config
+        old = self.progress
         self.progress = {}
         for node in raft.conf.members():
             progress = old.get(node)

@@ -97,7 +97,9 @@ def advise(config: Config, error: DamagedError, members: Sequence[Member] = ()) 
 
 def _after_stop(config: Config, error: ForgottenError) -> str:
     """A member with data has just answered, so a restore here would make a second cluster."""
-    members, other, directory = error.witness.members, error.member, directory_of(config)
+    members = error.witness.members
+    other = error.member
+    directory = directory_of(config)
     if error.cause is Cause.REMOVED:
         own = _listed(config, members)
         purpose = f"it has been added again as {own.id:x}" if own else "to add it again"

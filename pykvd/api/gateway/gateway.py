@@ -228,7 +228,9 @@ class SocketCall:
 
     def _parsed(self, requests: list[bytes] | RpcError) -> None:
         self._parsing = False
-        exchange, start, self._start = self._socket.exchange, self._start, None
+        exchange = self._socket.exchange
+        start = self._start
+        self._start = None
         if start:
             exchange.on_drain = None
             start(exchange, requests)

@@ -63,7 +63,9 @@ def _encode_listing(
     ordered: bool,
 ) -> Work[bytes]:
     """Directories are opened and closed here because the `json` module recurses into values."""
-    budget, pieces, parts = Budget(STEP), [b'{"action":"get","node":'], []
+    budget = Budget(STEP)
+    pieces = [b'{"action":"get","node":']
+    parts = []
     waiting: list[Node | str] = [top]
     while waiting:
         node = waiting.pop()

@@ -55,7 +55,9 @@ class Keys:
         self._answer(exchange)
 
     async def _respond(self, exchange: Exchange) -> Response | None:
-        started, user, response = perf_counter(), "", None
+        started = perf_counter()
+        user = ""
+        response = None
         try:
             path = self._directory + path_of(exchange.head).removeprefix(KEYS)
             query = read_query(exchange, path)

@@ -106,7 +106,9 @@ class Users:
         if not self._enabled:
             return
         names = [GUEST] if login is None else self._roles_of(login)
-        path, write, recursive = request.path, request.action != "get", request.recursive
+        path = request.path
+        write = request.action != "get"
+        recursive = request.recursive
         known = (role for name in names if (role := self._role(name)))
         if not any(roles.allows(each, path, write=write, recursive=recursive) for each in known):
             raise V2Error(UNAUTHORIZED, "Insufficient credentials")

@@ -143,7 +143,7 @@ class Guard:
                 _check_root(stream)
             if self._local.is_learner and path not in LEARNER_STREAMS:
                 raise Failure.LEARNER.error()
-            self._check_intact(path, True)
+            self._check_intact(path, is_read=True)
             demanding = _wants_leader(stream)
             if demanding and not self._local.leader:
                 raise Failure.NO_LEADER.error()

@@ -147,7 +147,9 @@ class KVService:
         self._timings.ranged(call, request, perf_counter() - started, len(response), waited)
         return response
 
-    def put(self, call: Call, payload: bytes, write: Envelope = None, fits: bool = False) -> None:
+    def put(
+        self, call: Call, payload: bytes, write: Envelope = None, *, fits: bool = False
+    ) -> None:
         """Propose a Put; it `fits` if it has waited for room."""
         try:
             request = decode_put(payload)
@@ -155,16 +157,16 @@ class KVService:
             raise malformed(error) from None
         cost = PUT_OVERHEAD + len(request.key) + len(request.value)
         if not (fits or self._space.has_room(cost) or self._space.admit(cost)):
-            self._with_room(call, cost, partial(self.put, call, payload, write, True))
+            self._with_room(call, cost, partial(self.put, call, payload, write, fits=True))
             return
         check_put(request)
         caller = self._access.permit(call, "put") if self._auth.enabled else None
         self._admission.check_size(payload, caller)
         copied = self._store.size_of(request.key) if request.ignore_value else 0
-        self._proposals.propose(_PUT, payload, request, call, caller, False, write, copied)
+        self._proposals.propose(_PUT, payload, request, call, caller, write=write, copied=copied)
 
     def _with_room(
-        self, call: Call, cost: int, write: Callable[[], object], spare: bool = False
+        self, call: Call, cost: int, write: Callable[[], object], *, spare: bool = False
     ) -> None:
         self._tasks.run(call, self._space.write_later(call, cost, write, spare=spare))
 
@@ -178,14 +180,22 @@ class KVService:
             raise Failure.EMPTY_KEY.error()
         caller = self._access.permit(call, "delete_range")
         self._admission.check_size(payload, caller)
-        arguments = Command.DELETE_RANGE, payload, request, call, caller, False, write
         lists = lists_of([request])
         if lists and self._auth.enabled:
             try:
                 self._permissions.check_delete(caller, request)
             except RpcError:
                 lists = []  # it will be refused when applied, so it reserves no memory
-        self._with_memory(call, lists, partial(self._proposals.propose, *arguments))
+        propose = partial(
+            self._proposals.propose,
+            Command.DELETE_RANGE,
+            payload,
+            request,
+            call,
+            caller,
+            write=write,
+        )
+        self._with_memory(call, lists, propose)
 
     def _with_memory(
         self, call: Call, lists: list[rpc.RangeRequest], propose: Callable[[], None]
@@ -205,7 +215,9 @@ class KVService:
             return self.small_txn(call, request, payload, write)
         self._access.permit(call, "txn")
         if self._unchecked_bytes > _UNCHECKED_BYTES:
-            return self._permit_txn(call, finish(self._checked(payload)), payload, write, True)
+            return self._permit_txn(
+                call, finish(self._checked(payload)), payload, write, valid=True
+            )
         self._unchecked_bytes += len(payload)
         self._tasks.run(call, self._long_txn(call, payload, write))
         return None
@@ -215,8 +227,8 @@ class KVService:
     ) -> bytes | None:
         """As `txn`, with the result of `decode_small_txn`."""
         if self._auth.enabled:
-            return self._permit_txn(call, request, payload, write, False)
-        return self._run_txn(call, request, payload, write, None, False)
+            return self._permit_txn(call, request, payload, write, valid=False)
+        return self._run_txn(call, request, payload, write, None, valid=False)
 
     def _checked(self, payload: bytes) -> Work[TxnOp]:
         message = rpc.TxnRequest.FromString(payload)
@@ -231,12 +243,12 @@ class KVService:
                 await sleep(0)
         finally:
             self._unchecked_bytes -= len(payload)
-        reply = self._permit_txn(call, request, payload, write, True)
+        reply = self._permit_txn(call, request, payload, write, valid=True)
         if reply is not None:
             call.reply(reply)
 
     def _permit_txn(
-        self, call: Call, request: TxnOp, payload: bytes, write: Envelope, valid: bool
+        self, call: Call, request: TxnOp, payload: bytes, write: Envelope, *, valid: bool
     ) -> bytes | None:
         """Check permissions and run a transaction; `valid` if `check_txn` is not needed."""
         caller = None
@@ -246,16 +258,16 @@ class KVService:
                 self._permissions.check_txn(caller, request)
             except RpcError:
                 # This member may not have applied the change that gives the caller the permission.
-                self._tasks.run(call, self._judge_again(call, request, payload, write, valid))
+                self._tasks.run(call, self._judge_again(call, request, payload, write, valid=valid))
                 return None
-        return self._run_txn(call, request, payload, write, caller, valid)
+        return self._run_txn(call, request, payload, write, caller, valid=valid)
 
     async def _judge_again(
-        self, call: Call, request: TxnOp, payload: bytes, write: Envelope, valid: bool
+        self, call: Call, request: TxnOp, payload: bytes, write: Envelope, *, valid: bool
     ) -> None:
         await self._reads.read_barrier()
         caller = self._access.permit(call, "txn", self._permissions.check_txn, request)
-        reply = self._run_txn(call, request, payload, write, caller, valid)
+        reply = self._run_txn(call, request, payload, write, caller, valid=valid)
         if reply is not None:
             call.reply(reply)
 
@@ -267,6 +279,7 @@ class KVService:
         write: Envelope,
         caller: Caller,
         valid: bool,
+        *,
         fits: bool = False,
     ) -> bytes | None:
         """Run a transaction whose permissions were checked just now."""
@@ -282,8 +295,10 @@ class KVService:
             spare = write is not None and write.spare_room
             if not self._space.admit(cost, spare=spare):
                 # It writes, so its permissions are checked again when it is applied.
-                again = partial(self._run_txn, call, request, payload, write, caller, valid, True)
-                self._with_room(call, cost, again, spare)
+                again = partial(
+                    self._run_txn, call, request, payload, write, caller, valid=valid, fits=True
+                )
+                self._with_room(call, cost, again, spare=spare)
                 return None
         if not valid:
             check_txn(request, self._max_txn_ops)
@@ -294,10 +309,20 @@ class KVService:
         self._admission.check_size(payload, caller)
         copied = self._copied(request)
         if request.single_keys:
-            self._proposals.propose(_TXN, payload, request, call, caller, False, write, copied)
+            self._proposals.propose(
+                _TXN, payload, request, call, caller, write=write, copied=copied
+            )
         else:
-            arguments = _TXN, payload, request, call, caller, False, write, copied
-            propose = partial(self._proposals.propose, *arguments)
+            propose = partial(
+                self._proposals.propose,
+                _TXN,
+                payload,
+                request,
+                call,
+                caller,
+                write=write,
+                copied=copied,
+            )
             self._with_memory(call, lists_of([request]), propose)
         return None
 

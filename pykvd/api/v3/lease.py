@@ -92,12 +92,12 @@ class LeaseService:
         return {methods.LEASE_KEEP_ALIVE.path: self.keep_alive}
 
     def grant(
-        self, call: Call, payload: bytes, write: WriteRequest | None = None, fits: bool = False
+        self, call: Call, payload: bytes, write: WriteRequest | None = None, *, fits: bool = False
     ) -> None:
         """Propose a lease; id 0 is replaced with a new one. It `fits` if it has waited."""
         request = decode(rpc.LeaseGrantRequest, payload)
         if not (fits or self._space.has_room(LEASE_COST) or self._space.admit(LEASE_COST)):
-            again = partial(self.grant, call, payload, write, True)
+            again = partial(self.grant, call, payload, write, fits=True)
             self._tasks.run(call, self._space.write_later(call, LEASE_COST, again))
             return
         caller = self._access.require_user(call, "lease_grant")

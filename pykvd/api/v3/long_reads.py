@@ -100,7 +100,9 @@ class LongReads:
         check = partial(check_still_wanted, self._access, call, caller)
         # Few clients retry a partial answer, so only a revoked permission may cut it short.
         recheck = partial(self._check_still_readable, call, self._access.login(call), request)
-        started, store, revision = perf_counter(), self._store, self._pin(request)
+        started = perf_counter()
+        store = self._store
+        revision = self._pin(request)
         counted = partial(self._timings.counted, call, request)
         steps = counted(range_in_steps(store, request, revision))
         answer = ResponseBuilder(call)

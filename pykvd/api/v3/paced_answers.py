@@ -115,7 +115,9 @@ class Rest:
     """A queue of the parts of an answer that its client has not taken."""
 
     def __init__(self, answers: PacedAnswers, reservation: Reservation) -> None:
-        self._memory, self._spool, self._threads = answers.memory, answers.spool, answers.threads
+        self._memory = answers.memory
+        self._spool = answers.spool
+        self._threads = answers.threads
         self._reservation = reservation
         self._chunks: deque[Chunk] = deque()
         #: Added, and neither counted as memory nor in a file yet.

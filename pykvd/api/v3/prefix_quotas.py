@@ -102,9 +102,11 @@ class QuotaService:
         grants = self._applier.auth.grants_of(caller) if caller else None
         for quota in self._applier.quotas.by_prefix.values():
             shown = quota.message(self._applier.store.revision)
-            keys = quota.prefix or b"\0", prefix_end(quota.prefix)
-            if grants is None or grants.read.covers(*keys):
+            start, end = quota.prefix or b"\0", prefix_end(quota.prefix)
+            if grants is None or grants.read.covers(start, end):
                 yield shown
-            elif grants.read.overlaps(*keys) or grants.write.overlaps(*keys):
-                shown.used_bytes, shown.used_keys, shown.use_hidden = 0, 0, True
+            elif grants.read.overlaps(start, end) or grants.write.overlaps(start, end):
+                shown.used_bytes = 0
+                shown.used_keys = 0
+                shown.use_hidden = True
                 yield shown

@@ -51,7 +51,9 @@ class TreeService:
             raise Failure.FUTURE_REVISION.error()
         if 0 < revision < store.compact_revision:
             raise Failure.COMPACTED.error()
-        index, looks, size = store.index, LOOKS, 0
+        index = store.index
+        looks = LOOKS
+        size = 0
         limit = min(request.limit, MOST) if request.limit > 0 else MOST
         response = pb.NamesResponse()
         # The prefix itself is a name one level up.

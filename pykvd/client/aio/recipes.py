@@ -118,7 +118,8 @@ class _Contest(Generic[C]):
         try:
             block.acquisition = use = self._acquisitions.leaving(_statement)
             if not use.recipe.session.inherited:
-                use.checked, is_ending = not self._is_lost(use.recipe), True
+                use.checked = not self._is_lost(use.recipe)
+                is_ending = True
                 with self._acquisitions.within(block):
                     await self._end_for_block()
                 if is_owner:  # an override may not have passed the call on

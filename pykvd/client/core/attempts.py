@@ -154,7 +154,9 @@ class Attempts:
         if self._leaderless and not pool.has_quick(now, self._tried):
             endpoint = pool.last_to_fail(self._leaderless, self._tried)
             if endpoint in self._leaderless:
-                self._demands_leader, self._tried, self._leaderless = False, (), ()
+                self._demands_leader = False
+                self._tried = ()
+                self._leaderless = ()
         else:
             if self._tried and set(self._tried).issuperset(pool.endpoints):
                 self._tried = ()

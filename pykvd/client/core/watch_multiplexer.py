@@ -279,7 +279,9 @@ class Watches:
         return until if deadline is None else min(deadline, until)
 
     def _receive(self, stream: Stream | AsyncStream, deadline: float | None) -> Plan[None]:
-        engine, began, creating = self._engine, self._engine.clock(), bool(self._creating)
+        engine = self._engine
+        began = self._engine.clock()
+        creating = bool(self._creating)
         until = deadline
         if creating or len(engine.pool) > 1:
             until = began + CHECK_PAUSE if deadline is None else min(deadline, began + CHECK_PAUSE)
@@ -331,7 +333,9 @@ class Watches:
         if not self._creating:
             raise CallError(Code.INTERNAL, "the server confirms a watch that was not asked for")
         self._engine.pool.answered(self._endpoint)
-        self._pause, self._lost_at, self._logged_in = PAUSE_MIN, None, False
+        self._pause = PAUSE_MIN
+        self._lost_at = None
+        self._logged_in = False
         watcher = self._creating.popleft()
         if watcher.over:
             if not response.canceled:

@@ -137,7 +137,9 @@ class Claim(Generic[L]):
         except BaseException as failure:
             yield from self.session.give_up(failure, deadline)
             raise
-        self.key, self.acquired, self.was_lost = self._item.key, True, False
+        self.key = self._item.key
+        self.acquired = True
+        self.was_lost = False
         self._item.record()
         if not self._attempts and self.attempt >= MANY_ATTEMPTS:
             self._warn(

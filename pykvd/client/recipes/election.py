@@ -121,7 +121,10 @@ class Candidacy(Generic[L]):
         return found
 
     def _step_down(self) -> None:
-        key_watch, self.key_watch, self._entry, self.deposed = self.key_watch, None, None, False
+        key_watch = self.key_watch
+        self.key_watch = None
+        self._entry = None
+        self.deposed = False
         if key_watch:
             key_watch.stop()
 

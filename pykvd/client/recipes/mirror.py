@@ -297,7 +297,9 @@ class Replica(Generic[V]):
         A watch does not report revisions that change only other keys.
         """
         with self._lock:
-            known, count, watcher = self.revision, len(self._sizes), self._watcher
+            known = self.revision
+            count = len(self._sizes)
+            watcher = self._watcher
         newer = get(self.prefix, prefix=True, keys_only=True, limit=1)
         newer.request_range.min_mod_revision = known + 1
         draft = Draft().then(newer, get(self.prefix, prefix=True, count_only=True))

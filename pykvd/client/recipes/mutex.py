@@ -143,7 +143,9 @@ class Mutex(Generic[L]):
         request = rpc.TxnRequest()
         request.success.add(request_put=entry.put_request())
         count = request.success.add().request_range
-        count.key, count.range_end, count.count_only = self._prefix, prefix_end(self._prefix), True
+        count.key = self._prefix
+        count.range_end = prefix_end(self._prefix)
+        count.count_only = True
         fields = WriteRequest(spare_room=True)  # a full store's clean-up may need this lock
         try:
             done = yield from self.session.begin_with(lease_id, request, fields, deadline)

@@ -30,7 +30,9 @@ class Producer:
     """Puts items with one delay below `lane`, the prefix of their priority or of the queue."""
 
     def __init__(self, queue: BaseQueue, lane: bytes, delay: Duration) -> None:
-        self._queue, self._engine, self._lane = queue, queue.engine, lane
+        self._queue = queue
+        self._engine = queue.engine
+        self._lane = lane
         self._delay = whole_seconds("delay", delay)
         self._hiding = (queue.claims, queue.delays) if self._delay else ()
         """A delay hides its item from `get`, and as a claim from any release's `claim`."""
@@ -51,7 +53,9 @@ class Producer:
         """Add items in order, and return their keys; an error has those that are written."""
         if isinstance(values, Mapping):
             raise TypeError(f"values: expected a list, got {type(values).__name__}")
-        engine, width, batch = self._engine, self._width, slice(0, 0)
+        engine = self._engine
+        width = self._width
+        batch = slice(0, 0)
         data = [arguments.data("values", each) for each in arguments.several("values", values)]
         keys = yield from self._queue.next_keys(self._lane, len(data), engine.deadline(None))
         pairs = self._pairs(keys, data)

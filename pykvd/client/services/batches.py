@@ -54,7 +54,9 @@ def in_batches(
     """
     extra = OP_BYTES + len(prefix_of(engine))
     offsets = [0, *accumulate(size + extra for size in sizes)]
-    start, max_ops, max_bytes = 0, MAX_OPS, engine.max_request_bytes * BYTES_SHARE
+    start = 0
+    max_ops = MAX_OPS
+    max_bytes = engine.max_request_bytes * BYTES_SHARE
     while start < len(sizes):
         fitting = bisect_right(offsets, offsets[start] + max_bytes) - 1
         end = max(start + 1, min(start + capacity(max_ops), fitting))

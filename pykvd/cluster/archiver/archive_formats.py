@@ -177,7 +177,9 @@ class Format1(Format2):
     def _begin_with(self, entries: Iterable[tuple[str, bytes, bytes]], first: int, at: int) -> None:
         """Have the next logs give all tables, as if made at revision `first`."""
         self._repeated = Tables([TableChange(first, *each) for each in entries], complete=True)
-        self._read_at, self._read_count, self._quiet_ns = at, len(self._repeated.changes), 0
+        self._read_at = at
+        self._read_count = len(self._repeated.changes)
+        self._quiet_ns = 0
 
     def position(self, tip: Tip) -> int:
         """Its revision."""
@@ -218,7 +220,9 @@ class Format1(Format2):
 
     def log_is_head(self, name: Name, tables: Tables) -> None:
         """The next log repeats it."""
-        self._repeated, self.owes_log, self._quiet_ns = tables, False, 0
+        self._repeated = tables
+        self.owes_log = False
+        self._quiet_ns = 0
         if is_keyless(name):
             self._keyless = name.last, name.since
             self.is_spent |= len(tables.changes) > self._read_count + REPEATED_MAX

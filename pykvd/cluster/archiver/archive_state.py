@@ -88,12 +88,16 @@ class Trouble:
 
     def begin(self, text: str) -> bool:
         """Note that it is wrong; returns whether that is new."""
-        is_new, self.failing, self.text = not self.failing, True, text
+        is_new = not self.failing
+        self.failing = True
+        self.text = text
         return is_new
 
     def end(self) -> bool:
         """Note that it is right; returns whether that is new."""
-        is_new, self.failing, self.text = self.failing, False, ""
+        is_new = self.failing
+        self.failing = False
+        self.text = ""
         return is_new
 
 

@@ -277,7 +277,9 @@ class Archiver:
             )
             self._snapshots.succeeded()
             self._broken.end()
-            self._base, self._base_seen, self.state.last_snapshot = name, now, started
+            self._base = name
+            self._base_seen = now
+            self.state.last_snapshot = started
             self._archived(started)
             self._snapshot_due = started + self._config.backup_every
             self._rest_until = now + (now - started)

@@ -87,7 +87,9 @@ class Journal:
         """Attribute the changes that follow to an entry (BatchListener)."""
         if self._store.index is not self._keys:
             self._start_over(index - 1)
-        self._before, self._entry, self._applying = self._store.revision, index, True
+        self._before = self._store.revision
+        self._entry = index
+        self._applying = True
 
     def batch_applied(self, index: int, time_ns: int) -> None:
         """Record a step if the entry has changed anything (BatchListener)."""

@@ -184,7 +184,9 @@ class JoinLoop:
 
     def _tell(self, heard: startup_policy.PeerReports, decision: startup_policy.Decision) -> None:
         """Log at growing intervals what this member is waiting for."""
-        now, expected, silent = self._now(), self._expected, self._survey.reasons
+        now = self._now()
+        expected = self._expected
+        silent = self._survey.reasons
         newcomers = {
             each for each in heard.answers.values() if isinstance(each, startup_policy.Newcomer)
         }

@@ -99,14 +99,14 @@ class SnapshotTransfer:
             self._reported.add(member)
         if ok:
             self._pauses.pop(member, None)
-            self._report(member, True)
+            self._report(member, ok=True)
             return
         pause = self._pauses.get(member, RETRY_MIN)
         self._pauses[member] = min(2 * pause, RETRY_MAX)
 
         def report() -> None:
             self._retries.discard(timer)
-            self._report(member, False)
+            self._report(member, ok=False)
 
         timer = asyncio.get_running_loop().call_later(pause, report)
         self._retries.add(timer)

@@ -156,11 +156,11 @@ class Channel(ClientDriver):
 
     def pause_writing(self) -> None:
         """Stop writing: the socket's buffer is full."""
-        self._connection.set_writable(False)
+        self._connection.set_writable(writable=False)
 
     def resume_writing(self) -> None:
         """Resume writing: the socket's buffer has room."""
-        self._connection.set_writable(True)
+        self._connection.set_writable(writable=True)
         self._flush_soon()
 
     def connection_lost(self, exc: Exception | None) -> None:

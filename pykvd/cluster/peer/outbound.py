@@ -152,7 +152,9 @@ class Peer(Batcher):
             self._write(self._channel, self._stream)
         self._task.cancel()
         await asyncio.wait([self._task])
-        channel, self._channel, self._stream = self._channel, None, None
+        channel = self._channel
+        self._channel = None
+        self._stream = None
         if channel is not None:
             await channel.wait_closed()
 

@@ -155,7 +155,9 @@ class SnapshotReceiver:
     async def _receive_chunks(
         self, stream: AsyncStream, partial: _Partial, size: int, arrival: Arrival
     ) -> None:
-        told, since, busy = partial.size, perf_counter(), 0.0
+        told = partial.size
+        since = perf_counter()
+        busy = 0.0
         arrival.grown(partial.size)
         chunks: list[wire.Chunk] = []
         progress = Progress("receiving a snapshot", "bytes")
@@ -182,7 +184,9 @@ class SnapshotReceiver:
             busy += now - begin
             if partial.size - told >= self._limits.progress_bytes:
                 waits = partial.is_version_2 and busy < (1 - WAITING_SHARE) * (now - since)
-                told, since, busy = partial.size, now, 0.0
+                told = partial.size
+                since = now
+                busy = 0.0
                 await stream.send(wire.encode_progress(told, is_waiting=waits and can_unpack()))
         raise RpcError(Code.DATA_LOSS, "peer: snapshot ended early")
 

@@ -134,7 +134,9 @@ class HistoryWarning(PeriodicTask):
     async def _in_file(self) -> int:
         """The bytes of history in the file; 0 if it is compacted or replaced meanwhile."""
         store = self._store
-        index, compacted, size = store.index, store.compact_revision, 0
+        index = store.index
+        compacted = store.compact_revision
+        size = 0
         # Live keys and history may differ in size by any factor, so counts would not tell.
         ids = chain.from_iterable(list(index.past.values()))
         while step := list(islice(ids, STEP_RECORDS)):

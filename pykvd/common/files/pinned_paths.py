@@ -48,7 +48,9 @@ class _Pin(NamedTuple):
 
     @classmethod
     def open(cls, path: str) -> Self:
-        status, descriptor, alias = os.stat(path), -1, ""
+        status = os.stat(path)
+        descriptor = -1
+        alias = ""
         with suppress(OSError):
             descriptor = open_descriptor(path, getattr(os, "O_PATH", os.O_NONBLOCK))
             status = os.fstat(descriptor)

@@ -35,7 +35,9 @@ def advice_for(error: BaseException | None, *, is_server: bool) -> str:
 
 def _for_rights(path: Path, *, is_server: bool) -> str:
     place = nearest_present(path)
-    owner, user, group = place.stat().st_uid, os.geteuid(), os.getegid()
+    owner = place.stat().st_uid
+    user = os.geteuid()
+    group = os.getegid()
     if owner == user:
         return f"the mode of {place} may forbid it: chmod -R u+rwX {place}"
     found = f"{place} belongs to user {owner}, and this process runs as user {user}"

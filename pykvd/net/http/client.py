@@ -114,7 +114,9 @@ async def _connected(
 
 
 async def _read(connection: h11.Connection, reader: asyncio.StreamReader) -> Page:
-    status, headers, body = 0, {}, b""
+    status = 0
+    headers = {}
+    body = b""
     while True:
         event = connection.next_event()
         if event is h11.NEED_DATA:

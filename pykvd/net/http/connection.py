@@ -163,7 +163,9 @@ class HttpConnection(asyncio.Protocol):
         self._closing = True
         self._server.budget.forget(self)
         self._server.forget(self)
-        exchange, self._exchange, self._on_input = self._exchange, None, None
+        exchange = self._exchange
+        self._exchange = None
+        self._on_input = None
         if exchange is not None:
             exchange.gone()
 

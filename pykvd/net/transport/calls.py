@@ -264,7 +264,9 @@ class GrpcStream(Http2Stream):
         if partial:
             connection.buffered_request_bytes += stop - start
             partial += memoryview(buffer)[start:stop]
-            source, start, stop = partial, 0, len(partial)
+            source = partial
+            start = 0
+            stop = len(partial)
         limit = connection.max_message_bytes
         while stop - start >= grpc.PREFIX_BYTES:
             compressed, size = _unpack_prefix(source, start)
@@ -421,7 +423,9 @@ class UnaryCall(GrpcStream):
 
     def _begin_reply(self, headers: bytes, size: int, writable: Callable[[], None]) -> None:
         if not self.done:
-            self._headers_sent, self._size, self._writable = True, size, writable
+            self._headers_sent = True
+            self._size = size
+            self._writable = writable
             self.send_header_block(headers)
             self.send_pieces([b"\x00" + _pack_uint32(size)])
 

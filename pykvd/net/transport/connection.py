@@ -237,9 +237,9 @@ class ServerConnection(ControlFrames):
                     stream.receive_window -= length
                     if flags:
                         stream.remote_closed = True
-                        stream.data_received(data, start, stop, True)
+                        stream.data_received(data, start, stop, ended=True)
                     else:
-                        stream.data_received(data, start, stop, False)
+                        stream.data_received(data, start, stop, ended=False)
                         if stream.receive_window <= self._stream_floor:
                             self.replenish_stream(stream)
             else:
@@ -367,7 +367,7 @@ class ServerConnection(ControlFrames):
         if not ended:
             return stream
         if not stream.released:
-            stream.data_received(b"", 0, 0, True)
+            stream.data_received(b"", 0, 0, ended=True)
         return None
 
     def _on_trailers(self, stream_id: int, block: bytes, flags: int) -> None:
@@ -389,7 +389,7 @@ class ServerConnection(ControlFrames):
             self.fault_stream(stream, ErrorCode.PROTOCOL_ERROR)
         else:
             stream.remote_closed = True
-            stream.data_received(b"", 0, 0, True)
+            stream.data_received(b"", 0, 0, ended=True)
 
     def _refuse(self, stream_id: int, code: ErrorCode, *, counted: bool = True) -> None:
         """Reset a stream that was not opened; not `counted` if the client cannot know the limit."""

@@ -180,11 +180,11 @@ class Http2Protocol(asyncio.Protocol):
 
     def pause_writing(self) -> None:
         """Keep stream data queued: the socket's buffer is full."""
-        self._connection.set_writable(False)
+        self._connection.set_writable(writable=False)
 
     def resume_writing(self) -> None:
         """Send queued data again: the socket's buffer has room."""
-        self._connection.set_writable(True)
+        self._connection.set_writable(writable=True)
         if self._reading_paused:
             self._reading_paused = False
             if not self._backed_up:

@@ -102,7 +102,9 @@ class Scheduler:
         try:
             self._run_slice()
         finally:
-            self._armed, self.busy, self._spent = False, self._paused, 0.0
+            self._armed = False
+            self.busy = self._paused
+            self._spent = 0.0
             if self._jobs:
                 self._arm()
 

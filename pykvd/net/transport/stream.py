@@ -190,7 +190,7 @@ class Http2Stream:
     def whole_message(self, message: bytes) -> None:
         """As `data_received`, for a request that is one gRPC message within the size limit."""
         framed = frame_message(message)
-        self.data_received(framed, 0, len(framed), True)
+        self.data_received(framed, 0, len(framed), ended=True)
 
     def output_drained(self) -> None:
         """Called when a part of the queue was sent."""

@@ -103,7 +103,9 @@ async def _repeat(
     exchange: Exchange, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
 ) -> None:
     """Send a request in HTTP/1.1, and pass its answer on as the client takes it."""
-    head, http, writable = exchange.head, h11.Connection(h11.CLIENT), asyncio.Event()
+    head = exchange.head
+    http = h11.Connection(h11.CLIENT)
+    writable = asyncio.Event()
     fields = {"host": "", **head.headers, "content-length": str(len(exchange.body))}
     headers = [(n.encode(), v.encode("latin-1")) for n, v in fields.items() if n not in _OF_THE_HOP]
     method, target = head.method.encode("latin-1"), head.target.encode("latin-1")

@@ -57,7 +57,9 @@ class RelayedCall(LocalCall):
     def begin_reply(self, size: int, writable: Callable[[], None]) -> None:
         """As `PartedCall.begin_reply`."""
         if not self.done:
-            self._size, self._writable, self._window = size, writable, WINDOW_BYTES
+            self._size = size
+            self._writable = writable
+            self._window = WINDOW_BYTES
             self._parts: deque[bytes | memoryview] = deque()
             self._link.calls[self._number] = self
             self._link.channel.send(kind.BEGIN, self._number, size)

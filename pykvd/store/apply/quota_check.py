@@ -40,8 +40,11 @@ class QuotaCheck:
         key = request.key
         if not request.ignore_value and (covering := list(self._quotas.covering(key))):
             old = self._store.size_of(key)
-            growth = len(key) + len(request.value) - old, int(not old)
-            self._conclude([each for each in covering if self._exceeds(each, *growth)])
+            more_bytes = len(key) + len(request.value) - old
+            more_keys = int(not old)
+            self._conclude(
+                [each for each in covering if self._exceeds(each, more_bytes, more_keys)]
+            )
 
     def operations(self, ops: Iterable[Op], budget: Budget) -> Work[None]:
         """Check the operations that a transaction will run, in their order."""
@@ -115,7 +118,9 @@ class QuotaCheck:
 
     def _keys_in(self, ranges: list[_Range], prefix: bytes) -> Iterator[bytes]:
         """The live keys with a prefix in sorted ranges, which may overlap; each key once."""
-        keys, reached, last = self._store.index.keys, prefix, _bound(prefix_end(prefix))
+        keys = self._store.index.keys
+        reached = prefix
+        last = _bound(prefix_end(prefix))
         for start, end in ranges:
             ends = [each for each in (_bound(end), last) if each is not None]
             yield from keys(max(start, reached), min(ends, default=FROM_KEY))

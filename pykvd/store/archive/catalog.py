@@ -245,8 +245,16 @@ def stretches_of(histories: Lineage, periods: dict[Name, Period]) -> Iterator[St
         if not history.plan_newest():
             oldest, newest = history.oldest, history.newest
             first, since = (own[-1].last, own[-1].until) if own else (0, periods[oldest].until)
-            span = (first or oldest.first, newest.last, since, periods[newest].until)
-            own.append(Stretch(history.id, *span, gap=True))
+            own.append(
+                Stretch(
+                    history.id,
+                    first or oldest.first,
+                    newest.last,
+                    since,
+                    periods[newest].until,
+                    gap=True,
+                )
+            )
         if stretches and own[0].keys_only and own[0].first <= stretches[-1].last <= own[0].last:
             # The previous history restores these revisions fully, not only their keys.
             own[0] = own[0]._replace(first=stretches[-1].last, since=stretches[-1].until)
@@ -256,8 +264,14 @@ def stretches_of(histories: Lineage, periods: dict[Name, Period]) -> Iterator[St
         # Between two histories time passes, in which users may change, even if keys do not.
         is_seam = after.history != before.history and not (before.gap or after.gap)
         if after.first > before.last or (is_seam and after.since > before.until):
-            span = (before.last, max(before.last, after.first - 1), before.until, after.since)
-            yield Stretch(after.history, *span, gap=True)
+            yield Stretch(
+                after.history,
+                before.last,
+                max(before.last, after.first - 1),
+                before.until,
+                after.since,
+                gap=True,
+            )
         yield after
 
 
@@ -271,12 +285,21 @@ def _of_history(history: RestorableHistory, periods: dict[Name, Period]) -> Iter
             if before and first <= before.last:
                 first, since = before.last, before.until
             until = min(base.until, periods[base].since)
-            span = (first, base.last, min(since, until), until)
-            yield Stretch(history.id, *span, gap=True, keys_only=True)
+            yield Stretch(
+                history.id, first, base.last, min(since, until), until, gap=True, keys_only=True
+            )
         for dated, group in groupby(run, lambda each: periods[each.name].dated):
             names, sizes = zip(*group, strict=True)
             start, end = periods[names[0]], names[-1]
-            span = (start.before.last, end.last, start.since, periods[end].until)
             snapshots = sum(map(history.is_base, names))
-            before = Stretch(history.id, *span, sum(sizes), snapshots, dated=dated)
+            before = Stretch(
+                history.id,
+                start.before.last,
+                end.last,
+                start.since,
+                periods[end].until,
+                sum(sizes),
+                snapshots,
+                dated=dated,
+            )
             yield before

@@ -137,7 +137,9 @@ def _cut(pieces: Iterable[bytes]) -> Iterator[list[Data]]:
         while size + len(rest) >= BLOCK_BYTES:
             end = BLOCK_BYTES - size
             yield [*waiting, rest[:end]]
-            rest, waiting, size = rest[end:], [], 0
+            rest = rest[end:]
+            waiting = []
+            size = 0
         if rest:
             waiting.append(rest)
             size += len(rest)

@@ -123,7 +123,9 @@ class ObjectStore:
 
     def read(self, path: str) -> Iterator[bytes]:
         """Download an object; after an interruption, resume with a range request."""
-        done, size, pauses = 0, None, iter(RESUME_PAUSES_S)
+        done = 0
+        size = None
+        pauses = iter(RESUME_PAUSES_S)
         with self._failing(f"read {path} of"):
             while size is None or done < size:
                 try:

@@ -72,7 +72,9 @@ def _ages(
     """Each snapshot with a lower bound on its age, newest first."""
     labels = [each.until for each in snapshots]
     highest = [*accumulate(labels, max)]
-    age, doubted, lowest = waited_ns, False, now_ns
+    age = waited_ns
+    doubted = False
+    lowest = now_ns
     for position in reversed(range(len(snapshots))):
         name, before = snapshots[position], max(position - 1, 0)
         yield name, min(age, now_ns - name.until)

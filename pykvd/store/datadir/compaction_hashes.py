@@ -76,7 +76,9 @@ class CompactionHashes:
     async def _hash(self, revision: int, previous: int) -> int:
         skipped = await self._superseded(revision, previous) if previous >= 0 else set()
         await self._committer.flush()
-        crc, first, last = SEED, 0, _end(revision) - 1
+        crc = SEED
+        first = 0
+        last = _end(revision) - 1
         while first <= last:
             work = partial(
                 _extend, crc=crc, first=first, last=last, skipped=skipped, batch=self._batch

@@ -161,7 +161,9 @@ class LeaseFile:
         """Call it regularly: deducts the time of a reboot once the wall clock is synchronised."""
         if not (self._wall_ends and (now := self._now()).is_synced):
             return
-        ends, self._wall_ends, lessor = self._wall_ends, {}, self._lessor
+        ends = self._wall_ends
+        self._wall_ends = {}
+        lessor = self._lessor
         left = {
             each: ends[each] - now.wall
             for each in ends.keys() & self._ends.keys() & lessor.leases.keys()
@@ -260,7 +262,9 @@ class LeaseFile:
         line = json.dumps(head | {"time": now, "renewed": renewed}).encode()
         line += b" " * (-(len(line) + 1) % RECORD.size) + b"\n"
         records = b"".join(RECORD.pack(*each) for each in (self._ends | self._ahead).items())
-        self._saved, self._renewed, self._appended = now, renewed, 0
+        self._saved = now
+        self._renewed = renewed
+        self._appended = 0
         return partial(self._rewrite, line + records)
 
     # These block. A failure removes the file, so that no outdated one is left.

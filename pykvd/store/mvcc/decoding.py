@@ -148,7 +148,9 @@ def _long_varint(data: bytes, at: int) -> tuple[int, int]:
 
 
 def _range(data: bytes, at: int, end: int) -> RangeOp | None:
-    key, revision, serializable = b"", 0, False
+    key = b""
+    revision = 0
+    serializable = False
     while at < end:
         tag, number = data[at], data[at + 1]
         at += 2
@@ -268,7 +270,8 @@ def _txn(data: bytes) -> TxnOp | None:
         else:
             return None
         at = stop
-    return TxnOp(compare, success, failure, True) if at == end else None
+    single_keys = True  # a keyword would make the constructor slower
+    return TxnOp(compare, success, failure, single_keys) if at == end else None
 
 
 def _op(data: bytes, at: int, end: int) -> Op:

@@ -89,7 +89,9 @@ class Index:
                 self._forget_churn()
             return record_id, main, 1, 0
         if isinstance(entry, int):
-            previous, create, version = entry, entry >> MAIN_SHIFT, 2
+            previous = entry
+            create = entry >> MAIN_SHIFT
+            version = 2
         else:
             previous, create, version = entry
             version += 1

@@ -34,7 +34,9 @@ class SortedKeys(SortedList):  # type: ignore[misc]  # the library has no types
 
     def add_all(self, keys: Sequence[bytes]) -> None:
         """Add ascending keys, of which none is in the list."""
-        lists, maxes, start = self._lists, self._maxes, 0
+        lists = self._lists
+        maxes = self._maxes
+        start = 0
         while start < len(keys):
             position = min(bisect_left(maxes, keys[start]), len(lists) - 1)
             end = (

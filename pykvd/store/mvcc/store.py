@@ -341,13 +341,16 @@ class Store:
 
     def _plain(self, request: RangeRequest) -> RangeResult | None:
         """Answer a plain Range of the newest state, unless it has many keys or bytes."""
-        index, key, end = self.index, request.key, request.range_end
+        index = self.index
+        key = request.key
+        end = request.range_end
         if not (end or request.count_only):
             framed = self.get(key)
-            return RangeResult([], False, 0) if framed is None else RangeResult([framed], False, 1)
+            more = False  # a keyword would make the constructor slower
+            return RangeResult([], more, 0) if framed is None else RangeResult([framed], more, 1)
         count = index.count(key, end)
         if request.count_only:
-            return RangeResult([], False, count)
+            return RangeResult([], more=False, count=count)
         limit = request.limit if 0 < request.limit < count else count
         if limit > self.step:
             return None

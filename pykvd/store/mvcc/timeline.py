@@ -165,7 +165,9 @@ class Timeline:
         Returns None for times before the first sample. Raises UncertainTimeError if clocks
         disagreed about the time.
         """
-        times, revisions, end = self._times, self._revisions, len(self._times)
+        times = self._times
+        revisions = self._revisions
+        end = len(self._times)
         for first, last in self._uncertain(now_ns):
             since = times[first - 1] + RESOLUTION_NS if first else 0
             if since <= time_ns and (last == end or time_ns < times[last]):

@@ -76,7 +76,9 @@ def kind_of_file_system(path: Path) -> str:
         lines = Path("/proc/self/mountinfo").read_bytes().split(b"\n")[:-1]
     except OSError:
         return ""
-    resolved, found, kind = path.resolve(), 0, ""
+    resolved = path.resolve()
+    found = 0
+    kind = ""
     for line in lines:
         left, _, right = line.partition(b" - ")
         mounted = Path(os.fsdecode(left.split(b" ")[4].decode("unicode_escape").encode("latin-1")))

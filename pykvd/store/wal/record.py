@@ -154,8 +154,8 @@ class FrameEncoder:
     def start(cls, head: SegmentHead, chain: int, out: list[bytes]) -> FrameEncoder:
         """Begin a segment: its head goes to `out`; `chain` is the last checksum before it."""
         encoder = cls(0, chain)
-        fields = (head.format, head.salt, head.sequence, head.first_index)
-        encoder._frame(RecordKind.HEAD, _HEAD.pack(_HEAD_NAME, *fields), b"", 0, out)
+        packed = _HEAD.pack(_HEAD_NAME, head.format, head.salt, head.sequence, head.first_index)
+        encoder._frame(RecordKind.HEAD, packed, b"", 0, out)
         encoder.seed = encoder.chain
         return encoder
 

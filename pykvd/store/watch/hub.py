@@ -339,7 +339,9 @@ class Hub:
         self, group: Group, events: list[bytes], revisions: list[int], last: int, budget: Budget
     ) -> Work[None]:
         """Send events that are small, or else are one large response."""
-        first, newest, shared = revisions[0], revisions[-1], None
+        first = revisions[0]
+        newest = revisions[-1]
+        shared = None
         if len(events) <= 8 * budget.step and sum(map(len, events)) < self._small_bytes(budget):
             shared = Responses(events, revisions, self._header, last)
             budget.left -= shared.count - 1

@@ -51,7 +51,9 @@ class Leader:
 
     async def move_leader(self, target: int) -> None:
         """Hand leadership to another voter and wait until it leads. Raises RpcError."""
-        local, raft, now = self._local, self._driver.raft, asyncio.get_running_loop().time
+        local = self._local
+        raft = self._driver.raft
+        now = asyncio.get_running_loop().time
         if not local.is_leader:
             raise Failure.NOT_LEADER.error()
         if target not in raft.status().conf_state.voters:

@@ -75,8 +75,11 @@ def _range(request: rpc.RangeRequest) -> str:
 
 
 def _op_objects(ops: list[Op]) -> str:
-    first = [TxnOp([], [], [], True) if isinstance(op, TxnOp) else op for op in ops[:OPERATIONS]]
-    return _ops(TxnOp([], first, [], False).message.success, len(ops))
+    first = [
+        TxnOp([], [], [], single_keys=True) if isinstance(op, TxnOp) else op
+        for op in ops[:OPERATIONS]
+    ]
+    return _ops(TxnOp([], first, [], single_keys=False).message.success, len(ops))
 
 
 def _ops(ops: Sequence[rpc.RequestOp], count: int) -> str:

@@ -72,8 +72,14 @@ class StatisticsHistory:
         self._next = now + STEP_S - BEAT_S  # looks come a little early
         reads, self._reads = self._reads, self._counts(reads=True)
         writes, self._writes = self._writes, self._counts(reads=False)
-        loads = _load(reads, self._reads), _load(writes, self._writes)
-        self.samples.append(Sample(self._time_ns(), *loads, self._size()))
+        self.samples.append(
+            Sample(
+                self._time_ns(),
+                _load(reads, self._reads),
+                _load(writes, self._writes),
+                self._size(),
+            )
+        )
 
     def _counts(self, *, reads: bool) -> list[int]:
         found = [

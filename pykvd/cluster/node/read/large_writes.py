@@ -102,7 +102,9 @@ class LargeWrites:
         if not local.leader or local.is_leader:
             return
         # Only reads that began before the leader answers may rely on the answer.
-        reads, before, term = self._reads.confirmed, self._store.revision, self._applying.term
+        reads = self._reads.confirmed
+        before = self._store.revision
+        term = self._applying.term
         try:
             answer = await self._peers.call(
                 local.leader, REVISION, b"", local.config.election_timeout

@@ -214,7 +214,9 @@ class Batches:
 
     def _apply_own(self, flight: InFlightBatch, outcomes: list[bytes | RpcError]) -> Work[int]:
         """Apply a batch of this member and collect its outcomes; counts the Puts that failed."""
-        run, stopwatch, failed = self.run, self._stopwatch, 0
+        run = self.run
+        stopwatch = self._stopwatch
+        failed = 0
         for each in flight.proposals:
             if outcomes and stopwatch() > self._until:
                 yield

@@ -151,7 +151,9 @@ class Proposals:
         that is not proposed yet is dropped.
         """
         responder = FutureResponder(call)
-        self.propose(command, request.SerializeToString(), request, responder, caller, as_leader)
+        self.propose(
+            command, request.SerializeToString(), request, responder, caller, as_leader=as_leader
+        )
         return await responder.wait()
 
     def arm(self) -> None:
@@ -176,7 +178,9 @@ class Proposals:
 
     def _queue_batch(self) -> None:
         """Move the commands that have arrived to the backlog."""
-        batch, self._batch, self._batch_cost = self._batch, [], 0
+        batch = self._batch
+        self._batch = []
+        self._batch_cost = 0
         for each in batch:
             each.since = max(each.since, self._batch_begun)
         self._refuse([each for each in batch if not self.backlog.add(each)])
@@ -186,7 +190,9 @@ class Proposals:
             return self._again.pop(0)
         if self.backlog.cost:
             return self.backlog.take(limit)
-        batch, self._batch, self._batch_cost = self._batch, [], 0
+        batch = self._batch
+        self._batch = []
+        self._batch_cost = 0
         return batch
 
     def _propose_entry(self, limit: int) -> None:

@@ -314,7 +314,9 @@ class Backend:
     def _write(self, batch: Batch, done: Callable[[], None] | None) -> None:
         """Write a batch to the file, on the writer's thread."""
         started = perf_counter()
-        ids, written, dropped = batch.records, batch.values, batch.dropped
+        ids = batch.records
+        written = batch.values
+        dropped = batch.dropped
         if ids:
             self.digest.extend(ids, written)
             batch.meta[META_TABLE, DIGEST_KEY] = self.digest.encode()
@@ -377,7 +379,9 @@ class Backend:
             await self.spills.spill_all()
         if (count := self._earlier_files()) >= EARLIER_FILES:
             raise OSError(f"snapshots are still being sent from {count} earlier files")
-        statistics, path, size = self.statistics, self.environment.path, self.size
+        statistics = self.statistics
+        path = self.environment.path
+        size = self.size
         statistics.defragmenting += 1
         try:
             with timing(statistics.defragment_seconds):

@@ -434,7 +434,9 @@ class Contents:
 
 def _take(pairs: Iterable[tuple[bytes, bytes]], size: int) -> tuple[list[bytes], list[bytes], int]:
     """Keys and values until those exceed `size` bytes, and their bytes."""
-    keys, values, taken = [], [], 0
+    keys = []
+    values = []
+    taken = 0
     for key, value in pairs:
         keys.append(key)
         values.append(value)

@@ -64,7 +64,9 @@ class ExportSpill:
         self.export.end(f"the {self._receiver.name} is too slow: {reason}")
 
     def _check_growth(self) -> None:
-        export, size, quota = self.export, self._backend.size, self._receiver.spool.quota
+        export = self.export
+        size = self._backend.size
+        quota = self._receiver.spool.quota
         growth = export.growth(size, self._backend.size_in_use)
         room = max(0, quota - export.total) / 2 if quota > 0 else export.growth_allowed
         if self._task is None:

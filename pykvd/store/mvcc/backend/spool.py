@@ -80,7 +80,9 @@ class Chunk:
     def move_to(self, file: _File) -> None:
         """Write it to a file, and free the memory. Raises OSError."""
         data = self.read()
-        self._file, self._offset, self._crc = file, file.size, google_crc32c.value(data)
+        self._crc = google_crc32c.value(data)
+        self._offset = file.size
+        self._file = file
         file.append(data)
         self._data = None
 

@@ -161,7 +161,9 @@ class Pages:
                 size += 0 if whole else sum(map(len, found[1]))
                 if len(ids) >= together or size >= _PART_BYTES:
                     yield ids, values
-                    ids, values, size = [], [], 0
+                    ids = []
+                    values = []
+                    size = 0
         if ids:
             yield ids, values
 
@@ -205,7 +207,9 @@ class Pages:
             size += length
             if size >= _PART_BYTES:
                 yield ids, values
-                ids, values, size = [], [], 0
+                ids = []
+                values = []
+                size = 0
         if filled != page_size:  # LMDB moves entries by their sizes
             raise self._corruption(number, f"the entries of page {number} are damaged")
         yield ids, values
@@ -230,7 +234,9 @@ class Pages:
             first, last, count = span_of(page, flags)
             if first < low or (high and last >= high):
                 raise self._corruption(number, f"the keys of page {number} are out of order")
-            leaves, entries, depth = leaves + 1, entries + count, level
+            leaves += 1
+            entries += count
+            depth = level
             yield number, page
             if self.copy:
                 self.copy.leaf(page)
