@@ -3,9 +3,14 @@
 The memory in use is what running answers have reserved, and what the connections' buffers hold
 (`MemoryBudget`). A built answer gives up its reservation when it enters those buffers.
 
-Invariants: each connection's answers begin in order. A connection that uses more than its share
-keeps only its own answers waiting. No answer waits for a stalled connection: if the buffers then
-overflow, the budget ends the calls that hold the most.
+Invariants:
+
+- `_reserved`, `_ahead` and `_kept` are the sums over all reservations. Only `count` changes them.
+- The waiting answers of a connection begin in order. While any waits, `_look` is scheduled.
+- A connection that uses more than its share keeps only its own answers waiting.
+- If no memory is in use, an answer begins whatever its size.
+- No answer waits for a stalled connection: if the buffers then overflow, the budget ends the calls
+  that hold the most.
 """
 
 from __future__ import annotations
@@ -17,7 +22,7 @@ from typing import TYPE_CHECKING, Protocol, Self
 if TYPE_CHECKING:
     from pykvd.net.transport.budget import MemoryBudget
 
-#: An answer of up to so many bytes never waits.
+#: An answer of up to so many bytes reserves nothing, so everyday reads never wait for lists.
 UNRESERVED_ANSWER_BYTES = 256 << 10
 #: Bytes that all Ranges together may read ahead; one that fits need not measure its length first.
 AHEAD_BYTES = 32 << 20
@@ -25,20 +30,25 @@ AHEAD_BYTES = 32 << 20
 KEPT_BYTES = 32 << 20
 #: A list that is written as it is read takes no more, unless its records are very large.
 LIST_BYTES = 1 << 20
-#: A client that has taken nothing for so many seconds is stalled.
+#: A client that has taken nothing for so many seconds is stalled. Others wait that long for its
+#: memory; a shorter time would take a client that only pauses for a stalled one.
 STALL_S = 5.0
-#: Seconds between two checks while answers wait; connections do not report a decrease.
+#: Seconds between two checks while answers wait; connections do not report a decrease. It is the
+#: most that an answer waits after its memory is free. Nothing is checked while none waits.
 LOOK_S = 0.01
 
-# Parts of the limit.
+# Parts of `--connection-memory-bytes`.
 #: One connection's share: two that use theirs up leave half for the others' requests.
 SHARE = 1 / 4
-#: The most for reading ahead, and the same for keeping: neither may use up a share.
-OPTIONAL = 1 / 8
-#: A modest answer is too small to delay a large one by passing it.
-MODEST = 1 / 16
-#: Modest answers stay below this, because the budget frees a tenth when it overflows.
-FULL = 7 / 8
+#: The most for reading ahead, and the same for keeping: half a share each, so that both together
+#: take no more than one connection may.
+AHEAD_OR_KEPT_PART = 1 / 8
+#: An answer of up to a quarter of a share is modest: it may pass a large one that waits, because
+#: it delays that one little.
+MODEST_PART = 1 / 16
+#: Modest answers and kept bytes fill the memory up to this. A budget that overflows ends calls
+#: until nine tenths are in use, so this must be less.
+FULL_PART = 7 / 8
 
 
 class Outgoing(Protocol):
@@ -115,13 +125,15 @@ class AnswerMemory:
 
     def may_read_ahead(self) -> bool:
         """Whether so little memory is in use that a read may go on without knowing its size."""
-        return self._ahead + self._budget.used < min(AHEAD_BYTES, OPTIONAL * self._budget.limit)
+        return self._ahead + self._budget.used < min(
+            AHEAD_BYTES, AHEAD_OR_KEPT_PART * self._budget.limit
+        )
 
     def try_keep(self, answer: Reservation, size: int, *, is_last_resort: bool) -> bool:
         """Reserve memory for bytes that a slow client has not taken, if there is room."""
         limit = self._budget.limit
-        most = SHARE * limit if is_last_resort else min(KEPT_BYTES, OPTIONAL * limit)
-        if self._kept + size > most or self._used + size > FULL * limit:
+        most = SHARE * limit if is_last_resort else min(KEPT_BYTES, AHEAD_OR_KEPT_PART * limit)
+        if self._kept + size > most or self._used + size > FULL_PART * limit:
             return False
         self.count(answer, kept=size)
         return True
@@ -220,7 +232,7 @@ class AnswerMemory:
         limit = self._budget.limit
         # One at a time passes for each connection, or a large answer might never begin.
         may_pass = not is_behind_another or use.by_peer[peer] <= UNRESERVED_ANSWER_BYTES
-        if size > MODEST * limit or not may_pass or use.total + size > FULL * limit:
+        if size > MODEST_PART * limit or not may_pass or use.total + size > FULL_PART * limit:
             return False
         return size <= LIST_BYTES or use.within_shares <= self._most_beside(size)
 

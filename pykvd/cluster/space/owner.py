@@ -2,6 +2,17 @@
 
 Every member watches its own file. Only the leader lifts alarms; the others ask it to. A member
 without an operator also reserves disk space, and may drop history.
+
+Invariants:
+
+- A write is admitted only below the quota, or within the spare room if it serves to free space.
+  Writes in flight are not counted yet, so the store may end somewhat above either.
+- The spare room begins at `max(_limit, _full_at)`. `_full_at` rises only while `_is_filling`, and
+  under the alarm it can only fall: using the spare room never makes more of it.
+- A member has its own alarm lifted only if its file is smaller than `_alarmed_at` and below SHORT
+  of the quota, so that the next write does not raise the alarm again.
+- One task at a time drops history, under `_dropping`, and only that task sets `_holds_writes`.
+- `_waiting` is the cost of the writes in `make_room`. It passes its limit by one write at most.
 """
 
 from __future__ import annotations
@@ -35,22 +46,25 @@ if TYPE_CHECKING:
 
 #: The largest quota that etcd recommends.
 RECOMMENDED_BYTES = 8 << 30
-#: The spare room beyond the quota is this part of it, and at least so many bytes.
+#: The spare room is the quota divided by SPARE_PART. SPARE_MIN gives a small quota enough pages
+#: for the claims that empty a queue.
 SPARE_PART = 10
 SPARE_MIN = 1 << 20
 #: Seconds between two checks of the file.
 INTERVAL = 1.0
-#: A defragmentation pays off if it frees at least this part of the quota.
+#: A defragmentation copies the whole store, so it must free at least this part of the quota.
 WORTH = 0.1
-#: The pause after a defragmentation, as a multiple of the time that it took.
+#: The pause after a defragmentation, as a multiple of its time: copying takes under a tenth.
 REST = 10
 #: Seconds until the next attempt after a failed one; a full disk may be the cause.
 PAUSE_AFTER_FAILURE = 60.0
 #: The peer call by which a member with free space asks the leader to lift its alarm.
 DISARM = "disarm"
-#: Above this part of its capacity the store drops the older half of its history.
+#: Above this part of its capacity the store drops the older half of its history. The rest is room
+#: for the writes that arrive until the sweep has freed pages.
 CROWDED = 0.7
-#: It drops history again after growing by this part of its capacity.
+#: It drops history again only after growing by this part of its capacity. Otherwise a store that
+#: is crowded by live keys would compact at every check.
 GROWTH = 0.05
 #: The part of the disk's room that counts as capacity; the log and copies need the rest.
 DISK_SHARE = 0.5
@@ -58,6 +72,7 @@ DISK_SHARE = 0.5
 CAPACITY_MIN_BYTES = 16 << 20
 #: Seconds that writes wait at most, for the disk or for history that is still being read.
 WAIT_S = 30.0
+#: Waiting writes stay in memory, so further ones are refused beyond this cost.
 WAITING_BYTES_MAX = 256 << 20
 
 _log = get_logger("quota")
@@ -96,14 +111,18 @@ class Space(PeriodicTask):
         self._auto_disarm = auto_disarm
         self._defragments = defragments
         self._reserve: Reserve | None = None
-        self._drops_history = self._holds_writes = False
+        self._drops_history = False
+        #: Whether ordinary writes wait, while history is dropped for one that did not fit.
+        self._holds_writes = False
         self._dropping = asyncio.Lock()
         #: The bytes of the writes that wait.
         self._waiting = 0
         #: `_size` when this member last raised the alarm; 0 if it never did.
         self._alarmed_at = 0.0
-        #: The least size in use since the store became full, and since history was last dropped.
-        self._full_at = self._dropped_to = 0
+        #: The least size in use since the store became full.
+        self._full_at = 0
+        #: The least size in use since history was last dropped.
+        self._dropped_to = 0
         #: Whether the store has been below the quota since the start and the last alarm.
         self._is_filling = False
         self._rest_until = 0.0
@@ -136,7 +155,9 @@ class Space(PeriodicTask):
 
     def admit(self, cost: int, *, spare: bool = False) -> bool:
         """Raise NO_SPACE, or return False if the request has to wait for `make_room`; 0 fits."""
-        spare = spare and self._has_spare_room(cost)
+        if spare:
+            self._begin_spare_room()
+            spare = self._has_spare_room(cost)
         if cost and self._drops_history:
             if not (spare or self._fits(cost)):
                 return False
@@ -150,6 +171,8 @@ class Space(PeriodicTask):
         """Wait while history is dropped and disk space is reserved. Raises RpcError."""
         assert self._reserve
         with self._counting(cost):
+            if spare and self._drops_history:
+                self._begin_spare_room()
             needs_quota = self._drops_history and not (spare and self._has_spare_room(cost))
             if needs_quota and not (self._fits(cost) or await self._drop_for(cost)):
                 self._raise_alarm()
@@ -191,10 +214,14 @@ class Space(PeriodicTask):
         """Free pages are reused, so no write has to wait for a smaller file."""
         return self._backend.size_in_use + cost < self._limit and not self._holds_writes
 
+    def _begin_spare_room(self) -> None:
+        """Note where the spare room begins, before a write asks for it."""
+        self._note_use()
+        if self._drops_history:  # such a store raises no alarm that would end the filling
+            self._is_filling = False
+
     def _has_spare_room(self, cost: int) -> bool:
         """Free pages count as room, so a compaction gives back what history has taken."""
-        self._note_use()
-        self._is_filling &= not self._drops_history  # such a store raises no alarm here
         used = self._backend.size_in_use + self._backend.uncommitted_bytes
         spare = max(SPARE_MIN, self._limit / SPARE_PART)
         return used + cost < max(self._limit, self._full_at) + spare
