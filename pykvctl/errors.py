@@ -68,14 +68,12 @@ class RequestError(Exception):
     def is_a(self, *kinds: type[Exception]) -> bool:
         """Whether it is of one of these classes of `pykvd.client.errors`."""
         from pykvd.client import errors  # noqa: PLC0415 - a start does without
+        from pykvd.client.core.failures import kind_of  # noqa: PLC0415
         from pykvd.common.status import Code  # noqa: PLC0415
 
         name = re.sub(r"\B(?=[A-Z][a-z])", "_", self.code).upper()
         code = Code.CANCELLED if name == "CANCELED" else Code[name]
-        # gRPC has a limit of its own, whose text names the sizes.
-        if code == Code.RESOURCE_EXHAUSTED and "larger than max" in self.details:
-            return issubclass(errors.RequestTooLarge, kinds)
-        return isinstance(errors.from_status(code, self.details), kinds)
+        return issubclass(kind_of(errors.from_status(code, self.details)), kinds)
 
     @property
     def grpc_text(self) -> str:

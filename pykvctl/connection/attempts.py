@@ -11,6 +11,7 @@ from pykvctl.connection.dialling import reason_of
 from pykvctl.connection.endpoints import parse_endpoint
 from pykvctl.connection.transport import FlagStream
 from pykvctl.errors import RequestError, UnreachedError
+from pykvd.client.core.failures import kind_of
 from pykvd.client.core.steps import Open, Plan, Receive, Send, Step
 from pykvd.client.errors import EtcdError, NoLeader
 from pykvd.client.transport import CallError
@@ -100,7 +101,7 @@ class Attempts:
                 if isinstance(failure, CallError):
                     self.failure = failure
                     # A member without a leader has been reached.
-                    self._unreported = None if failure.message == NoLeader.text else failure
+                    self._unreported = None if kind_of(failure) is NoLeader else failure
                 advance = partial(plan.throw, failure)
             else:
                 if isinstance(step, Send | Receive):

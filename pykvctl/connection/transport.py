@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 
 from pykvctl.connection.dialling import reworded
 from pykvctl.errors import CommandError
+from pykvd.client.core.failures import kind_of
 from pykvd.client.errors import NoSpace
 from pykvd.client.inputs.arguments import MAX_SECONDS
 from pykvd.client.transport import CallError
@@ -61,7 +62,7 @@ class FlagTransport:
                 path, request, _finite(deadline), self._metadata + metadata
             )
         except CallError as failure:
-            if failure.message == NoSpace.text:
+            if kind_of(failure) is NoSpace:
                 if path in PLAIN:
                     path, request = PLAIN[path], WriteRequest.FromString(request).request
                 self._out_of_space[path] = request

@@ -7,6 +7,7 @@ from typing import Self
 
 from pykvctl.connection.client import Client
 from pykvctl.errors import RequestError
+from pykvd.client.core.failures import kind_of
 from pykvd.client.core.watch_multiplexer import ALL
 from pykvd.client.core.watching import BaseWatcher, Progress
 from pykvd.client.errors import Compacted, FutureRevision, NoLeader
@@ -82,5 +83,5 @@ class Watch(BaseWatcher[WatchUpdate]):
 
     def gives_up(self, failure: CallError, seconds: float) -> bool:
         """End also without a leader, as etcdctl's watches do, if there is no member to go to."""
-        stranded = failure.message == NoLeader.text and self._client.engine.pool.all_failed
+        stranded = kind_of(failure) is NoLeader and self._client.engine.pool.all_failed
         return stranded or super().gives_up(failure, seconds)

@@ -136,7 +136,7 @@ def vital(task: asyncio.Task[None]) -> asyncio.Task[None]:
 def _raise_error(task: asyncio.Task[None]) -> None:
     error = None if task.cancelled() else task.exception()
     # A member that has failed refuses its tasks' calls before it cancels them.
-    if error and getattr(error, "message", "") != Failure.STOPPED.text:
+    if error and Failure.of(error) is not Failure.STOPPED:
         raise error
 
 

@@ -23,10 +23,10 @@ from pykvd.common.files.oserrors import reason
 from pykvd.common.formats import NewerFormatError
 from pykvd.common.optional import import_zstd, remedy
 from pykvd.offline.snapshot_file import DIGEST_BYTES, RestoreError
-from pykvd.store.etcdfiles.bolt.pages import BoltError
+from pykvd.store.etcdfiles.bolt.pages import BoltCutShortError, BoltError
 from pykvd.store.etcdfiles.bolt.reader import is_bolt, open_map, read_meta
 from pykvd.store.etcdfiles.database import is_etcd
-from pykvd.store.mvcc.errors import StoreDamagedError
+from pykvd.store.mvcc.errors import StoreCutShortError, StoreDamagedError
 from pykvd.store.mvcc.integrity.verify import check_file
 
 Reader = IO[bytes] | BufferedIOBase
@@ -213,7 +213,7 @@ def missing_end(file: Path) -> str:
                     return ""
             check_file(file)
     except (BoltError, StoreDamagedError) as error:
-        is_cut = "cut short" in str(error) or size < _HEAD_BYTES
+        is_cut = isinstance(error, BoltCutShortError | StoreCutShortError) or size < _HEAD_BYTES
         return f"it ends after {size} bytes, inside the database" if is_cut else ""
     except (OSError, NewerFormatError):
         return ""

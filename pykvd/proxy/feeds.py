@@ -331,5 +331,5 @@ def _wants_leader(subscriber: Subscriber) -> bool:
 def _is_final(error: RpcError, subscriber: Subscriber) -> bool:
     """Whether the client gets the error of a member's stream, instead of another attempt."""
     return error.code not in _LOST or (
-        error.message == Failure.NO_LEADER.text and _wants_leader(subscriber)
+        Failure.of(error) is Failure.NO_LEADER and _wants_leader(subscriber)
     )

@@ -359,6 +359,6 @@ class GrpcProxy:
             return "GET ERROR:context deadline exceeded"
         except RpcError as error:
             # A member checks permissions after the quorum has confirmed the read.
-            refused = error.message in {Failure.USER_EMPTY.text, Failure.PERMISSION_DENIED.text}
+            refused = Failure.of(error) in {Failure.USER_EMPTY, Failure.PERMISSION_DENIED}
             return "" if refused else f"GET ERROR:{error.message}"
         return ""

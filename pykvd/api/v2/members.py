@@ -126,9 +126,9 @@ class Members:
         try:
             return await call_handler(handler, V3Caller(exchange.peer), request, reply)
         except RpcError as error:
-            if error.message == Failure.PEER_URL_EXISTS.text:
+            if Failure.of(error) is Failure.PEER_URL_EXISTS:
                 raise PageError(409, "membership: peerURL exists") from None
-            if error.message == Failure.MEMBER_NOT_FOUND.text:
+            if Failure.of(error) is Failure.MEMBER_NOT_FOUND:
                 raise PageError(404, f"No such member: {name}") from None
             # etcd hides the reason behind "Internal Server Error".
             raise PageError(500, error.message) from None

@@ -213,7 +213,7 @@ class Writer:
                 return
         except RpcError as error:
             for asked, _ in chosen:
-                asked.alone = len(chosen) > 1 and error.message == Failure.NO_SPACE.text
+                asked.alone = len(chosen) > 1 and Failure.of(error) is Failure.NO_SPACE
                 if not asked.alone:
                     self._refuse(asked, V2Error(RAFT_INTERNAL, error.message))
             return

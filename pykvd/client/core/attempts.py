@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from pykvd.client import errors
 from pykvd.client.core import health, retry
+from pykvd.client.core.failures import kind_of
 from pykvd.client.core.retry import Verdict
 from pykvd.client.core.steps import REQUIRE_LEADER, Pause, Send
 from pykvd.client.transport import CallError, decode
@@ -172,8 +173,8 @@ class Attempts:
         `token` is what the failed attempt carried; None if no login can help.
         """
         engine, now = self._engine, self._engine.clock()
-        if self._demands_leader and failure.message == errors.NoLeader.text:  # not carried out
-            engine.pool.failed(endpoint, now, reason=failure.message)
+        if self._demands_leader and kind_of(failure) is errors.NoLeader:  # not carried out
+            engine.pool.failed(endpoint, now, cause=failure)
             self._tried += (endpoint,)
             self._leaderless += (endpoint,)
             return None
@@ -192,7 +193,7 @@ class Attempts:
             # A repeat would fail in the same way.
             return errors.Unavailable(failure.message)
         if verdict is Verdict.AGAIN or (failure.sent and retry.blames_member(failure)):
-            engine.pool.failed(endpoint, now, absent=failure.absent, reason=failure.message)
+            engine.pool.failed(endpoint, now, absent=failure.absent, cause=failure)
         elif failure.sent:
             engine.pool.answered(endpoint, recovered=False)
         if verdict is Verdict.RAISE:

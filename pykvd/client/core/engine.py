@@ -15,6 +15,7 @@ from pykvd.client import errors
 from pykvd.client.core import health, identity, methods, retry
 from pykvd.client.core.attempts import Attempts
 from pykvd.client.core.deleted_ranges import DeletedRanges
+from pykvd.client.core.failures import kind_of
 from pykvd.client.core.own_writes import OwnWrites, recorded
 from pykvd.client.core.recent import Recent
 from pykvd.client.core.steps import Detach, Open, Pause, Receive, mapped
@@ -297,7 +298,7 @@ class Engine(PerProcess):
             try:
                 return str((yield from attempts.send(endpoint, metadata)).token)
             except CallError as failure:
-                if failure.message != errors.AuthNotEnabled.text:
+                if kind_of(failure) is not errors.AuthNotEnabled:
                     raise
                 return ""
 

@@ -61,7 +61,7 @@ def probe(pool: Pool, endpoint: str, clock: Callable[[], float], token: Metadata
         yield Send(endpoint, path, request, began + PROBE_TIMEOUT, token + REQUIRE_LEADER)
     except CallError as failure:
         if retry.blames_member(failure):
-            pool.failed(endpoint, clock(), absent=failure.absent, reason=failure.message)
+            pool.failed(endpoint, clock(), absent=failure.absent, cause=failure)
             pool.probe_failed(endpoint, clock() - began)
             return
     except Exception:  # noqa: BLE001 - closed, or an invalid endpoint: callers get these errors

@@ -9,11 +9,14 @@ from __future__ import annotations
 import math
 from typing import TYPE_CHECKING, Final
 
+from pykvd.client.core.failures import kind_of
 from pykvd.client.errors import NoLeader
 from pykvd.client.runtime.log import logger
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterable
+
+    from pykvd.common.status import RpcError
 
 REST_MIN: Final = 0.1
 """Seconds that an endpoint is skipped after a failure; doubled with each further one."""
@@ -143,14 +146,17 @@ class Pool:
         """Whether there is no server to wait for: none has answered yet, and none listens."""
         return not self._waits and all(state.absent for state in self._states.values())
 
-    def failed(self, endpoint: str, now: float, *, absent: bool = False, reason: str = "") -> None:
+    def failed(
+        self, endpoint: str, now: float, *, absent: bool = False, cause: RpcError | None = None
+    ) -> None:
         """Skip an endpoint for a while after a failure."""
         state = self._states.get(endpoint)
         if state is not None:
             if self._logs and not state.failures:
+                reason = cause.message if cause else ""
                 logger().warning("endpoint %s has failed: %s", endpoint, reason or "no answer")
             state.absent = absent
-            state.refuses = absent or reason == NoLeader.text
+            state.refuses = absent or (cause is not None and kind_of(cause) is NoLeader)
             state.failing_since = min(state.failing_since, now)
             state.rests_until = now + min(REST_MAX, REST_MIN * 2**state.failures)
             state.failures = min(state.failures + 1, 16)

@@ -12,6 +12,7 @@ from enum import Enum, auto
 from typing import TYPE_CHECKING, Final
 
 from pykvd.client import errors
+from pykvd.client.core.failures import kind_of, needs_login
 from pykvd.common import platforms
 from pykvd.common.status import AUDIT_STALLED, BUFFERS_FULL, Code
 
@@ -22,12 +23,6 @@ PAUSE_MIN: Final = 0.025
 """The first pause after all endpoints have failed, in seconds; doubled with each round."""
 PAUSE_MAX: Final = 0.5
 
-_REFUSED: Final = frozenset({errors.NotSupportedForLearner.text, AUDIT_STALLED})
-"""Errors of one member that another member may not return."""
-NO_LOGIN: Final = frozenset(
-    {errors.InvalidAuthToken.text, errors.AuthOldRevision.text, errors.UserEmpty.text}
-)
-"""Refusals after which a new login helps; the call was not carried out."""
 _UNCERTAIN: Final = frozenset(
     {
         Code.UNAVAILABLE,
@@ -60,9 +55,9 @@ def judge(failure: CallError, *, repeatable: bool, has_login: bool, alone: bool)
         return Verdict.RAISE
     if failure.code == Code.CANCELLED and not failure.sent:
         return Verdict.RAISE  # the client was closed
-    if has_login and failure.message in NO_LOGIN:
+    if has_login and needs_login(failure):
         return Verdict.LOGIN
-    if failure.message in _REFUSED:
+    if _is_local_refusal(failure):
         return Verdict.RAISE if alone else Verdict.AGAIN
     if not failure.sent:
         return Verdict.AGAIN
@@ -71,9 +66,14 @@ def judge(failure: CallError, *, repeatable: bool, has_login: bool, alone: bool)
     return Verdict.RAISE
 
 
+def _is_local_refusal(failure: CallError) -> bool:
+    """Whether one member has refused a call that another member may take."""
+    return kind_of(failure) is errors.NotSupportedForLearner or failure.message == AUDIT_STALLED
+
+
 def blames_member(failure: CallError) -> bool:
     """Whether a call has failed because of the member, so that another one may do better."""
-    return failure.code in _GAVE_UP or failure.message in _REFUSED
+    return failure.code in _GAVE_UP or _is_local_refusal(failure)
 
 
 def pause(failures: int, endpoints: int) -> float:
@@ -96,8 +96,9 @@ def may_be_applied(failure: CallError) -> bool:
     # A call that the server refused with its own text was not carried out.
     words = errors.BY_TEXT.get(failure.message)
     worded = words is not None and not issubclass(words, errors.Unavailable | errors.Cancelled)
-    is_refused = failure.message in _REFUSED
-    return failure.sent and failure.code in _UNCERTAIN and not (worded or is_refused)
+    return (
+        failure.sent and failure.code in _UNCERTAIN and not (worded or _is_local_refusal(failure))
+    )
 
 
 def translate(failure: CallError, *, repeatable: bool) -> errors.EtcdError:

@@ -21,7 +21,8 @@ from typing import TYPE_CHECKING, Final
 
 from pykvd.client import errors
 from pykvd.client.core import methods
-from pykvd.client.core.retry import NO_LOGIN, translate
+from pykvd.client.core.failures import needs_login
+from pykvd.client.core.retry import translate
 from pykvd.client.core.steps import REQUIRE_LEADER, Await, Open, Receive
 from pykvd.client.transport import CallError, decode
 from pykvd.common.hints import WAIT_FOR_SERVER
@@ -321,7 +322,7 @@ class Watches:
         try:
             found.receive(response, size)
         except errors.EtcdError as ended:
-            if ended.message in NO_LOGIN and self._engine.has_login and not self._logged_in:
+            if needs_login(ended) and self._engine.has_login and not self._logged_in:
                 raise CallError(Code.UNAUTHENTICATED, ended.message) from None
             self._end(found, ended)
             return
@@ -351,7 +352,7 @@ class Watches:
         self._drop()
         engine = self._engine
         now = engine.clock()
-        if failure.message in NO_LOGIN and engine.has_login and not self._logged_in:
+        if needs_login(failure) and engine.has_login and not self._logged_in:
             self._logged_in = engine.forget_token(self._metadata)
             return
         if failure.permanent:
@@ -363,7 +364,7 @@ class Watches:
             for watcher in list(self._watchers):
                 self._end(watcher, translate(failure, repeatable=True))
             return
-        engine.pool.failed(self._endpoint, now, absent=failure.absent, reason=failure.message)
+        engine.pool.failed(self._endpoint, now, absent=failure.absent, cause=failure)
         self._logged_in = False  # a server that restarts forgets its tokens
         if self._lost_at is None:
             self._lost_at = now

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Final, TypeVar
 from pykvd.client import errors
 from pykvd.client.core import methods
 from pykvd.client.core.engine import prefix_of
+from pykvd.client.core.failures import kind_of
 from pykvd.client.inputs import arguments, requests
 from pykvd.client.services import calls, expiring
 from pykvd.client.values import KeyValue
@@ -68,7 +69,7 @@ def in_batches(
                 raise
             if isinstance(error, errors.TooManyOps):
                 max_ops //= 2
-            elif isinstance(error, errors.RequestTooLarge) or "larger than max" in error.message:
+            elif issubclass(kind_of(error), errors.RequestTooLarge):
                 max_bytes = (offsets[end] - offsets[start]) // 2
             else:
                 raise

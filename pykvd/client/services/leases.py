@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Final
 
 from pykvd.client import errors
 from pykvd.client.core import methods, retry
+from pykvd.client.core.failures import needs_login
 from pykvd.client.core.retry import translate
 from pykvd.client.core.steps import REQUIRE_LEADER, Detach, Open, Pause, Receive, mapped
 from pykvd.client.inputs import arguments
@@ -301,7 +302,7 @@ class Keeper:
             ):
                 self._lose_all(failure.message)
                 return
-            stale = isinstance(failure, CallError) and failure.message in retry.NO_LOGIN
+            stale = isinstance(failure, CallError) and needs_login(failure)
             if stale and metadata is not None:
                 self._engine.forget_token(metadata)
             self._failures += 1
@@ -332,7 +333,7 @@ class Keeper:
         except CallError as failure:
             now = engine.clock()
             if retry.blames_member(failure):
-                engine.pool.failed(endpoint, now, absent=failure.absent, reason=failure.message)
+                engine.pool.failed(endpoint, now, absent=failure.absent, cause=failure)
             if failure.code != Code.PERMISSION_DENIED:
                 raise
             for renewal in waiting.values():

@@ -102,3 +102,11 @@ class Failure(Enum):
     def error(self) -> RpcError:
         """A new exception of this kind."""
         return RpcError(self.code, self.text)
+
+    @staticmethod
+    def of(error: BaseException) -> "Failure | None":
+        """The kind of an error, also of one that another member has sent; None if it has none."""
+        return _BY_TEXT.get(str(getattr(error, "message", "")))
+
+
+_BY_TEXT = {failure.text: failure for failure in Failure}

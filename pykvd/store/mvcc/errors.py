@@ -32,6 +32,10 @@ class StoreDamagedError(DamagedError):
         self.reason = reason
 
 
+class StoreCutShortError(StoreDamagedError):
+    """The end of a data file is missing."""
+
+
 class CorruptStoreError(RpcError):
     """An open store has met `damage`. That ends a read; no command may be skipped for it."""
 

@@ -27,16 +27,15 @@ DENIALS_PER_SECOND = 50
 #: Seconds that the log may be behind before changes are refused.
 STALLED_S = 5.0
 _DENIALS = frozenset(
-    failure.text
-    for failure in (
+    {
         Failure.PERMISSION_DENIED,
         Failure.INVALID_TOKEN,
         Failure.USER_EMPTY,
         Failure.AUTH_FAILED,
         Failure.AUTH_OLD_REVISION,
         Failure.INVALID_AUTH_MANAGEMENT,
-    )
-) | {GAVE_UP}
+    }
+)
 
 _log = get_logger("audit")
 
@@ -104,7 +103,7 @@ class Audit:
         **fields: object,
     ) -> None:
         """Log a failed request if permission or credentials were missing."""
-        if error.message not in _DENIALS:
+        if Failure.of(error) not in _DENIALS and error.message != GAVE_UP:
             return
         second = int(self._clock())
         if second != self._second:

@@ -43,6 +43,10 @@ class BoltError(ValueError):
         self.page = page
 
 
+class BoltCutShortError(BoltError):
+    """The end of the file is missing."""
+
+
 class Meta(NamedTuple):
     """The root of a file."""
 

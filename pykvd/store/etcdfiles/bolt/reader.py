@@ -23,6 +23,7 @@ from pykvd.store.etcdfiles.bolt.pages import (
     MAGIC,
     META_BYTES,
     PAGE_SIZES,
+    BoltCutShortError,
     BoltError,
     Meta,
     decode_meta,
@@ -63,7 +64,7 @@ def read_meta(data: mmap | bytes) -> Meta:
         raise BoltError(-1, "both metas are corrupt, or it is not a bbolt file")
     meta = max(metas, key=lambda each: each.txid)
     if meta.pages * meta.page_size > len(data):
-        raise BoltError(
+        raise BoltCutShortError(
             -1, f"it is cut short: {len(data)} bytes of {meta.pages * meta.page_size} are there"
         )
     return meta

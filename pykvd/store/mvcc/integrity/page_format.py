@@ -11,7 +11,7 @@ from struct import error as StructError  # noqa: N812
 from typing import Final, NamedTuple
 
 from pykvd.common.system import check_machine
-from pykvd.store.mvcc.errors import StoreDamagedError
+from pykvd.store.mvcc.errors import StoreCutShortError, StoreDamagedError
 from pykvd.store.mvcc.record import ID_BYTES
 
 PAGE: Final = Struct("<QHHHH")  # number, padding, kind, end of the pointers, begin of the nodes
@@ -127,7 +127,7 @@ def read_meta(file: Path, descriptor: int, offset: int) -> Meta:
     """The meta page at an offset. Raises StoreDamagedError, OSError."""
     page = os.pread(descriptor, _META_BYTES, offset)
     if len(page) < _META_BYTES:
-        raise StoreDamagedError(file, offset, "the file is cut short: it ends in its head")
+        raise StoreCutShortError(file, offset, "the file is cut short: it ends in its head")
     _, _, kind, _, _ = PAGE.unpack_from(page)
     magic, version, _ = _META.unpack_from(page, HEAD_BYTES)
     if not kind & _META_PAGE or (magic, version) != (_MAGIC, _VERSION):

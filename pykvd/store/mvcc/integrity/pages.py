@@ -15,7 +15,7 @@ from inspect import isfunction
 from pathlib import Path
 from typing import Final, Protocol
 
-from pykvd.store.mvcc.errors import StoreDamagedError
+from pykvd.store.mvcc.errors import StoreCutShortError, StoreDamagedError
 from pykvd.store.mvcc.integrity.page_format import (
     BIG_VALUE,
     BRANCH,
@@ -81,7 +81,7 @@ class Pages:
         self._meta = meta
         self._page_size = meta.page_size
         if size < META_PAGES * meta.page_size:
-            raise StoreDamagedError(file, 0, "the file is cut short: it ends in its head")
+            raise StoreCutShortError(file, 0, "the file is cut short: it ends in its head")
         if meta.last_page < META_PAGES - 1:
             raise StoreDamagedError(file, 0, f"it says that its last page is {meta.last_page}")
         #: A byte for each page in the file: whether it is accounted for.
@@ -404,15 +404,19 @@ class Pages:
         self._window_offset, self._window_used = offset, 0
         if len(self._window) < size:
             self._check_exists((offset + size - 1) // self._page_size)
-            raise self._corruption(number, "the file is cut short while it is read")
+            raise StoreCutShortError(
+                self._file, self._offset_of(number), "the file is cut short while it is read"
+            )
 
     def _check_exists(self, number: int) -> None:
         last = self._meta.last_page
         if number > last:
             raise self._corruption(number, f"page {number} is in use, but the last one is {last}")
         if number >= len(self._seen):
-            raise self._corruption(
-                number, f"the file is cut short: it ends at byte {self._size}, in or before a page"
+            raise StoreCutShortError(
+                self._file,
+                self._offset_of(number),
+                f"the file is cut short: it ends at byte {self._size}, in or before a page",
             )
 
     def _claim(self, first: int, count: int) -> None:
@@ -434,5 +438,7 @@ class Pages:
             self._unwritten.add(number)
 
     def _corruption(self, number: int, reason: str) -> StoreDamagedError:
-        offset = number * self._page_size if number <= self._meta.last_page else -1
-        return StoreDamagedError(self._file, offset, reason)
+        return StoreDamagedError(self._file, self._offset_of(number), reason)
+
+    def _offset_of(self, number: int) -> int:
+        return number * self._page_size if number <= self._meta.last_page else -1
