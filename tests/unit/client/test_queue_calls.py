@@ -8,6 +8,7 @@ import pytest
 
 from pykvd.client import LeaseLost, QueueEmpty, Unavailable, put, version
 from pykvd.client.errors import NoSpace
+from pykvd.client.recipes.items import PAGE
 from pykvd.common import clocks
 from tests.unit.client.simulated.network import Faults
 from tests.unit.client.test_queues import at_level, take, work
@@ -36,6 +37,7 @@ def test_a_burst_of_one_priority_takes_one_write_for_each_item(world):
         assert (sorted(keys), world.store.writes) == (world.store.keys(b""), 200)
 
 
+@pytest.mark.quick
 def test_a_priority_keeps_its_order_whatever_the_clocks_say(world):
     @running(world)
     async def _(client):
@@ -359,3 +361,16 @@ def test_wrong_calls_change_nothing(make, call, text):
         with pytest.raises((TypeError, ValueError), match=text):
             await call(*make(client))
         assert not world.store.writes
+
+
+@pytest.mark.quick
+def test_an_item_behind_the_first_page_keeps_its_attempts(world):
+    @running(world)
+    async def _(client):
+        queue = client.priority_queue("q")
+        await queue.put("failing", 9)
+        assert await work(queue, fails=True, attempts=3) == (b"failing", 1)
+        await queue.put_many(["urgent"] * PAGE, 1)
+        assert await work(queue, attempts=3) == (b"urgent", 1)
+        await client.delete("q/00001/", prefix=True)
+        assert await work(queue, attempts=3) == (b"failing", 2)

@@ -1,10 +1,13 @@
-"""What the argument `path` means."""
+"""What the argument `path` means, and whose directory it may name."""
 
+import os
+import stat
 from pathlib import Path
 
 import pytest
 
-from pykvd.daemon.location import directory_named
+from pykvd import OpenError
+from pykvd.daemon.location import check_owner, directory_named
 
 ADDRESSES = ["http://h:1", Path("https://h"), "unix:///s", "10.0.0.1:7,b:7", "[::1]:7", "etcd:2379"]
 
@@ -24,3 +27,17 @@ def test_it_is_no_literal_name_unless_such_a_store_exists(path, tmp_path, monkey
 @pytest.mark.parametrize("name", ["tenant:42", "./etcd:2379", "10.0.0.1:7/app", "a~", "http"])
 def test_other_names_stay(name):
     assert directory_named(name) == name
+
+
+def test_a_folder_of_our_group_is_refused_where_anyone_could_have_put_it(tmp_path, monkeypatch):
+    folder = tmp_path / "store"
+    folder.mkdir()
+    folder.chmod(0o770)
+    made = folder.stat()
+    with monkeypatch.context() as patch:
+        patch.setattr(os, "geteuid", lambda: made.st_uid + 1)
+        patch.setattr(os, "getegid", lambda: made.st_gid)
+        check_owner(str(folder))
+        tmp_path.chmod(0o777 | stat.S_ISVTX)
+        with pytest.raises(OpenError, match=f"it belongs to user {made.st_uid}"):
+            check_owner(str(folder))

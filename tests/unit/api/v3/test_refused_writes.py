@@ -164,3 +164,13 @@ async def test_the_spare_room_of_a_full_store_has_a_bound(tmp_path):
             request = rpc.TxnRequest(success=[{"request_put": {"key": b"k", "value": bytes(size)}}])
             answer = await member.write("", "Writes.Txn", request, spare_room=True)
             assert verdict(answer) == expected
+
+
+async def test_using_the_spare_room_does_not_move_its_bound(tmp_path):
+    put = {"key": b"k", "value": bytes(owner.SPARE_MIN * 2 // 5)}
+    request = rpc.TxnRequest(success=[{"request_put": put}])
+    async with serving(tmp_path, quota_backend_bytes=1) as member:
+        for expected in (OK, OK, Failure.NO_SPACE.text):
+            answer = await member.write("", "Writes.Txn", request, spare_room=True)
+            assert verdict(answer) == expected
+            await member.node.committer.flush()

@@ -224,3 +224,12 @@ def test_a_received_store_may_be_ahead_of_the_log(data: Path, tmp_path: Path) ->
     storage = opened(data)
     assert (storage.replay.snapshot, storage.replay.entries) == ((50, 3), [])
     closed(storage)
+
+
+def test_members_become_private_in_a_directory_that_stays_shared(tmp_path: Path) -> None:
+    modes = {".": 0o755, "other": 0o755, "member": 0o700, "member.set-aside-1": 0o700}
+    for name in modes:
+        (tmp_path / name).mkdir(exist_ok=True)
+        (tmp_path / name).chmod(0o755)
+    closed(opened(tmp_path))
+    assert {name: (tmp_path / name).stat().st_mode & 0o777 for name in modes} == modes
