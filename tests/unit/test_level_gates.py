@@ -263,7 +263,7 @@ def a_write_that_asks_for_it_passes_a_full_prefix_and_a_full_store(level):
     return passed
 
 
-@gate("Picker.pick", outcomes={4: [], 5: [b"q/1", b"c/1"]})
+@gate("Picker._queue", outcomes={4: [], 5: [b"q/1", b"c/1"]})
 def the_pick_beside_a_claim_without_a_lease(level):
     with machine_at(level) as machine:
         machine.put(b"q/1")
