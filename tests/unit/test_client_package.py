@@ -1,6 +1,5 @@
 """packaging/client/pyproject.toml lists all that its modules import and read."""
 
-import ast
 import re
 import sys
 import tomllib
@@ -9,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.unit.test_layout import imports
+from tests.unit.test_layout import imports_of_file
 
 ROOT = Path(__file__).parents[2]
 CLIENT = tomllib.loads((ROOT / "packaging/client/pyproject.toml").read_text())
@@ -52,7 +51,7 @@ LISTED = {
 def imported() -> dict[str, set[str]]:
     """What each file imports, also in functions. Those directly in `pykvd` start servers."""
     return {
-        file.relative_to(ROOT).as_posix(): imports(ast.parse(file.read_text()))
+        file.relative_to(ROOT).as_posix(): imports_of_file(file)
         for package in LISTED - {"pykvd"}
         for file in PACKAGES[package].glob("*.py")
     }

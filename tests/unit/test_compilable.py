@@ -17,9 +17,11 @@ def module_of(file: Path) -> str:
     return ".".join(file.relative_to(ROOT).with_suffix("").parts).removesuffix(".__init__")
 
 
-def functions() -> Iterator[tuple[str, list[ast.AST]]]:
-    """The name of each compiled function, and all that is in it."""
+def functions(word: str) -> Iterator[tuple[str, list[ast.AST]]]:
+    """The name of each compiled function, and all that is in it, from the files with a word."""
     for file in FILES:
+        if word not in file.read_text():
+            continue
         for node in ast.walk(ast.parse(file.read_text())):
             if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef):
                 yield f"{module_of(file)}.{node.name}", list(ast.walk(node))[1:]
@@ -59,14 +61,16 @@ def test_classes_that_derive_from_compiled_ones_are_compiled() -> None:
 
 def test_no_coroutine_is_defined_in_a_function() -> None:
     """Closing one that has finished raises AttributeError."""
-    nested = [name for name, nodes in functions() if ast.AsyncFunctionDef in map(type, nodes)]
+    nested = [
+        name for name, nodes in functions("async") if ast.AsyncFunctionDef in map(type, nodes)
+    ]
     assert nested == []
 
 
 def test_different_exceptions_have_different_names() -> None:
     """A variable has the type of its first exception; catching the second raises TypeError."""
     mixed = []
-    for name, nodes in functions():
+    for name, nodes in functions("except"):
         handlers = [each for each in nodes if isinstance(each, ast.ExceptHandler) and each.name]
         caught = {(each.name, ast.unparse(each.type)) for each in handlers}
         if len(dict(caught)) < len(caught):

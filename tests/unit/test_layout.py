@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import ast
 import re
+from functools import cache
 from graphlib import TopologicalSorter
 from pathlib import Path
 
@@ -56,6 +57,8 @@ def imports(node: ast.AST) -> set[str]:
     """What is imported below `node` when the program runs, as dotted names."""
     found = set()
     for child in ast.iter_child_nodes(node):
+        if isinstance(child, ast.expr):  # most nodes are, and none has a statement in it
+            continue
         if isinstance(child, ast.Import):
             found |= {name.name for name in child.names}
         elif isinstance(child, ast.ImportFrom):
@@ -65,9 +68,14 @@ def imports(node: ast.AST) -> set[str]:
     return found
 
 
+@cache
+def imports_of_file(file: Path) -> set[str]:
+    return imports(ast.parse(file.read_text()))
+
+
 def imports_of(part: Path) -> set[str]:
     files = part.rglob("*.py") if part.is_dir() else [part.with_suffix(".py")]
-    return {name for file in files for name in imports(ast.parse(file.read_text()))}
+    return {name for file in files for name in imports_of_file(file)}
 
 
 @pytest.mark.parametrize("folder", LAYERS)
@@ -117,7 +125,8 @@ def test_only_what_assembles_a_member_knows_the_node() -> None:
     assert {
         file.relative_to(ROOT).as_posix()
         for file in ROOT.rglob("*.py")
-        if "pykvd.cluster.node.node" in named_modules(file)
+        if "node.node" in file.read_text()  # parsing all files takes seconds
+        and "pykvd.cluster.node.node" in named_modules(file)
     } == {
         "api/metrics/metrics.py",
         "api/http/__init__.py",

@@ -6,7 +6,13 @@ from math import ceil, floor, inf
 
 import pytest
 from hypothesis import strategies as st
-from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, rule
+from hypothesis.stateful import (
+    RuleBasedStateMachine,
+    initialize,
+    invariant,
+    rule,
+    run_state_machine_as_test,
+)
 
 from pykvd.store.lessor import Lessor
 from pykvd.store.mvcc.tables import LeaseRow
@@ -171,5 +177,7 @@ class LessorMachine(RuleBasedStateMachine):
         )
 
 
-TestLessor = LessorMachine.TestCase
-TestLessor.settings = model_settings(max_examples=250, stateful_step_count=50)
+@pytest.mark.parametrize("examples", [80, pytest.param(250, marks=pytest.mark.slow)])
+def test_the_lessor_behaves_like_its_model(examples: int) -> None:
+    settings = model_settings(max_examples=examples, stateful_step_count=50)
+    run_state_machine_as_test(LessorMachine, settings=settings)

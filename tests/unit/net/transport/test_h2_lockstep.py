@@ -96,10 +96,17 @@ class Client:
         self.exchange()
 
 
-@pytest.mark.parametrize("cut", [whole, single_bytes])
-def test_unary_calls_of_many_sizes(cut: Cut) -> None:
+@pytest.mark.parametrize(
+    ("cut", "large"),
+    [
+        (whole, [70_000, 200_000]),
+        (single_bytes, []),
+        pytest.param(single_bytes, [70_000, 200_000], marks=pytest.mark.slow),
+    ],
+)
+def test_unary_calls_of_many_sizes(cut: Cut, large: list[int]) -> None:
     client = Client(cut)
-    for size in (0, 1, 1000, 16_379, 16_380, 70_000, 200_000):
+    for size in (0, 1, 1000, 16_379, 16_380, *large):
         message = bytes(size)
         stream_id = client.open(ECHO)
         client.send(stream_id, grpc.frame_message(message), end_stream=True)

@@ -118,11 +118,13 @@ def test_a_signature_of_another_key() -> None:
     assert make().find(sign(GOOD, key=b"x" * 64), 1) is None
 
 
-def test_verified_tokens_are_bounded() -> None:
+@pytest.mark.parametrize("most", [20, pytest.param(REMEMBERED, marks=pytest.mark.slow)])
+def test_verified_tokens_are_bounded(monkeypatch: pytest.MonkeyPatch, most: int) -> None:
+    monkeypatch.setattr("pykvd.store.auth.jwt.REMEMBERED", most)
     tokens = make()
-    for number in range(REMEMBERED + 10):
+    for number in range(most + 10):
         assert tokens.find(sign({**GOOD, "revision": number}), 1)
-    assert len(tokens._verified) == REMEMBERED
+    assert len(tokens._verified) == most
 
 
 @pytest.mark.parametrize(

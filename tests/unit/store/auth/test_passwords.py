@@ -99,14 +99,18 @@ async def test_wrong_passwords_are_never_remembered(passwords: Passwords) -> Non
     assert passwords.computed == 5
 
 
-async def test_memory_is_bounded_and_holds_no_password(passwords: Passwords) -> None:
+@pytest.mark.parametrize("most", [20, pytest.param(REMEMBERED, marks=pytest.mark.slow)])
+async def test_memory_is_bounded_and_holds_no_password(
+    passwords: Passwords, monkeypatch: pytest.MonkeyPatch, most: int
+) -> None:
+    monkeypatch.setattr("pykvd.api.v3.passwords.REMEMBERED", most)
     hashed = await stored(passwords, "topsecret")
-    for number in range(REMEMBERED + 5):
+    for number in range(most + 5):
         assert await passwords.check(f"u{number}", "topsecret", hashed, 1)
-    assert len(passwords._right) == REMEMBERED
+    assert len(passwords._right) == most
     assert "topsecret" not in repr(vars(passwords))
     digests = {right.digest for right in passwords._right.values()}
-    assert len(digests) == REMEMBERED, "each entry has its own salt"
+    assert len(digests) == most, "each entry has its own salt"
 
 
 async def test_an_unknown_user_costs_a_hash(passwords: Passwords) -> None:

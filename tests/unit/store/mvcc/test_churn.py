@@ -4,11 +4,13 @@ import gc
 import sys
 from types import FunctionType, ModuleType
 
+import pytest
+
 from pykvd.store.mvcc.index import CHURN_KEPT
 from tests.unit.store.mvcc.disk import Disk
 
-#: Keys that a round creates and deletes; `Index` forgets them every CYCLE rounds.
-KEYS, CYCLE = CHURN_KEPT // 10, 5
+#: `Index` forgets the keys of so many rounds at a time.
+CYCLE = 5
 
 
 def bytes_of(root):
@@ -22,8 +24,8 @@ def bytes_of(root):
     return sum(map(sys.getsizeof, seen.values()))
 
 
-def churn(disk, number):
-    store, keys = disk.store, [b"/pods/%03d-%05d" % (number, each) for each in range(KEYS)]
+def churn(disk, number, count):
+    store, keys = disk.store, [b"/pods/%03d-%05d" % (number, each) for each in range(count)]
     for some, lease in ((keys, 0), (keys[::10], 7)):
         store.begin()
         for key in some:
@@ -37,11 +39,11 @@ def churn(disk, number):
     disk.commit()
 
 
-def test_memory_levels_off():
-    disk, sizes = Disk(recent_bytes=1 << 20), []
+def assert_memory_levels_off(churn_kept):
+    disk, sizes = Disk(recent_bytes=(1 << 20) * churn_kept // CHURN_KEPT), []
     try:
         for number in range(1, 4 * CYCLE + 2):
-            churn(disk, number)
+            churn(disk, number, churn_kept // 10)
             if number % (2 * CYCLE) == 1:
                 sizes.append(bytes_of(disk.store))
     finally:
@@ -49,3 +51,9 @@ def test_memory_levels_off():
     first, filled, later = sizes
     assert filled > 1.5 * first
     assert later < 1.03 * filled
+
+
+@pytest.mark.slow
+def test_memory_levels_off():
+    """The quick case is in test_growth.py: it patches a constant, which compiled code ignores."""
+    assert_memory_levels_off(CHURN_KEPT)

@@ -10,6 +10,7 @@ from pykvd.store.mvcc import key_runs
 from tests.harness.steps import assert_linear, count_steps
 from tests.unit.store.mvcc.disk import Disk, put_alone
 from tests.unit.store.mvcc.requests import take_all
+from tests.unit.store.mvcc.test_churn import assert_memory_levels_off
 
 OPTIONS: dict[str, dict[str, Any]] = {
     "plain": {},
@@ -132,3 +133,8 @@ def test_listed_keys_take_bounded_memory(disk: Disk, monkeypatch: pytest.MonkeyP
         request = RangeRequest(key=b"%06d" % first, range_end=b"\0", keys_only=True)
         take_all(store.steps(request, store.revision))
         assert store.key_runs.kept_bytes <= 20_000
+
+
+def test_memory_levels_off_while_keys_come_and_go(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("pykvd.store.mvcc.index.CHURN_KEPT", 5000)
+    assert_memory_levels_off(5000)

@@ -10,7 +10,14 @@ from typing import TYPE_CHECKING, NamedTuple
 
 import pytest
 from hypothesis import strategies as st
-from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
+from hypothesis.stateful import (
+    RuleBasedStateMachine,
+    initialize,
+    invariant,
+    precondition,
+    rule,
+    run_state_machine_as_test,
+)
 
 from pykvd.common.etcd.keyrange import FROM_KEY
 from pykvd.pb.rpc_pb2 import RangeRequest
@@ -279,5 +286,7 @@ def _as_change(record_id: int, framed: bytes) -> Change:
     return Change(main, sub, kv.key, None if record_id & TOMBSTONE else kv)
 
 
-TestStore = StoreMachine.TestCase
-TestStore.settings = model_settings(max_examples=60, stateful_step_count=40)
+@pytest.mark.parametrize("examples", [24, pytest.param(60, marks=pytest.mark.slow)])
+def test_the_store_behaves_like_its_model(examples: int) -> None:
+    settings = model_settings(max_examples=examples, stateful_step_count=40)
+    run_state_machine_as_test(StoreMachine, settings=settings)
