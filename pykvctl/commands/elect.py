@@ -57,7 +57,7 @@ def _observe(session: Session, name: bytes) -> None:
 
     try:
         with interruptible():
-            for found in leaders(session.client, name):
+            for found in leaders(session.client, name, session.tell_people):
                 session.printer.get(found)
     except KeyboardInterrupt:
         return

@@ -701,7 +701,7 @@ class AsyncClient:
         on_lost: OnLost = "warn",
         thread_local: bool = True,
     ) -> recipes.Lock:
-        """A lock on `name`: `async with client.lock("name"):`.
+        """A lock on `name`: `async with client.lock("locks/printer"):`.
 
         It uses `lease`, or its own lease, which is renewed while the lock is needed. If this
         process dies, the lock is free after `ttl` seconds; under `pykvd.open` within a second.

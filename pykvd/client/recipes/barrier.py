@@ -18,6 +18,7 @@ from pykvd.client.recipes.waiting import (
     commit,
     first_event,
     only,
+    pair_of,
     patiently,
     read,
     until_deleted,
@@ -31,6 +32,8 @@ if TYPE_CHECKING:
     from pykvd.client.recipes.session import Session
     from pykvd.client.txn import Operation
     from pykvd.client.values import Event, KeyValue, RangeResult
+
+_APART = "give the barrier a name of its own, such as 'barriers/start'"
 
 
 class Barrier:
@@ -98,7 +101,7 @@ class Barrier:
         if pair.value:
             text = (
                 f"the key {quoted(pair.key)} has a value, so it may be data and no barrier, and "
-                f"{effect}; give the barrier a name of its own, such as 'barriers/start'"
+                f"{effect}; {_APART}"
             )
             self._warner.once(effect, self._name, text)
 
@@ -114,7 +117,7 @@ class DoubleBarrier(Generic[L]):
         self._engine = session.engine
         self.session = session
         self._name = name
-        self._waiters = name + b"/waiters"
+        self._waiters = name + b"/waiters/"
         self._ready = name + b"/ready"
         self._count = count
         self._entry: ContenderKey | None = None
@@ -169,7 +172,7 @@ class DoubleBarrier(Generic[L]):
         if len(_entered((yield from self._read(deadline)))) >= self._count:
             raise errors.TooManyClients
         while True:
-            (key,) = new_keys(self._waiters + b"/", 1)
+            (key,) = new_keys(self._waiters, 1)
             shared = self.session.given
             entry = ContenderKey(
                 self._engine, self._name, key, new_token(), lease_id, shared=shared
@@ -193,10 +196,15 @@ class DoubleBarrier(Generic[L]):
         return (yield from self._until_ready(entry, deadline))
 
     def _open(self, entry: ContenderKey, lease_id: int, deadline: float | None) -> Plan[int]:
-        opening = Draft().when(entry.exists()).then(put(self._ready, b"", lease=lease_id))
+        opening = (
+            Draft().when(entry.exists()).then(put(self._ready, b"", lease=lease_id, prev_kv=True))
+        )
         timeout = bounded(self._engine, deadline)
         if not (done := (yield from commit(self._engine, opening, timeout, guarded=True))):
             raise errors.LeaseLost
+        if (before := pair_of(done.responses[0])) and before.value:
+            text = f"a double barrier has overwritten the value of {quoted(self._ready)}; {_APART}"
+            self.session.warner.once("ready", self._name, text)
         return done.revision
 
     def _until_ready(self, entry: ContenderKey, deadline: float | None) -> Plan[int]:

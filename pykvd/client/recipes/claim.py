@@ -18,7 +18,8 @@ from pykvd.client.inputs import arguments
 from pykvd.client.inputs.requests import range_request
 from pykvd.client.recipes.items import Items
 from pykvd.client.recipes.queue import whole_seconds
-from pykvd.client.recipes.rewrites import ClaimedItem, OnRewrite
+from pykvd.client.recipes.queue_names import NameChecks, is_no_item
+from pykvd.client.recipes.rewrites import ClaimedItem, OnRewrite, Rewritten
 from pykvd.client.recipes.session import L
 from pykvd.client.recipes.waiting import commit, commit_spare, only, pair_of, read
 from pykvd.client.runtime.log import logger
@@ -27,7 +28,6 @@ from pykvd.client.services.cancellation import bounded
 from pykvd.client.services.recipe_keys import DELAYED
 from pykvd.client.txn import (
     Draft,
-    create_revision,
     delete,
     get,
     lease_of,
@@ -36,7 +36,6 @@ from pykvd.client.txn import (
     put,
     version,
 )
-from pykvd.common.etcd.holders import is_holder
 from pykvd.pb.writes_pb2 import WriteRequest
 
 if TYPE_CHECKING:
@@ -45,7 +44,6 @@ if TYPE_CHECKING:
     from pykvd.client.core.engine import Engine
     from pykvd.client.core.steps import Plan
     from pykvd.client.recipes.queue import BaseQueue
-    from pykvd.client.recipes.queue_names import NameChecks
     from pykvd.client.recipes.session import Session
     from pykvd.client.txn import Condition, Operation
     from pykvd.client.values import KeyValue, TxnResult
@@ -55,15 +53,6 @@ if TYPE_CHECKING:
 
 MANY_ATTEMPTS: Final = 10
 """The attempt from which a claim without a limit warns."""
-
-
-class _Rewritten(Exception):  # noqa: N818 - no error
-    """The claimed item has a new job, to which the outcome of the old one does not apply."""
-
-    def __init__(self, now: KeyValue, job: KeyValue) -> None:
-        self.now = now
-        self.job = job
-        """An earlier state than `now` if the old job has written its progress over it."""
 
 
 class Claim(Generic[L]):
@@ -193,12 +182,8 @@ class Claim(Generic[L]):
         """End the claim by that plan; but a new job is freed at once, with new attempts."""
         try:
             yield from ending
-        except _Rewritten as found:
-            item.on_rewrite = "progress"  # a further write changes nothing
-            if found.job != found.now:
-                draft = Draft().when(*_is_at(item, found.now.version))
-                draft.then(put(item.key, found.job.value, ignore_lease=True))
-                yield from commit_spare(self._engine, draft, bounded(self._engine, deadline))
+        except Rewritten as found:
+            yield from item.adopt(found, deadline)
             yield from self._release(item, deadline, *self._uncounting())
 
     def _is_alive(self) -> bool:
@@ -264,7 +249,7 @@ class Claim(Generic[L]):
         # Older counts belong to an earlier job with the same key.
         begun = pair.mod_revision if self._on_rewrite == "deliver" else pair.create_revision
         has_old_counts = any(each and each.create_revision < begun for each in (count, returns))
-        if has_old_counts or is_holder(pair.key, pair.lease):
+        if has_old_counts or is_no_item(pair):
             release = self._release(item, deadline, *self._uncounting())
             yield from self._unless_rewritten(item, release, deadline)
             checks.refuse_holder(pair)
@@ -283,7 +268,7 @@ class Claim(Generic[L]):
         removal, uncounting = delete(item.key), self._uncounting() if self._has_counts else []
         if not (yield from self._release(item, None, removal, *uncounting)):
             # The claim has expired, or the block has deleted the item, but the work is done.
-            draft = Draft().when(*_is_at(item, item.version))
+            draft = Draft().when(*item.is_at(item.version))
             draft.otherwise(nested(Draft().when(version(item.key) == 0).then(*self._uncounting())))
             yield from commit(self._engine, draft.then(removal, *self._uncounting()), guarded=True)
 
@@ -353,22 +338,21 @@ class Claim(Generic[L]):
         send: Callable[[Engine, Draft, float | None], Plan[TxnResult]],
         deadline: float | None,
     ) -> Plan[TxnResult]:
-        """Apply operations if the claim and its item are still there; raises _Rewritten."""
+        """Apply operations if the claim and its item are still there; raises Rewritten."""
         expected = item.version
         while True:
-            draft = Draft().when(
-                *_is_at(item, expected), lease_of(self._claim_key) == self._lease_id
-            )
+            draft = Draft().when(*item.is_at(expected), lease_of(self._claim_key) == self._lease_id)
             draft.then(*operations).otherwise(get(self._claim_key), get(item.key))
             done = yield from send(self._engine, draft, bounded(self._engine, deadline))
             if done or not self._has_claim(done):
                 return done
             now = pair_of(done.responses[1])
-            if now is None or now.create_revision != item.pair.create_revision:
+            if not item.is_same(now):
                 self._warn_if_taken()
+            if now and (job := (yield from self._new_job(item, now, deadline))):
+                raise Rewritten(now, job)
+            if not (now and item.is_same(now)):
                 return done
-            if job := (yield from self._new_job(item, now, deadline)):
-                raise _Rewritten(now, job)
             expected = now.version
 
     def _new_job(
@@ -401,9 +385,3 @@ class Claim(Generic[L]):
             self.session.emptied()
         elif not self._has_claim(done):
             self.was_lost = True
-
-
-def _is_at(item: ClaimedItem, expected: int | None) -> list[Condition]:
-    """Conditions that the item exists, with the expected version if there is one."""
-    exists = create_revision(item.key) == item.pair.create_revision
-    return [exists] if expected is None else [exists, version(item.key) == expected]

@@ -39,6 +39,8 @@ if TYPE_CHECKING:
 
 #: Seconds after which a waiter logs the key that blocks it.
 LONG_WAIT_S = 10.0
+#: Seconds after which a waiter checks the oldest key too; a shorter wait saves that read.
+SHORT_WAIT_S = 1.0
 #: Seconds between checks of a contender's key that has no lease: no event reports its end.
 LOOK_S = 1.0
 #: Keys that are read at once to skip those that are no contenders.
@@ -148,6 +150,7 @@ class Line:
         )("%s", text)
         """Reports a long wait."""
         self._ahead = b""
+        self._check_at = None if self.is_semaphore else engine.clock() + SHORT_WAIT_S
         self._log_at: float | None = engine.clock() + LONG_WAIT_S
 
     @property
@@ -184,6 +187,9 @@ class Line:
         if (other := self._n_of(pair)) != self.n:
             why = f"n is {self.n} for this caller, but {other} for a holder"
             raise errors.SemaphoreMismatch(f"{why}: {blocks(pair.key)}")
+        self._warn_if_stranger(pair)
+
+    def _warn_if_stranger(self, pair: KeyValue) -> None:
         if not _is_own(self._name, pair):
             warn_of_stranger(self._warner, self._name, pair.key)
 
@@ -219,8 +225,8 @@ class Line:
         watcher = Watcher(self._engine, request, None)
         with contextlib.closing(watcher), contextlib.suppress(errors.Compacted):
             while True:
-                times = [each for each in (deadline, look, self._log_at) if each is not None]
-                until = min(times, default=None)
+                times = deadline, look, self._check_at, self._log_at
+                until = min([each for each in times if each is not None], default=None)
                 try:
                     events = yield from watcher.fill(until)
                     if any(event.kv.key in keys and not event.kv.lease for event in events):
@@ -232,15 +238,24 @@ class Line:
                         raise
                     if until == look:
                         return
-                    yield from self._log()
+                    if until == self._check_at:
+                        self._check_at = None
+                        yield from self._holder(deadline)
+                    else:
+                        yield from self._log()
 
     def blocker(self) -> Plan[str]:
         """Name the holder's key for a message; if servers are slow, the key that was waited for."""
-        key = self._ahead
+        holder = yield from self._holder(self._engine.clock())
+        return blocks(holder.key if holder else self._ahead)
+
+    def _holder(self, deadline: float | None) -> Plan[KeyValue | None]:
+        """The oldest key, if servers answer; warns if it is no contender."""
         with contextlib.suppress(errors.EtcdError):
-            if holder := only((yield from self._find(self._engine.clock()))):
-                key = holder.key
-        return blocks(key)
+            if holder := only((yield from self._find(deadline))):
+                self._warn_if_stranger(holder)
+                return holder
+        return None
 
     def _log(self) -> Plan[None]:
         self._log_at = None

@@ -32,6 +32,11 @@ _PRIORITY_NAME: Final = re.compile(rb"(\d{5}/(\d{34}/)?)?" + _PLAIN_NAME.pattern
 _SEPARATOR: Final = re.compile(rb"[/:._-]")
 
 
+def is_no_item(pair: KeyValue) -> bool:
+    """Whether the key is that of another recipe; a double barrier's `ready` has no value."""
+    return is_holder(pair.key, pair.lease) and not (pair.value and pair.key.endswith(b"/ready"))
+
+
 class NameChecks:
     """The checks of one call of a queue."""
 
@@ -44,7 +49,7 @@ class NameChecks:
 
     def refuse_holder(self, pair: KeyValue, *, is_deleted: bool = False) -> None:
         """Raise NameConflict if the key is that of another recipe."""
-        if is_holder(pair.key, pair.lease):
+        if is_no_item(pair):
             found = "has deleted" if is_deleted else "has found"
             raise errors.NameConflict(
                 f"the queue {quoted(self._name)} {found} {quoted(pair.key)}, the key of a lock, "

@@ -7,12 +7,16 @@ no producer has written, and the write that ends a claim can test that without a
 from __future__ import annotations
 
 from bisect import bisect_left
+from contextlib import suppress
 from typing import TYPE_CHECKING, Literal
 
+from pykvd.client import errors
 from pykvd.client.core.engine import prefix_of
 from pykvd.client.core.own_writes import OwnWrites
 from pykvd.client.inputs.requests import range_request
-from pykvd.client.recipes.waiting import only, read
+from pykvd.client.recipes.waiting import commit_spare, only, read
+from pykvd.client.services.cancellation import bounded
+from pykvd.client.txn import Condition, Draft, create_revision, put, version
 
 if TYPE_CHECKING:
     from pykvd.client.core.engine import Engine
@@ -20,6 +24,15 @@ if TYPE_CHECKING:
     from pykvd.client.values import KeyValue
 
 OnRewrite = Literal["auto", "deliver", "progress"]
+
+
+class Rewritten(Exception):  # noqa: N818 - no error
+    """The claimed item has a new job, to which the outcome of the old one does not apply."""
+
+    def __init__(self, now: KeyValue, job: KeyValue) -> None:
+        self.now = now
+        self.job = job
+        """An earlier state than `now` if the old job has written its progress over it."""
 
 
 class ClaimedItem:
@@ -51,15 +64,54 @@ class ClaimedItem:
 
     def new_job(self, now: KeyValue, deadline: float | None) -> Plan[KeyValue | None]:
         """The last write up to `now` that is a new job; raises Compacted if progress hides it."""
-        if self.on_rewrite == "deliver":
-            return now
+        if self.on_rewrite != "auto":
+            return now if self.on_rewrite == "deliver" else None
         unanswered = set(self.own.unanswered)  # first, since an answer may arrive meanwhile
-        revisions = sorted(self.own.revisions)
+        revisions = sorted(
+            each for each in self.own.revisions.copy() if each >= now.create_revision
+        )
+        claimed_version = self.pair.version if self.is_same(now) else 0
         pair: KeyValue | None = now
-        while pair and (pair.mod_revision in self.own.revisions or pair.value in unanswered):
-            earlier_puts = pair.version - 1 - self.pair.version
+        while pair and (
+            pair.mod_revision in self.own.revisions
+            or pair.value in unanswered
+            or (yield from self._is_touched_progress(pair, deadline))
+        ):
+            earlier_puts = pair.version - 1 - claimed_version
             if earlier_puts <= bisect_left(revisions, pair.mod_revision):
                 return None
-            before = range_request(self.key, revision=pair.mod_revision - 1)
-            pair = only((yield from read(self._engine, before, deadline)))
+            pair = yield from self._before(pair, deadline)
         return pair
+
+    def adopt(self, found: Rewritten, deadline: float | None) -> Plan[None]:
+        """Stand for the new job from now on, and write it again if progress hides it."""
+        self.pair = found.now
+        self.on_rewrite = "progress"  # a further write must not keep the claim from ending
+        if found.job == found.now:
+            return
+        for lease in (found.job.lease, 0):  # that of a `ttl` may have ended when the key left it
+            draft = Draft().when(*self.is_at(found.now.version))
+            draft.then(put(self.key, found.job.value, lease=lease))
+            with suppress(errors.LeaseNotFound):
+                yield from commit_spare(self._engine, draft, bounded(self._engine, deadline))
+                return
+
+    def is_at(self, expected: int | None) -> list[Condition]:
+        """Conditions that the item exists, with the expected version if there is one."""
+        exists = create_revision(self.key) == self.pair.create_revision
+        return [exists] if expected is None else [exists, version(self.key) == expected]
+
+    def is_same(self, now: KeyValue | None) -> bool:
+        """Whether the item has not been deleted since it was claimed."""
+        return now is not None and now.create_revision == self.pair.create_revision
+
+    def _is_touched_progress(self, pair: KeyValue, deadline: float | None) -> Plan[bool]:
+        # A touch of the claimed value looks like a producer's put of the same job with a `ttl`.
+        if not (pair.lease and self.own.revisions) or pair.value == self.pair.value:
+            return False
+        before = yield from self._before(pair, deadline)
+        return before is not None and before.value == pair.value
+
+    def _before(self, pair: KeyValue, deadline: float | None) -> Plan[KeyValue | None]:
+        request = range_request(self.key, revision=pair.mod_revision - 1)
+        return only((yield from read(self._engine, request, deadline)))

@@ -691,7 +691,7 @@ class Client:
         on_lost: OnLost = "warn",
         thread_local: bool = True,
     ) -> recipes.Lock:
-        """A lock on `name`: `with client.lock("name"):`.
+        """A lock on `name`: `with client.lock("locks/printer"):`.
 
         It uses `lease`, or its own lease, which is renewed while the lock is needed. If this
         process dies, the lock is free after `ttl` seconds; under `pykvd.open` within a second.

@@ -9,6 +9,7 @@ from queue import Empty, SimpleQueue
 
 import grpc
 
+from pykvd.common.caller_warnings import warn_caller
 from pykvd.client.runtime.threads import in_greenlet
 from pykvd.client.transport import CallError, Metadata
 from pykvd.client.wire.carrying import ours
@@ -85,6 +86,7 @@ class GrpcioTransport:
         """Open a stream; a server that cannot be reached fails the first `receive`."""
         if in_greenlet() and "grpc.experimental.gevent" not in sys.modules:  # it would hang
             text = "under gevent, grpcio's streams need grpc.experimental.gevent.init_gevent()"
+            warn_caller(text, may_raise=False)  # waits take the error for an outage
             raise CallError(Code.UNAVAILABLE, text, sent=False)
         try:
             return GrpcioStream(self._failure, self._channel.stream_stream(path), metadata)

@@ -76,7 +76,7 @@ def test_items_by_hand_may_expire_and_have_any_name(world):
     @running(world)
     async def _(client):
         queue = client.queue("q")
-        await client.put_many({f"q/{name}": name for name in ("1", "2a", "3", "4")}, ttl=600)
+        await client.put_many({f"q/{name}": name for name in ("1", "2a", "3", "ready")}, ttl=600)
         assert [await take(queue, call) for call in ("get", "claim")] == [b"1", b"2a"]
         assert (await queue.cancel("q/3"), await queue.clear()) == (True, 1)
 
@@ -132,6 +132,25 @@ def test_a_lock_that_does_not_wait_names_the_data_too(world):
         with one_warning("'x/session'", at="blocking=False"):
             for _ in range(2):
                 assert not await client.lock("x").acquire(blocking=False)
+
+
+def test_a_waiter_behind_another_learns_of_the_data_too(world):
+    @running(world)
+    async def _(client):
+        await client.put("x/session", "token", ttl=600)
+        lease = await client.lease(600)
+        await client.put(b"x/%x" % lease.id, "", lease=lease)
+        with one_warning("'x/session'", at="timeout=2"):
+            assert not await client.lock("x").acquire(timeout=2)
+
+
+def test_a_double_barrier_beside_data(world):
+    @running(world)
+    async def _(client):
+        await client.put_many({"x/ready": "yes", "x/waiters-seen": "3"}, ttl=600)
+        with one_warning("overwritten the value of 'x/ready'", at="double_barrier("):
+            async with client.double_barrier("x", 1):
+                pass
 
 
 def test_a_caller_that_waits_for_itself(world):

@@ -67,6 +67,42 @@ def test_progress_hides_no_value_of_a_producer(world, writers, value):
     assert next_job(world, block) == (value, 1)
 
 
+def test_progress_hides_no_item_that_was_deleted_and_put_again(world):
+    async def block(worker, producer, _):
+        await worker.put(KEY, "10%")
+        await producer.delete(KEY)
+        await producer.put(KEY, "2")
+        await worker.put(KEY, "50%")
+
+    with pytest.warns(RuntimeWarning, match="deleted during its claim"):
+        assert next_job(world, block) == (b"2", 1)
+
+
+@pytest.mark.parametrize("job", [None, (b"2", 1)])
+def test_progress_that_another_client_has_touched_is_no_job(world, job):
+    async def block(worker, producer, _):
+        if job:
+            await producer.put(KEY, "2")
+        await worker.put(KEY, "50%")
+        await producer.touch(KEY, 600)
+
+    assert next_job(world, block) == job
+
+
+@pytest.mark.parametrize("expiry", ["none", "lease", "ttl"])
+def test_a_new_job_does_not_expire_with_the_progress_over_it(world, expiry):
+    @running(world)
+    async def _(client):
+        await client.put(KEY, "1")
+        async with world.client(2) as producer, client.queue("q").claim():
+            lease = await producer.lease(600) if expiry == "lease" else None
+            await producer.put(KEY, "2", lease=lease, ttl=600 if expiry == "ttl" else None)
+            await client.put(KEY, "50%", ttl=5)
+        assert await client.get_text(KEY) == "2"
+        assert await client.ttl(KEY) > 500
+        assert not lease or (await client.get(KEY)).lease == lease.id
+
+
 def test_an_overwritten_value_that_was_compacted_is_reported(world):
     async def block(worker, producer, _):
         await producer.put(KEY, "2")

@@ -92,8 +92,11 @@ class Claiming(Queueing):
             job.check_end()
 
     def has_cause(self, warning):
+        if "same namespace" in warning:  # `_check_refusal` uses the full name
+            return self.plan.user == TENANTS[1]
         if "times, and will" in warning:
-            return max(len(item.workers) for item in self.items.values()) >= 10
+            items = [kv for value in self.items for kv in self.puts_of(value)]
+            return any(len(self.claims_of(kv)) >= 10 for kv in items)
         if "may have overwritten" in warning:
             return "compaction" in self.plan.faults and (self.edited or self.plan.has_outages)
         return "deleted during its claim" in warning and bool(self.edited)
