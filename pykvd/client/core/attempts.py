@@ -29,6 +29,8 @@ T = TypeVar("T")
 
 ATTEMPT_MIN: Final = 1.0
 """Minimum seconds that each of several endpoints gets to answer a repeatable call."""
+TOKEN_FRESH_S: Final = 1.0
+"""Seconds of an attempt after which its new token may have been lost in another restart."""
 
 
 class Attempts:
@@ -85,9 +87,11 @@ class Attempts:
             while True:
                 token = (yield from engine.metadata(self.deadline)) if logs_in else ()
                 endpoint, demand = yield from self._choose()
+                stale_at = engine.clock() + TOKEN_FRESH_S if self._logged_in else math.inf
                 try:
                     result = yield from attempt(endpoint, token + demand)
                 except CallError as failure:
+                    self._logged_in &= engine.clock() < stale_at
                     last = yield from self._failed(endpoint, failure, token if logs_in else None)
                     if last:
                         raise last from None

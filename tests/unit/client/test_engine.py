@@ -306,6 +306,17 @@ def test_a_call_logs_in_again_after_each_restart(make: Callable[..., Engine], cl
     assert network.sent[-1].metadata[0] == ("token", "three")
 
 
+def test_a_call_logs_in_again_if_its_new_token_was_long_on_its_way(make, clock):
+    network = Network(_token("one"), STALE, _token("two"), STALE, _token("three"), b"")
+
+    def slowly(step):
+        clock.now += 2 * (len(network.sent) == 3)
+        return network(step)
+
+    play(make(login=("user", "password")).call(methods.PUT, rpc.PutRequest()), slowly, clock)
+    assert network.sent[-1].metadata[0] == ("token", "three")
+
+
 def test_a_call_logs_in_although_it_first_tries_the_stale_token_of_another(
     make: Callable[..., Engine], clock: Clock
 ) -> None:
