@@ -96,6 +96,8 @@ class Engine(PerProcess):
         """The namespace in which each queue was used."""
         self.item_puts: Recent[bytes, ItemPutUse] = Recent(4096)
         """Each `put_operation`, by its key."""
+        self.repeated_jobs: Recent[tuple[bytes, int], int] = Recent(1024)
+        """`ClaimedItem.count_repeats`, by key and create revision."""
         self.touch_leases: Recent[tuple[bytes, int], int] = Recent(65_536)
         """With etcd's calls, the lease that `touch` has granted for a key and a time to live."""
         super().__init__()
@@ -107,7 +109,7 @@ class Engine(PerProcess):
         self._writers = identity.Writers()
         self.claimed: dict[bytes, OwnWrites] = {}
         """The items that this process works on."""
-        self.holders: dict[bytes, object] = {}
+        self.holders: dict[bytes, Callable[[], object]] = {}
         """The keys of the locks and leads that this process holds, each with its `Line.caller`."""
 
     @property

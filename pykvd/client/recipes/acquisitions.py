@@ -72,6 +72,8 @@ class BaseAcquisition(Owner, Generic[R]):
         """Set when its block ends, so that the release checks for a loss; a loss clears it."""
         self.replaces_rival = False
         """Whether it waited for a lead of the same object that was lost, and not resigned."""
+        self.ended_in_doubt = False
+        """Whether the call that ended it may have meant another, so that its own may follow."""
         self.endings = itertools.count()
         """Counts the calls that wanted to end it; `next` is atomic."""
 
@@ -162,14 +164,16 @@ class Acquisitions(Generic[U]):
             self._entered[use] = self._entered.pop(use, None)
             use.waiting = False
 
-    def flow(self, use: U) -> object:
+    def flow(self, use: U) -> Callable[[], object] | None:
         """The `Line.caller` of the caller's new acquisition; None if another caller may release."""
         if not self._thread_local or use.delegated or CallSite.find() is None:
             return None
         flow = _flow.get()
         if flow is None or flow.owner() is not use.owner():
             _flow.set(flow := _Flow(use.owner))
-        return flow
+        known = weakref.ref(use)
+        # After an interrupt, the release may still be running in the background.
+        return lambda: None if (each := known()) and each.abandoned else flow
 
     def active(self) -> list[U]:
         """The acquisitions that wait or hold."""
@@ -180,7 +184,8 @@ class Acquisitions(Generic[U]):
         if self._statement():
             return False
         if not self._thread_local:
-            return use.replaces_rival
+            last = self._last.get(self._caller(), use)
+            return use.replaces_rival or (last is not use and is_unended(last))
         if use.owner() is self._caller():
             return False
         others = [self._last.get(caller) for ref in self._last.keyrefs() if (caller := ref())]

@@ -183,6 +183,12 @@ class Claim(Generic[L]):
         try:
             yield from ending
         except Rewritten as found:
+            if item.count_repeats(found.job) >= MANY_ATTEMPTS:
+                self._warn(
+                    "repeats",
+                    "comes again and again, because another client writes the same value during "
+                    'each claim; pass on_rewrite="progress" if the job does that, else "deliver"',
+                )
             yield from item.adopt(found, deadline)
             yield from self._release(item, deadline, *self._uncounting())
 
@@ -242,7 +248,7 @@ class Claim(Generic[L]):
         self._claim_key, self._count_key = queue.claims + name, queue.attempts + name
         self._returns_key = queue.returns + name
         self._unlimited = int(returns.value[:9]) if returns and returns.value.isdigit() else 0
-        given_back = returns.version - self._unlimited if returns else 0
+        given_back = max(returns.version - self._unlimited, 0) if returns else 0
         earlier = max((count.version if count else 0) - given_back, 0)
         self.attempt = earlier + 1 + (0 if self._attempts else self._unlimited)
         self._has_counts = bool(self._counts_ahead or count or returns)

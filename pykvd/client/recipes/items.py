@@ -63,6 +63,8 @@ class _Hints:
 
     has_more: bool = False
     has_many_claims: bool = False
+    has_holders: bool = False
+    """Whether a lock or a similar recipe has ever had a key among the items."""
     crowd: int = 0
     """Rises when another worker was faster, and falls with each item."""
     write_seconds: float = 0.0
@@ -116,8 +118,6 @@ class Items:
         self._seen: _Look | None = None
         self._waits = False
         self.checks = checks
-        self.saw_holder = False
-        """Whether it has seen the key of a lock or a similar recipe, which a pick could take."""
 
     def first(
         self, attempt: Callable[[], Plan[T | None]], deadline: float | None, *, blocking: bool
@@ -162,6 +162,15 @@ class Items:
     def saw_copies(self) -> bool:
         """Whether a pick below level 5 may miss an item, because its claim has no lease."""
         return self._seen is not None and self._seen.has_copies
+
+    @property
+    def saw_holder(self) -> bool:
+        """Whether a pick could take the key of a lock, by what the client has seen so far."""
+        return self._hints.has_holders
+
+    def note_holder(self) -> None:
+        """Remember that a pick has met such a key."""
+        self._hints.has_holders = True
 
     def template(self, make: Callable[[bytes], Draft]) -> rpc.TxnRequest:
         """The Txn by which a member runs `make(name)` for the first free item."""
@@ -220,7 +229,7 @@ class Items:
                 continue
             if seen.free:
                 self._seen = seen
-                self.saw_holder = any(is_holder(each.key, each.lease) for each in seen.free)
+                hints.has_holders |= any(is_holder(each.key, each.lease) for each in seen.free)
                 return
             if not blocking:
                 raise errors.QueueEmpty("no item is free")
@@ -254,7 +263,7 @@ class Items:
             if until == end and not seen.items:
                 raise errors.QueueEmpty(_MISSED) from None
             return False
-        self.saw_holder = is_holder(new.key, new.lease)
+        self._hints.has_holders |= is_holder(new.key, new.lease)
         return True
 
     def _sweep(self, seen: _Look, deadline: float | None) -> Plan[bool]:

@@ -16,6 +16,8 @@ from pykvd.client.recipes.waiting import read
 from pykvd.client.runtime.log import logger
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from pykvd.client.core.steps import Plan
     from pykvd.client.recipes.contender import ContenderKey
     from pykvd.client.recipes.session import Session
@@ -27,7 +29,9 @@ SHORT_HOLD: Final = 0.1
 class KeyWatch(Generic[L]):
     """The time from winning to releasing. A deletion ends the recipe's own lease too."""
 
-    def __init__(self, session: Session[L], entry: ContenderKey, caller: object = None) -> None:
+    def __init__(
+        self, session: Session[L], entry: ContenderKey, caller: Callable[[], object] | None = None
+    ) -> None:
         """For `caller` see `Line.caller`."""
         self._session = session
         self._engine = session.engine

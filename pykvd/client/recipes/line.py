@@ -140,8 +140,8 @@ class Line:
         self._warner = warner
         self.is_semaphore = places is not None
         self._find = partial(find, engine, name, only_own=self.is_semaphore)
-        self.caller: object = None
-        """Stands for the thread or task that waits, if it alone would release."""
+        self.caller: Callable[[], object] | None = None
+        """Gives a token of the thread or task that waits, if it alone would release."""
         self.n = n = places or 1
         self.prefix = name + (b"/" if n == 1 else b"/of-%d/" % n)
         """Of this contender's key."""
@@ -197,12 +197,12 @@ class Line:
         match = _PLACE.fullmatch(pair.key, len(self._name))
         return int(match[1]) if match else 1
 
-    def _warn_of_deadlock(self) -> None:
+    def _warn_of_deadlock(self, waiter: object) -> None:
         prefix = prefix_of(self._engine) + self.prefix
         mine = [
             key
             for key, caller in self._engine.holders.copy().items()
-            if caller is self.caller and key.startswith(prefix)
+            if caller() is waiter and key.startswith(prefix)
             if self.n > 1 or b"/" not in key.removeprefix(prefix)
         ]
         if len(mine) >= self.n:
@@ -217,8 +217,8 @@ class Line:
         self, keys: set[bytes], seen: int, deadline: float | None, look: float | None = None
     ) -> Plan[None]:
         """Wait until a key is deleted or loses its lease after revision `seen`, or until `look`."""
-        if self.caller and not self.has_waited:
-            self._warn_of_deadlock()
+        if self.caller and not self.has_waited and (waiter := self.caller()):
+            self._warn_of_deadlock(waiter)
         self._ahead = min(keys)
         end = max(keys) + b"\0" if len(keys) > 1 else None
         request = watch_request(self._ahead, end, start_revision=seen + 1)

@@ -31,7 +31,7 @@ from pykvd.client.inputs import arguments
 from pykvd.client.inputs.requests import range_request
 from pykvd.client.recipes.items import Items
 from pykvd.client.recipes.keys import new_keys, next_number, unique_key
-from pykvd.client.recipes.queue_names import NameChecks
+from pykvd.client.recipes.queue_names import NameChecks, is_no_item
 from pykvd.client.recipes.waiting import commit, commit_spare, pair_of, read
 from pykvd.client.runtime.log import logger
 from pykvd.client.services import batches
@@ -171,21 +171,25 @@ class BaseQueue:
 
     def _clear(self, checks: NameChecks) -> Plan[int]:
         # The names of folders sort before or behind the times in the names of items.
-        end = partial(get, self.prefix, prefix=True, limit=1, keys_only=True)
-        prefixes = self.prefix, self.aside, self.claims, self.delays
-        operations = [
-            end(),
-            end(descending=True),
-            *(delete(each, prefix=True) for each in prefixes),
+        ends = [
+            get(each, prefix=True, limit=1, keys_only=True, descending=descending)
+            for each in (self.prefix, self.aside)
+            for descending in (False, True)
         ]
+        prefixes = self.prefix, self.aside, self.claims, self.delays
+        operations = ends + [delete(each, prefix=True) for each in prefixes]
         has_no_lease = lease_of(self.prefix, prefix=True) == 0
         done = yield from commit(self.engine, Draft().when(has_no_lease).then(*operations))
         if not done:
             yield from checks.refuse_any_holder()
             done = yield from commit(self.engine, Draft().then(*operations))
-        for pair in filter(None, map(pair_of, done.responses[:2])):
-            checks.warn_if_deeper(pair.key)
-        return sum(each.deleted for each in done.responses[2:4] if isinstance(each, DeleteResult))
+        for pair in filter(None, map(pair_of, done.responses[: len(ends)])):
+            key = pair.key
+            if key.startswith(self.aside):
+                key = self.prefix + key.removeprefix(self.aside).rpartition(b"/")[0]
+            checks.warn_if_deeper(key)
+        items, failed, *_ = (each for each in done.responses if isinstance(each, DeleteResult))
+        return items.deleted + failed.deleted
 
     def counts(self) -> Plan[QueueCounts]:
         """The numbers of items in each state, at one revision."""
@@ -218,7 +222,9 @@ class BaseQueue:
         if item is None:
             return None
         # A member cannot see a key that is still in the log, and one of 0.8.0 does not look.
-        items.checks.refuse_holder(item, is_deleted=True)
+        if is_no_item(item):
+            items.note_holder()
+            items.checks.refuse_holder(item, is_deleted=True)
         items.checks.warn_if_deeper(item.key)
         if own := self.engine.claimed.get(prefix_of(self.engine) + item.key):
             own.may_remove = False  # it was not the job that deleted its item
@@ -230,7 +236,10 @@ class BaseQueue:
                 item = yield from self._remove(items.pick(self._deleting, None), deadline)
                 if item or not items.saw_copies:
                     return item
-            except (errors.Unimplemented, errors.NameConflict) as refusal:
+            except errors.Unimplemented:
+                pass
+            except errors.NameConflict as refusal:
+                items.note_holder()
                 if refusal.maybe_applied:
                     raise
         if not (free := (yield from items.candidates(deadline))):

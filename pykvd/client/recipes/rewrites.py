@@ -83,6 +83,15 @@ class ClaimedItem:
             pair = yield from self._before(pair, deadline)
         return pair
 
+    def count_repeats(self, job: KeyValue) -> int:
+        """How often in a row "auto" has found a new job with the value of the one before."""
+        repeats, item = self._engine.repeated_jobs, (self._whole_key, job.create_revision)
+        count = (repeats.pop(item) or 0) + 1
+        if self.on_rewrite != "auto" or job.value != self.pair.value:
+            return 0
+        repeats.swap(item, count)
+        return count
+
     def adopt(self, found: Rewritten, deadline: float | None) -> Plan[None]:
         """Stand for the new job from now on, and write it again if progress hides it."""
         self.pair = found.now

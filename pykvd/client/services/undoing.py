@@ -29,9 +29,13 @@ class WouldNotExpireError(errors.LeaseNotFound):
     """Undoing a `touch` would make permanent a key that was meant to expire before it, too."""
 
 
+def _changes_only_expiry(before: KeyValue, after: KeyValue) -> bool:
+    return before.value == after.value and after.lease != before.lease
+
+
 def is_touch(before: KeyValue, after: KeyValue) -> bool:
     """Whether a change gave a key a new expiry, and left its value."""
-    return before.value == after.value and after.lease not in {0, before.lease}
+    return bool(after.lease) and _changes_only_expiry(before, after)
 
 
 class Undo(NamedTuple):
@@ -80,7 +84,7 @@ class Undo(NamedTuple):
         if change.after is None:
             cut_short = delays.cut_short(self.engine, [key], change.revision, self.timeout)
             result.freed_early = yield from cut_short
-        elif change.before and is_touch(change.before, change.after):
+        elif change.before and _changes_only_expiry(change.before, change.after):
             with suppress(errors.Compacted):
                 _, result.earlier = yield from self._last_value_change(change.before)
         if not self.dry_run:

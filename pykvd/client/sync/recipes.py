@@ -244,7 +244,8 @@ class Semaphore(Lock):
 
 def _has_not_resigned(use: Acquisition[election.Candidacy[Lease]]) -> bool:
     """Whether it has won outside a block, so that a `resign` for it may still come."""
-    return (use.recipe.acquired or use.recipe.deposed) and not (use.in_block or use.abandoned)
+    is_open = use.recipe.acquired or use.recipe.deposed or use.ended_in_doubt
+    return is_open and not (use.in_block or use.abandoned)
 
 
 class Election(_Contest["election.Candidacy[Lease]"]):
@@ -355,6 +356,7 @@ class Election(_Contest["election.Candidacy[Lease]"]):
         try:
             use = self._acquisitions.ending()
             if use.recipe.holds and self._acquisitions.may_mean_another(use, _has_not_resigned):
+                use.ended_in_doubt = True
                 Warner(self._session.engine, self._session.warner.site).show(
                     f"an earlier lead of {quoted(self._name)} was lost and not resigned; if this "
                     "resign() is for that one, it ends the lead of another caller, with the key "

@@ -86,3 +86,9 @@ def test_nobody_listens() -> None:
         transport.unary("/any", b"", later(9), ())
     assert (raised.value.code, raised.value.sent) == (Code.UNAVAILABLE, False)
     transport.close()
+
+
+def test_a_stream_that_gevent_rules_out_warns(transport, monkeypatch):
+    monkeypatch.setattr("pykvd.client.wire.grpcio.in_greenlet", lambda: True)
+    with pytest.warns(RuntimeWarning, match="init_gevent"), pytest.raises(CallError):
+        stream_of(transport)

@@ -10,6 +10,9 @@ import pytest
 
 import pykvd
 from pykvd.client import QueueEmpty, errors, nested, version
+from pykvd.client.core.identity import Extension
+from pykvd.client.recipes import items
+from pykvd.pb.writes_pb2 import WriteRequest
 from tests.harness import wait_until
 from tests.unit.client.simulated.network import Faults
 from tests.unit.client.test_queues import at_level, take, work
@@ -70,6 +73,35 @@ def test_a_worker_that_a_lock_wakes_leaves_it_alone(world, call):
         async with client.lock("q", on_lost="raise"):
             with pytest.raises(errors.NameConflict):
                 await worker
+
+
+def test_get_deletes_nothing_unread_once_it_has_met_a_lock(monkeypatch):
+    world = at_level(5)
+    # As a member of 0.8.0, or one that has not applied the lock's key yet.
+    monkeypatch.setattr(
+        items, "Extension", lambda fields: Extension(WriteRequest(pick=fields.pick))
+    )
+
+    @running(world)
+    async def _(client):
+        queue = client.queue("q")
+        for outcome, on_lost in (("has deleted", "ignore"), ("has found", "raise")):
+            await queue.put_many(["a", "b"])
+            await queue.get()
+            async with client.lock("q", on_lost=on_lost):
+                assert await queue.get() == b"b"
+                with pytest.raises(errors.NameConflict, match=outcome):
+                    await queue.get()
+
+
+def test_clear_warns_of_the_failed_items_of_a_queue_below(world):
+    @running(world)
+    async def _(client):
+        for name in ("q", "r/high"):
+            await client.queue(name).put("a")
+            await work(client.queue(name), fails=True, attempts=1)
+        with one_warning("'r/high/.*deeper folder", at=".clear()"):
+            assert [await client.queue(name).clear() for name in "qr"] == [1, 1]
 
 
 def test_items_by_hand_may_expire_and_have_any_name(world):
@@ -266,6 +298,21 @@ def test_a_candidate_may_win_again_and_resign(world, thread_local):
         await election.campaign()
         await election.resign()
         assert not world.store.keys(b"")
+
+
+def test_a_lost_leader_that_resigns_after_another_has_won(world):
+    @running(world)
+    async def _(client):
+        async def other_task():
+            await election.campaign()
+
+        election = client.election("x", thread_local=False)
+        await election.campaign()
+        await client.delete(election.key)
+        await asyncio.sleep(1)
+        await asyncio.create_task(other_task())
+        with one_warning("ends the lead of another", at="election.resign()"):
+            await election.resign()
 
 
 def test_a_lost_claim_warns_at_its_block(world):

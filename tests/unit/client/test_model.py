@@ -55,6 +55,23 @@ def test_runs_that_once_failed(seed):
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("seed", [80024, 710057, 710158])
+def test_elections_that_once_failed(seed):
+    Run(seed, recipe="election").check()
+
+
+@pytest.mark.slow
+def test_a_pool_that_resigns_for_lost_leaders_ends_no_lead_in_silence():
+    plan = {"way": "pool releases", "shared": True, "faults": ("meddling",), "workers": 3}
+    runs = [
+        Run(seed, recipe="election", burst=0, seconds=8, **plan) for seed in range(80028, 80034)
+    ]
+    for run in runs:
+        run.check()
+    assert any(run.warnings for run in runs)
+
+
+@pytest.mark.slow
 @pytest.mark.timeout(900)
 def test_few_runs_skip_a_check():
     counts = []

@@ -78,6 +78,19 @@ def test_failures_without_a_limit_use_up_none_of_a_later_one(world, make):
         assert await queue.counts() == (0, 0, 0, 1)
 
 
+def test_a_count_that_was_deleted_during_a_claim_adds_no_attempts(world):
+    @running(world)
+    async def _(client):
+        queue = client.queue("q")
+        await queue.put("a")
+        await work(queue, fails=True)
+        with suppress(ZeroDivisionError):
+            async with queue.claim():
+                await client.delete("__claims/q/returns/", prefix=True)
+                raise ZeroDivisionError
+        assert await work(queue) == (b"a", 3)
+
+
 @pytest.mark.parametrize("delayed", [0, 70])
 def test_an_idle_worker_deletes_the_counts_of_deleted_items(world, delayed):
     @running(world)

@@ -153,6 +153,20 @@ def test_the_option_overrules_who_has_written(world, on_rewrite, job):
     assert next_job(world, block, on_rewrite=on_rewrite) == job
 
 
+def test_a_job_that_renews_itself_through_another_client_is_reported(world):
+    @running(world)
+    async def _(client):
+        async def run_jobs(values):
+            for value in values:
+                async with client.queue("q").claim(attempts=3):
+                    await other.put(KEY, value)
+
+        await client.put(KEY, "job")
+        async with world.client(2) as other:
+            with pytest.warns(RuntimeWarning, match='on_rewrite="progress"'):
+                await run_jobs(["100%"] * 11)
+
+
 def test_a_lost_claim_deletes_no_new_value(world):
     @running(world)
     async def _(client):

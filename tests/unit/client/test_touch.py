@@ -48,3 +48,13 @@ def test_another_ttl_counts_and_infinity_is_permanent(world):
             assert ttl - 2 <= await client.ttl("k") <= ttl
         assert await client.get_text("k") == "v"
         assert not await client.touch("absent", math.inf)
+
+
+def test_undo_says_that_it_has_kept_the_value_of_a_key_made_permanent(world):
+    @running(world)
+    async def _(client):
+        await client.put("k", "good")
+        await client.put("k", "bad", ttl=60)
+        await client.touch("k", math.inf)
+        with pytest.warns(RuntimeWarning, match="only the expiry"):
+            assert (await client.undo("k", without_lease=True)).earlier.value == b"good"
