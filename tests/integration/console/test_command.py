@@ -34,8 +34,10 @@ def local_console(endpoint: str) -> Iterator[str]:
         [*command, "--no-browser"], stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True
     ) as process:
         assert process.stdout
-        yield process.stdout.readline().strip().removesuffix("/ui/")
-        process.send_signal(signal.SIGINT)
+        try:
+            yield process.stdout.readline().strip().removesuffix("/ui/")
+        finally:
+            process.send_signal(signal.SIGINT)
         _, errors = process.communicate(timeout=30)
     assert (process.returncode, errors) == (-signal.SIGINT, "")
 

@@ -1,10 +1,14 @@
 """The page Leases agrees with the library about holders, waiters, claims and delays."""
 
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack, contextmanager, suppress
 
 import pytest
 
+from pykvd import Client
+from tests.harness import PYKVD, running
+from tests.harness.server import newest_etcd
 from tests.integration.console.browser import console
+from tests.integration.console.test_command import local_console
 from tests.integration.console.test_pages import CUT_OFF
 
 
@@ -104,3 +108,44 @@ def test_claims_and_delays_name_their_jobs(browser, server, client):
             page.get_by_role("row").filter(has_text=job).get_by_role("button").click()
             assert warning in page.get_by_role("dialog").inner_text()
             page.get_by_role("button", name="Cancel").click()
+
+
+@contextmanager
+def tenant(browser, kind):
+    """A client in /shop/, and the tab of a user who may read nothing else."""
+    with (
+        running(kind, ["--bcrypt-cost=4"]) as server,
+        Client(server.endpoint, user="root", password="pw", timeout=60) as root,
+    ):
+        contend(root, "foreign")  # with this lease the server refuses a tenant the list
+        for user in ("root", "shop"):
+            root.auth.add_user(user, "pw")
+            root.auth.add_role(user)
+            root.auth.grant_role(user, user)
+        root.auth.grant_permission("shop", "readwrite", "/shop/", prefix=True)
+        root.auth.enable()
+        with local_console(server.endpoint) as url, console(browser, url) as tab:
+            dialog = tab.open().get_by_role("dialog")
+            dialog.get_by_label("Name").fill("shop")
+            dialog.get_by_label("Password").fill("pw")
+            dialog.get_by_role("button", name="Log in").click()
+            dialog.wait_for(state="hidden")
+            yield root.namespace("/shop/"), tab
+
+
+def test_a_tenant_sees_its_lock_and_claim_among_many_jobs(browser):
+    with tenant(browser, PYKVD) as (shop, tab):
+        queue = shop.queue("jobs")
+        for number in range(101):
+            queue.put("later", delay=3000 + 100 * number)
+        queue.put_many(["now"] * 10_000)
+        with shop.lock("locks/deploy"), queue.claim():
+            page = opened(tab)
+            assert card(page, "/shop/locks/deploy") == {"Held by": 1}
+            assert page.get_by_text("Claim of the job").count() == 1
+
+
+def test_a_tenant_sees_its_leases_on_etcd(browser):
+    with tenant(browser, newest_etcd()[1]) as (shop, tab), shop.lock("deploy"):
+        assert card(opened(tab), "/shop/deploy") == {"Held by": 1}
+        tab.open("#/keys//shop/deploy/").get_by_title("has a lease").wait_for()

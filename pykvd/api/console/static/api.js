@@ -1,6 +1,6 @@
 // Calls the JSON gateway, like any other client. The token is kept only in this variable.
 
-import { fromBase64, prefixEnd, show, startsWith, toBase64 } from "./bytes.js";
+import { after, compare, fromBase64, prefixEnd, show, startsWith, toBase64 } from "./bytes.js";
 
 const ROOT = new URL("../v3/", document.baseURI);
 
@@ -265,6 +265,19 @@ export const isPlain = () =>
       throw error;
     },
   ));
+
+/** As `range` with `keys_only`, for callers that need the leases. */
+export async function keysWithLeases(body, options) {
+  const found = await range({ ...body, keys_only: true }, options);
+  const { pairs } = found;
+  if (!pairs.length || pairs.some(({ lease }) => lease !== "0") || !(await isPlain())) return found;
+  // etcd 3.7 answers from its index, which has no leases, unless it has to sort by the values.
+  const [first, last] = [pairs[0].key, pairs.at(-1).key].sort(compare);
+  const same = { key: toBase64(first), range_end: toBase64(after(last)), revision: body.revision || found.revision };
+  const again = await range({ ...same, keys_only: true, sort_target: "VALUE" }, options);
+  const byKey = new Map(again.pairs.map((each) => [toBase64(each.key), each]));
+  return { ...found, pairs: pairs.map(({ key }) => byKey.get(toBase64(key))) };
+}
 
 /** When revisions were written, in milliseconds, by revision; a real etcd cannot tell. */
 export async function times(revisions) {

@@ -1,11 +1,11 @@
 // Leases with their keys and jobs; locks, semaphores and elections with their holders and waiters.
 
-import { call, isDenied, range, times } from "./api.js";
+import { call, isDenied, keysWithLeases, times } from "./api.js";
 import { after, compare, EMPTY, equal, fromBase64, fromText, prefixEnd, show, toBase64, toText } from "./bytes.js";
 import { button, dialog, failure, h, replace, since, table, tell } from "./dom.js";
 import { count, counted, hex, seconds } from "./format.js";
 import { may, permissions, readableBelow } from "./permissions.js";
-import { contested, jobStates, line, withJobs } from "./recipes.js";
+import { contested, jobStates, line, rank, withJobs } from "./recipes.js";
 import { addressOf } from "./route.js";
 import { preview } from "./value.js";
 
@@ -15,6 +15,7 @@ const SHOWN = 100;
 /** How many keys one refresh reads to find the leases of a restricted user. */
 const SCANNED = 10000;
 const PAGE = 1000;
+const SLASH = 0x2f;
 /** How many keys of a lease, and how many waiters of a lock, are listed. */
 const KEYS = 5;
 const WAITERS = 20;
@@ -27,27 +28,44 @@ const MARKS = {
   unknown: { title: "Claim or delay of the job", effect: "Its jobs are free at once, and may run twice." },
 };
 
-/** The leases of the keys that the user may read: `{all, limit}`, where `limit` explains that. */
+/** The deepest folder that holds both keys. */
+function commonFolder(one, other) {
+  const differs = one.findIndex((byte, at) => byte !== other[at]);
+  const common = differs < 0 ? one : one.subarray(0, differs);
+  return common.slice(0, common.lastIndexOf(SLASH) + 1);
+}
+
+/** The ranges that are left after a full page. A large folder, such as a queue, must not hide the keys behind it. */
+function rangesAfter(pairs, end, others) {
+  const next = after(pairs.at(-1).key);
+  const folder = commonFolder(pairs[PAGE / 2].key, pairs.at(-1).key);
+  const behind = prefixEnd(folder);
+  const endsEarlier = folder.length && (equal(end, prefixEnd(EMPTY)) || compare(behind, end) < 0);
+  return endsEarlier ? [[behind, end], ...others, [next, behind]] : [...others, [next, end]];
+}
+
+/** The leases of the keys that the user may read: `{all, limit, partial}`, where `limit` explains that. */
 async function ownLeases(signal) {
   const keys = new Map();
-  let left = SCANNED;
-  for (let [start, end] of readableBelow(await permissions(), EMPTY)) {
-    while (start && left > 0) {
-      const { pairs } = await range({ key: toBase64(start), range_end: toBase64(end), limit: PAGE, keys_only: true }, { signal });
-      for (const { key, lease } of pairs) {
-        if (lease !== "0") (keys.get(lease) ?? keys.set(lease, []).get(lease)).push(key);
-      }
-      left -= pairs.length;
-      start = pairs.length === PAGE && after(pairs.at(-1).key);
+  let ranges = [...readableBelow(await permissions(), EMPTY)];
+  for (let left = SCANNED; ranges.length && left > 0; ) {
+    const [start, end] = ranges.shift();
+    const { pairs, count: inRange } = await keysWithLeases({ key: toBase64(start), range_end: toBase64(end), limit: PAGE }, { signal });
+    for (const { key, lease } of pairs) {
+      if (lease !== "0") (keys.get(lease) ?? keys.set(lease, []).get(lease)).push(key);
     }
+    left -= pairs.length;
+    if (inRange > PAGE) ranges = rangesAfter(pairs, end, ranges);
   }
-  const limit = `Only the leases of the ${left > 0 ? "" : `first ${count(SCANNED)} `}keys that your roles let you read are shown.`;
-  return { all: [...keys].map(([ID, own]) => ({ ID, own })), limit };
+  const partial = ranges.length > 0;
+  const limit = `Only the leases of ${partial ? `about ${count(SCANNED)} of ` : ""}the keys that your roles let you read are shown.`;
+  const all = [...keys].map(([ID, own]) => ({ ID, own: own.sort(compare), rank: rank(ID, own) }));
+  return { all: all.sort((a, b) => a.rank - b.rank), limit, partial };
 }
 
 async function leases(signal) {
   // The server refuses the list if any lease has a key that the user may not read.
-  const { all, limit = "" } = await call("lease/leases", {}, { signal }).then(
+  const { all, limit = "", partial } = await call("lease/leases", {}, { signal }).then(
     (reply) => ({ all: reply.leases ?? [] }),
     (error) => (isDenied(error) ? ownLeases(signal) : Promise.reject(error)),
   );
@@ -58,7 +76,7 @@ async function leases(signal) {
       return { id: ID, ttl: Number(reply.TTL ?? -1), granted: Number(reply.grantedTTL ?? 0), keys, entries: withJobs(keys) };
     }),
   );
-  return { total: all.length, alive: new Set(all.map(({ ID }) => ID)), limit, found: found.filter(({ ttl }) => ttl >= 0) };
+  return { total: all.length, alive: new Set(all.map(({ ID }) => ID)), limit, partial, found: found.filter(({ ttl }) => ttl >= 0) };
 }
 
 /** Give the listed entries that hide a job their `mark`, one of `MARKS`. */
@@ -100,15 +118,15 @@ export function mount(root) {
   async function look() {
     if (!document.hidden) {
       try {
-        const { total, alive, limit, found } = await leases(signal);
+        const { total, alive, limit, partial, found } = await leases(signal);
         const allowed = await permissions();
         await describeMarks(found, allowed, signal);
         limits.textContent = limit;
-        note.textContent = total > SHOWN ? `${SHOWN} of ${count(total)}` : total ? counted(total, "lease") : "There are none.";
+        note.textContent = total > SHOWN ? `${SHOWN} of ${count(total)}` : total || partial ? counted(total, "lease") : "There are none.";
         replace(rows, found.toSorted((a, b) => a.ttl - b.ttl).map((lease) => row(lease, allowed)));
         const names = contested(found).filter((name) => may(allowed, "read", name, prefixEnd(name)));
         const cards = (await Promise.all(names.map((name) => lockCard(name, found, alive, signal)))).filter(Boolean);
-        const none = !cards.length && "No lock or semaphore is held, and no election has a leader.";
+        const none = !cards.length && (partial ? "None is among the keys that were read." : "No lock or semaphore is held, and no election has a leader.");
         const remark = total > SHOWN ? `Only those of the ${SHOWN} leases below are shown.` : none;
         replace(held, cards, remark && h("p", { class: "note" }, remark));
         replace(state);

@@ -1,7 +1,7 @@
 // One level of the tree: the names below a prefix, page by page. The server lists them; from a real
 // etcd the page reads keys and skips the contents of each folder.
 
-import { below, call, isLacking, range } from "./api.js";
+import { below, call, isLacking, keysWithLeases, range } from "./api.js";
 import { after, compare, equal, fromBase64, prefixEnd, startsWith, toBase64 } from "./bytes.js";
 
 export const ROWS = 100;
@@ -53,15 +53,15 @@ export async function stretch(start, range_end, size, signal) {
 
 /** Read keys from `start` on, at least one if there are any: `{pairs, next, revision}`. */
 async function read(start, range_end, size, revision, signal) {
-  const limits = { limit: size, keys_only: true, revision };
+  const limits = { limit: size, revision };
   if (!revision) {
-    const found = await range({ key: toBase64(start), range_end, ...limits }, { signal });
+    const found = await keysWithLeases({ key: toBase64(start), range_end, ...limits }, { signal });
     const last = found.pairs.length < size;
     return { ...found, next: last ? null : after(found.pairs.at(-1).key) };
   }
   for (let keys = KEYS; ; keys = Math.min(4 * keys, 10000)) {
     const part = await stretch(start, range_end, keys, signal);
-    const found = await range({ key: toBase64(start), range_end: part.range_end, ...limits }, { signal });
+    const found = await keysWithLeases({ key: toBase64(start), range_end: part.range_end, ...limits }, { signal });
     if (found.count > found.pairs.length) return { ...found, next: after(found.pairs.at(-1).key) };
     if (found.pairs.length || !part.next) return { ...found, next: part.next };
     start = part.next;
@@ -140,8 +140,8 @@ export async function pageBefore(prefix, { separator, before, revision = 0, sign
   const rows = [];
   let end = before;
   for (let size = KEYS; ; ) {
-    const body = { key: toBase64(after(prefix)), range_end: toBase64(end), limit: size, keys_only: true, revision };
-    const { pairs } = await range({ ...body, sort_order: "DESCEND", sort_target: "KEY" }, { signal });
+    const body = { key: toBase64(after(prefix)), range_end: toBase64(end), limit: size, revision };
+    const { pairs } = await keysWithLeases({ ...body, sort_order: "DESCEND", sort_target: "KEY" }, { signal });
     const known = rows.length;
     for (const pair of pairs) {
       const row = rowOf(pair, prefix, separator);

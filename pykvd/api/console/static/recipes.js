@@ -31,6 +31,12 @@ export function contested(leases) {
   return [...new Set(found.map(({ prefix }) => toLetters(prefix)))].sort().map(fromLetters);
 }
 
+/** Orders leases where not all are shown: contenders first, and the delays of jobs, which can be many, last. */
+export function rank(id, keys) {
+  if (keys.some((key) => contender(key)?.lease === id)) return 0;
+  return keys.some((key) => toLetters(key).includes("__delays/")) ? 2 : 1;
+}
+
 /** `{pairs, partial}`: the keys below a prefix; if they are too many, the first ones and those of `leases`. */
 async function keysBelow(prefix, leases, signal) {
   const pairs = [];
