@@ -4,6 +4,7 @@ They run on the stand-ins of `hosts.py`, and under real systemd in `tests/hosts`
 """
 
 import json
+import re
 from collections.abc import Callable
 
 from tests.harness.wait import wait_until
@@ -12,14 +13,16 @@ from tests.integration.docs.samples import ROOT, sample, samples
 #: Runs a script that must succeed on the host, and returns its output.
 Shell = Callable[[str], str]
 
-INSTALL, COMPACT, BACK_UP, VERIFY, RESTORE = (
+INSTALL, COMPACT, BACK_UP, VERIFY, RESTORE, LIST = (
     each.text for each in samples(ROOT / "docs" / "single-server.md")
 )
-TRUST, SET_PASSWORD, DISTRUST = (
+CERTIFY, TRUST, RESET = (
     each.text for each in samples(ROOT / "docs" / "recovery.md") if "rescue.key" in each.text
 )
 NEW_PASSWORD = "sesame"
-TYPE_PASSWORD = f"printf '%s\\n' {NEW_PASSWORD} {NEW_PASSWORD} | {SET_PASSWORD}"
+PREPARE = f"{CERTIFY.rstrip()} <<<{NEW_PASSWORD}\n{TRUST}"
+RESTART, SET_PASSWORD, DISTRUST = re.split(r"(?m)^(?=printf|sudo sed)", RESET)
+TYPE_PASSWORD = f"password={NEW_PASSWORD}; {SET_PASSWORD}"
 #: The variables that the running server has got.
 ENVIRONMENT = "sudo cat /proc/$(sudo systemctl show --property MainPID --value pykvd)/environ"
 
@@ -38,7 +41,7 @@ def back_up_and_restore(run: Shell) -> None:
     run(COMPACT)
     assert "RETENTION=24h" in run(ENVIRONMENT)
     run(BACK_UP)
-    listing = VERIFY.strip().replace("verify", "list")
+    listing = LIST.strip()
     wait_until(lambda: "every revision" in run(f"{listing} || true"), "a backup", 120, pause=0.5)
     run(VERIFY)
 
@@ -53,6 +56,22 @@ def restore_on_a_new_machine(run: Shell) -> None:
     """Step 1 is done, and the archive is that of `back_up_and_restore`."""
     assert run(RESTORE).endswith("greeting\nlater\n")
     run(BACK_UP + VERIFY)
+
+
+def restore_after_an_empty_start(run: Shell) -> None:
+    def timelines() -> list[str]:
+        return re.findall(r"every revision \((\w+)\)", run(f"{LIST.strip()} || true"))
+
+    run(BACK_UP)
+    wait_until(timelines, "a backup", 120, pause=0.5)
+    before = timelines()[-1]
+    run("sudo systemctl stop pykvd; sudo rm -r /var/lib/pykvd/default.etcd")
+    run("sudo systemctl start pykvd")
+    wait_until(lambda: set(timelines()) - {before}, "a backup of the empty store", 120, pause=0.5)
+    stop, restore, *_ = RESTORE.splitlines()
+    assert "--timeline" in refusal(run, f"{stop}; {restore}")
+    chosen = RESTORE.replace("--latest", f"--latest --timeline {before}")
+    assert run(chosen).endswith("greeting\nhello\n")
 
 
 def restore_a_snapshot(run: Shell) -> None:
@@ -73,13 +92,17 @@ def reset_the_password(run: Shell, meanwhile: Callable[[], object] = lambda: Non
     run("pykvctl auth init; pykvctl --user root:$(cat root.password) auth app shop /shop/")
     as_shop = "pykvctl --user shop:$(cat shop.password)"
     run(f"{as_shop} put /shop/order paid")
+    lease = run(f"{as_shop} lease grant 600").split()[1]
     settings = run("sudo cat /etc/pykvd/pykvd.conf")
 
-    run(TRUST)
+    run(PREPARE + RESTART)
     assert "permission denied" in refusal(run, TYPE_PASSWORD.replace("sudo ", "")).lower()
     health = "curl --silent --cacert /etc/pykvd/rescue.crt https://127.0.0.1:2389/version"
     run(f"sudo {health} --cert /etc/pykvd/rescue.crt --key /etc/pykvd/rescue.key")
     refusal(run, health)
+    run(f"timeout 60 {as_shop} lease keep-alive --once {lease}")
+    assert "2389" not in run(f"{as_shop} member list")
+    assert "user name is empty" in refusal(run, "pykvctl get /shop/order")
     meanwhile()
     run(TYPE_PASSWORD + DISTRUST)
 

@@ -40,6 +40,10 @@ def test_a_single_server_from_install_to_restore(hosts: Hosts) -> None:
     one_host.restore_on_a_new_machine(install(hosts, NAMES[1]))
 
 
+def test_a_server_that_has_started_empty_is_restored(hosts: Hosts) -> None:
+    one_host.restore_after_an_empty_start(install(hosts, NAMES[0]))
+
+
 def test_a_snapshot_is_restored_and_the_port_changed(hosts: Hosts) -> None:
     run = install(hosts, NAMES[0])
     one_host.restore_a_snapshot(run)
@@ -48,6 +52,12 @@ def test_a_snapshot_is_restored_and_the_port_changed(hosts: Hosts) -> None:
 
 def test_a_single_server_gets_a_new_root_password(hosts: Hosts) -> None:
     one_host.reset_the_password(install(hosts, NAMES[0]))
+
+
+def test_a_server_with_the_default_urls_gets_a_new_root_password(hosts: Hosts) -> None:
+    start = "sudo systemctl enable"
+    script = one_host.INSTALL.replace(start, f"sudo sed -i /_URLS/d /etc/pykvd/pykvd.conf\n{start}")
+    one_host.reset_the_password(install(hosts, NAMES[0], script))
 
 
 def test_a_cluster_serves_while_it_gets_a_new_root_password(hosts: Hosts) -> None:
@@ -78,7 +88,8 @@ def test_the_directory_of_an_application_gets_a_new_root_password(hosts: Hosts) 
     opened = "import pykvd; db = pykvd.open('app.pykvd')"
     run(f"python -c \"{opened}; db.put('k', 'kept')\"; pykvctl --endpoints app.pykvd auth init")
     run(f'python -c "{opened}; db.close(); db.wait_stopped()"')
-    run(re.sub(".*(chown|systemctl).*\n", "", one_host.TRUST))
+    steps = re.sub(".*chown.*\n", "", one_host.PREPARE)
+    run(re.sub("_CLIENT_URLS=.*", "_CLIENT_URLS=https://127.0.0.1:2389", steps))
     start = re.search("`(pykvd --data-dir app.*?)`", (ROOT / "docs/recovery.md").read_text())[1]
     run(
         f"(set -a; . ./pykvd.conf; exec {start}) &\ntrap 'kill $!; wait' EXIT\n"
@@ -100,7 +111,7 @@ def test_a_cluster_of_init_from_a_third_site_to_its_removal(hosts: Hosts) -> Non
 
     hosts.run("printf 'first\\nfirst\\n' | pykvctl user passwd root")
     hosts.run("pykvctl --user root:first user list")
-    hosts.run(one_host.TRUST + one_host.TYPE_PASSWORD + one_host.DISTRUST, NAMES[0])
+    hosts.run(one_host.PREPARE + one_host.RESET, NAMES[0])
     hosts.run(f"pykvctl --user root:{one_host.NEW_PASSWORD} user list")
     assert "restarting" not in hosts.run("pykvctl hosts apply")
 
