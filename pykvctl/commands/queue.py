@@ -10,9 +10,14 @@ from pykvctl.output.json import pair_to_json
 from pykvctl.output.table import draw_table
 from pykvctl.session import Session
 from pykvctl.tasks.queues import NamedQueue
-from pykvctl.terminal.fancy import progress_of_keys
+from pykvctl.terminal.fancy import is_fancy, progress_of_keys
+from pykvctl.terminal.interrupts import interruptible
 from pykvd.common.flags.values import BOOL, INT, STRING
+from pykvd.common.gotext.numbers import human_bytes
 from pykvd.common.gotext.quoting import quote, unquote
+
+#: How much of a value a terminal gets.
+SHOWN_BYTES = 200
 
 queue = Group("queue", short_help="Shows the queues of the Python client, and retries failed items")
 
@@ -45,7 +50,7 @@ def status(session: Session, args: list[str], namespace: str) -> None:
     usage="failed [options] <name>",
     short_help="Lists the items that were set aside after their last attempt",
     help='One line an item: its key and its value, in quotes. "queue retry" takes that key, and\n'
-    '"del" drops the item.',
+    '"del" drops the item. On a terminal long values are cut; "get" prints them whole.',
 )
 @_namespace
 @flag("--limit", type=INT, default=0, help="Most items to show (0: all)")
@@ -59,15 +64,31 @@ def failed(session: Session, args: list[str], namespace: str, limit: int) -> Non
         item._replace(key=named.namespace + item.key)
         for item in islice(named.failed(), limit or None)
     )
+    rows = ([_quoted(session, item.key), _shown_value(session, item.value)] for item in items)
     if session.printer.name == "json":
         pairs = [pair_to_json(item, keys_only=False) for item in items]
-        session.printer.report((), {"items": pairs})
+        count = named.failed_count
+        session.printer.report((), {"items": pairs, "count": count, "more": 0 < limit < count})
     elif session.printer.name == "table":
-        _table(session, ["key", "value"], [[quote(item.key), quote(item.value)] for item in items])
+        _table(session, ["key", "value"], list(rows))
     else:
-        session.printer.report((f"{quote(item.key)}\t{quote(item.value)}" for item in items), None)
+        session.printer.report(map("\t".join, rows), None)
+    if 0 < limit < named.failed_count and session.printer.name != "json":
+        session.warn(f"--limit shows only {limit} of {named.failed_count} failed items")
     if not named.failed_count:
         named.warn_of_wrong_name()
+
+
+def _quoted(session: Session, data: bytes) -> str:
+    if session.printer.hex:
+        return '"' + "".join(f"\\x{byte:02x}" for byte in data) + '"'
+    return quote(data)
+
+
+def _shown_value(session: Session, value: bytes) -> str:
+    if len(value) > SHOWN_BYTES and is_fancy(session.streams.stdout, session.environ):
+        return f"{_quoted(session, value[:SHOWN_BYTES])}... ({human_bytes(len(value))})"
+    return _quoted(session, value)
 
 
 @queue.command(
@@ -95,30 +116,35 @@ def retry(session: Session, args: list[str], namespace: str, all: bool) -> None:
             f"the queue {quote(args[0])} has no failed item {quote(key)}",
             hint='"pykvctl queue failed" lists the keys',
         )
-    _report_retried(session, 1)
+    _report_retried(session, named, 1)
 
 
 def _retry_all(session: Session, named: NamedQueue) -> None:
     retried = 0
     try:
-        with progress_of_keys(session, "putting back", unit="items") as progress:
+        with interruptible(), progress_of_keys(session, "putting back", unit="items") as progress:
             for item in named.failed():
                 retried += named.retry(item)
                 progress(retried, named.failed_count)
-    except BaseException:
-        if retried:
-            _report_retried(session, retried)
+    except KeyboardInterrupt:
+        _report_retried(session, named, retried)
+        session.warn("interrupted, perhaps after one more item; run the command again for the rest")
         raise
-    _report_retried(session, retried)
+    except Exception:
+        if retried:
+            _report_retried(session, named, retried)
+        raise
+    _report_retried(session, named, retried)
     if not named.failed_count:
         named.warn_of_wrong_name()
 
 
-def _report_retried(session: Session, count: int) -> None:
+def _report_retried(session: Session, named: NamedQueue, count: int) -> None:
     if session.printer.name == "json":
         session.printer.report((), {"retried": count})
     else:
         session.streams.line(f"put back {count} {'item' if count == 1 else 'items'}")
+    named.warn_of_lost_names()
 
 
 def _open(session: Session, args: list[str], namespace: str) -> NamedQueue:

@@ -29,6 +29,7 @@ class NamedQueue:
         self.namespace = namespace
         self.failed_count = 0
         """How many items `failed` has found at its start."""
+        self._lost_names: list[bytes] = []
         engine = session.client.engine
         engine.timeout = seconds(session.full_timeout_s) or NANOSECOND
         engine.user = lambda: session.credentials[0] if session.credentials else ""
@@ -50,13 +51,30 @@ class NamedQueue:
 
     def retry(self, item: KeyValue) -> bool:
         """Put back an item of `failed`; False if it is gone."""
-        return self._run(inspection.retry(self._queue, item), TXN.path)
+        return self._put_back(inspection.retry(self._queue, item), item.key)
 
     def retry_key(self, key: bytes) -> bool:
         """As `retry`, by a key with or without the namespace."""
         if key.startswith(self.namespace + self._queue.aside):
             key = key.removeprefix(self.namespace)
-        return self._run(inspection.retry_key(self._queue, key), TXN.path)
+        return self._put_back(inspection.retry_key(self._queue, key), key)
+
+    def _put_back(self, plan: Plan[bool], key: bytes) -> bool:
+        is_back = self._run(plan, TXN.path)
+        if is_back and (name := inspection.given_name(self._queue, key)):
+            self._lost_names.append(self.namespace + name)
+        return is_back
+
+    def warn_of_lost_names(self) -> None:
+        """Say if items that were put back had keys which their producer chose."""
+        if not self._lost_names:
+            return
+        first, *others = self._lost_names
+        more = f" and {len(others)} more" if others else ""
+        self._session.warn(
+            f"{quote(first)}{more} came back under a new key: a worker does not see the old name, "
+            "and may get the old value after a newer one"
+        )
 
     def warn_of_wrong_name(self) -> None:
         """Say if the queue is used in another namespace, or has no key at all."""

@@ -23,7 +23,7 @@ PAGE: Final = 1000
 """The most failed items in one answer."""
 # The name of a failed item ends with what `unique_key` has added, if anything, and a revision.
 _FAILED: Final = re.compile(
-    rb"(?P<folder>(?:[^/]*/)*?)(?:\d{34}/\d{19}|(?P<plain>\d{34}|\d{19})|[^/]*)"
+    rb"(?P<folder>(?:[^/]*/)*?)(?:\d{34}/\d{19}|(?P<plain>\d{34}|\d{19})|\d{16}|(?P<name>[^/]*))"
     rb"(?:/at-\d+/[^/]*)?/\d+"
 )
 _LANE: Final = re.compile(rb"/\d{5}/\Z")
@@ -64,6 +64,12 @@ def retry(queue: BaseQueue, item: KeyValue) -> Plan[bool]:
         else:
             queue = Queue(queue.engine, folder)
     return queue.put_back(item)
+
+
+def given_name(queue: BaseQueue, key: bytes) -> bytes | None:
+    """The former key of the failed item `key`, if its producer chose that key."""
+    parts = _FAILED.fullmatch(key.removeprefix(queue.aside))
+    return queue.prefix + parts["folder"] + parts["name"] if parts and parts["name"] else None
 
 
 def retry_key(queue: BaseQueue, key: bytes) -> Plan[bool]:

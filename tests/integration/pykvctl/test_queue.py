@@ -1,6 +1,7 @@
 """`pykvctl queue` beside the library's queues, on both servers."""
 
 import json
+import signal
 from base64 import b64decode
 from contextlib import suppress
 from socket import create_server
@@ -76,6 +77,66 @@ def test_one_item_is_retried_by_its_key_as_it_is_printed(cli, client, name):
     assert cli("queue", "retry", name, key) == "put back 1 item\n"
     assert (drained(queue), queue.counts().failed) == ([b"by hand"], 1)
     assert cli.fails("queue", "retry", name, key)[1] == 1
+
+
+def test_hex_prints_keys_that_retry_takes(cli, client, name):
+    with_failed(client.queue(name), "ab")
+    assert r"\x61\x62" in cli("queue", "failed", name, "--hex", "-wtable")
+    ((key, value),) = cli.lines("queue", "failed", name, "--hex")
+    assert (key[:9], value) == (r'"\x5f\x5f', r'"\x61\x62"')
+    assert cli("queue", "retry", name, key) == "put back 1 item\n"
+
+
+@pytest.mark.parametrize(("limit", "more"), [(0, False), (1, True), (2, False)])
+def test_a_limit_says_that_it_left_items_out(cli, client, name, limit, more):
+    with_failed(client.queue(name), "a", "b")
+    words = ["queue", "failed", name, f"--limit={limit}"]
+    assert (b"of 2 failed items" in run_cli(words, cli.environ)[1]) == more
+    shown = json.loads(cli(*words, "-wjson"))
+    assert (shown["count"], shown["more"]) == (2, more)
+
+
+@pytest.mark.parametrize("form", ["-wsimple", "-wtable"])
+def test_only_a_terminal_gets_long_values_cut(cli, client, name, form):
+    value = "x" * 5000
+    (item,) = with_failed(client.queue(name), value).failed()
+    assert value in cli("queue", "failed", name, form)
+    shown = on_pty(["queue", "failed", name, form], cli.environ | {"TERM": "xterm"})
+    assert len(shown) < len(value)
+    assert item.key in shown
+    assert b'x"...' in shown
+    assert b"(5.0 kB)" in shown
+
+
+def test_retry_warns_of_the_items_that_lose_their_names(cli, client, name):
+    queue = with_failed(client.queue(name), "unnamed")
+    client.put_many({f"{name}/{each}": "" for each in ("7", "doc-8", "doc-9")})
+    fail(queue, 3)
+    told = run_cli(["queue", "retry", name, queue.failed()[-1].key.decode()], cli.environ)[1]
+    assert f'"{name}/doc-9" came back under a new key' in told.decode()
+    told = run_cli(["queue", "retry", name, "--all"], cli.environ)[1]
+    assert f'"{name}/7" and 1 more came back under' in told.decode()
+    fail(queue, 4)
+    assert run_cli(["queue", "retry", name, "--all"], cli.environ)[1] == b""
+
+
+def test_an_interrupted_retry_says_how_far_it_came(cli, client, name, monkeypatch):
+    queue, put_back = with_failed(client.queue(name), "a", "b", "c"), BaseQueue.put_back
+
+    def interrupted(self, item):
+        if item.value == b"c":
+            signal.raise_signal(signal.SIGINT)
+        return put_back(self, item)
+
+    monkeypatch.setattr(BaseQueue, "put_back", interrupted)
+    # The program runs without Python's handler, so the command needs its own.
+    before = signal.signal(signal.SIGINT, signal.SIG_IGN)
+    try:
+        out, told, status = run_cli(["queue", "retry", name, "--all"], cli.environ)
+    finally:
+        signal.signal(signal.SIGINT, before)
+    assert (out, status, queue.counts().failed) == (b"put back 2 items\n", 130, 1)
+    assert b"run the command again" in told
 
 
 def test_retried_items_keep_their_priority(cli, client, name):
