@@ -14,7 +14,7 @@ from pykvd.common.files.oserrors import reason
 from pykvd.common.logs import get_logger
 from pykvd.config.catalog import FLAGS, Flag, Settings
 from pykvd.config.errors import ConfigError
-from pykvd.config.yaml_values import GoLoader, convert, is_swallowed, is_unset
+from pykvd.config.yaml_values import GoLoader, convert, is_swallowed, is_unset, lacks_unit
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -100,6 +100,9 @@ def read_file(path: str) -> Settings:
                     _report_twice(path, entry, last[entry.keys])
                     continue
                 raise entry.error(path, str(error)) from None
+            if lacks_unit(flag, entry.value):
+                text = "a duration without a unit counts nanoseconds: add one, as in 30s or 1h"
+                _log.warn(text, key=entry.name, path=path, line=entry.line)
             if settings.get(flag.name, value) != value:
                 _report_twice(path, given[flag.name], entry)
             settings[flag.name], given[flag.name] = value, entry

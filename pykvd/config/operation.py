@@ -1,14 +1,14 @@
 """Options for operators: compaction, metrics, tracing, logs, old APIs."""
 
-from pykvd.config.fields import Bool, Converted, Counted, Int, Retention, Seconds, Strings
+from pykvd.config.fields import Bool, Converted, Counted, CountedRetention, Int, Seconds, Strings
 from pykvd.config.gates import FEATURE_GATES, FeatureGates
 from pykvd.config.options import (
     BOOL,
+    COUNTED_RETENTION,
     DURATION,
     INT,
     LIST_SET,
     MILLISECONDS,
-    RETENTION,
     TEXT,
     Options,
     UnsetText,
@@ -27,9 +27,9 @@ class UpkeepOptions(Options):
     auto_compaction_mode: str = option(
         "periodic", TEXT, "How the retention is read: periodic (time) or revision (count)."
     )
-    auto_compaction_retention: Retention = option(
+    auto_compaction_retention: CountedRetention = option(
         UnsetText("0"),
-        RETENTION,
+        COUNTED_RETENTION,
         "History kept by auto compaction: 30m or 7d, hours, or revisions; 0 turns it off.",
     )
     auto_disarm: Bool = option(

@@ -49,6 +49,7 @@ class Kind(NamedTuple, Generic[T]):
     file_type: its type in a configuration file, as a Go type name for error texts.
     low, high: the range of an integer in a file.
     timedelta_as_text: whether a `timedelta` is taken, by giving its text to `parse`.
+    int_as_text: the same for an `int`.
     """
 
     name: str
@@ -58,6 +59,7 @@ class Kind(NamedTuple, Generic[T]):
     low: int = 0
     high: int = 0
     timedelta_as_text: bool = False
+    int_as_text: bool = False
 
 
 def _integer(file_type: str, low: int, high: int) -> Kind[int]:
@@ -150,6 +152,8 @@ SECONDS = _counted(durations.SECOND)
 YEARS = _counted(durations.YEAR)
 #: A text that is, or begins with, a duration; `validate` reads it.
 RETENTION = TEXT._replace(timedelta_as_text=True)
+#: Such a text that may also be a bare number.
+COUNTED_RETENTION = RETENTION._replace(int_as_text=True)
 URLS: Kind[tuple[URL, ...]] = Kind("urls", parse_urls, format_urls)
 #: Keeps the order; a YAML list in a file.
 LIST: Kind[tuple[str, ...]] = Kind("list", _parse_list, ",".join, "[]string")
@@ -318,6 +322,8 @@ def _checked(name: str, kind: Kind[Any], default: object, given: object) -> obje
     try:
         if isinstance(given, timedelta) and kind.timedelta_as_text:
             return kind.parse(format_timedelta(given))
+        if type(given) is int and kind.int_as_text:
+            return kind.parse(str(given))
         if isinstance(given, str) and not isinstance(default, str):
             return () if not given and kind.name == "urls" else kind.parse(given)
         return _typed(kind, default, given)
@@ -353,7 +359,9 @@ def _typed(kind: Kind[Any], default: object, given: object) -> object:
         case "path" if given is None or isinstance(given, os.PathLike):
             return os.fsdecode(given or "")
     if not isinstance(given, type(default)):
-        raise TypeError(type(default).__name__)
+        raise TypeError(
+            type(default).__name__ + (" or a timedelta" if kind.timedelta_as_text else "")
+        )
     return given
 
 

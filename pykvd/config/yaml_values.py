@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any
 
 import yaml
 
-from pykvd.common.gotext.durations import SECOND
+from pykvd.common.gotext.durations import MILLISECOND, SECOND
 from pykvd.common.gotext.numbers import parse_int, parse_size, parse_uint
 from pykvd.config.options import DURATION, URLS
 from pykvd.config.values import quote
@@ -21,6 +21,8 @@ from pykvd.config.values import quote
 if TYPE_CHECKING:
     from pykvd.config.catalog import Flag
 
+#: Hardly an option is meant to be shorter; as seconds this number would be 115 days.
+_SHORTEST_MEANT = 10 * MILLISECOND
 _TAG = "tag:yaml.org,2002:"
 _WORDS = {
     f"{_TAG}bool": {"yes", "true", "on", "no", "false", "off"},
@@ -104,6 +106,13 @@ def is_swallowed(node: yaml.Node) -> bool:
     """Whether a value is only an anchor, as `&word`, or has a tag without effect, as `!word`."""
     is_empty = isinstance(node, yaml.ScalarNode) and not (node.value or node.style)
     return node.tag.startswith("!") or (is_empty and node.start_mark.index < node.end_mark.index)
+
+
+def lacks_unit(flag: Flag, node: yaml.Node) -> bool:
+    """Whether a duration is a bare number that is too small to be meant as nanoseconds."""
+    if flag.kind is not DURATION or not isinstance(node, yaml.ScalarNode):
+        return False
+    return 0 < (_number(node.value) or 0) < _SHORTEST_MEANT
 
 
 def convert(flag: Flag, node: yaml.Node) -> object:

@@ -130,6 +130,31 @@ def test_odd_ages_of_earlier_releases_keep_their_meaning(text, days):
     assert parse_time(text, 0) == -days * DAY * 10**9
 
 
+@pytest.mark.parametrize(
+    ("text", "seconds", "warns"),
+    [
+        ("3600", 3.6e-6, True),
+        ("'2592000'", 0.002592, True),
+        ("3600ns", 3.6e-6, False),
+        ("10000000", 0.01, False),
+        ("0", 0, False),
+    ],
+)
+def test_a_file_warns_of_nanoseconds_that_look_like_seconds(text, seconds, warns, tmp_path, caplog):
+    path = tmp_path / "pykvd.yml"
+    path.write_text(f"remove-dead-after: {text}\nheartbeat-interval: 50")
+    assert Config.from_file(str(path)).remove_dead_after == seconds
+    assert len(caplog.messages) == warns
+    assert bool(re.search("nanoseconds.*key=remove-dead-after.*line=1", caplog.text)) == warns
+
+
+def test_a_number_is_a_retention_where_its_text_is_one():
+    assert Config(auto_compaction_retention=5) == Config(auto_compaction_retention="5")
+    for wrong in ({"auto_compaction_retention": True}, {"backup_keep": 5}):
+        with pytest.raises(TypeError, match="a timedelta"):
+            Config(**wrong)
+
+
 def flags_below(program, command, words=()):
     for option in command.params:
         if is_duration(option.long[2:], option.type.name, option.help):
