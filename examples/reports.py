@@ -17,6 +17,7 @@ from django.urls import path
 
 import pykvd
 from pykvd.client import put, version
+from pykvd.client.errors import RequestTooLarge
 
 db = pykvd.open("app.pykvd")
 jobs = db.queue("queues/reports")
@@ -32,9 +33,10 @@ def report(request: HttpRequest, name: str) -> HttpResponse:
     if request.method == "DELETE":
         db.compare_and_swap(f"results/{name}", "waiting", "cancelled")
         jobs.cancel(job_key)
-    has_ended = db.get(job_key) is None  # read first: a job writes its result, and then ends
     result = db.range(f"results/{name}")[0].value
-    return HttpResponse("failed" if has_ended and result == b"waiting" else result, "text/plain")
+    if result == b"waiting" and any(item.value == name.encode() for item in jobs.failed()):
+        result = b"failed"
+    return HttpResponse(result, "text/plain")
 
 
 def work(api: str) -> None:
@@ -46,7 +48,7 @@ def work(api: str) -> None:
                 if result and result.value == b"waiting":  # it may have been cancelled meanwhile
                     with urlopen(f"{api}/{name.decode()}", timeout=30) as answer:  # noqa: S310
                         db.compare_and_swap(result.key, result, answer.read())
-        except (OSError, HTTPException, ValueError) as error:  # all that urlopen and read raise
+        except (OSError, HTTPException, ValueError, RequestTooLarge) as error:  # a bad answer
             print(f"an attempt has failed: {error!r}", flush=True)
 
 

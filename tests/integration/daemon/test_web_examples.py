@@ -71,6 +71,8 @@ def test_the_shop(path):
 
 
 BROKEN = {
+    "big": b"HTTP/1.0 200 OK\r\n\r\n" + bytes(1_800_000),
+    "huge": b"HTTP/1.0 200 OK\r\n\r\n" + bytes(5_000_000),
     "cut": b"HTTP/1.0 200 OK\r\nContent-Length: 100\r\n\r\nhalf",
     "silent": b"",
     "garbled": b"no HTTP\r\n",
@@ -167,3 +169,15 @@ def test_a_report_fails_with_its_last_attempt_and_the_worker_goes_on(path, repor
             assert second.poll() is None
         assert {ask(reports, "GET", f"/reports/{name}") for name in names} == {(200, "failed")}
         assert ask(reports, "GET", "/reports/binary") == (200, "\xff")
+
+
+def test_a_report_that_was_put_back_waits_again(path, reports):
+    with pykvd.open(path) as db:
+        jobs = db.queue("queues/reports")
+        ask(reports, "POST", "/reports/march")
+        with suppress(KeyError), jobs.claim(attempts=1):
+            raise KeyError
+        assert ask(reports, "GET", "/reports/march") == (200, "failed")
+        jobs.put_back(*jobs.failed())
+        assert ask(reports, "GET", "/reports/march") == (200, "waiting")
+        assert ask(reports, "DELETE", "/reports/march") == (200, "cancelled")
