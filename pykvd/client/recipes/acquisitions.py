@@ -70,10 +70,6 @@ class BaseAcquisition(Owner, Generic[R]):
         self.abandoned = self.in_block = self.waiting = False
         self.checked = False
         """Set when its block ends, so that the release checks for a loss; a loss clears it."""
-        self.replaces_rival = False
-        """Whether it waited for a lead of the same object that was lost, and not resigned."""
-        self.ended_in_doubt = False
-        """Whether the call that ended it may have meant another, so that its own may follow."""
         self.endings = itertools.count()
         """Counts the calls that wanted to end it; `next` is atomic."""
 
@@ -129,6 +125,8 @@ class Acquisitions(Generic[U]):
         """All active acquisitions; the holders among them are in the order in which they won."""
         self.competed = False
         """Whether two acquisitions have ever overlapped. Until then the callers count as one."""
+        self._has_replaced = False
+        """Whether a win has ever replaced an acquisition whose caller may still end it."""
 
     def new(self, manager: object = None) -> U:
         """An acquisition for the caller, or for the `with` statement that is entering `manager`."""
@@ -183,20 +181,28 @@ class Acquisitions(Generic[U]):
         """Whether the caller, who ends `use`, may act for an acquisition that it has replaced."""
         if self._statement():
             return False
-        if not self._thread_local:
-            last = self._last.get(self._caller(), use)
-            return use.replaces_rival or (last is not use and is_unended(last))
-        if use.owner() is self._caller():
-            return False
-        others = [self._last.get(caller) for ref in self._last.keyrefs() if (caller := ref())]
-        unended = [each for each in others if each and each is not use and is_unended(each)]
-        return bool(unended)
+        if self._thread_local:
+            if use.owner() is self._caller():
+                return False
+            self._note_unended(use, [], is_unended)
+            return self._has_replaced
+        last = self._last.get(self._caller(), use)
+        return self._has_replaced or (last is not use and is_unended(last))
 
-    def replace_lost(self) -> None:
+    def replace_lost(self, winner: U, rivals: list[U], is_unended: Callable[[U], bool]) -> None:
         """Forget earlier holders after a new win; only their owners and blocks still see them."""
+        self._note_unended(winner, rivals, is_unended)
         for other in self._holding():
             if not other.in_block:
                 self._entered.pop(other, None)
+
+    def _note_unended(self, use: U, rivals: list[U], is_unended: Callable[[U], bool]) -> None:
+        """Without owners, only the `rivals` that `use` has waited for are surely other callers'."""
+        others: list[U | None] = [*rivals]
+        if self._thread_local:
+            others += [self._last.get(caller) for ref in self._last.keyrefs() if (caller := ref())]
+        if [each for each in others if each and each is not use and is_unended(each)]:
+            self._has_replaced = True
 
     def own(self) -> U | None:
         """The caller's own acquisition, if that holds the lock, lead or item."""

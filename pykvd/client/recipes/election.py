@@ -59,6 +59,10 @@ class Candidacy(Generic[L]):
         """The candidate's key; empty if it is not a candidate."""
         return self._entry.key if self._entry else b""
 
+    def key_under(self, lease: L) -> bytes:
+        """The key that it has or gets with this lease."""
+        return self._prefix + b"%x" % lease.id
+
     def campaign(self, value: bytes, deadline: float | None) -> Plan[bool]:
         """Be a candidate until elected; withdraws and returns False at the deadline."""
         try:
@@ -130,7 +134,7 @@ class Candidacy(Generic[L]):
 
     def _stand(self, value: bytes, deadline: float | None) -> Plan[ContenderKey]:
         lease = yield from self.session.begin(deadline)
-        key = self._prefix + b"%x" % lease.id
+        key = self.key_under(lease)
         entry = ContenderKey(
             self._engine, self.name, key, value, lease.id, shared=self.session.given, unique=False
         )

@@ -244,8 +244,7 @@ class Semaphore(Lock):
 
 def _has_not_resigned(use: Acquisition[election.Candidacy[Lease]]) -> bool:
     """Whether it has won outside a block, so that a `resign` for it may still come."""
-    is_open = use.recipe.acquired or use.recipe.deposed or use.ended_in_doubt
-    return is_open and not (use.in_block or use.abandoned)
+    return (use.recipe.acquired or use.recipe.deposed) and not (use.in_block or use.abandoned)
 
 
 class Election(_Contest["election.Candidacy[Lease]"]):
@@ -332,8 +331,7 @@ class Election(_Contest["election.Candidacy[Lease]"]):
         others = [each for each in self._acquisitions.active() if each is not use]
         rivals = [each for each in others if each.waiting or each.recipe.holds]
         if won := (yield from self._winning(use, use.recipe.campaign(value, deadline))):
-            use.replaces_rival = any(map(_has_not_resigned, rivals))
-            self._acquisitions.replace_lost()
+            self._acquisitions.replace_lost(use, rivals, _has_not_resigned)
         return won
 
     def _win_for_block(self) -> bool:
@@ -355,17 +353,21 @@ class Election(_Contest["election.Candidacy[Lease]"]):
         use = None
         try:
             use = self._acquisitions.ending()
-            if use.recipe.holds and self._acquisitions.may_mean_another(use, _has_not_resigned):
-                use.ended_in_doubt = True
-                Warner(self._session.engine, self._session.warner.site).show(
-                    f"an earlier lead of {quoted(self._name)} was lost and not resigned; if this "
-                    "resign() is for that one, it ends the lead of another caller, with the key "
-                    f"{quoted(use.recipe.key)}: use `with`, or one election object for each"
-                )
+            self._warn_if_for_another(use)
             use.checked &= use.run(use.recipe.resign(check=use.checked))
         except BaseException:
             _abandon(use or self._acquisitions.own())
             raise
+
+    def _warn_if_for_another(self, use: Acquisition[election.Candidacy[Lease]]) -> None:
+        lease = use.recipe.session.lease
+        may_lead = use.recipe.holds or use.waiting  # its win may be on its way
+        if lease and may_lead and self._acquisitions.may_mean_another(use, _has_not_resigned):
+            Warner(self._session.engine, self._session.warner.site).show(
+                f"an earlier lead of {quoted(self._name)} was lost and not resigned; if this "
+                "resign() is for that one, it ends the lead of another caller, with the key "
+                f"{quoted(use.recipe.key_under(lease))}: use `with`, or an election object for each"
+            )
 
     def leader(self) -> KeyValue:
         """The leader and its value; raises ElectionNoLeader."""

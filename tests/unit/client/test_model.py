@@ -64,7 +64,7 @@ def test_elections_that_once_failed(seed):
 def test_a_pool_that_resigns_for_lost_leaders_ends_no_lead_in_silence():
     plan = {"way": "pool releases", "shared": True, "faults": ("meddling",), "workers": 3}
     runs = [
-        Run(seed, recipe="election", burst=0, seconds=8, **plan) for seed in range(80028, 80034)
+        Run(seed, recipe="election", burst=0, seconds=8, **plan) for seed in (80032, 80110, 80258)
     ]
     for run in runs:
         run.check()

@@ -285,14 +285,26 @@ class Electing(Contest):
     def release(self, election):
         return election.resign()
 
-    def is_lost(self, actor, key):
+    def _is_warned_of(self, key):
         """A helper that resigns for a lost leader may end the new lead, but has to name it."""
-        if any(
-            f"{key.key.removeprefix(self.base).decode()!r}" in str(each.message)
-            for each in self.run.warnings
-        ):
+        name = repr(key.key.removeprefix(self.base).decode())
+        return any(name in str(each.message) for each in self.run.warnings)
+
+    def is_lost(self, actor, key):
+        if self._is_warned_of(key):
             self._taken_away.add(key.create_revision)
         return super().is_lost(actor, key)
+
+    def check_belief(self, actor, key, *, holds):
+        if holds or not self._is_warned_of(key):  # else that resign may be on its way
+            super().check_belief(actor, key, holds=holds)
+
+    async def check_condition(self, actor, key, condition):
+        if not self._is_warned_of(key):
+            await super().check_condition(actor, key, condition)
+
+    def has_left(self, key):
+        return self._is_warned_of(key) or super().has_left(key)
 
     async def prepare(self, actor):
         if self.plan.way == "pool takes":  # a helper task has won and ended
