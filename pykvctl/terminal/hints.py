@@ -1,11 +1,27 @@
 """Hints on standard error; `pykvd.common.hints` has the table of hints."""
 
+import re
 import shlex
 from collections.abc import Iterable
 
 from pykvctl.terminal.streams import Streams
 from pykvd.common.gotext.quoting import visible
 from pykvd.common.hints import USE_PREFIX, hint_for
+
+#: As `HINTS`, for errors that scripts get without a hint.
+_TERMINAL_HINTS = {
+    "etcdserver: bad leader transferee": "name a voting member; `pykvctl member list` has the IDs",
+    "etcdserver: user name is empty": "auth is on: log in with --user NAME, or set ETCDCTL_USER",
+    "etcdserver: authentication failed, invalid user ID or password": (
+        "check --user or ETCDCTL_USER; root sets a new password with `pykvctl user passwd NAME`"
+    ),
+    "is not a data directory of etcd": (
+        "if it is an archive of --backup-to, type `pykvctl backup restore DIR --latest`"
+    ),
+    "^Error: list .*: not a directory$": (
+        "an archive is a directory; for a snapshot file, type `pykvctl snapshot restore FILE`"
+    ),
+}
 
 
 def hint_after_failure(streams: Streams) -> None:
@@ -14,6 +30,9 @@ def hint_after_failure(streams: Streams) -> None:
     text = hint_for("\n".join(said))
     if text and (line := f"hint: {text}") not in said:
         streams.error_line(line)
+    for pattern, advice in _TERMINAL_HINTS.items():
+        if any(re.search(pattern, each) for each in said) and not said[-1].startswith("hint: "):
+            hint(streams, advice)
 
 
 def hint(streams: Streams, text: str) -> None:

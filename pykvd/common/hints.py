@@ -68,7 +68,13 @@ HINTS = {
     "unsupported output format": "the formats are simple, json, table, fields and protobuf",
     # Durations, in flags, variables and a Config
     rf"bad TTL \(|(?i:[-_]ttl){_NO_NUMBER}": (
-        "a TTL is a whole number of seconds, or has a unit: 90, 10m or 2d"
+        "give whole seconds, bare or with a unit: 90, 10m or 2d"
+    ),
+    r"unknown flag: --ttl\s[^']*'pykvctl lease grant ": (
+        "the TTL is an argument, as in `pykvctl lease grant 10m`"
+    ),
+    r'bad lease ID \(.*parsing "(\d[\d.smhdw]*[smhw])"': (
+        r"--lease takes the ID of a lease; for a key that expires, give --ttl \1"
     ),
     f"--days{_NO_NUMBER}": "give whole days: 90, 90d or 12w",
     f"(?i)cert.validity{_NO_NUMBER}": "give whole years of 365 days: 2 or 730d",

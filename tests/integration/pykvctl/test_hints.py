@@ -11,7 +11,7 @@ import pykvd
 from pykvctl.commands import ROOT
 from pykvctl.dispatch import run
 from pykvctl.terminal.streams import Streams
-from tests.harness import wait_until
+from tests.harness import PYKVD, running, wait_until
 from tests.harness.ports import free_port
 from tests.integration.pykvctl.runner import run_cli
 
@@ -62,7 +62,9 @@ def the_hint(lines):
         ("restore s.db", 1, "unknown command", "`pykvctl snapshot restore FILE`"),
         ("watch", 128, "bad number of arguments", "`pykvctl watch KEY`"),
         ("get k -w yaml", 4, "unsupported output format", "simple, json, table"),
-        ("lease grant 1500ms", 128, "strconv.ParseInt", "seconds"),
+        ("lease grant 1500ms", 128, "strconv.ParseInt", "whole seconds, bare or with a unit"),
+        ("lease grant --ttl 10m", 1, "unknown flag", "`pykvctl lease grant 10m`"),
+        ("put a b --lease 10m", 128, "bad lease ID", "--ttl 10m"),
         ("member add n --peer-urls 127.0.0.1:1", 1, "first path segment", "http://127.0.0.1:1"),
         ("member update 1 --peer-urls localhost:1", 1, "URL scheme", "http://localhost:1"),
         ("member remove n3", 128, "strconv.ParseUint", "scripts must give the ID"),
@@ -120,6 +122,34 @@ def test_a_success_has_a_hint_only_on_a_terminal(ctl, line, step):
 )
 def test_no_hint_without_a_mistake(ctl, line):
     assert ctl(line, Terminal) == (0, [])
+
+
+def test_each_restore_names_the_other(ctl):
+    Path("archive").mkdir()
+    Path("s.db").touch()
+    assert "backup restore" in the_hint(ctl("snapshot restore archive --data-dir new", Terminal)[1])
+    assert "snapshot restore" in the_hint(
+        ctl("backup restore s.db --latest --data-dir new", Terminal)[1]
+    )
+
+
+def test_an_unknown_new_leader_has_a_hint_only_on_a_terminal(ctl):
+    assert "`pykvctl member list`" in the_hint(ctl("move-leader 12", Terminal)[1])
+    assert "hint" not in "".join(ctl("move-leader 12")[1])
+
+
+def test_a_refused_login_has_a_hint_only_on_a_terminal(ctl):
+    with running(PYKVD, ["--bcrypt-cost=4"]) as server:
+        for line in ("user add root:secret", "auth enable"):
+            assert ctl(line, endpoint=server.endpoint)[0] == 0
+        for line, step in [
+            ("get a", "--user NAME"),
+            ("queue status a", "--user NAME"),
+            ("endpoint health", "--user NAME"),
+            ("get a --user root:wrong", "`pykvctl user passwd NAME`"),
+        ]:
+            assert step in the_hint(ctl(line, Terminal, server.endpoint)[1])
+            assert "hint" not in "".join(ctl(line, endpoint=server.endpoint)[1])
 
 
 @pytest.mark.parametrize(("text", "ttl"), [("10m", 600), ("1w1d", 691_200), ("010", 10)])
