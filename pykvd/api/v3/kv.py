@@ -278,8 +278,8 @@ class KVService:
         payload: bytes,
         write: Envelope,
         caller: Caller,
-        valid: bool,
         *,
+        valid: bool,
         fits: bool = False,
     ) -> bytes | None:
         """Run a transaction whose permissions were checked just now."""
@@ -287,7 +287,7 @@ class KVService:
             write.refuse_holders = False
             check = self._refuse_holders(request, write)
             for _ in check:  # it has several steps, as at the first pick of a long queue
-                rest = partial(self._run_txn, call, request, payload, write, caller, valid)
+                rest = partial(self._run_txn, call, request, payload, write, caller, valid=valid)
                 self._tasks.run(call, self._propose_after(call, check, rest))
                 return None
         if not (fits or self._space.has_room(len(payload) * COST_FACTOR)):

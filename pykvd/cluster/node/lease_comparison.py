@@ -28,14 +28,8 @@ _log = get_logger("level")
 
 
 class LeaseComparison:
-    """Finds the leases in which members differ, before the level rises from 4.
+    """The part of one member in that comparison.
 
-    `migrate-from` of 0.6.0 stored leases that end with their last key as ordinary ones. Members
-    that restarted then kept such a lease, and the others ended it. So a lease that only some
-    members have as an ordinary one is of the other kind, and the command that raises the level says
-    so to all.
-
-    Leases come and go, so the members compare them as of one entry of the log: a *mark*.
     `append` puts a command into the log; `done` gets the ids of the disputed leases.
     """
 

@@ -148,7 +148,7 @@ class Picker:
         ops = [_completed(op, key[len(prefix) :]) for key in free[:1] for op in template.success]
         for key in free[1:]:
             ops.append(RangeOp(key, 0, False, rpc.RangeRequest(key=key, count_only=True)))  # noqa: PERF401
-        return TxnOp([], ops, [], True)
+        return TxnOp([], ops, [], single_keys=True)
 
     def sees_holder(self, template: TxnOp, order: int) -> Work[bool]:
         """Whether a pick that is proposed now could take the key of a lock or a similar recipe."""

@@ -8,7 +8,7 @@ import pytest
 
 import pykvd
 from pykvd.client import put
-from pykvd.client.errors import NoSpace
+from pykvd.client.errors import NameConflict, NoSpace
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.store.apply import picking
 from pykvd.store.apply.commands import Command
@@ -114,6 +114,17 @@ async def test_a_write_waits_for_few_of_the_delays_that_end(tmp_path, count):
             before = applier.store.revision
             assert (await member.root("KV.Put", key=b"k")).header.revision - before <= 1001
         assert (await member.write("root", "Writes.Txn", look, pick="BY_KEY")).responses
+
+
+def test_a_member_finds_a_lock_behind_a_queue_that_it_has_not_read_yet(tmp_path):
+    with serving(tmp_path) as server, pykvd.Client(transport=server.transport()) as client:
+        lease = client.lease(600, id=0x7ABC)  # its key sorts behind the page that a worker reads
+        with client.lock("locked", on_lost="raise", lease=lease):
+            for name in ("plain", "locked"):
+                client.queue(name).put_many(["job"] * 2000)
+            assert client.queue("plain").get() == b"job"
+            with pytest.raises(NameConflict, match="has found 'locked/7abc'"):
+                client.queue("locked").get()
 
 
 def fill(client):
