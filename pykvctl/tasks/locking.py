@@ -133,7 +133,9 @@ def _win(
     )
 
 
-def leaders(client: Client, name: bytes, tell: Callable[[str], None]) -> Iterator[rpc.RangeResponse]:
+def leaders(
+    client: Client, name: bytes, tell: Callable[[str], None]
+) -> Iterator[rpc.RangeResponse]:
     """Each announcement of an election's leaders, in the form that etcdctl prints."""
     observation = Observation(client.engine, name)
     observation.warner.show = tell
