@@ -98,8 +98,8 @@ class Engine(PerProcess):
         """Each `put_operation`, by its key."""
         self.repeated_jobs: Recent[tuple[bytes, int], int] = Recent(1024)
         """`ClaimedItem.count_repeats`, by key and create revision."""
-        self.touch_leases: Recent[tuple[bytes, int], int] = Recent(65_536)
-        """With etcd's calls, the lease that `touch` has granted for a key and a time to live."""
+        self.touch_leases: Recent[tuple[bytes, int], tuple[int, int]] = Recent(65_536)
+        """With etcd's calls, the last two leases of `touch` for a key and a time to live."""
         super().__init__()
 
     def _begin(self) -> None:

@@ -2,14 +2,14 @@
 
 Other keys may share its old lease, so it gets its own. pykvd ends that lease when the key leaves
 it. etcd does not, and revoking it could delete a key that has just joined it. So with etcd's calls
-the client renews the lease of its last `touch`, as long as no other key has it.
+the client takes turns with two leases, and renews none that another key has. Each `touch` then
+still changes the lease, by which `undo` knows it.
 """
 
 from __future__ import annotations
 
 import contextlib
 import math
-from functools import partial
 from typing import TYPE_CHECKING
 
 from pykvd.client import errors, txn
@@ -33,16 +33,21 @@ def touch(engine: Engine, key: Data, ttl: Duration, timeout: Duration | None) ->
         return bool((yield from txn.commit(engine, _request(key), timeout)))
     seconds = arguments.ttl(ttl)
     whole_key = prefix_of(engine) + arguments.key("key", key)
+    slot = whole_key, seconds
     deadline = engine.deadline(timeout)
-    remember = partial(engine.touch_leases.swap, (whole_key, seconds))
-    if lease_id := engine.touch_leases.get((whole_key, seconds)):
+    spare, latest = engine.touch_leases.get(slot) or (0, 0)
+
+    def remember(lease_id: int) -> None:
+        engine.touch_leases.swap(slot, (latest, lease_id))
+
+    if spare:
         with contextlib.suppress(errors.LeaseNotFound, errors.PermissionDenied):
-            if (yield from _serves_only(engine, lease_id, whole_key, deadline)):
-                yield from leases.renew_once(engine, lease_id, engine.left(deadline))
-                remember(lease_id)
-                request = _request(key, lease=lease_id)
+            if (yield from _serves_only(engine, spare, whole_key, deadline)):
+                yield from leases.renew_once(engine, spare, engine.left(deadline))
+                remember(spare)
+                request = _request(key, lease=spare)
                 return bool((yield from txn.commit(engine, request, engine.left(deadline))))
-        engine.touch_leases.pop((whole_key, seconds))
+        engine.touch_leases.pop(slot)
     request = _request(key, ttl=seconds)
     write = expiring.write(engine, methods.TXN, request, engine.left(deadline), on_granted=remember)
     return bool(txn.txn_result(request, (yield from write)))

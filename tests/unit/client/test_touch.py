@@ -14,14 +14,14 @@ def world(request):
     return at_level(request.param)
 
 
-def test_a_sliding_session_keeps_one_lease(world):
+def test_a_sliding_session_keeps_at_most_two_leases(world):
     @running(world)
     async def _(client):
         await client.put("k", "v")
         for _ in range(6):
             assert await client.touch("k", 3)
             await asyncio.sleep(1)
-            assert len(await client.leases()) == 1
+            assert len(await client.leases()) <= (1 if world.store.identifies else 2)
         await asyncio.sleep(4)
         assert not await client.touch("k", 3)
         assert not await client.leases()
@@ -35,7 +35,8 @@ def test_a_key_that_has_joined_the_lease_expires_in_its_time(world):
         await view.touch("k", 6)
         await client.put("other", "v", lease=(await view.get("k")).lease)
         await asyncio.sleep(4)
-        await view.touch("k", 6)
+        for _ in range(3):
+            await view.touch("k", 6)
         assert await client.ttl("other") <= 2 < await view.ttl("k")
 
 
