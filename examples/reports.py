@@ -16,8 +16,7 @@ from django.http import HttpRequest, HttpResponse
 from django.urls import path
 
 import pykvd
-from pykvd.client import put, version
-from pykvd.client.errors import RequestTooLarge
+from pykvd.client import errors, put, version
 
 db = pykvd.open("app.pykvd")
 jobs = db.queue("queues/reports")
@@ -48,7 +47,7 @@ def work(api: str) -> None:
                 if result and result.value == b"waiting":  # it may have been cancelled meanwhile
                     with urlopen(f"{api}/{name.decode()}", timeout=30) as answer:  # noqa: S310
                         db.compare_and_swap(result.key, result, answer.read())
-        except (OSError, HTTPException, ValueError, RequestTooLarge) as error:  # a bad answer
+        except (OSError, HTTPException, ValueError, errors.RequestTooLarge) as error:
             print(f"an attempt has failed: {error!r}", flush=True)
 
 

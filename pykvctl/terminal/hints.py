@@ -12,9 +12,6 @@ from pykvd.common.hints import USE_PREFIX, hint_for
 _TERMINAL_HINTS = {
     "etcdserver: bad leader transferee": "name a voting member; `pykvctl member list` has the IDs",
     "etcdserver: user name is empty": "auth is on: log in with --user NAME, or set ETCDCTL_USER",
-    "etcdserver: authentication failed, invalid user ID or password": (
-        "check --user or ETCDCTL_USER; root sets a new password with `pykvctl user passwd NAME`"
-    ),
     "is not a data directory of etcd": (
         "if it is an archive of --backup-to, type `pykvctl backup restore DIR --latest`"
     ),

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
 from pykvd.client import errors
@@ -15,16 +14,16 @@ if TYPE_CHECKING:
     from pykvd.client.core.steps import Plan
 
 
-@dataclass
 class OwnWrites:
     """What this client and its namespaces have done to one key."""
 
-    revisions: set[int] = field(default_factory=set)
-    """Those of its puts."""
-    unanswered: list[bytes] = field(default_factory=list)
-    """The values of its puts that are in flight, or whose outcome is unknown."""
-    may_remove: bool = False
-    """Whether it has asked to delete the key, or to let it expire."""
+    def __init__(self, *, may_remove: bool) -> None:
+        self.revisions: set[int] = set()
+        """Those of its puts."""
+        self.unanswered: list[bytes] = []
+        """The values of its puts that are in flight, or whose outcome is unknown."""
+        self.may_remove = may_remove
+        """Whether it has asked to delete the key, or the key may expire."""
 
 
 def recorded(claimed: dict[bytes, OwnWrites], request: object, call: Plan[Any]) -> Plan[Any]:

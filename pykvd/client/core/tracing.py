@@ -6,7 +6,6 @@ which could quote a key. A request has a span only as part of a call that the ap
 
 from __future__ import annotations
 
-import time
 from collections import deque
 from contextlib import suppress
 from contextvars import ContextVar
@@ -16,6 +15,7 @@ from pykvd.client.core.engine import Engine
 from pykvd.client.core.steps import Await, Finish, Open, Pause, Receive, Send
 from pykvd.client.errors import EtcdError
 from pykvd.client.wire.endpoint import IN_PROCESS, Endpoint
+from pykvd.common import clocks
 from pykvd.common.version import VERSION
 
 try:
@@ -123,7 +123,7 @@ class _Call:
         """Keep a span until the call's end shows whether the error was handled."""
         if isinstance(error, EtcdError):
             span.set_attribute("db.response.status_code", str(int(error.code)))
-        self._failed.append(_Failed(span, error, time.time_ns()))
+        self._failed.append(_Failed(span, error, clocks.time_ns()))
         if self._has_ended:  # the caller has given up on a write that went on
             self.end(error)
 

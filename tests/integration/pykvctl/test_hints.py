@@ -146,7 +146,6 @@ def test_a_refused_login_has_a_hint_only_on_a_terminal(ctl):
             ("get a", "--user NAME"),
             ("queue status a", "--user NAME"),
             ("endpoint health", "--user NAME"),
-            ("get a --user root:wrong", "`pykvctl user passwd NAME`"),
         ]:
             assert step in the_hint(ctl(line, Terminal, server.endpoint)[1])
             assert "hint" not in "".join(ctl(line, endpoint=server.endpoint)[1])
