@@ -37,6 +37,13 @@ INSERTED: list[tuple[str, str, str]] = [
     ),
     # This test tries every method of today's client, and needs a value for `save_snapshot`.
     ("tests/unit/client/test_any_argument.py", '"values": ["v"],', ' "path": "/dev/null",'),
+    # These programs get new warnings: one cannot open streams, and one waits for its own lock.
+    ("tests/integration/pykvctl/test_http_proxy.py", '".*multi-threaded.*', "|under gevent"),
+    (
+        "tests/integration/embedding/test_host_process.py",
+        "frozen.stop() if {at_first} else frozen.start()",
+        '; import warnings; warnings.filterwarnings("ignore", "this thread or task waits")',
+    ),
     # `lease grant` now takes units, and refuses only what is no whole number of seconds.
     ("tests/integration/pykvctl/test_hints.py", '"lease grant 10s', "1ms"),
     # The hint now has the leader's URL in place of the word.

@@ -347,6 +347,7 @@ warnings.filterwarnings("ignore", ".*multi-threaded.*")
 def work():
     client.put("k", "v")
     if "no streams" in steps:
+        warnings.filterwarnings("ignore", "under gevent")
         try:
             client.watch("k", timeout=2)
         except (DeadlineExceeded, Unavailable):
