@@ -57,7 +57,7 @@ def _serves_only(engine: Engine, lease_id: int, whole_key: bytes, deadline: floa
     """Whether a lease lives, and has no key but this one in any namespace."""
     whole = outside_namespace(engine)
     info = yield from leases.time_to_live(whole, lease_id, engine.left(deadline), keys=True)
-    return info.ttl > 0 and set(info.keys) <= {whole_key}
+    return info.ttl >= 0 and set(info.keys) <= {whole_key}
 
 
 def _request(key: Data, *, lease: int | None = None, ttl: int | None = None) -> rpc.TxnRequest:
