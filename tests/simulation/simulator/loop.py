@@ -161,14 +161,14 @@ class ProcessLoop(asyncio.BaseEventLoop):
         self._ready.clear()
         before = asyncio._get_running_loop()
         asyncio._set_running_loop(self)
-        for task in list(self._tasks):
+        while self._tasks:  # closing one may start another
+            del self._tasks[task := next(iter(self._tasks))]
             if not task.done():
                 task._log_destroy_pending = False  # type: ignore[attr-defined]
                 # What its `finally` blocks do, a dead process does not: they may fail.
                 with suppress(Exception):
                     _close(task.get_coro())
         asyncio._set_running_loop(before)
-        self._tasks.clear()
 
     def _turn(self, work: Callable[[], object]) -> None:
         assert asyncio._get_running_loop() is None, "turns do not nest"

@@ -144,6 +144,7 @@ def test_a_damaged_spool_fails_the_receiver_and_not_the_store(disk, tmp_path, mo
     with pytest.raises(ExportEndedError, match="a temporary file in the data directory is damaged"):
         disk.run(read())
     assert not disk.backend.altered
+    wait_until(lambda: directories(disk) == ["2"], "the old file to be removed")
 
 
 def test_closing_the_store_ends_it(disk: Disk) -> None:
