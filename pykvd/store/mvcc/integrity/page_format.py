@@ -24,7 +24,7 @@ NUMBER: Final = Struct("<Q")
 #: A node with an id: two bytes of its size, ten that most records share, and the rest of the id.
 _RECORD: Final = Struct(">BB10sQ")
 #: Those ten bytes: a size below 64 kB, no flags, the size of an id, and a revision below 2 ** 32.
-_USUAL: Final = NODE.pack(0, 0, ID_BYTES)[2:] + bytes(4)
+USUAL: Final = NODE.pack(0, 0, ID_BYTES)[2:] + bytes(4)
 #: By the high byte of a value's size, what is added to the low one for the size with the id.
 _SIZES: Final = tuple(256 * high + ID_BYTES for high in range(256))
 
@@ -86,7 +86,7 @@ def usual_by_struct(page: bytes) -> Records | None:
         for node in nodes:
             low, high, shape, record_id = unpack(page, node)
             end = node + _SIZES[high] + low
-            if shape != _USUAL or end > limit or record_id <= previous:
+            if shape != USUAL or end > limit or record_id <= previous:
                 return None
             ids.append(previous := record_id)
             values.append(body[node:end])

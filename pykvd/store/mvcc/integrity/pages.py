@@ -12,6 +12,7 @@ pass with a cursor. `verify.py` compares what is read here with its checksums.
 import os
 from collections.abc import Callable, Iterator
 from inspect import isfunction
+from operator import lt
 from pathlib import Path
 from typing import Final, Protocol
 
@@ -45,6 +46,7 @@ from pykvd.store.mvcc.integrity.page_format import (
     usual_by_byte,
     usual_by_struct,
 )
+from pykvd.store.mvcc.integrity.page_runs import appended_children, records_of_run
 from pykvd.store.mvcc.record import ID_BYTES
 
 #: The most levels that a cursor of LMDB can descend.
@@ -53,6 +55,10 @@ _DEPTH_MAX: Final = 32
 _PART_BYTES: Final = 256 << 10
 #: A gap between two reads up to which they count as consecutive.
 _NEAR_BYTES: Final = 32 << 10
+#: Fewer consecutive leaves are read faster one by one.
+_RUN_LEAVES_MIN: Final = 4
+#: The reader of a leaf that is faster in this build.
+_usual: Final = usual_by_struct if isfunction(usual_by_byte) else usual_by_byte
 
 
 class Copy(Protocol):
@@ -66,6 +72,13 @@ class Copy(Protocol):
 
     def leaf(self, page: bytes) -> None:
         """Take a leaf."""
+
+
+class _Run:
+    """The records of consecutive leaves that were checked together."""
+
+    def __init__(self, records: Records) -> None:
+        self.records = records
 
 
 class Pages:
@@ -144,17 +157,22 @@ class Pages:
     def records(self, tree: Tree, together: int) -> Iterator[Records]:
         """The ids of all records, ascending, and the key and value of each, joined as in a leaf.
 
-        A batch ends with the page that brings it to `together` records, or sooner if they are
-        large.
+        A batch has `together` records and at most a page more, or fewer if they are large.
         """
-        usual = usual_by_struct if isfunction(usual_by_byte) else usual_by_byte
         ids: list[int] = []
         values: list[bytes] = []
         size = 0
-        # The copies of 0.3 and older end with the list of tables, so they are whole by now.
-        as_written = self.wait is not None and tree.root == self._meta.last_page
-        for number, page in self._leaves_as_written(tree) if as_written else self._leaves(tree, 0):
-            whole = usual(page)
+        for part in self._record_leaves(tree, together):
+            if isinstance(part, _Run):
+                ids += part.records[0]
+                values += part.records[1]
+                while len(ids) >= together:
+                    yield ids[:together], values[:together]
+                    del ids[:together], values[:together]
+                    size = 0
+                continue
+            number, page = part
+            whole = _usual(page)
             for found in [whole] if whole else self._any_records(number, page):
                 ids += found[0]
                 values += found[1]
@@ -214,20 +232,48 @@ class Pages:
             raise self._corruption(number, f"the entries of page {number} are damaged")
         yield ids, values
 
+    def _record_leaves(self, tree: Tree, together: int) -> Iterator[tuple[int, bytes] | _Run]:
+        """The leaves of the records, where possible in runs of about `together` records."""
+        if self.wait is not None:
+            # The copies of 0.3 and older end with the list of tables, so they are whole by now.
+            as_written = tree.root == self._meta.last_page
+            return self._leaves_as_written(tree) if as_written else self._leaves(tree, 0)
+        leaves = together * tree.leaf_pages // max(tree.entries, 1)
+        return self._walk(tree, 0, min(leaves, _PART_BYTES // self._page_size))
+
     def _leaves(self, tree: Tree, flags: int) -> Iterator[tuple[int, bytes]]:
         """The numbers and contents of a tree's leaves, in order; read the entries of each."""
-        # Each page with its level, and the bounds that its parents give its keys; b"" is none.
-        stack = [] if tree.root == NO_PAGE else [(tree.root, 1, b"", b"")]
+        for leaf in self._walk(tree, flags, 1):
+            assert not isinstance(leaf, _Run)
+            yield leaf
+
+    def _walk(self, tree: Tree, flags: int, run_max: int) -> Iterator[tuple[int, bytes] | _Run]:
+        """As `_leaves`; up to `run_max` leaves of records may come as one run."""
+        # The first of some consecutive pages, their level, and the bounds that their parents give
+        # their keys: one before each page and one after the last. b"" is none.
+        stack = [] if tree.root == NO_PAGE else [(tree.root, 1, [b"", b""])]
         branches = leaves = entries = depth = self._overflow_pages = 0
         while stack:
-            number, level, low, high = stack.pop()
+            number, level, bounds = stack.pop()
+            if (length := len(bounds) - 1) > 1:
+                run = self._run(number, bounds)
+                if run is None:
+                    stack += _grouped(list(range(number, number + length)), level, bounds, 1)
+                else:
+                    leaves += length
+                    entries += len(run.records[0])
+                    depth = level
+                    yield run
+                continue
+            low, high = bounds
             is_leaf, page = self.page(number)
             if is_leaf != (level == tree.depth) or level > _DEPTH_MAX:
                 raise self._corruption(number, f"page {number} is on the wrong level of its tree")
             if not is_leaf:
                 branches += 1
-                children = self._children(number, page, flags, low, high)
-                stack += [(child, level + 1, first, end) for child, first, end in children[::-1]]
+                children, bounds = self._children(number, page, flags, low, high)
+                are_leaves = level + 1 == tree.depth <= _DEPTH_MAX
+                stack += _grouped(children, level + 1, bounds, run_max if are_leaves else 1)
                 if self.copy:
                     self.copy.branch(page)
                 continue
@@ -244,6 +290,23 @@ class Pages:
         self._compare(
             Tree(padding, flags, depth, branches, leaves, overflows, entries, tree.root), tree
         )
+
+    def _run(self, first: int, bounds: list[bytes]) -> _Run | None:
+        """Check, account for and copy consecutive leaves; None if they must be read one by one."""
+        count, page_size = len(bounds) - 1, self._page_size
+        if self._seen[first : first + count] != bytearray(count):
+            return None
+        leaves = os.pread(self._descriptor, count * page_size, first * page_size)
+        if len(leaves) < count * page_size:
+            return None
+        records = records_of_run(leaves, first, bounds, _usual)
+        if records is None:
+            return None
+        self._claim(first, count)
+        if self.copy:
+            for at in range(0, len(leaves), page_size):
+                self.copy.leaf(leaves[at : at + page_size])
+        return _Run(records)
 
     def _leaves_as_written(self, tree: Tree) -> Iterator[tuple[int, bytes]]:
         """As `_leaves`, for a tree whose pages each follow those that they point to."""
@@ -279,11 +342,11 @@ class Pages:
 
     def _join(self, number: int, page: bytes, below: list[tuple[int, int, bytes, bytes]]) -> None:
         """Replace the last trees of `below` with the branch that points to them."""
-        children = self._children(number, page, 0, b"", b"")
+        children, bounds = self._children(number, page, 0, b"", b"")
         trees = below[-len(children) :]
-        if [each[0] for each in trees] != [each[0] for each in children]:
+        if [each[0] for each in trees] != children:
             raise self._corruption(number, f"the entries of page {number} are damaged")
-        for (_, depth, first, last), (_, low, high) in zip(trees, children, strict=True):
+        for (_, depth, first, last), low, high in zip(trees, bounds[:-1], bounds[1:], strict=True):
             if depth != trees[0][1] or first < low or (high and last >= high):
                 raise self._corruption(number, f"the keys of page {number} are out of order")
         below[-len(children) :] = [(number, trees[0][1] + 1, trees[0][2], trees[-1][3])]
@@ -296,16 +359,21 @@ class Pages:
 
     def _children(
         self, number: int, page: bytes, flags: int, low: bytes, high: bytes
-    ) -> list[tuple[int, bytes, bytes]]:
-        """The pages below a branch, each with the bounds of its keys."""
-        self._nodes(number, page)
-        children = children_of(page, flags)
-        # LMDB ignores the first key of a branch, and aborts at a table's branch with one child.
-        bounds = [low, *(key for key, _ in children[1:]), high]
+    ) -> tuple[list[int], list[bytes]]:
+        """The pages below a branch, and the bounds before, between and after their keys."""
+        found = None if flags else appended_children(page)
+        if found is None:
+            self._nodes(number, page)
+            entries = children_of(page, flags)
+            # LMDB ignores the first key of a branch.
+            found = [child for _, child in entries], [key for key, _ in entries[1:]]
+        children, between = found
+        bounds = [low, *between, high]
         keys = bounds if high else bounds[:-1]
-        if keys != sorted(set(keys)) or not (flags or len(children) > 1):
+        # LMDB aborts at a table's branch with one child.
+        if not all(map(lt, keys, keys[1:])) or not (flags or len(children) > 1):
             raise self._corruption(number, f"the keys of page {number} are out of order")
-        return [(child, bounds[at], bounds[at + 1]) for at, (_, child) in enumerate(children)]
+        return children, bounds
 
     def _ordered_nodes(self, number: int, page: bytes, flags: int) -> list[int]:
         """As `_nodes`, for a leaf, whose keys must ascend."""
@@ -442,3 +510,21 @@ class Pages:
 
     def _offset_of(self, number: int) -> int:
         return number * self._page_size if number <= self._meta.last_page else -1
+
+
+def _grouped(
+    numbers: list[int], level: int, bounds: list[bytes], run_max: int
+) -> list[tuple[int, int, list[bytes]]]:
+    """Pages for the stack of `Pages._walk`, the last one first; consecutive ones form runs."""
+    gaps = [at for at in range(1, len(numbers)) if numbers[at] != numbers[at - 1] + 1]
+    groups = []
+    start = 0
+    for end in [*gaps, len(numbers)]:
+        # The large values of a leaf lie before it, so the one after a gap would fail its run.
+        length = 1
+        while start < end:
+            groups.append((numbers[start], level, bounds[start : start + length + 1]))
+            start += length
+            length = min(end - start, run_max)
+            length = length if length >= _RUN_LEAVES_MIN else 1
+    return groups[::-1]
