@@ -1,4 +1,4 @@
-"""Writes the reference pages of all flags and commands, from the programs themselves.
+"""Writes the reference pages of all flags and commands, and the summaries for `pykvctl --help`.
 
     python scripts/cli_docs.py
 
@@ -6,6 +6,7 @@ A test compares the pages with this output, so that they are always those of the
 """
 
 import io
+import json
 import re
 from collections.abc import Iterable, Iterator
 from pathlib import Path
@@ -21,6 +22,7 @@ from pykvd.config.support import NO_EFFECT, REFUSED
 from pykvd.proxy.commands import gateway, grpc_proxy
 
 REFERENCE = Path(__file__).parent.parent / "docs" / "reference"
+SUMMARIES = Path(__file__).parent.parent / "pykvctl" / "options" / "summaries.py"
 GENERATED = "<!-- Written by scripts/cli_docs.py; do not edit. -->"
 FLAG_COLUMNS = ("flag", "default", "meaning")
 NOTES = dict.fromkeys(NO_EFFECT, " No effect.") | dict.fromkeys(REFUSED, " Refused.")
@@ -115,6 +117,18 @@ def pages() -> dict[Path, str]:
     }
 
 
+def summaries_module() -> str:
+    """The text of SUMMARIES."""
+    rows = (f'    "{name}": {json.dumps(text)},\n' for name, text in sorted(leaves(ROOT)))
+    return (
+        "# Written by scripts/cli_docs.py; do not edit.\n"
+        "# ruff: noqa: E501\n"
+        '"""The `short_help` of each command, so that `pykvctl --help` need not import them."""\n\n'
+        f"SUMMARIES = {{\n{''.join(rows)}}}\n"
+    )
+
+
 if __name__ == "__main__":
+    SUMMARIES.write_text(summaries_module())
     for path, text in pages().items():
         path.write_text(text)

@@ -8,6 +8,7 @@ from collections.abc import Iterable
 from pykvctl.options.catalog import CATALOG, TOPICS
 from pykvctl.options.command import Command, Group
 from pykvctl.options.global_flags import GLOBAL_OPTIONS
+from pykvctl.options.summaries import SUMMARIES
 from pykvd.common.flags.commands import Line
 from pykvd.common.flags.values import Option
 
@@ -40,12 +41,12 @@ def usage_text(line: Line, api_version: str) -> str:
 
 def _command_sections(group: Group, path: list[str]) -> list[tuple[str, list[str]]]:
     """The commands of a group in one section; those of the program under their topics."""
-    rows = sorted(leaves(group))
     if path:
-        return [("COMMANDS:", [f"\t{row}" for row in _columns(rows)])]
+        return [("COMMANDS:", [f"\t{row}" for row in _columns(sorted(leaves(group)))])]
     topics: dict[str, list[tuple[str, str]]] = {topic: [] for topic in TOPICS}
-    for row in rows:
-        topics[CATALOG[row[0]].topic].append(row)
+    for name, entry in sorted(CATALOG.items()):
+        # A new command has no summary yet when scripts/cli_docs.py asks for this text.
+        topics[entry.topic].append((name, SUMMARIES.get(name, "")))
     return [
         (f"{topic.upper()}:", [f"\t{row}" for row in _columns(found)])
         for topic, found in topics.items()

@@ -89,3 +89,15 @@ def test_interactive_watches_run_side_by_side(server: Server) -> None:
     assert process.returncode == 3
     with stdout, cast("BinaryIO", process.stderr) as stderr:
         assert stderr.readline() == b"Error: error reading watch request line: EOF\n"
+
+
+def test_the_list_of_commands_imports_none_of_them() -> None:
+    script = (
+        "import io, sys\n"
+        "from pykvctl.dispatch import run\n"
+        "from pykvctl.terminal.streams import Streams\n"
+        "assert run(['--help'], Streams(io.BytesIO(), io.BytesIO(), io.BytesIO()), {}) == 0\n"
+        "print(*sys.modules)\n"
+    )
+    loaded = subprocess.check_output([sys.executable, "-c", script], text=True).split()
+    assert [name for name in loaded if name.startswith(("pykvctl.commands.", "pykvd.pb"))] == []

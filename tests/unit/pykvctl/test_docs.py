@@ -7,6 +7,7 @@ import pytest
 from pykvctl.commands import ROOT
 from pykvctl.options.catalog import CATALOG, TOPICS
 from pykvctl.options.command import Command, Group
+from pykvctl.options.summaries import SUMMARIES
 from pykvctl.options.usage import leaves
 from pykvd.config.catalog import FLAGS
 from scripts.cli_docs import REFERENCE, pages
@@ -24,6 +25,11 @@ def test_the_reference_pages_are_those_of_today() -> None:
     """`python scripts/cli_docs.py` writes them."""
     for path, text in pages().items():
         assert path.read_text() == text
+
+
+def test_the_summaries_are_those_of_the_commands() -> None:
+    """`python scripts/cli_docs.py` writes them."""
+    assert SUMMARIES == COMMANDS
 
 
 def test_every_flag_is_on_a_reference_page() -> None:
