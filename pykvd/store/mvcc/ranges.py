@@ -164,9 +164,11 @@ class RangeReader:
 
     def _count_back(self) -> Generator[list[bytes], None, None]:
         """Derive the key count at the revision from the current count, if few keys changed."""
-        index, key, end = self._store.index, self._request.key, self._request.range_end
+        index = self._store.index
+        key, end = self._request.key, self._request.range_end
         then, now = self._revision, self._store.newest
-        total, turned = index.count(key, end), index.turned_since(then)
+        total = index.count(key, end)
+        turned = index.turned_since(then)
         # A write in progress may change a key again between two steps.
         most = self._step if now > self._store.revision else max(total, self._step)
         if turned is None or len(turned) > most:
@@ -185,7 +187,9 @@ class RangeReader:
 
     def _pages(self, size: int) -> Iterator[Page]:
         """The keys of the range, `size` at a time; pages may be empty."""
-        store, revision, reverse = self._store, self._revision, self._by_key_descending
+        store = self._store
+        revision = self._revision
+        reverse = self._by_key_descending
         rest: tuple[bytes, bytes] | None = (self._request.key, self._request.range_end)
         while rest is not None:
             page: Page
@@ -233,7 +237,8 @@ class RangeReader:
 
     def _all_keys(self) -> Steps:
         """Read keys without values, reusing the encoded runs that have not changed."""
-        store, runs = self._store, self._store.key_runs
+        store = self._store
+        runs = store.key_runs
         rest: Resume | None = (self._request.key, self._request.range_end)
         while rest is not None:
             key = rest[0]
@@ -254,7 +259,8 @@ class RangeReader:
 
     def _sorted(self) -> Steps:
         """Read sorted by another attribute; without an order the limit comes first, as in etcd."""
-        limit, passed = self._limit, 0
+        limit = self._limit
+        passed = 0
         early = limit and self._request.sort_order == RangeRequest.NONE and not self._filtered
         window = limit + 1 if early else UNLIMITED
         runs: list[list[_Rank]] = [[]]
@@ -334,7 +340,8 @@ class RangeReader:
         return [row.key for row in rows], [row.entry for row in rows]
 
     def _passes(self, row: Row) -> bool:
-        (low, high), (first, last) = self._mod_bounds, self._create_bounds
+        low, high = self._mod_bounds
+        first, last = self._create_bounds
         return low <= row.record_id >> MAIN_SHIFT <= high and first <= row.create <= last
 
     def rows(self, page: Page) -> Generator[list[bytes], None, list[Row]]:
@@ -373,7 +380,9 @@ class RangeReader:
     def _records(self, ids: list[int]) -> Iterator[list[bytes]]:
         """Read records, STEP_BYTES at a time; yields at least once."""
         kvs: list[bytes] = []
-        start, left, together = 0, STEP_BYTES, READ_TOGETHER
+        start = 0
+        left = STEP_BYTES
+        together = READ_TOGETHER
         while start < len(ids):
             asked = ids[start : start + together]
             some = self._store.backend.get_some(asked, left)
@@ -383,7 +392,8 @@ class RangeReader:
             left -= size
             if start < len(ids) and (left <= 0 or len(some) < len(asked)):
                 yield kvs
-                kvs, left = [], STEP_BYTES
+                kvs = []
+                left = STEP_BYTES
             # About as many as fill the step: each look-up takes a transaction.
             together = max(left, 0) * len(some) // size + 1
         yield kvs
@@ -401,13 +411,17 @@ class RangeReader:
 
     def _without_values(self, wanted: Page) -> Generator[list[bytes], None, list[bytes]]:
         """Take most fields from the index, so that large records need not be read."""
-        store, live = self._store, self._store.index.live
+        store = self._store
+        live = store.index.live
         kvs: list[bytes] = []
         #: The positions and records of keys whose entries in the index are incomplete.
-        positions, ids = [], []
+        positions = []
+        ids = []
         for key, entry in zip(*wanted, strict=True):
             if isinstance(entry, int):
-                record_id, create, version = entry, entry >> MAIN_SHIFT, 1
+                record_id = entry
+                create = entry >> MAIN_SHIFT
+                version = 1
             else:
                 record_id, create, version = entry
             mod = record_id >> MAIN_SHIFT
