@@ -9,10 +9,14 @@ tables, the records. In each tree a page follows those that it points to.
 
 from collections.abc import Iterator
 from pathlib import Path
+from struct import Struct
+from typing import Final
 
 from pykvd.store.mvcc.errors import StoreDamagedError
 from pykvd.store.mvcc.integrity.page_format import (
     META_PAGES,
+    NUMBER,
+    PAGE,
     Meta,
     Tree,
     first_pages,
@@ -23,6 +27,9 @@ from pykvd.store.mvcc.integrity.page_format import (
 from pykvd.store.mvcc.integrity.pages import Pages
 from pykvd.store.mvcc.integrity.verify import CHECKED_TOGETHER, check_tables, checked
 from pykvd.store.mvcc.tables import RECORD_TABLE, SMALL_TABLES
+
+#: The number of a page in an entry of a branch: its low and its high bits.
+_CHILD: Final = Struct("<IH")
 
 
 def copy_of(file: Path, descriptor: int, size: int, meta: Meta) -> Iterator[bytes]:
@@ -86,20 +93,29 @@ class _Copy:
         for pointer, first in self._values:
             leaf[pointer : pointer + 8] = first.to_bytes(8, "little")
         self._values.clear()
-        number = self._add(leaf)
+        self._link(self._add(leaf))
+
+    def leaves(self, pages: bytes) -> None:
+        self._link(self._add(bytearray(pages)))
+
+    def _link(self, first: int) -> None:
+        """Point the lowest branch to the pages from `first` on; add branches that are complete."""
         while self._branches:
             branch, waiting = self._branches[-1]
-            node = waiting.pop()
-            branch[node : node + 6] = number.to_bytes(6, "little")
+            for number in range(first, self._next):
+                _CHILD.pack_into(branch, waiting.pop(), number & 0xFFFFFFFF, number >> 32)
             if waiting:
                 return
-            number = self._add(self._branches.pop()[0])
+            first = self._add(self._branches.pop()[0])
 
-    def _add(self, page: bytearray) -> int:
-        number = self._next
-        page[:8] = number.to_bytes(8, "little")
-        lower, upper = page[12] + 256 * page[13], page[14] + 256 * page[15]
-        page[lower:upper] = bytes(upper - lower)  # what is left of removed entries
-        self._pieces.append(page)
-        self._next += 1
-        return number
+    def _add(self, pages: bytearray) -> int:
+        """Add pages of a tree; returns the new number of the first."""
+        first = self._next
+        view = memoryview(pages)
+        for at in range(0, len(pages), self._page_size):
+            NUMBER.pack_into(view, at, self._next)
+            _, _, _, lower, upper = PAGE.unpack_from(view, at)
+            view[at + lower : at + upper] = bytes(upper - lower)  # what is left of removed entries
+            self._next += 1
+        self._pieces.append(pages)
+        return first

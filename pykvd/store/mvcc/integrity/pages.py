@@ -73,6 +73,9 @@ class Copy(Protocol):
     def leaf(self, page: bytes) -> None:
         """Take a leaf."""
 
+    def leaves(self, pages: bytes) -> None:
+        """Take consecutive leaves of one branch, which point to no large values."""
+
 
 class _Run:
     """The records of consecutive leaves that were checked together."""
@@ -304,8 +307,7 @@ class Pages:
             return None
         self._claim(first, count)
         if self.copy:
-            for at in range(0, len(leaves), page_size):
-                self.copy.leaf(leaves[at : at + page_size])
+            self.copy.leaves(leaves)
         return _Run(records)
 
     def _leaves_as_written(self, tree: Tree) -> Iterator[tuple[int, bytes]]:
