@@ -4,6 +4,7 @@ They do not need a server, so they ignore `--endpoints`.
 """
 
 import shlex
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -13,12 +14,13 @@ from pykvctl.errors import BadArgumentsError
 from pykvctl.options.command import command, flag, lock_timeout
 from pykvctl.options.new_member import ALONE, new_member
 from pykvctl.session import Session
-from pykvctl.terminal.fancy import progress_of_bytes
 from pykvctl.terminal.hints import hint
+from pykvctl.terminal.progress_line import ProgressLine
 from pykvd.common.flags.values import BOOL, DATA_DIR, PATH, UINT
 from pykvd.common.gotext.quoting import visible
 
 _CALLER = "pykvctl/commands/snapshot_file.py"
+_READING = "reading the snapshot"
 
 
 @command(
@@ -38,8 +40,11 @@ def status(session: Session, args: list[str], max_unpacked_bytes: int) -> None:
     # The server's parts take a while to import.
     from pykvd.offline.snapshot_file import snapshot_status  # noqa: PLC0415
 
-    with snapshot_input(session, args[0], max_unpacked_bytes) as file:
-        found = snapshot_status(file)
+    with (
+        ProgressLine(session, _READING) as line,
+        snapshot_input(session, args[0], max_unpacked_bytes) as file,
+    ):
+        found = snapshot_status(file, partial(_show_share, line, "checking the snapshot"))
     printer.snapshot_status(found)
 
 
@@ -99,7 +104,7 @@ def restore(
     # The server's parts take a while to import.
     from pykvd.offline.restore import Target, UsageError  # noqa: PLC0415
     from pykvd.offline.restore import restore as make_directory  # noqa: PLC0415
-    from pykvd.store.etcdfiles.database import is_etcd  # noqa: PLC0415
+    from pykvd.store.etcdfiles.bolt.reader import is_etcd  # noqa: PLC0415
 
     def report(message: str, **fields: Any) -> None:
         session.log("info", message, caller=_CALLER, **fields)
@@ -107,7 +112,7 @@ def restore(
     directory = Path(data_dir or f"{member['name']}.etcd")
     log_directory = Path(wal_dir) if wal_dir else None
     source = snapshot_input(session, from_data_dir or args[0], max_unpacked_bytes, near=directory)
-    with source as file, progress_of_bytes(session, "restoring snapshot") as progress:
+    with ProgressLine(session, _READING) as line, source as file:
         try:
             make_directory(
                 file,
@@ -118,7 +123,7 @@ def restore(
                 bump_revision=bump_revision,
                 mark_compacted=mark_compacted,
                 report=report,
-                progress=progress,
+                progress=partial(_show_share, line, "restoring the snapshot"),
                 warn=session.warn,
             )
         except UsageError as error:
@@ -128,6 +133,10 @@ def restore(
         is_converted = file.is_dir() or is_etcd(file)
     tell_quota_of_member(session, directory, is_converted=is_converted)
     hint_at_start(session, member, directory, wal_dir)
+
+
+def _show_share(line: ProgressLine, text: str, done: int, total: int) -> None:
+    line.begin(f"{text}, {100 * done // total}%" if done < total else f"{text}, finishing")
 
 
 def hint_at_start(session: Session, member: dict[str, str], directory: Path, wal_dir: str) -> None:

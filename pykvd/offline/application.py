@@ -17,7 +17,6 @@ from pykvd.daemon.location import check_owner
 from pykvd.daemon.protocol import Files, Hello, OpenError
 from pykvd.daemon.settings import remembered
 from pykvd.offline.snapshot_file import RestoreError
-from pykvd.server.advice import stored_members
 from pykvd.store.datadir.directory import Directory
 
 #: Seconds that a server without users may take to stop.
@@ -31,6 +30,8 @@ def is_applications(data_dir: Path) -> bool:
 
 def is_restored_alone(data_dir: Path) -> bool:
     """Whether it was restored without a cluster's flags, and no server has run on it since."""
+    from pykvd.server.advice import stored_members  # noqa: PLC0415 - imports the archive
+
     urls = tuple(map(str, DEFAULT_PEER_URLS))
     members = stored_members(Directory.of(data_dir))
     return [(each.started, each.peer_urls) for each in members] == [(False, urls)]

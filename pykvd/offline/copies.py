@@ -2,9 +2,10 @@
 
 from pathlib import Path
 
+from pykvd.offline.reporting import Progress, RestoreReport
 from pykvd.offline.restore import Target, make_member
-from pykvd.offline.snapshot_file import opened, revision_of
-from pykvd.offline.store_import import Progress, RestoreReport, fill_from_snapshot
+from pykvd.offline.snapshot_file import opened_after_check, revision_of
+from pykvd.offline.snapshot_import import fill_from_snapshot
 from pykvd.store.apply.migration import MIGRATION_FORMAT, MIGRATION_KEY
 from pykvd.store.mvcc.tables import META_TABLE
 
@@ -14,7 +15,7 @@ def restore_copy(snapshot: Path, target: Target, report: RestoreReport, progress
 
     def fill(store: Path) -> int:
         fill_from_snapshot(snapshot, store, progress, skip_hash_check=False)
-        with opened(store, (store / "data.mdb").stat().st_size) as environment:
+        with opened_after_check(store) as environment:
             state = MIGRATION_FORMAT.pack(0, revision_of(environment))
             environment.write([], [], {(META_TABLE, MIGRATION_KEY): state})
         return 0

@@ -19,22 +19,19 @@ from pykvd.config.urls import parse_members, parse_urls
 from pykvd.config.values import quote
 from pykvd.offline.application import application_stopped, is_applications
 from pykvd.offline.directory import check_links_in
-from pykvd.offline.last_revision import last_revision
+from pykvd.offline.reporting import Progress, RestoreReport
 from pykvd.offline.snapshot_file import (
     RestoreError,
     SnapshotHash,
     SnapshotStatus,
+    check_store,
     opened,
+    opened_after_check,
     revision_of,
     snapshot_hash,
     snapshot_status,
 )
-from pykvd.offline.store_import import (
-    Progress,
-    RestoreReport,
-    fill_from_member,
-    fill_from_snapshot,
-)
+from pykvd.offline.snapshot_import import fill_from_snapshot
 from pykvd.offline.trimming import trim
 from pykvd.pb.rpc_pb2 import CORRUPT
 from pykvd.server.bootstrap import BootstrapError, check_named, new_cluster
@@ -144,10 +141,13 @@ def restore(
 
     def fill(store: Path) -> int:
         if snapshot.is_dir():
+            from pykvd.offline.store_import import fill_from_member  # noqa: PLC0415 - slow to import
+
             alone = len(parse_members(target.initial_cluster)) == 1
             fill_from_member(
                 snapshot, from_wal_dir, store, progress, report, skip_v2=skip_v2, alone=alone
             )
+            check_store(store)
         else:
             fill_from_snapshot(snapshot, store, progress, skip_hash_check=skip_hash_check)
         return bump_revision
@@ -159,6 +159,7 @@ def restore(
         report=report,
         warn=warn,
         how_to_bump=how_to_bump,
+        fill_checks=True,
     )
 
 
@@ -170,18 +171,27 @@ def make_member(
     report: RestoreReport = _silent,
     warn: Warn = _silent,
     how_to_bump: str = "--bump-revision {}",
+    fill_checks: bool = False,
 ) -> Bootstrap:
     """Make the data directory of a member; `fill` makes the store in a given directory.
 
     It returns the `bump_revision` of `restore`. `source` names the data's origin for `report`.
     `how_to_bump` is how the caller's user asks for a bump, with `{}` for the amount.
+    `fill_checks` says that `fill` ends with `check_store`, which is then not repeated.
     """
+
+    def fill_and_check(store: Path) -> int:
+        bump_revision = fill(store)
+        if not fill_checks:
+            check_store(store)
+        return bump_revision
+
     with application_stopped(target.data_dir) as wal_dir, naming(target.data_dir):
         target = replace(target, wal_dir=target.wal_dir or wal_dir)
         check_links_in(target.data_dir / "member")
         owners.check_links(target.wal)
         try:
-            return _make(target, fill, source, report, warn, how_to_bump)
+            return _make(target, fill_and_check, source, report, warn, how_to_bump)
         except WalFailed as error:  # the system's error says what is lacking
             with naming(target.wal):
                 raise error.__cause__ or error from None
@@ -208,7 +218,7 @@ def _make(
     with _appearing(target, owner) as (member_dir, wal_dir), system_errors(member_dir):
         store = member_dir / "db" / "1"
         bump_revision = fill(store)
-        with opened(store, (store / "data.mdb").stat().st_size) as environment:
+        with opened_after_check(store) as environment:
             report("Trimming membership information from the backend...")
             _lift_corrupt(environment, report)
             revision = revision_of(environment)
@@ -264,6 +274,8 @@ def _nothing_replaced(target: Target) -> str:
 
 def _reuse(target: Target, revision: int, bump: int, how_to_bump: str) -> str:
     """A warning if the member in the target has given out revisions that the new one will."""
+    from pykvd.offline.last_revision import last_revision  # noqa: PLC0415 - slow to import
+
     old = last_revision(target.data_dir, target.wal_dir)
     if old is None and not bump:
         found = "the replaced store cannot be read, so its revision is unknown"

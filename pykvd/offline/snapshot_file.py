@@ -6,12 +6,12 @@ and clients save it. Texts of errors are etcd's.
 
 import os
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from dataclasses import dataclass
 from fcntl import LOCK_NB, LOCK_SH, flock
 from hashlib import sha256
 from pathlib import Path
-from typing import BinaryIO
+from typing import TYPE_CHECKING, BinaryIO
 
 import lmdb
 
@@ -19,21 +19,28 @@ from pykvd.common import formats
 from pykvd.common.files.oserrors import reason
 from pykvd.common.formats import NewerFormatError
 from pykvd.common.version import STORAGE_VERSION
+from pykvd.offline.background_digest import BackgroundDigest
+from pykvd.offline.store_summary import StoreSummary
 from pykvd.store.datadir.disk_errors import system_errors
 from pykvd.store.etcdfiles.bolt.pages import BoltError
-from pykvd.store.etcdfiles.database import EtcdDatabase, is_etcd
+from pykvd.store.etcdfiles.bolt.reader import is_etcd
 from pykvd.store.mvcc.backend.environment import Environment, data_file
 from pykvd.store.mvcc.backend.store_file import StoreFile
 from pykvd.store.mvcc.errors import StoreDamagedError
-from pykvd.store.mvcc.hash import hash_all, hash_kv
+from pykvd.store.mvcc.hash import hash_kv
 from pykvd.store.mvcc.integrity.verify import check_file
 from pykvd.store.mvcc.record import MAIN_SHIFT, TOMBSTONE, key_of
 from pykvd.store.mvcc.tables import APPLIED_KEY, COMPACT_KEY, META_TABLE, SNAPSHOT_KEY
+
+if TYPE_CHECKING:
+    from pykvd.store.etcdfiles.database import EtcdDatabase
 
 DIGEST_BYTES = sha256().digest_size
 #: The size of a data file is a multiple of this; the remainder is the digest.
 _SECTOR = 512
 _CHUNK = 1 << 20
+_INVALID = "invalid database"
+_CHECK_FAILED = "snapshot file integrity check failed. 1 errors found.\n"
 _WAY_OUT = "way out: take another snapshot, or the data directory of another member"
 _SALVAGE = "; `pykvctl snapshot salvage` saves what is intact"
 
@@ -67,32 +74,75 @@ class SnapshotHash:
     """-1 before the first compaction."""
 
 
-def snapshot_status(path: Path) -> SnapshotStatus:
+def snapshot_status(
+    path: Path, progress: Callable[[int, int], object] = lambda _done, _total: None
+) -> SnapshotStatus:
     """Read a snapshot file, or the bare data file of a stopped member.
 
-    Raises RestoreError if the file is not a store, is cut short or does not match its digest.
+    For a file of pykvd, `progress` gets the number of records read, and of all. Raises RestoreError
+    if the file is not a store, is cut short or does not match its digest.
     """
-    size = check_digest(path)
-    with opened_file(path, size) as store:
-        if isinstance(store, Environment):
-            content, version = hash_all(store), STORAGE_VERSION
-        else:
-            content, version = store.hash(), store.storage_version
+    summary = StoreSummary()
+    with _digest_checked(path) as size:
+        if is_etcd(path):
+            return _status_of_etcd(path, size)
+        with _refusing_damage():
+            summary.read(path, size, progress)
+    with opened_after_check(path, readonly=True) as store:
+        return SnapshotStatus(summary.finish(store), revision_of(store), len(summary.live), size)
+
+
+def _status_of_etcd(path: Path, size: int) -> SnapshotStatus:
+    with opened_etcd(path) as store:
+        content, version = store.hash(), store.storage_version
         return SnapshotStatus(content, revision_of(store), _count_keys(store), size, version)
 
 
 def check_digest(path: Path) -> int:
     """The size of the data in a file; raises RestoreError if its digest does not match."""
+    with _digest_checked(path) as size:
+        return size
+
+
+@contextmanager
+def _digest_checked(path: Path) -> Iterator[int]:
+    """As `check_digest`, while the block runs."""
     try:
         file = path.open("rb")
     except OSError as error:
         raise RestoreError(f"stat {path}: {reason(error)}") from None
     with file:
         size, digest = parts_of(file)
-        if digest and (found := digest_of(file, size)) != digest:
-            altered = mismatch(digest, found)
-            raise RestoreError(f"snapshot file integrity check failed. 1 errors found.\n{altered}")
-    return size
+        with comparing_digest(file, digest, heading=_CHECK_FAILED) as grown:
+            grown(size)
+            yield size
+
+
+@contextmanager
+def comparing_digest(
+    file: BinaryIO, expected: bytes, *, heading: str = ""
+) -> Iterator[Callable[[int], None]]:
+    """Hash a file beside the block, unless `expected` is empty; yields `BackgroundDigest.grown`.
+
+    Another digest raises RestoreError, also in place of the block's error about the content.
+    """
+    if not expected:
+        yield lambda _: None
+        return
+
+    def compare() -> None:
+        if (found := digest.result()) != expected:
+            raise RestoreError(heading + mismatch(expected, found)) from None
+
+    with closing(BackgroundDigest(file.fileno())) as digest:
+        try:
+            yield digest.grown
+        except (OSError, MemoryError):  # a copy may be incomplete
+            raise
+        except Exception:
+            compare()
+            raise
+        compare()
 
 
 def snapshot_hash(path: Path, revision: int = 0) -> SnapshotHash:
@@ -124,15 +174,12 @@ def parts_of(file: BinaryIO) -> tuple[int, bytes]:
     return size - DIGEST_BYTES, file.read()
 
 
-def digest_of(
-    file: BinaryIO, size: int, consume: Callable[[bytes], object] = lambda _: None
-) -> bytes:
-    """Hash the first `size` bytes with SHA-256, and pass them to `consume`."""
+def digest_of(file: BinaryIO, size: int) -> bytes:
+    """Hash the first `size` bytes with SHA-256."""
     digest = sha256()
     file.seek(0)
     while size and (piece := file.read(min(size, _CHUNK))):
         digest.update(piece)
-        consume(piece)
         size -= len(piece)
     return digest.digest()
 
@@ -152,24 +199,43 @@ def opened(path: Path, size: int, *, readonly: bool = False) -> Iterator[Environ
 
     What the system refuses to LMDB, also within the block, raises OSError.
     """
-    invalid = RestoreError("invalid database")
-    try:
+    with _refusing_damage():
         check_file(data_file(path), size, free_list=not readonly)
-        with system_errors(data_file(path)):
-            environment = Environment(path, readonly=readonly)
+    with opened_after_check(path, readonly=readonly) as environment:
+        yield environment
+
+
+def check_store(path: Path, progress: Callable[[int, int], object] | None = None) -> None:
+    """As `check_file`, for a bare data file or its directory. Raises RestoreError, OSError."""
+    with _refusing_damage():
+        check_file(data_file(path), progress=progress)
+
+
+@contextmanager
+def _refusing_damage() -> Iterator[None]:
+    """Raise RestoreError if the block finds a data file corrupt, or of a newer version."""
+    try:
+        yield
     except lmdb.Error:
-        raise invalid from None
+        raise RestoreError(_INVALID) from None
     except StoreDamagedError as error:
         if not error.offset:  # it does not even begin as a store
-            raise invalid from None
-        raise RestoreError(f"{invalid}: {error.reason}\n{_WAY_OUT}{_SALVAGE}") from None
+            raise RestoreError(_INVALID) from None
+        raise RestoreError(f"{_INVALID}: {error.reason}\n{_WAY_OUT}{_SALVAGE}") from None
     except NewerFormatError as error:
         raise RestoreError(str(error)) from None
+
+
+@contextmanager
+def opened_after_check(path: Path, *, readonly: bool = False) -> Iterator[Environment]:
+    """As `opened`, for a file whose pages were just checked: corrupt ones can crash LMDB."""
+    with _refusing_damage(), system_errors(data_file(path)):
+        environment = Environment(path, readonly=readonly)
     try:
         meta = dict(environment.table(META_TABLE))
         number = meta.get(SNAPSHOT_KEY, b"1")
         if APPLIED_KEY not in meta or not number.isdigit():
-            raise invalid
+            raise RestoreError(_INVALID)
         if int(number) > formats.SNAPSHOT:
             raise RestoreError(str(NewerFormatError(path, int(number), formats.SNAPSHOT)))
         with system_errors(data_file(path)):
@@ -179,7 +245,7 @@ def opened(path: Path, size: int, *, readonly: bool = False) -> Iterator[Environ
 
 
 @contextmanager
-def opened_snapshot(path: Path) -> Iterator[Environment | EtcdDatabase]:
+def opened_snapshot(path: Path) -> Iterator["Environment | EtcdDatabase"]:
     """Open a snapshot file or a bare data file, without checking its digest."""
     try:
         with path.open("rb") as file:
@@ -191,7 +257,7 @@ def opened_snapshot(path: Path) -> Iterator[Environment | EtcdDatabase]:
 
 
 @contextmanager
-def opened_file(path: Path, size: int) -> Iterator[Environment | EtcdDatabase]:
+def opened_file(path: Path, size: int) -> Iterator["Environment | EtcdDatabase"]:
     """Open a snapshot or data file of pykvd or etcd to read; raises RestoreError if corrupt."""
     if is_etcd(path):
         with opened_etcd(path) as database:
@@ -202,11 +268,13 @@ def opened_file(path: Path, size: int) -> Iterator[Environment | EtcdDatabase]:
 
 
 @contextmanager
-def opened_etcd(path: Path) -> Iterator[EtcdDatabase]:
+def opened_etcd(path: Path) -> Iterator["EtcdDatabase"]:
     """Open a file of etcd; corruption found while it is open raises RestoreError.
 
     So does a database in use, because etcd overwrites free pages.
     """
+    from pykvd.store.etcdfiles.database import EtcdDatabase  # noqa: PLC0415 - imports much of the server
+
     with path.open("rb") as file:
         try:
             flock(file, LOCK_SH | LOCK_NB)

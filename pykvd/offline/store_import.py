@@ -1,22 +1,17 @@
-"""Fills a new store from a snapshot file, or from the directory of a stopped etcd."""
+"""Fills a new store from a database of etcd, or from the directory of a stopped etcd."""
 
-from collections.abc import Callable
 from pathlib import Path
-from typing import Protocol
 
-from pykvd.common.files.oserrors import opening, reason
+from pykvd.common.files.oserrors import opening
+from pykvd.offline.reporting import Progress, RestoreReport
 from pykvd.offline.snapshot_file import (
-    DIGEST_BYTES,
     RestoreError,
-    digest_of,
-    mismatch,
     opened_etcd,
-    parts_of,
 )
 from pykvd.offline.v2_import import V2ImportError, import_v2
 from pykvd.store.datadir.storage import APPLIED
 from pykvd.store.etcdfiles.conversion import fill_store
-from pykvd.store.etcdfiles.database import EtcdDatabase, is_etcd
+from pykvd.store.etcdfiles.database import EtcdDatabase
 from pykvd.store.etcdfiles.log import LogError, LogTail, read_tail
 from pykvd.store.etcdfiles.replay import replay
 from pykvd.store.mvcc.tables import APPLIED_KEY, META_TABLE
@@ -27,44 +22,10 @@ _WAY_OUT = (
 )
 
 
-class RestoreReport(Protocol):
-    """Called with progress messages."""
-
-    def __call__(self, message: str, **fields: object) -> object:
-        """Report one message."""
-
-
-Progress = Callable[[int, int], object]
-"""Called with the bytes done and the total bytes."""
-
-
-def fill_from_snapshot(
-    snapshot: Path, directory: Path, progress: Progress, *, skip_hash_check: bool
-) -> None:
-    """Make the store in `directory` from a snapshot, whose digest is checked.
-
-    Raises RestoreError, OSError.
-    """
-    try:
-        source = snapshot.open("rb")
-    except OSError as error:
-        raise RestoreError(f"open {snapshot}: {reason(error)}") from None
-    with source:
-        size, digest = parts_of(source)
-        if size + len(digest) < DIGEST_BYTES:
-            raise RestoreError(f"seek {snapshot}: invalid argument")
-        if not digest and not skip_hash_check:
-            raise RestoreError("snapshot missing hash but --skip-hash-check=false")
-        if is_etcd(snapshot):
-            found = digest if skip_hash_check else digest_of(source, size)
-        else:
-            with (directory / "data.mdb").open("xb") as copy:
-                found = digest_of(source, size, copy.write)
-        if digest and not skip_hash_check and found != digest:
-            raise RestoreError(mismatch(digest, found))
-    if is_etcd(snapshot):
-        with opened_etcd(snapshot) as database:
-            _copy(database, size, directory, progress)
+def fill_from_database(file: Path, size: int, directory: Path, progress: Progress) -> None:
+    """Make the store in `directory` from a file with `size` bytes. Raises RestoreError, OSError."""
+    with opened_etcd(file) as database:
+        _copy(database, size, directory, progress)
 
 
 def fill_from_member(

@@ -10,9 +10,10 @@ from pathlib import Path
 import lmdb
 
 from pykvd.common.files import durable
-from pykvd.offline.store_import import RestoreReport
+from pykvd.offline.reporting import RestoreReport
 from pykvd.store.mvcc.backend.environment import Environment
-from pykvd.store.mvcc.record import MAIN_SHIFT, TOMBSTONE, key_of
+from pykvd.store.mvcc.integrity.verify import CHECKED_TOGETHER
+from pykvd.store.mvcc.record import MAIN_SHIFT, TOMBSTONE, keys_of
 from pykvd.store.mvcc.tables import COMPACT_KEY, META_TABLE
 
 _REMOVED_AT_ONCE = 10_000
@@ -38,12 +39,14 @@ def trim(environment: Environment, report: RestoreReport) -> None:
 def _compacted(environment: Environment) -> Iterator[int]:
     """The ids of the records that no revision needs any more; the rule of `compact_key`."""
     revision = int(dict(environment.table(META_TABLE)).get(COMPACT_KEY, b"0"))
+    if not revision:
+        return
     newest: dict[bytes, int] = {}
-    for ids, records in environment.slices(1):
-        for record_id, framed in zip(ids, records, strict=True):
+    for ids, records in environment.slices(CHECKED_TOGETHER):
+        for record_id, key in zip(ids, keys_of(records), strict=True):
             if record_id >> MAIN_SHIFT > revision:
                 return
-            if older := newest.pop(key := key_of(framed), 0):
+            if older := newest.pop(key, 0):
                 yield older
             if record_id & TOMBSTONE and record_id >> MAIN_SHIFT < revision:
                 yield record_id

@@ -24,8 +24,7 @@ from pykvd.common.formats import NewerFormatError
 from pykvd.common.optional import import_zstd, remedy
 from pykvd.offline.snapshot_file import DIGEST_BYTES, RestoreError
 from pykvd.store.etcdfiles.bolt.pages import BoltCutShortError, BoltError
-from pykvd.store.etcdfiles.bolt.reader import is_bolt, open_map, read_meta
-from pykvd.store.etcdfiles.database import is_etcd
+from pykvd.store.etcdfiles.bolt.reader import is_bolt, is_etcd, open_map, read_meta
 from pykvd.store.mvcc.errors import StoreCutShortError, StoreDamagedError
 from pykvd.store.mvcc.integrity.verify import check_file
 

@@ -23,7 +23,7 @@ from pykvd.raft import ConfState
 from pykvd.store.auth.store import ENABLED, REVISION, entry_key
 from pykvd.store.datadir.storage import APPLIED, CONF_STATE_KEY
 from pykvd.store.etcdfiles.bolt.pages import BoltError
-from pykvd.store.etcdfiles.bolt.reader import Bucket, is_bolt, open_map, open_root
+from pykvd.store.etcdfiles.bolt.reader import Bucket, is_etcd, open_map, open_root
 from pykvd.store.membership import Member
 from pykvd.store.mvcc.hash import record_key
 from pykvd.store.mvcc.record import FLAGS, FRESH, LEASED, MAIN_SHIFT, SUB_SHIFT, TOMBSTONE
@@ -45,6 +45,8 @@ from pykvd.store.mvcc.tables import (
 
 if TYPE_CHECKING:
     from mmap import mmap
+
+__all__ = ["EtcdDatabase", "is_etcd"]
 
 Entry = tuple[bytes, bytes]
 
@@ -210,12 +212,3 @@ def _buckets(data: "mmap") -> dict[bytes, Bucket]:
     if b"key" not in found or b"meta" not in found:
         raise BoltError(-1, "it has no bucket `key`: another program's bbolt file")
     return found
-
-
-def is_etcd(path: Path) -> bool:
-    """Whether a file is a database of etcd's, a corrupt one included. Raises OSError."""
-    try:
-        with open_map(path) as data:
-            return is_bolt(data)
-    except BoltError:
-        return False

@@ -51,6 +51,15 @@ def open_map(path: Path) -> mmap:
             raise BoltError(-1, "the file is empty") from None
 
 
+def is_etcd(path: Path) -> bool:
+    """Whether a file is a database of etcd's, a corrupt one included. Raises OSError."""
+    try:
+        with open_map(path) as data:
+            return is_bolt(data)
+    except BoltError:
+        return False
+
+
 def read_meta(data: mmap | bytes) -> Meta:
     """The current meta, which is the valid one written last. Raises BoltError."""
     metas = [

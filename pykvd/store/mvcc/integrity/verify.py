@@ -44,6 +44,9 @@ _RECORD = slice(ID_BYTES, -CHECKSUM_BYTES)
 #: The most digits of a number in the table `meta`.
 _DIGITS_MAX = 20
 
+#: Takes the name and the entries of a table.
+OnTable = Callable[[str, Collection[tuple[bytes, bytes]]], None]
+
 
 class _RecordDiffersError(StoreDamagedError):
     """`stored` has the bytes of the record."""
@@ -51,13 +54,23 @@ class _RecordDiffersError(StoreDamagedError):
     stored = b""
 
 
-def check_file(file: Path, size: int | None = None, *, free_list: bool = True) -> None:
+def check_file(
+    file: Path,
+    size: int | None = None,
+    *,
+    free_list: bool = True,
+    progress: Callable[[int, int], object] | None = None,
+) -> None:
     """Check a data file that no process writes to.
 
     Only the first `size` bytes are the data, if something else follows them. A file that LMDB will
-    only read needs no `free_list`. Raises StoreDamagedError, NewerFormatError, OSError.
+    only read needs no `free_list`. For `progress` see `read_records`.
+
+    Raises StoreDamagedError, NewerFormatError, OSError.
     """
-    for _ in read_records(file, CHECKED_TOGETHER, size, free_list=free_list, opened=False):
+    for _ in read_records(
+        file, CHECKED_TOGETHER, size, free_list=free_list, opened=False, progress=progress
+    ):
         pass
 
 
@@ -69,13 +82,15 @@ def read_records(
     free_list: bool = True,
     wait: Callable[[int], int] | None = None,
     opened: bool = True,
-    progress: Callable[[int, int], None] | None = None,
+    progress: Callable[[int, int], object] | None = None,
+    on_table: OnTable | None = None,
 ) -> Iterator[Records]:
     """As `check_file`, and yield the ids and bytes of all records, about `together` at a time.
 
     Records of formats 1 and 2 have one checksum for all: they count only if the end is reached.
     With `wait` (see `Pages`) the file may still be growing to its `size`; for `opened` see
-    `checked`. `progress` gets the number of records read, and of all.
+    `checked`. `progress` gets the number of records read, and of all. `on_table` gets each small
+    table before the first record.
     """
     if wait and size:
         wait(min(size, 2 * PAGE_BYTES_MAX))
@@ -85,7 +100,7 @@ def read_records(
         pages = Pages(file, descriptor, size, current_meta(file, descriptor))
         pages.wait = wait
         trees = pages.tables()
-        meta = check_tables(file, pages, trees)
+        meta = check_tables(file, pages, trees, on_table)
         tree = trees[RECORD_TABLE]
         try:
             batches, done = pages.records(tree, together), 0
@@ -147,7 +162,9 @@ def _number(file: Path, what: str, text: bytes) -> int:
     return int(text)
 
 
-def check_tables(file: Path, pages: Pages, trees: dict[str, Tree]) -> dict[bytes, bytes]:
+def check_tables(
+    file: Path, pages: Pages, trees: dict[str, Tree], on_table: OnTable | None = None
+) -> dict[bytes, bytes]:
     """Check the format and the small tables; returns the table `meta`."""
     meta = dict(pages.entries(trees[META_TABLE])) if META_TABLE in trees else {}
     check_format(file, trees, meta.get(FORMAT_KEY))
@@ -157,7 +174,10 @@ def check_tables(file: Path, pages: Pages, trees: dict[str, Tree]) -> dict[bytes
     for table in SMALL_TABLES:
         # An older file has fewer of them.
         if table in trees:
-            check.add(table, meta.items() if table == META_TABLE else pages.entries(trees[table]))
+            entries = meta.items() if table == META_TABLE else pages.entries(trees[table])
+            check.add(table, entries)
+            if on_table:
+                on_table(table, entries)
     if difference := check.difference():
         raise StoreDamagedError(file, -1, difference)
     return meta
