@@ -11,7 +11,8 @@ stored bytes. A tombstone has a KeyValue with only the key, as in etcd.
 """
 
 from collections.abc import Sequence
-from operator import add
+from inspect import isfunction
+from operator import add, itemgetter
 from typing import Final
 
 from pykvd.common.etcd.protowire import KEY_VALUE, LOW_VARINTS, SMALL_VARINTS, read_varint, varint
@@ -31,6 +32,8 @@ ID_BYTES: Final = 12
 _VALUE_TAG: Final = 0x2A
 #: A key and value below this size make a record whose size is in `SMALL_VARINTS`.
 _SHORT: Final = (1 << 14) - 64
+#: From this many records on, it pays to look whether their keys are all at one place.
+_MANY: Final = 50
 
 
 def record_name(record_id: int) -> str:
@@ -127,6 +130,12 @@ def key_of(framed: bytes) -> bytes:
 
 def keys_of(records: list[bytes]) -> list[bytes]:
     """`key_of` for many records; the usual sizes, varints of one or two bytes, are read inline."""
+    # Compiled, the loop below is faster for these too.
+    if len(records) >= _MANY and len(records[0]) == len(records[-1]) and isfunction(key_of):
+        length, start = read_varint(records[0], read_varint(records[0], 1)[1] + 1)
+        # What the lowest and the highest record begin with, all begin with.
+        if min(records)[:start] == max(records)[:start]:
+            return list(map(itemgetter(slice(start, start + length)), records))
     return [
         framed[4 : 4 + framed[3]]
         if framed[1] < 128
