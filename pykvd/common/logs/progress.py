@@ -3,8 +3,10 @@
 from pykvd.common import clocks
 from pykvd.common.logs import get_logger
 
-#: Seconds before the first line, and between two.
+#: Seconds between two lines.
 INTERVAL_S = 5.0
+#: The first line comes after this share of them: with a program's start, within two seconds.
+_FIRST_SHARE = 0.25
 
 _log = get_logger("server")
 
@@ -14,10 +16,10 @@ class Progress:
 
     def __init__(self, text: str, unit: str) -> None:
         self._text, self._unit = text, unit
-        self._told = clocks.monotonic()
+        self._due = clocks.monotonic() + _FIRST_SHARE * INTERVAL_S
 
     def __call__(self, done: int, total: int) -> None:
         """Note that `done` of `total` are done."""
-        if (now := clocks.monotonic()) - self._told >= INTERVAL_S:
-            self._told = now
+        if (now := clocks.monotonic()) >= self._due:
+            self._due = now + INTERVAL_S
             _log.info(f"{self._text}: {done} of {total} {self._unit}")
