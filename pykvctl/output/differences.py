@@ -1,14 +1,12 @@
 """Prints how keys differ: for diff, import and the restore of keys from a backup."""
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from dataclasses import dataclass
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
-from pykvctl.output.json import dumps, to_json
+from pykvctl.output.json import dumps, encode_pair
 from pykvctl.output.values import described
 from pykvctl.session import Session
 from pykvctl.terminal.fancy import present
-from pykvctl.terminal.streams import encode
 from pykvd.common.gotext.quoting import quote
 from pykvd.pb import kv_pb2 as kvpb
 
@@ -20,8 +18,7 @@ _NAMES = {"+": "added", "-": "removed", "~": "changed"}
 INDENT = "    "
 
 
-@dataclass(frozen=True)
-class Difference:
+class Difference(NamedTuple):
     """A key that is not the same at both revisions; None where it does not exist."""
 
     before: kvpb.KeyValue | None
@@ -52,10 +49,12 @@ class Difference:
         if keys_only:
             yield f"{self.sign} {quote(self.key)}"
             return
-        before, after = (pair.value if pair else None for pair in (self.before, self.after))
+        before = self.before.value if self.before else None
+        after = self.after.value if self.after else None
         summary, details = described(before, after, whole=decode)
         yield f"{self.sign} {quote(self.key)}  {summary}"
-        yield from (INDENT + line for line in details)
+        for line in details:
+            yield INDENT + line
 
 
 def differences(
@@ -92,38 +91,44 @@ def show_differences(
     A pipe gets quoted values unless `readable` or `decode` is set; see `described` for the latter.
     """
     lines = (line for each in found for line in each.lines(keys_only=keys_only, decode=decode))
+    paragraphs = ("\n".join(each.lines(keys_only=keys_only, decode=decode)) for each in found)
     rows = (each.cells(keys_only=keys_only) for each in found)
-    values = (_value(each, keys_only=keys_only) for each in found)
     if session.printer.name == "json":
         session.streams.write(dumps({**heads, "changes": []}).removesuffix("]}").encode())
-        for number, value in enumerate(values):
-            session.streams.write(encode("," * bool(number) + dumps(value)))
+        for number, each in enumerate(found):
+            session.streams.write(b"," * bool(number) + _json(each, keys_only=keys_only))
         session.streams.line("]}")
         return
     present(
         session,
-        lines=lambda: lines if readable or decode else map("\t".join, rows),
-        value=lambda: {**heads, "changes": list(values)},
+        lines=lambda: paragraphs if readable or decode else map("\t".join, rows),
+        value=lambda: list(found),  # other formats refuse it, after the work like etcdctl
         draw=lambda console: draw_lines(console, lines),
     )
 
 
-def _value(difference: Difference, *, keys_only: bool) -> object:
-    def shown(pair: kvpb.KeyValue | None) -> object:
-        return to_json(kvpb.KeyValue(key=pair.key) if keys_only else pair) if pair else None
+def _json(difference: Difference, *, keys_only: bool) -> bytes:
+    def shown(pair: kvpb.KeyValue | None) -> bytes:
+        return encode_pair(kvpb.KeyValue(key=pair.key) if keys_only else pair) if pair else b"null"
 
-    return {
-        "type": _NAMES[difference.sign],
-        "before": shown(difference.before),
-        "after": shown(difference.after),
-    }
+    return b'{"type":"%b","before":%b,"after":%b}' % (
+        _NAMES[difference.sign].encode(),
+        shown(difference.before),
+        shown(difference.after),
+    )
 
 
 def draw_lines(console: "Console", lines: Iterable[str]) -> None:
     """Print lines in the colours of their signs."""
+    from rich.segment import Segment, Segments  # noqa: PLC0415
     from rich.text import Text  # noqa: PLC0415
 
     for line in lines:
         style = STYLES.get(line.removeprefix(INDENT)[:1], "")
         bold = "" if line.startswith(INDENT) else "bold "
-        console.print(Text(line, bold + style), soft_wrap=True)
+        if line.isprintable() and not line.endswith(" "):
+            # Laying it out as a `Text` would change nothing, and takes most of a long import.
+            segment = Segment(line, console.get_style(bold + style))
+            console.print(Segments([segment], new_lines=True), soft_wrap=True)
+        else:
+            console.print(Text(line, bold + style), soft_wrap=True)

@@ -1,6 +1,6 @@
 """Fields output: one `"Name" : value` per line; strings quoted as Go quotes them."""
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from typing import TYPE_CHECKING
 
 from pykvctl.output.printer import EndpointHash, EndpointHealth, EndpointStatus, Printer
@@ -28,15 +28,15 @@ def _field(name: str, value: bytes | str | int) -> str:
     return f'"{name}" : {quote(value)}'
 
 
-def _pair(pair: "kvpb.KeyValue", prefix: str = "") -> Lines:
-    return [
-        _field(f"{prefix}Key", pair.key),
-        _field(f"{prefix}CreateRevision", pair.create_revision),
-        _field(f"{prefix}ModRevision", pair.mod_revision),
-        _field(f"{prefix}Version", pair.version),
-        _field(f"{prefix}Value", pair.value),
-        _field(f"{prefix}Lease", pair.lease),
-    ]
+def _pair(pair: "kvpb.KeyValue", prefix: str = "") -> str:
+    return (
+        f'"{prefix}Key" : {quote(pair.key)}\n'
+        f'"{prefix}CreateRevision" : {pair.create_revision}\n'
+        f'"{prefix}ModRevision" : {pair.mod_revision}\n'
+        f'"{prefix}Version" : {pair.version}\n'
+        f'"{prefix}Value" : {quote(pair.value)}\n'
+        f'"{prefix}Lease" : {pair.lease}'
+    )
 
 
 class FieldsPrinter(Printer):
@@ -44,6 +44,9 @@ class FieldsPrinter(Printer):
 
     def _print(self, lines: Lines) -> None:
         self.streams.line("\n".join(lines))
+
+    def _print_many(self, lines: Iterable[str]) -> None:
+        self.streams.write_pieces(f"{line}\n".encode() for line in lines)
 
     def _id(self, name: str, value: int) -> str:
         return f'"{name}" : {value:x}' if self.hex else _field(name, value)
@@ -63,40 +66,43 @@ class FieldsPrinter(Printer):
 
     def _put(self, answer: "rpc.PutResponse") -> Lines:
         lines = self._header(answer.header)
-        return lines + (_pair(answer.prev_kv, "Prev") if answer.HasField("prev_kv") else [])
+        return lines + ([_pair(answer.prev_kv, "Prev")] if answer.HasField("prev_kv") else [])
 
     def get(self, answer: "rpc.RangeResponse", *, value_only: bool = False) -> None:  # noqa: ARG002
         """The header, the pairs, and whether there are more."""
-        self._print(self._get(answer))
+        self._print_many(self._get(answer))
 
-    def _get(self, answer: "rpc.RangeResponse") -> Lines:
-        lines = self._header(answer.header)
-        for pair in answer.kvs:
-            lines += _pair(pair)
-        return [*lines, _field("More", answer.more), _field("Count", answer.count)]
+    def _get(self, answer: "rpc.RangeResponse") -> Iterator[str]:
+        yield from self._header(answer.header)
+        yield from map(_pair, answer.kvs)
+        yield _field("More", answer.more)
+        yield _field("Count", answer.count)
 
     def delete(self, answer: "rpc.DeleteRangeResponse") -> None:
         """The header, the number of deleted pairs, and the pairs."""
-        self._print(self._delete(answer))
+        self._print_many(self._delete(answer))
 
-    def _delete(self, answer: "rpc.DeleteRangeResponse") -> Lines:
-        lines = [*self._header(answer.header), _field("Deleted", answer.deleted)]
+    def _delete(self, answer: "rpc.DeleteRangeResponse") -> Iterator[str]:
+        yield from self._header(answer.header)
+        yield _field("Deleted", answer.deleted)
         for pair in answer.prev_kvs:
-            lines += _pair(pair, "Prev")
-        return lines
+            yield _pair(pair, "Prev")
 
     def txn(self, answer: "rpc.TxnResponse") -> None:
         """The header, the outcome, and the fields of each answer."""
-        lines = [*self._header(answer.header), _field("Succeeded", answer.succeeded)]
+        self._print_many(self._txn(answer))
+
+    def _txn(self, answer: "rpc.TxnResponse") -> Iterator[str]:
+        yield from self._header(answer.header)
+        yield _field("Succeeded", answer.succeeded)
         for op in answer.responses:
             kind = op.WhichOneof("response")
             if kind == "response_put":
-                lines += self._put(op.response_put)
+                yield from self._put(op.response_put)
             elif kind == "response_range":
-                lines += self._get(op.response_range)
+                yield from self._get(op.response_range)
             elif kind == "response_delete_range":
-                lines += self._delete(op.response_delete_range)
-        self._print(lines)
+                yield from self._delete(op.response_delete_range)
 
     def watch(self, update: "WatchUpdate") -> None:
         """The header, then kind and pairs of each event."""
@@ -104,8 +110,8 @@ class FieldsPrinter(Printer):
         for event in update.response.events:
             lines.append(f'"Type" : {"DELETE" if event.type else "PUT"}')
             if event.HasField("prev_kv"):
-                lines += _pair(event.prev_kv, "Prev")
-            lines += _pair(event.kv)
+                lines.append(_pair(event.prev_kv, "Prev"))
+            lines.append(_pair(event.kv))
         self._print(lines)
 
     def lease_grant(self, answer: "rpc.LeaseGrantResponse") -> None:

@@ -6,7 +6,8 @@ are numbers even beyond 53 bits.
 
 import json
 from binascii import b2a_base64
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
+from itertools import chain
 from typing import TYPE_CHECKING, Any
 
 from pykvctl.output.printer import EndpointHash, EndpointHealth, EndpointStatus, Printer
@@ -31,35 +32,49 @@ _ESCAPES = str.maketrans(
     # Not Go: terminals obey these control characters, which JSON allows in strings.
     | {chr(code): f"\\u{code:04x}" for code in range(0x7F, 0xA0)}
 )
+_ENCODER = json.JSONEncoder(ensure_ascii=False, separators=(",", ":"))
+_PAIR_FIELDS = (
+    b'"key":"%b"',
+    b'"create_revision":%d',
+    b'"mod_revision":%d',
+    b'"version":%d',
+    b'"value":"%b"',
+    b'"lease":%d',
+)
+#: A pair with all fields but the lease.
+_USUAL_PAIR = b"{%b}" % b",".join(_PAIR_FIELDS[:-1])
 
 
 def dumps(value: object) -> str:
     """One line of JSON."""
-    return json.dumps(value, ensure_ascii=False, separators=(",", ":")).translate(_ESCAPES)
+    return _ENCODER.encode(value).translate(_ESCAPES)
+
+
+def _set_fields(message: "Message") -> Iterator[tuple[Any, Any]]:
+    """Descriptor and content of each field that is set, in the order of the definition."""
+    for field in message.DESCRIPTOR.fields:
+        content = getattr(message, field.name)
+        if message.HasField(field.name) if field.has_presence else content:
+            yield field, content
 
 
 def to_json(message: "Message") -> Json:
     """A message as nested dictionaries, zero values left out."""
     result: Json = {}
-    for field in message.DESCRIPTOR.fields:
-        if field.has_presence:
-            if not message.HasField(field.name):
-                continue
-            value = _scalar(field, getattr(message, field.name))
-        else:
-            value = getattr(message, field.name)
-            if not value:
-                continue
-            if is_repeated(field):
-                value = [_scalar(field, item) for item in value]
-            else:
-                value = _scalar(field, value)
+    for field, content in _set_fields(message):
+        value = _value(field, content)
         if field.containing_oneof is not None:
             # Go wraps the member of a union in a struct named after the union.
             result[field.containing_oneof.name.title()] = {field.name: value}
         else:
             result[field.name] = value
     return result
+
+
+def _value(field: Any, content: Any) -> Any:
+    if is_repeated(field):
+        return [_scalar(field, item) for item in content]
+    return _scalar(field, content)
 
 
 def _scalar(field: Any, value: Any) -> Any:
@@ -75,6 +90,62 @@ def base64(data: bytes) -> str:
     return b2a_base64(data, newline=False).decode()
 
 
+def _message_pieces(message: "Message") -> Iterator[bytes]:
+    """`dumps(to_json(message))` in pieces, without a dictionary for each pair."""
+    yield b"{"
+    for number, (field, content) in enumerate(_set_fields(message)):
+        if number:
+            yield b","
+        union = field.containing_oneof
+        if union is not None:
+            yield f'"{union.name.title()}":{{'.encode()
+        yield f'"{field.name}":'.encode()
+        if field.message_type is None:
+            yield dumps(_value(field, content)).encode()
+        elif is_repeated(field):
+            yield from _list_pieces(content)
+        else:
+            yield from _message_pieces(content)
+        if union is not None:
+            yield b"}"
+    yield b"}"
+
+
+def _list_pieces(messages: Iterable["Message"]) -> Iterator[bytes]:
+    yield b"["
+    comma = b""
+    for message in messages:
+        if isinstance(message, kv_pb2.KeyValue):
+            yield comma + encode_pair(message)
+        else:
+            yield comma
+            yield from _message_pieces(message)
+        comma = b","
+    yield b"]"
+
+
+def encode_pair(pair: kv_pb2.KeyValue) -> bytes:
+    """`dumps(to_json(pair))`, several times as fast; base64 and numbers need no escapes."""
+    key = b2a_base64(pair.key, newline=False)
+    value = b2a_base64(pair.value, newline=False)
+    created, modified = pair.create_revision, pair.mod_revision
+    version, lease = pair.version, pair.lease
+    if key and created and modified and version and value and not lease:
+        return _USUAL_PAIR % (key, created, modified, version, value)
+    contents = (key, created, modified, version, value, lease)
+    fields = [form % each for form, each in zip(_PAIR_FIELDS, contents, strict=True) if each]
+    return b"{%b}" % b",".join(fields)
+
+
+def _encode_event(event: kv_pb2.Event) -> bytes:
+    fields = [b'"type":%d' % event.type] if event.type else []
+    if event.HasField("kv"):
+        fields.append(b'"kv":' + encode_pair(event.kv))
+    if event.HasField("prev_kv"):
+        fields.append(b'"prev_kv":' + encode_pair(event.prev_kv))
+    return b"{%b}" % b",".join(fields)
+
+
 class JsonPrinter(Printer):
     """One line per answer."""
 
@@ -83,19 +154,17 @@ class JsonPrinter(Printer):
 
     def message(self, message: "Message") -> None:
         """Any answer."""
-        self._print(to_json(message))
+        self.streams.write_pieces(chain(_message_pieces(message), [b"\n"]))
 
     def watch(self, update: "WatchUpdate") -> None:
         """Capitalised keys, zero values kept at the top."""
         response = update.response
-        self._print(
-            {
-                "Header": to_json(response.header),
-                "Events": [to_json(event) for event in response.events],
-                "CompactRevision": response.compact_revision,
-                "Canceled": response.canceled,
-                "Created": False,
-            }
+        events = b",".join(map(_encode_event, response.events)).decode()
+        # One write, because the watches of `watch -i` print from their own threads.
+        self.streams.line(
+            f'{{"Header":{dumps(to_json(response.header))},"Events":[{events}],'
+            f'"CompactRevision":{response.compact_revision},'
+            f'"Canceled":{dumps(response.canceled)},"Created":false}}'
         )
 
     def lease_grant(self, answer: "rpc.LeaseGrantResponse") -> None:

@@ -1,6 +1,7 @@
 """Simple output: keys and values on lines of their own, raw or in hexadecimal."""
 
-from collections.abc import Iterable, Sequence
+from binascii import hexlify
+from collections.abc import Iterable, Iterator, Sequence
 from typing import TYPE_CHECKING
 
 from pykvctl.connection.ranges import ZERO, prefix_end
@@ -33,16 +34,24 @@ READING = (0, 2)
 WRITING = (1, 2)
 
 
+def _hexadecimal(data: bytes) -> bytes:
+    digits = hexlify(data)
+    escapes = bytearray(b"\\x00") * len(data)
+    escapes[2::4] = digits[0::2]
+    escapes[3::4] = digits[1::2]
+    return bytes(escapes)
+
+
 class SimplePrinter(Printer):
     """The default format."""
 
     def _data(self, data: bytes) -> bytes:
-        if not self.hex:
-            return data + b"\n"
-        return "".join(f"\\x{byte:02x}" for byte in data).encode() + b"\n"
+        return (_hexadecimal(data) if self.hex else data) + b"\n"
 
     def _pair(self, pair: "kvpb.KeyValue") -> bytes:
-        return self._data(pair.key) + self._data(pair.value)
+        if self.hex:
+            return self._data(pair.key) + self._data(pair.value)
+        return b"%b\n%b\n" % (pair.key, pair.value)
 
     def put(self, answer: "rpc.PutResponse") -> None:
         """`OK`, then the previous pair."""
@@ -53,33 +62,34 @@ class SimplePrinter(Printer):
 
     def get(self, answer: "rpc.RangeResponse", *, value_only: bool = False) -> None:
         """Key and value of each pair."""
-        self.streams.write(self._get(answer, value_only=value_only))
-
-    def _get(self, answer: "rpc.RangeResponse", *, value_only: bool = False) -> bytes:
         if value_only:
-            return b"".join(self._data(pair.value) for pair in answer.kvs)
-        return b"".join(map(self._pair, answer.kvs))
+            self.streams.write_pieces(self._data(pair.value) for pair in answer.kvs)
+        else:
+            self.streams.write_pieces(map(self._pair, answer.kvs))
 
     def delete(self, answer: "rpc.DeleteRangeResponse") -> None:
         """The number of deleted pairs, then the pairs."""
-        self.streams.write(self._delete(answer))
+        self.streams.write_pieces(self._delete(answer))
 
-    def _delete(self, answer: "rpc.DeleteRangeResponse") -> bytes:
-        return f"{answer.deleted}\n".encode() + b"".join(map(self._pair, answer.prev_kvs))
+    def _delete(self, answer: "rpc.DeleteRangeResponse") -> Iterator[bytes]:
+        yield b"%d\n" % answer.deleted
+        yield from map(self._pair, answer.prev_kvs)
 
     def txn(self, answer: "rpc.TxnResponse") -> None:
         """The branch taken, then an empty line and the output of each request."""
-        parts = [b"SUCCESS\n" if answer.succeeded else b"FAILURE\n"]
+        self.streams.write_pieces(self._txn(answer))
+
+    def _txn(self, answer: "rpc.TxnResponse") -> Iterator[bytes]:
+        yield b"SUCCESS\n" if answer.succeeded else b"FAILURE\n"
         for op in answer.responses:
             kind = op.WhichOneof("response")
-            parts.append(b"\n")
+            yield b"\n"
             if kind == "response_put":
-                parts.append(self._put(op.response_put))
+                yield self._put(op.response_put)
             elif kind == "response_range":
-                parts.append(self._get(op.response_range))
+                yield from map(self._pair, op.response_range.kvs)
             elif kind == "response_delete_range":
-                parts.append(self._delete(op.response_delete_range))
-        self.streams.write(b"".join(parts))
+                yield from self._delete(op.response_delete_range)
 
     def watch(self, update: "WatchUpdate") -> None:
         """Kind, previous pair and pair of each event."""

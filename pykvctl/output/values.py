@@ -5,11 +5,12 @@ import re
 from collections.abc import Iterator
 from datetime import UTC, datetime
 from difflib import unified_diff
+from functools import lru_cache
 from typing import NamedTuple
 from zlib import crc32
 
 from pykvd.common.gotext.numbers import human_bytes
-from pykvd.common.gotext.quoting import quote, visible
+from pykvd.common.gotext.quoting import is_plain, quote, visible
 
 #: Values up to this length are shown in quotes, unless they have several lines.
 SHORT_BYTES = 60
@@ -20,6 +21,9 @@ MAX_COMPARED_LINES = 2000
 _KUBERNETES = b"k8s\0"
 _ENCRYPTED = re.compile(rb"k8s:enc:([a-z]+):v\d+:")
 _JSON_TOKEN = re.compile(r'"[^"\\]*(?:\\.[^"\\]*)*"|\{\s*\}|\[\s*\]|[\w.+-]+|\S')
+#: What `json.loads` may accept. Its refusal of other text takes much longer than this match.
+_JSON_START = re.compile(r'\s*+(?:[{["]|(?:true|false|null|NaN|-?Infinity|[\d.eE+-]++)\s*+\Z)')
+_CONTROL = re.compile("[\x00-\x08\x0b\x0c\x0e-\x1a\x1c-\x1f]")
 #: Fields of ObjectMeta, field 1 of every kind. Naming other fields would need the kind's schema.
 _METADATA = {
     1: "name",
@@ -38,6 +42,7 @@ _METADATA = {
 }
 
 _Fields = list[tuple[int, int | bytes]]
+_human_bytes = lru_cache(maxsize=1024)(human_bytes)
 
 
 class Readable(NamedTuple):
@@ -53,7 +58,7 @@ class Readable(NamedTuple):
 
 def readable(value: bytes) -> Readable:
     """Decode a value as far as possible; no control character is left in the result."""
-    size = human_bytes(len(value))
+    size = _human_bytes(len(value))
     if value.startswith(_KUBERNETES) and (found := _kubernetes(value[len(_KUBERNETES) :], size)):
         return found
     if encrypted := _ENCRYPTED.match(value):
@@ -100,11 +105,13 @@ def _changed_lines(before: Readable, after: Readable) -> list[str]:
 
 
 def _text(data: bytes) -> str | None:
+    if is_plain(data):
+        return data.decode()
     try:
         text = data.decode()
     except UnicodeDecodeError:
         return None
-    return None if re.search("[\x00-\x08\x0b\x0c\x0e-\x1a\x1c-\x1f]", text) else text
+    return None if _CONTROL.search(text) else text
 
 
 def _text_lines(text: str) -> list[str]:
@@ -117,6 +124,8 @@ def _opaque(data: bytes) -> str:
 
 
 def _json(text: str, size: str) -> Readable | None:
+    if not _JSON_START.match(text):
+        return None
     try:
         parsed = json.loads(text)
     except (ValueError, RecursionError):

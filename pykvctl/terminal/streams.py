@@ -8,12 +8,17 @@ import os
 import sys
 import threading
 from collections import deque
+from collections.abc import Iterable
+from contextlib import suppress
 from typing import BinaryIO, TextIO, cast
 
 from pykvd.common.platforms import means_broken_pipe
 
 #: The exit status that a shell shows after SIGPIPE.
 NO_READER = 128 + 13
+#: A long output is written in parts of about this size, which a pipe takes at once.
+WRITE_BYTES = 1 << 16
+_ERASE_LINE = b"\r\x1b[K"
 
 
 class Streams:
@@ -26,6 +31,7 @@ class Streams:
         #: The last lines of standard error, by which a failure gets its hint.
         self.last_errors: deque[str] = deque(maxlen=8)
         self._lock = threading.Lock()
+        self._has_status = False
 
     def write(self, data: bytes) -> None:
         """Write to standard output."""
@@ -38,6 +44,19 @@ class Streams:
                     raise BrokenPipeError from None
                 raise
 
+    def write_pieces(self, pieces: Iterable[bytes]) -> None:
+        """Write an output that may be too long to join; other threads' writes can come between."""
+        gathered: list[bytes] = []
+        size = 0
+        for piece in pieces:
+            gathered.append(piece)
+            size += len(piece)
+            if size >= WRITE_BYTES:
+                self.write(b"".join(gathered))
+                gathered.clear()
+                size = 0
+        self.write(b"".join(gathered))
+
     def line(self, text: str) -> None:
         """Write a line to standard output."""
         self.write(encode(text) + b"\n")
@@ -46,6 +65,7 @@ class Streams:
         """Write a line to standard error; ignores a full disk, as the exit status is enough."""
         with self._lock:
             self.last_errors.append(text)
+            self._replace_status("")
             try:
                 self.stderr.write(encode(text) + b"\n")
                 self.stderr.flush()
@@ -53,6 +73,18 @@ class Streams:
                 raise
             except OSError:
                 return
+
+    def status(self, text: str) -> None:
+        """Show a line on the terminal of standard error until the next one; "" only erases it."""
+        with self._lock:
+            self._replace_status(text)
+
+    def _replace_status(self, text: str) -> None:
+        if text or self._has_status:
+            self._has_status = bool(text)
+            with suppress(OSError):  # the command goes on without its terminal
+                self.stderr.write(_ERASE_LINE + encode(text))
+                self.stderr.flush()
 
 
 def encode(text: str) -> bytes:

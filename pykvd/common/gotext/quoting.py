@@ -18,13 +18,26 @@ _ESCAPE = re.compile(
     rb"\\(?:x([0-9a-fA-F]{2})|u([0-9a-fA-F]{4})|U([0-9a-fA-F]{8})|([0-7]{3})|(.))",
     re.DOTALL,
 )
+#: Changes exactly the bytes that are not plain.
+_KEEP_PLAIN = bytes(
+    byte if 0x20 <= byte < 0x7F and byte not in b'"\\' else 0x20 for byte in range(256)
+)
+
+
+def is_plain(data: bytes) -> bool:
+    """Whether it is printable ASCII that needs no escape between double quotes."""
+    return data.translate(_KEEP_PLAIN) == data
 
 
 def quote(value: bytes | str) -> str:
     r"""`value` between double quotes; bytes that are not UTF-8 become `\xNN`."""
     if isinstance(value, bytes):
+        if is_plain(value):
+            return f'"{value.decode()}"'
         value = value.decode("utf-8", "surrogateescape")
-    return '"' + "".join(map(_escape, value)) + '"'
+    if value.isprintable():
+        return '"' + value.replace("\\", "\\\\").replace('"', '\\"') + '"'
+    return f'"{value.translate(_ESCAPED)}"'
 
 
 def visible(text: str) -> str:
@@ -46,6 +59,19 @@ def _escape(char: str) -> str:
     if code < 0x80:
         return f"\\x{code:02x}"
     return f"\\u{code:04x}" if code < 0x10000 else f"\\U{code:08x}"
+
+
+class _EscapeTable(dict[int, str]):
+    """For `str.translate`. It keeps only ASCII and undecodable bytes, so that it stays small."""
+
+    def __missing__(self, code: int) -> str:
+        escaped = _escape(chr(code))
+        if code < 0x80 or 0xDC80 <= code <= 0xDCFF:
+            self[code] = escaped
+        return escaped
+
+
+_ESCAPED = _EscapeTable()
 
 
 def unquote(body: bytes) -> bytes:

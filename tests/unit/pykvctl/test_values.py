@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 from pykvctl.output.printer import EndpointStatus
 from pykvctl.output.rows import MEMBER_COLUMNS, STATUS_COLUMNS, member_rows, status_rows
 from pykvctl.output.table import draw_table, fitted
-from pykvctl.output.values import described
+from pykvctl.output.values import described, readable
 from pykvd.pb import rpc_pb2 as rpc
 
 
@@ -72,3 +72,9 @@ def test_tables_fit_100_columns(host):
         table = draw_table(*fitted(columns, rows, 100)[:2])
         assert max(map(len, table.splitlines())) <= 100
         assert f"{big:x}" in table
+
+
+def test_every_kind_of_json_is_told_from_text():
+    for text in ("{}", "[1]", '"a"', "true", "false", "null", "NaN", "-Infinity", "-1.5E+3"):
+        assert readable(f"\n\t{text} \n".encode()).summary.startswith("JSON, ")
+        assert readable(f"\n\t{text}x\n".encode()).summary.startswith("text, ")
