@@ -8,6 +8,7 @@ import math
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from copy import copy
+from functools import cache
 from typing import TYPE_CHECKING, TypeVar
 
 from google.protobuf.message import Message
@@ -307,5 +308,6 @@ def _check_answer(request: Message, answer: Message) -> None:
             raise RequestError("Internal", "the answer does not belong to the request")
 
 
+@cache
 def _kind(field: str | None) -> str:
     return (field or "").partition("_")[2]

@@ -3,7 +3,7 @@
 import io
 import json
 import re
-from base64 import b64decode
+from binascii import a2b_base64
 from codecs import BOM_UTF16_BE, BOM_UTF16_LE, getincrementaldecoder
 from collections.abc import Iterable, Iterator
 from typing import BinaryIO, NamedTuple
@@ -48,7 +48,7 @@ def from_base64(text: object, line: int) -> bytes:
     """Decode base64, which may have blanks; raises KeyFileError."""
     try:
         if isinstance(text, str):
-            return b64decode("".join(text.split()), validate=True)
+            return a2b_base64("".join(text.split()), strict_mode=True)
     except ValueError:
         pass
     raise KeyFileError(line, "bad base64")
@@ -93,6 +93,15 @@ class Tokens:
 
     def take(self) -> str:
         """The next token; empty at the end."""
+        # Most tokens are followed by more text, so that they are whole.
+        text = self._text
+        found = _TOKEN.search(text, self._end)
+        if found and found[0] != '"' and found.end() < len(text):
+            start, self._end = found.span()
+            self._lines_before += text.count("\n", self._start, start)
+            self._start = start
+            self.line = self._lines_before + 1
+            return found[0]
         while True:
             found = _TOKEN.search(self._text, self._end)
             self._move_to(found.start() if found else len(self._text))
@@ -102,6 +111,26 @@ class Tokens:
             return ""
         self.line, self._end = self._lines_before + 1, found.end()
         return found[0]
+
+    def strings_between(self, *separators: str, end: str = "") -> list[bytes]:
+        """Take a string behind each separator, and `end`, if the line goes on exactly like that.
+
+        Otherwise it takes nothing and returns no strings: reading by tokens then finds out why.
+        """
+        text, position = self._text, self._end
+        strings = []
+        for separator in separators:
+            if not text.startswith(f'{separator}"', position):
+                return []
+            try:
+                string, position = _DECODER.raw_decode(text, position + len(separator))
+                strings.append(string.encode())
+            except ValueError:
+                return []
+        if not text.startswith(end, position):
+            return []
+        self._end = position + len(end)
+        return strings
 
     def _is_whole(self, token: re.Match[str]) -> bool:
         if token[0] == '"':  # a string without its end, which must be in the same line
@@ -163,7 +192,7 @@ class Tokens:
         if not token.startswith('"'):
             raise self.unexpected(token, "text in double quotes")
         try:
-            text: str = json.loads(token)
+            text: str = _DECODER.raw_decode(token)[0]
             text.encode()
         except ValueError as error:
             reason = getattr(error, "msg", "Half of a surrogate pair").removesuffix(" at")
@@ -172,6 +201,8 @@ class Tokens:
 
     def data(self) -> bytes:
         """A value; numbers and booleans are taken as they are written."""
+        if usual := self.strings_between(" "):
+            return usual[0]
         token = self.take()
         if token not in {"{", "["}:
             return (token if _BARE.fullmatch(token) else self.string(token)).encode()

@@ -78,16 +78,20 @@ class GuardedWriter:
 
     def _commit(self, batch: list[Difference]) -> bool:
         request = rpc.TxnRequest()
+        add_guard, add_write = request.compare.add, request.success.add
+        target = rpc.Compare.MOD
         for each in batch:
-            revision, write = each.before.mod_revision if each.before else 0, request.success.add()
-            request.compare.add(key=each.key, target=rpc.Compare.MOD, mod_revision=revision)
+            key, guard = each.key, add_guard()
+            guard.key = key
+            guard.target = target
+            guard.mod_revision = each.before.mod_revision if each.before else 0
             if each.after is None:
-                write.request_delete_range.key = each.key
+                add_write().request_delete_range.key = key
             else:
-                put, lease = write.request_put, each.before.lease if each.before else 0
-                put.key = each.key
+                put = add_write().request_put
+                put.key = key
                 put.value = each.after.value
-                put.lease = lease
+                put.lease = each.before.lease if each.before else 0
         try:
             return self._client.unary(TXN, request, self._timeout_s, quiet=True).succeeded
         except RequestError as error:

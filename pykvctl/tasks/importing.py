@@ -10,7 +10,7 @@ from pykvctl.output.differences import Difference
 from pykvctl.tasks.delayed_jobs import delayed_at, deleted_while_delayed
 from pykvctl.tasks.filetext import KeyFileError, Pair, too_large
 from pykvctl.tasks.guarded_writer import GuardedWriter, is_too_large, request_bytes
-from pykvd.client.services.recipe_keys import delayed_item, queue_of
+from pykvd.client.services.recipe_keys import delayed_item, is_mark, queue_of
 from pykvd.common.etcd.methods import TXN
 from pykvd.common.gotext.quoting import quote
 from pykvd.pb import rpc_pb2 as rpc
@@ -30,7 +30,7 @@ def moved(pair: Pair, prefix: bytes, to: bytes, *, any_prefix: bool) -> Pair:
     if is_beside(key, to) and not (any_prefix or is_beside(pair.key, prefix)):
         text = f"write --to {quote(to + b'/')}, or add --any-prefix"
         raise KeyFileError(pair.line, f"{quote(pair.key)} would become {quote(key)}: {text}")
-    return pair._replace(key=key)
+    return Pair(key, pair.value, pair.line)
 
 
 class Wanted:
@@ -65,6 +65,15 @@ class Wanted:
         row = self._db.execute("select line from pairs where key = ?", (key,)).fetchone()
         return int(row[0]) if row else 0
 
+    def pair_of(self, key: bytes) -> KeyValue:
+        """The pair of a key that the file has."""
+        (value,) = self._db.execute("select value from pairs where key = ?", (key,)).fetchone()
+        return KeyValue(key=key, value=value)
+
+    def sorted_keys(self) -> Iterator[bytes]:
+        """All keys, without reading their values."""
+        return (key for (key,) in self._db.execute("select key from pairs order by key"))
+
     def __iter__(self) -> Iterator[KeyValue]:
         for key, value in self._db.execute("select key, value from pairs order by key"):
             yield KeyValue(key=key, value=value)
@@ -89,7 +98,9 @@ class Import:
         done = 0
         for batch in self.writer.batches(Difference(None, pair) for pair in self._wanted):
             for each, present in zip(batch, self._read(batch), strict=True):
-                if not (present and each.after and present.value == each.after.value):
+                if present is None:
+                    yield each
+                elif not each.after or present.value != each.after.value:
                     yield Difference(present, each.after)
             progress(done := done + len(batch))
 
@@ -97,10 +108,10 @@ class Import:
         """The items of queues that the store lacks: those known to be delayed, and the others."""
         client, timeout_s = self._client, self._timeout_s
         items, marked = list[Difference](), set[bytes]()
-        for pair in self._wanted:
-            if queue_of(pair.key):
-                items.append(Difference(None, KeyValue(key=pair.key)))
-            elif item := delayed_item(pair):
+        for key in self._wanted.sorted_keys():
+            if queue_of(key):
+                items.append(Difference(None, KeyValue(key=key)))
+            elif is_mark(key) and (item := delayed_item(self._wanted.pair_of(key))):
                 marked.add(item)
         added = {
             each.key
@@ -113,8 +124,10 @@ class Import:
         return delayed, added - delayed
 
     def _read(self, batch: list[Difference]) -> list[KeyValue | None]:
-        reads = [rpc.RequestOp(request_range=rpc.RangeRequest(key=each.key)) for each in batch]
-        request = rpc.TxnRequest(success=reads)
+        request = rpc.TxnRequest()
+        add = request.success.add
+        for each in batch:
+            add().request_range.key = each.key
         try:
             answer = self._client.unary(TXN.repeated(), request, self._timeout_s, quiet=True)
         except RequestError as error:
@@ -122,7 +135,8 @@ class Import:
                 raise
             half = self.writer.keys_at_once = (len(batch) + 1) // 2
             return self._read(batch[:half]) + self._read(batch[half:])
-        return [next(iter(each.response_range.kvs), None) for each in answer.responses]
+        found = (each.response_range.kvs for each in answer.responses)
+        return [pairs[0] if pairs else None for pairs in found]
 
     def surplus(self, prefix: bytes) -> Iterator[Difference]:
         """Keys below the prefix that the file does not have; those with a lease stay."""

@@ -24,7 +24,7 @@ from pykvctl.tasks.filetext import (
     pieces_of,
     too_large,
 )
-from pykvd.common.gotext.quoting import quote
+from pykvd.common.gotext.quoting import is_plain, quote
 
 FORMATS = ("json", "jsonl", "yaml")
 READ_FORMATS = ("consul", "etcdctl", *FORMATS)
@@ -38,6 +38,8 @@ _PATH = re.compile(r"/[\w./-]*", re.ASCII)
 _NOT_YAML = re.compile("[\x00-\x08\x0b\x0c\x0e-\x1f\x7f-\x84\x86-\x9f\ufffe\uffff]")
 _COMMENT_AS_VALUE = re.compile(r":[ \t]+#\S")
 _YAML_TAG = "tag:yaml.org,2002:"
+_ASCII_JSON = json.JSONEncoder()
+_UNICODE_JSON = json.JSONEncoder(ensure_ascii=False)
 
 
 def write_pairs(pairs: Iterable[Pair], form: str) -> Iterator[str]:
@@ -67,14 +69,19 @@ def _text(data: bytes) -> str | None:
 
 
 def _json(data: bytes) -> str:
+    if is_plain(data):
+        return f'"{data.decode()}"'
     text = _text(data)
     if text is None:
         return f'{{"base64": "{b64encode(data).decode()}"}}'
-    return json.dumps(text, ensure_ascii=not text.replace("\n", "").isprintable())
+    encoder = _UNICODE_JSON if text.replace("\n", "").isprintable() else _ASCII_JSON
+    return encoder.encode(text)
 
 
 def _yaml_scalar(data: bytes) -> str:
     """Always quoted, so that every parser takes `no` or `007` as text."""
+    if is_plain(data):
+        return f'"{data.decode()}"'
     text = _text(data)
     if text is None:
         return f'!!binary "{b64encode(data).decode()}"'
@@ -93,6 +100,8 @@ def _yaml_key(key: bytes) -> str:
 
 def _yaml_value(value: bytes) -> str:
     """Several lines are a block, unless an editor that trims blanks would change them."""
+    if b"\n" not in value:
+        return _yaml_scalar(value)
     text = _text(value) or ""
     lines = text.removesuffix("\n").split("\n")
     plain = all(line.replace("\t", "").isprintable() and line == line.rstrip() for line in lines)
@@ -156,6 +165,9 @@ def _read_json_lines(tokens: Tokens) -> Iterator[Pair]:
         if first != "{":
             raise tokens.unexpected(first, "{")
         line = tokens.line
+        if usual := tokens.strings_between('"key": ', ', "value": ', end="}"):
+            yield Pair(usual[0], usual[1], line)
+            continue
         fields = sorted((name, tokens.data()) for name in islice(tokens.names(), 3))
         if [name for name, _ in fields] != ["key", "value"]:
             raise KeyFileError(line, 'expected exactly the fields "key" and "value"')
@@ -186,7 +198,7 @@ class _YamlSource:
             self._unparsed += len(text)
         if found := _NOT_YAML.search(text):
             raise KeyFileError(self.line, f"the character {quote(found[0])} needs an escape")
-        if _COMMENT_AS_VALUE.search(text):
+        if "#" in text and _COMMENT_AS_VALUE.search(text):
             self.commented.add(self.line)
         return text
 

@@ -150,3 +150,24 @@ def test_a_huge_value_is_refused_before_it_is_in_memory(start, filler):
     with pytest.raises(KeyFileError, match="line 2: the value is too large"):
         list(read_pairs(file, max_bytes=1000))
     assert file.tell() < 500_000
+
+
+def outcome(data, form):
+    try:
+        return list(read_pairs(BytesIO(data), form))
+    except KeyFileError as error:
+        return str(error)
+
+
+@pytest.mark.parametrize("form", ["json", "jsonl"])
+def test_the_short_way_reads_a_damaged_file_as_the_tokens_do(form, monkeypatch):
+    whole = written({b"a": b'1"\n', b"b": b""}, form)
+    files = [
+        whole[:at] + damage + rest
+        for at in range(len(whole))
+        for damage in (b"", b'"', b"\n", b"\t", b"\\", b"\\ud800")
+        for rest in (whole[at + 1 :], b"")
+    ]
+    found = [outcome(data, form) for data in files]
+    monkeypatch.setattr(filetext.Tokens, "strings_between", lambda *_, **__: [])
+    assert found == [outcome(data, form) for data in files]
