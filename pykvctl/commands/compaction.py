@@ -8,6 +8,7 @@ from pykvctl.errors import BadArgumentsError, CommandError, RequestError
 from pykvctl.options.command import command, flag
 from pykvctl.session import Session
 from pykvctl.tasks.timeline import CompactedError, revision_at
+from pykvctl.terminal.progress_line import ProgressLine
 from pykvd.client.errors import Compacted, FutureRevision
 from pykvd.common.etcd.methods import COMPACT, STATUS
 from pykvd.common.flags.values import BOOL, STRING
@@ -78,5 +79,6 @@ def _compact(session: Session, revision: int, *, physical: bool) -> None:
     timeout_s = session.full_timeout_s
     if physical:
         timeout_s = store_timeout_s(session, client.endpoints, needs_leader=True)
-    client.unary(COMPACT, request, timeout_s)
+    with ProgressLine(session, "compacting"):
+        client.unary(COMPACT, request, timeout_s)
     session.streams.line(f"compacted revision {revision}")

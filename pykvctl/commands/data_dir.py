@@ -13,6 +13,7 @@ from pykvctl.errors import BadArgumentsError, CommandError, ReportedError
 from pykvctl.options.command import command, flag, lock_timeout
 from pykvctl.output import Printer
 from pykvctl.session import Session
+from pykvctl.terminal.progress_line import ProgressLine
 from pykvd.common.flags.values import BOOL, DATA_DIR, INT, PATH, STRING
 from pykvd.common.gotext.durations import format_duration
 from pykvd.common.gotext.numbers import human_bytes
@@ -50,7 +51,7 @@ def defragment_directory(session: Session, data_dir: str) -> None:
         )
 
     try:
-        with stopped_member(Path(data_dir)) as member:
+        with stopped_member(Path(data_dir)) as member, ProgressLine(session, "defragmenting"):
             done = defragment(member, started)
     except OfflineError as error:
         raise CommandError(f"Failed to defragment etcd data[{data_dir}] ({error})") from None

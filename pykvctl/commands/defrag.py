@@ -11,6 +11,7 @@ from pykvctl.errors import ReportedError, RequestError
 from pykvctl.options.command import command, flag, lock_timeout
 from pykvctl.session import Session
 from pykvctl.terminal.hints import hint
+from pykvctl.terminal.progress_line import ProgressLine
 from pykvd.client.services import advice
 from pykvd.common.etcd.methods import DEFRAGMENT
 from pykvd.common.flags.values import DATA_DIR
@@ -52,7 +53,8 @@ def defrag(session: Session, args: list[str], cluster: bool, data_dir: str) -> N
         client = session.client
         timeout_s = store_timeout_s(session, [endpoint])
         try:
-            ask(client, endpoint, DEFRAGMENT, rpc.DefragmentRequest(), timeout_s)
+            with ProgressLine(session, f"defragmenting {endpoint.text}"):
+                ask(client, endpoint, DEFRAGMENT, rpc.DefragmentRequest(), timeout_s)
         except RequestError as error:
             took = format_duration(time.monotonic_ns() - started)
             session.streams.error_line(

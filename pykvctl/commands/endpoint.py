@@ -14,6 +14,7 @@ from pykvctl.output.printer import EndpointHash, EndpointHealth, EndpointStatus
 from pykvctl.output.rows import alarm_name
 from pykvctl.session import Session
 from pykvctl.terminal.hints import hint_about
+from pykvctl.terminal.progress_line import ProgressLine
 from pykvd.client.errors import PermissionDenied
 from pykvd.common.etcd.methods import ALARM, HASH_KV, RANGE, STATUS
 from pykvd.common.flags.values import INT
@@ -112,15 +113,19 @@ def hashkv(session: Session, args: list[str], rev: int, cluster: bool) -> None: 
 
     results = []
     failure: RequestError | None = None
-    for item in endpoints:
-        request = rpc.HashKVRequest(revision=rev)
-        try:
-            answer = ask(session.client, item, HASH_KV, request, store_timeout_s(session, [item]))
-        except RequestError as error:
-            session.streams.error_line(f"Failed to get the hash of endpoint {item.text} ({error})")
-            failure = failure or error
-        else:
-            results.append(EndpointHash(item.text, answer))
+    client = session.client
+    request = rpc.HashKVRequest(revision=rev)
+    with ProgressLine(session, "hashing") as progress:
+        for item in endpoints:
+            progress.begin(f"hashing {item.text}")
+            try:
+                answer = ask(client, item, HASH_KV, request, store_timeout_s(session, [item]))
+            except RequestError as error:
+                text = f"Failed to get the hash of endpoint {item.text} ({error})"
+                session.streams.error_line(text)
+                failure = failure or error
+            else:
+                results.append(EndpointHash(item.text, answer))
     if results:
         session.printer.endpoint_hash(results)
     if failure:

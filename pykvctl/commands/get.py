@@ -8,6 +8,7 @@ from pykvctl.errors import BadArgumentsError, CommandError, ExitCode
 from pykvctl.options.command import command, flag
 from pykvctl.session import Session
 from pykvctl.terminal.hints import hint_at_prefix
+from pykvctl.terminal.progress_line import ProgressLine
 from pykvd.common.etcd.methods import RANGE, RANGE_STREAM
 from pykvd.common.flags.values import BOOL, INT, STRING
 from pykvd.common.gotext.quoting import quote
@@ -150,19 +151,23 @@ def get(
 
         request.revision = revision_at(client, at, time.time_ns(), session.timeout_s)
 
-    if stream:
-        answer = rpc.RangeResponse()
-        for piece in client.download(
-            RANGE_STREAM, request, session.timeout_s, reach_s=session.timeout_s
-        ):
-            answer.MergeFrom(piece.range_response)
-    else:
-        answer = client.unary(RANGE, request, session.timeout_s)
-    printer = session.printer
-    if request.count_only and printer.name != "fields":
-        raise BadArgumentsError("--count-only is only for `--write-out=fields`")
-    if print_value_only and printer.name != "simple":
-        raise BadArgumentsError("print-value-only is only for `--write-out=simple`")
-    printer.get(answer, value_only=print_value_only)
+    with ProgressLine(session, "reading") as progress:
+        if stream:
+            answer = rpc.RangeResponse()
+            for piece in client.download(
+                RANGE_STREAM, request, session.timeout_s, reach_s=session.timeout_s
+            ):
+                answer.MergeFrom(piece.range_response)
+                progress.done = len(answer.kvs)
+        else:
+            answer = client.unary(RANGE, request, session.timeout_s)
+        printer = session.printer
+        if request.count_only and printer.name != "fields":
+            raise BadArgumentsError("--count-only is only for `--write-out=fields`")
+        if print_value_only and printer.name != "simple":
+            raise BadArgumentsError("print-value-only is only for `--write-out=simple`")
+        progress.begin("writing")
+        progress.hide_for_output()
+        printer.get(answer, value_only=print_value_only)
     if not answer.count:
         hint_at_prefix(session.streams, "get", args[0], is_range=bool(request.range_end))

@@ -27,8 +27,8 @@ from pykvctl.tasks.guarded_writer import how_to_finish
 from pykvctl.tasks.importing import Import, Wanted, moved
 from pykvctl.tasks.keyfiles import FORMATS, READ_FORMATS, read_pairs, write_pairs
 from pykvctl.tasks.timeline import revision_at
-from pykvctl.terminal.fancy import progress_of_keys
 from pykvctl.terminal.interrupts import interruptible
+from pykvctl.terminal.progress_line import ProgressLine
 from pykvd.client.services.recipe_keys import queue_of
 from pykvd.common.files import durable
 from pykvd.common.files.directories import path_meant
@@ -78,28 +78,29 @@ def export(
     suffix = name.rpartition(".")[2].lower()
     form = form or next((f for f in (suffix, session.flags.write_out) if f in FORMATS), "yaml")
     bounds = key_range(os.fsencode(args[0]), prefix=True)
-    pages = Pages(session.client, bounds, session.full_timeout_s, revision=rev)
+    client = session.client  # it may ask for a password
     left_out, jobs = 0, set[bytes]()
-    shown = name == "-" and session.streams.stdout.isatty()
-    with (
-        _output(session, name) as out,
-        progress_of_keys(session, "exporting", hidden=shown) as progress,
-    ):
+    with ProgressLine(session, "exporting") as progress:
+        pages = Pages(client, bounds, session.full_timeout_s, revision=rev)
+        progress.total = pages.count
 
         def pairs() -> Iterator[Pair]:
             nonlocal left_out
-            for done, pair in enumerate(pages, 1):
-                progress(done, pages.count)
+            for pair in pages:
+                progress.done += 1
                 if pair.lease and not with_leased:
                     left_out += 1
                 else:
-                    if queue_of(pair.key):
-                        jobs.add(pair.key)
-                    yield Pair(pair.key, pair.value)
+                    if queue_of(key := pair.key):
+                        jobs.add(key)
+                    yield Pair(key, pair.value)
 
-        out.writelines(piece.encode() for piece in write_pairs(pairs(), form))
-        out.flush()
-        delayed = delayed_at(session.client, jobs, pages.revision, session.full_timeout_s)
+        with _output(session, name) as out:
+            if out.isatty() or not out.seekable():  # a pipe's reader may print to the terminal
+                progress.hide()
+            out.writelines(map(str.encode, write_pairs(pairs(), form)))
+            out.flush()
+            delayed = delayed_at(client, jobs, pages.revision, session.full_timeout_s)
     for key in sorted(delayed):
         text = f"Warning: the job {quote(key)} is delayed, and an import will free it at once"
         session.streams.error_line(text)
@@ -176,9 +177,10 @@ def _import(
         session.printer.unsupported()
     dump = Dump(with_leased, named=bool(form))
     place = partial(moved, prefix=prefix, to=target, any_prefix=any_prefix)
-    with closing(Wanted()) as wanted:
-        client = session.client  # a password comes before the file on standard input
-        _load(session, wanted, args[0], form, dump, place)
+    client = session.client  # a password comes before the file on standard input
+    with closing(Wanted()) as wanted, ProgressLine(session, "reading") as progress:
+        _load(session, wanted, args[0], form, dump, place, progress)
+        progress.begin("importing", wanted.count)
         if prune and dump.partial:
             text = f"{args[0]} has only a part of the keys that etcdctl found, as after --limit"
             raise CommandError(f"{text}; --prune would delete the rest", ExitCode.INVALID_INPUT)
@@ -192,20 +194,21 @@ def _import(
         job = Import(client, wanted, session.full_timeout_s)
         _warn_of_jobs(session, job, dry_run=dry_run)
         signs: Counter[str] = Counter()
-        hidden = session.streams.stdout.isatty()  # there the differences show the progress
-        with progress_of_keys(session, "importing", hidden=hidden) as progress:
-            changes = job.changes(lambda done: progress(done, wanted.count))
-            found = chain(changes, job.surplus(target) if prune else ())
-            done = _counted(found if dry_run else job.writer.write(found), signs)
-            try:
-                heads = {"dry_run": dry_run}
-                show_differences(session, done, heads, keys_only=keys_only, readable=True)
-            except (RequestError, CommandError) as error:
-                if dry_run:
-                    raise
-                written = _keys(job.writer.written)
-                advice = how_to_finish(error) or "a second run does the rest"
-                raise CommandError(f"{error}; at least {written} changed; {advice}") from None
+        found = chain(job.changes(progress.reach), job.surplus(target) if prune else ())
+        done = _counted(found if dry_run else job.writer.write(found), signs)
+        if session.printer.name == "json":  # all of it is one line
+            progress.hide_for_output()
+        else:
+            done = progress.between(done)
+        try:
+            heads = {"dry_run": dry_run}
+            show_differences(session, done, heads, keys_only=keys_only, readable=True)
+        except (RequestError, CommandError) as error:
+            if dry_run:
+                raise
+            written = _keys(job.writer.written)
+            advice = how_to_finish(error) or "a second run does the rest"
+            raise CommandError(f"{error}; at least {written} changed; {advice}") from None
     if job.spared:
         session.streams.error_line(f"Warning: keys with a lease were not pruned: {job.spared}")
     if session.printer.name == "simple":
@@ -261,6 +264,7 @@ def _load(
     form: str,
     dump: Dump,
     place: Callable[[Pair], Pair],
+    progress: ProgressLine,
 ) -> None:
     """Read and check the whole file; `place` gives a pair its key in the store."""
     import sqlite3  # noqa: PLC0415 - a Python may lack it
@@ -269,12 +273,13 @@ def _load(
     with (
         _named(name),
         nullcontext(session.streams.stdin) if name == "-" else open(path_meant(name), "rb") as file,
-        progress_of_keys(session, "reading") as progress,
     ):
+        if file.isatty():  # the user types there
+            progress.hide()
 
         def pairs() -> Iterator[Pair]:
-            for done, pair in enumerate(read_pairs(file, form, name, limit, dump), 1):
-                progress(done, 0)
+            for pair in read_pairs(file, form, name, limit, dump):
+                progress.done += 1
                 yield place(pair)
 
         try:

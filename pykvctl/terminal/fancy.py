@@ -91,11 +91,11 @@ def progress_of_bytes(session: Session, text: str) -> Iterator[Callable[[int, in
 
 @contextmanager
 def progress_of_keys(
-    session: Session, text: str, *, hidden: bool = False, unit: str = "keys"
+    session: Session, text: str, *, unit: str = "keys"
 ) -> Iterator[Callable[[int, int], None]]:
-    """A progress bar for keys; `hidden` if the terminal shows other output meanwhile."""
+    """A progress bar for keys, or for another `unit`."""
     stderr = session.streams.stderr
-    if hidden or not is_fancy(stderr, session.environ):
+    if not is_fancy(stderr, session.environ):
         yield lambda _done, _total: None
         return
     from rich.progress import BarColumn, MofNCompleteColumn, Progress  # noqa: PLC0415

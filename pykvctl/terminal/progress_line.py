@@ -1,0 +1,111 @@
+"""A line on the terminal that says what a slow command does, and for how long it has done so.
+
+Unlike the bars of `fancy` it appears late, needs no `rich`, and leaves signals and cursor alone.
+"""
+
+import os
+import threading
+import time
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
+from typing import Self, TypeVar
+
+from pykvctl.session import Session
+from pykvd.common.gotext.quoting import visible
+
+T = TypeVar("T")
+
+#: With the start of the program, the line appears within two seconds.
+QUIET_S = 1.5
+REFRESH_S = 0.2
+
+
+class ProgressLine:
+    """A context manager that shows the line on standard error, and erases it in the end.
+
+    The caller may count keys in `done` and `total` (0: not known). It calls
+    `hide_for_output` before it writes to standard output; lines of errors need no care.
+    """
+
+    def __init__(self, session: Session, text: str) -> None:
+        self._text = text
+        self.done = self.total = 0
+        self._session = session
+        self._began = self._quiet_since = time.monotonic()
+        self._is_hidden = False
+        self._shares_screen = False
+        self._lock = threading.Lock()
+        self._ended = threading.Event()
+
+    def __enter__(self) -> Self:
+        streams = self._session.streams
+        if streams.stderr.isatty():
+            from pykvctl.terminal.fancy import is_fancy  # noqa: PLC0415 - scripts do without
+
+            if is_fancy(streams.stderr, self._session.environ):
+                # The reader of a pipe may print to the same terminal.
+                self._shares_screen = streams.stdout.isatty() or not streams.stdout.seekable()
+                with suppress(RuntimeError):  # the command also works without a further thread
+                    threading.Thread(target=self._refresh, daemon=True).start()
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.hide()
+        self._ended.set()
+
+    def begin(self, text: str, total: int = 0) -> None:
+        """Show the next step of the command."""
+        with self._lock:
+            self._text = text
+            self.done = 0
+            self.total = total
+            self._is_hidden = False
+
+    def reach(self, done: int) -> None:
+        """Set `done`, as a callback."""
+        self.done = done
+
+    def hide(self) -> None:
+        """Erase the line until the next step."""
+        with self._lock:
+            self._is_hidden = True
+            self._session.streams.status("")
+
+    def hide_for_output(self) -> None:
+        """As `hide`, unless standard output is a file."""
+        if self._shares_screen:
+            self.hide()
+
+    def between(self, items: Iterable[T]) -> Iterator[T]:
+        """For items that are printed as whole lines: the line appears only in long pauses."""
+        if not self._shares_screen:
+            yield from items
+            return
+        for item in items:
+            self.hide()
+            yield item
+            self._quiet_since = time.monotonic()
+            self._is_hidden = False
+
+    def _refresh(self) -> None:
+        while not self._ended.wait(REFRESH_S):
+            with self._lock:
+                if not self._is_hidden and time.monotonic() - self._quiet_since >= QUIET_S:
+                    self._session.streams.status(self._line())
+
+    def _line(self) -> str:
+        figures = f"{int(time.monotonic() - self._began)} s"
+        if self.total:
+            figures = f"{self.done} of {self.total} keys, {figures}"
+        elif self.done:
+            figures = f"{self.done} keys, {figures}"
+        # A line that wraps cannot be erased. Other characters than ASCII may take two columns.
+        text = visible(self._text).encode("ascii", "replace").decode()
+        width = self._columns() - 1
+        return f"{text[: max(width - len(figures) - 2, 0)]}: {figures}"[:width]
+
+    def _columns(self) -> int:
+        columns = 0
+        with suppress(OSError):
+            columns = os.get_terminal_size(self._session.streams.stderr.fileno()).columns
+        return columns or 80

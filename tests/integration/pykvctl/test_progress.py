@@ -1,0 +1,157 @@
+"""Slow commands show a line on a terminal, which never mixes with their output."""
+
+import io
+import re
+import threading
+
+import pytest
+
+import pykvd
+from pykvctl.connection.client import Client
+from pykvctl.dispatch import run
+from pykvctl.terminal import progress_line
+from pykvctl.terminal.streams import Streams
+from pykvd.offline import directory
+from tests.harness import PYKVD, running, wait_until
+from tests.integration.pykvctl.relay import relayed
+from tests.integration.pykvctl.test_terminal import in_tmux
+from tests.integration.pykvctl.tmux import Tmux
+
+ERASE = b"\r\x1b[K"
+
+
+class Terminal(io.BytesIO):
+    def isatty(self):
+        return True
+
+    def screen(self):
+        """What is left to see."""
+        return b"\n".join(line.rpartition(ERASE)[2] for line in self.getvalue().split(b"\n"))
+
+    def wait_for_refresh(self):
+        seen = self.getvalue().count(ERASE)
+        wait_until(lambda: self.getvalue().count(ERASE) > seen + 1, "the line")
+
+
+@pytest.fixture(scope="module")
+def filled():
+    with running(PYKVD) as server, pykvd.Client(server.endpoint) as client:
+        client.put_many({f"k/{number:02}": "v" for number in range(40)})
+        yield server
+
+
+@pytest.fixture
+def cli(filled, monkeypatch, tmp_path):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(progress_line, "QUIET_S", 0)
+    monkeypatch.setattr(progress_line, "REFRESH_S", 0.001)
+
+    def call(line, stdout, stderr, term="xterm"):
+        streams = Streams(io.BytesIO(b"k/00: v\nk/new: v\n"), stdout, stderr)
+        return run(line.split(), streams, {"ETCDCTL_ENDPOINTS": filled.endpoint, "TERM": term})
+
+    return call
+
+
+def hold_up(monkeypatch, terminal, name):
+    """Let each call of a method wait until the line has been drawn."""
+    unary = Client.unary
+
+    def slowly(client, method, *args, **options):
+        if method.path.endswith(f"/{name}"):
+            terminal.wait_for_refresh()
+        return unary(client, method, *args, **options)
+
+    monkeypatch.setattr(Client, "unary", slowly)
+
+
+@pytest.mark.parametrize(
+    ("line", "method", "shown", "left"),
+    [
+        ("get k/ --prefix", "Range", b"reading: ", rb"(k/\d\d\nv\n){40}"),
+        ("get k/ --rev 999", "Range", b"reading: ", rb"Error: .*future revision\n(hint: .*\n)*"),
+        ("defrag", "Defragment", b"defragmenting ", rb"Finished .*\n(hint: .*\n)*"),
+        ("endpoint hashkv", "HashKV", b"hashing ", rb"\S+, \d+, \d+\n"),
+        ("compaction 1 --physical", "Compact", b"compacting: ", rb"compacted revision 1\n"),
+        ("export k/ f", "Range", b"exporting: 32 of 40 keys, ", rb"Exported 40 keys .*\n"),
+        ("import - --dry-run", "Txn", b"importing: 0 of 2 keys", rb'\S*\+ "k/new".*\n1 added.*\n'),
+    ],
+)
+def test_the_line_is_shown_and_leaves_no_trace(cli, monkeypatch, line, method, shown, left):
+    terminal = Terminal()
+    hold_up(monkeypatch, terminal, method)
+    cli(line, terminal, terminal)
+    assert ERASE + shown in terminal.getvalue()
+    assert re.fullmatch(left, terminal.screen())
+
+
+def test_a_stopped_member_is_defragmented_with_the_line(cli, monkeypatch):
+    terminal, defragment = Terminal(), directory.defragment
+
+    def slowly(*args):
+        terminal.wait_for_refresh()
+        return defragment(*args)
+
+    for line in ("snapshot save s.db", "snapshot restore s.db --data-dir d"):
+        assert cli(line, io.BytesIO(), io.BytesIO()) == 0
+    monkeypatch.setattr(directory, "defragment", slowly)
+    assert cli("defrag --data-dir d", terminal, terminal) == 0
+    assert b"defragmenting: " in terminal.getvalue()
+    assert b"defragmenting: " not in terminal.screen()
+
+
+PRINTING = ["get k/ --prefix", "get k/ --prefix --stream -w json", "export k/"]
+PRINTING += ["import - --dry-run", "import - --dry-run -w json"]
+
+
+@pytest.mark.parametrize("line", PRINTING)
+def test_the_line_is_gone_while_a_pipe_gets_output(cli, line):
+    terminal, plain = Terminal(), io.BytesIO()
+
+    class Pipe(io.BytesIO):
+        def seekable(self):
+            return False
+
+        def flush(self):
+            threading.Event().wait(0.01)  # a line that is not hidden would be drawn now
+            assert terminal.screen() == b""
+
+    piped = Pipe()
+    assert cli(line, piped, terminal) == cli(line, plain, io.BytesIO()) == 0
+    assert piped.getvalue() == plain.getvalue() != b""
+
+
+@pytest.mark.parametrize("line", PRINTING)
+def test_scripts_dumb_terminals_and_quick_calls_get_no_line(cli, monkeypatch, line):
+    piped, dumb, quick = io.BytesIO(), Terminal(), Terminal()
+    assert cli(line, io.BytesIO(), piped) == cli(line, io.BytesIO(), dumb, term="dumb") == 0
+    monkeypatch.setattr(progress_line, "QUIET_S", 3600)
+    assert cli(line, io.BytesIO(), quick) == 0
+    assert piped.getvalue() == dumb.getvalue() == quick.getvalue() == b""
+
+
+def test_a_warning_gets_a_line_of_its_own():
+    terminal = Terminal()
+    streams = Streams(io.BytesIO(), terminal, terminal)
+    streams.status("reading: 2 s")
+    streams.error_line("Still waiting")
+    assert terminal.screen() == b"Still waiting\n"
+
+
+@in_tmux
+def test_a_slow_get_on_a_real_terminal(filled):
+    seen = threading.Event()
+
+    def hold_up_the_pair(piece):
+        if b"k/07" in piece:
+            seen.wait(60)
+        return piece
+
+    with (
+        relayed(filled, hold_up_the_pair) as endpoint,
+        Tmux(["get", "k/07", "--command-timeout=1m"], {"ETCDCTL_ENDPOINTS": endpoint}) as terminal,
+    ):
+        terminal.until(lambda screen: re.fullmatch(r"reading: \d+ s", screen), "the line")
+        seen.set()
+        assert terminal.ended() == 0
+        terminal.until(lambda screen: screen == "k/07\nv", "the pair alone")
