@@ -6,9 +6,13 @@ returns the code. Nothing below it writes an error line or exits the process by 
 
 import re
 from enum import IntEnum
+from typing import TYPE_CHECKING
 
 from pykvd.common.gotext.quoting import visible
 from pykvd.common.platforms import server_refusal
+
+if TYPE_CHECKING:
+    from pykvd.client.errors import EtcdError
 
 
 class ExitCode(IntEnum):
@@ -67,13 +71,18 @@ class RequestError(Exception):
 
     def is_a(self, *kinds: type[Exception]) -> bool:
         """Whether it is of one of these classes of `pykvd.client.errors`."""
+        return issubclass(self.kind, kinds)
+
+    @property
+    def kind(self) -> "type[EtcdError]":
+        """Its class among those of `pykvd.client.errors`."""
         from pykvd.client import errors  # noqa: PLC0415 - a start does without
         from pykvd.client.core.failures import kind_of  # noqa: PLC0415
         from pykvd.common.status import Code  # noqa: PLC0415
 
         name = re.sub(r"\B(?=[A-Z][a-z])", "_", self.code).upper()
         code = Code.CANCELLED if name == "CANCELED" else Code[name]
-        return issubclass(kind_of(errors.from_status(code, self.details)), kinds)
+        return kind_of(errors.from_status(code, self.details))
 
     @property
     def grpc_text(self) -> str:

@@ -7,7 +7,6 @@ from pykvctl.connection.members import find_member, survey
 from pykvctl.errors import BadArgumentsError, CommandError, RequestError
 from pykvctl.options.command import command, flag
 from pykvctl.session import Session
-from pykvd.client.errors import BY_TEXT
 from pykvd.client.services import advice
 from pykvd.common.etcd.methods import (
     MEMBER_ADD,
@@ -120,7 +119,7 @@ def _changing(
             raise CommandError(f"{error}\n{leaderless.text}", hint=advice.NO_MAJORITY) from None
         if not error.is_a(*advice.REFUSALS):
             raise
-        hint = advice.why_refused(BY_TEXT[error.details], request, survey(session))
+        hint = advice.why_refused(error.kind, request, survey(session))
         raise CommandError(str(error), hint=hint) from None
     try:
         yield answer

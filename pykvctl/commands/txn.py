@@ -32,13 +32,13 @@ def txn(session: Session, args: list[str], interactive: bool) -> None:
     client = session.client
 
     request = rpc.TxnRequest()
-    compares, ended = _read_part(session, interactive, "compares:", parse_compare)
+    compares, ended = _read_part(session, "compares:", parse_compare, interactive=interactive)
     if ended:
         _refuse_end(session, "the compares")
     request.compare.extend(compares)
     for branch, name in ((request.success, "success"), (request.failure, "failure")):
         prompt = f"{name} requests (get, put, del):"
-        operations, ended = _read_part(session, interactive, prompt, parse_operation)
+        operations, ended = _read_part(session, prompt, parse_operation, interactive=interactive)
         branch.extend(operations)
         if ended and not operations:
             _refuse_end(session, f"the {name} requests, even if there are none")
@@ -53,7 +53,7 @@ def txn(session: Session, args: list[str], interactive: bool) -> None:
 
 
 def _read_part(
-    session: Session, interactive: bool, prompt: str, parse: Callable[[str], T]
+    session: Session, prompt: str, parse: Callable[[str], T], *, interactive: bool
 ) -> tuple[list[T], bool]:
     """The lines up to the next empty one, and whether the input ended before that."""
     if interactive:

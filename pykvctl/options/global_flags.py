@@ -52,13 +52,17 @@ def _flag(names: str, kind: FlagType, default: Any, text: str) -> Option:
     return Option(names.split(), type=kind, default=default, help=text)
 
 
+def _switch(name: str, text: str, *, default: bool) -> Option:
+    return _flag(name, BOOL, default, text)
+
+
 # Sorted by name: this is the order of usage texts and of the --debug listing.
 GLOBAL_OPTIONS: list[Option] = [
     _flag("--auth-jwt-token", STRING, "", "JWT to call with, in place of --user and --password"),
     _flag("--cacert", PATH, "", "verify certificates of TLS-enabled servers using this CA bundle"),
     _flag("--cert", PATH, "", "identify the client using this TLS certificate file"),
     _flag("--command-timeout", DURATION, 5 * SECOND, "timeout for short running commands"),
-    _flag("--debug", BOOL, False, "print the global flags and transport logs"),
+    _switch("--debug", "print the global flags and transport logs", default=False),
     _flag("--dial-timeout", DURATION, 2 * SECOND, "timeout for setting up a connection"),
     _flag(
         "-d --discovery-srv", STRING, "", "domain whose SRV records name the endpoints of a cluster"
@@ -67,12 +71,14 @@ GLOBAL_OPTIONS: list[Option] = [
     _flag(
         "-C --endpoints", LIST, ["127.0.0.1:2379"], "gRPC endpoints, or a directory of pykvd.open"
     ),
-    _flag("--hex", BOOL, False, "print byte strings as hex encoded strings"),
-    _flag("--insecure-discovery", BOOL, True, "accept SRV records of plain text endpoints"),
-    _flag(
-        "--insecure-skip-tls-verify", BOOL, False, "accept any server certificate (for tests only)"
+    _switch("--hex", "print byte strings as hex encoded strings", default=False),
+    _switch("--insecure-discovery", "accept SRV records of plain text endpoints", default=True),
+    _switch(
+        "--insecure-skip-tls-verify",
+        "accept any server certificate (for tests only)",
+        default=False,
     ),
-    _flag("--insecure-transport", BOOL, True, "use plain text where no TLS file is given"),
+    _switch("--insecure-transport", "use plain text where no TLS file is given", default=True),
     _flag("--keepalive-time", DURATION, 2 * SECOND, "idle time before a connection is probed"),
     _flag("--keepalive-timeout", DURATION, 6 * SECOND, "time to wait for the answer to a probe"),
     _flag("--key", PATH, "", "identify the client using this TLS key file"),

@@ -18,7 +18,6 @@ from pykvctl.connection.paging import Pages
 from pykvctl.connection.ranges import key_range
 from pykvctl.connection.watcher import Watch
 from pykvctl.errors import CommandError, RequestError
-from pykvd.client.errors import Compacted
 from pykvd.common.etcd.methods import RANGE, TXN
 from pykvd.common.gotext.quoting import quote
 from pykvd.pb import kv_pb2 as kvpb
@@ -113,10 +112,8 @@ class Mirror:
         with Watch(self.source, request) as watch:
             for update in watch:
                 if update.response.canceled:
-                    raise RequestError(
-                        "OutOfRange" if update.reason == Compacted.text else "Canceled",
-                        update.reason,
-                    )
+                    code = "OutOfRange" if update.response.compact_revision else "Canceled"
+                    raise RequestError(code, update.reason)
                 self._repeat(update.response.events)
                 if update.is_progress:
                     # While only other keys change, the bookmark must advance too, or a compaction
