@@ -88,7 +88,9 @@ class Replication:
         are ignored, because they need one anyway.
         """
         needed = [
-            progress.needed_after for progress in self.progress.values() if progress.catching_up
+            progress.needed_after
+            for progress in self.progress.values()
+            if progress.catching_up or progress.transferring
         ]
         return min([index, *(after for after in needed if after >= self.raft.log.offset)])
 

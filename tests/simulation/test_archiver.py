@@ -42,6 +42,10 @@ def test_every_restore_equals_the_model_or_is_refused(seed: int) -> None:
     assert run_archive(seed).counts["restored"]
 
 
+def test_a_follower_that_falls_behind_during_its_snapshot_needs_no_second() -> None:
+    assert run_archive(9940401).counts["snapshot sent"]
+
+
 @pytest.mark.long
 @pytest.mark.parametrize("block", range(8))
 def test_also_in_new_runs(block: int) -> None:
