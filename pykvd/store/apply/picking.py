@@ -1,12 +1,13 @@
 """Picks the first free item of a queue, and makes the Txn for it (`WriteRequest.pick`, ADR 20).
 
-A member keeps the free items of each long queue sorted, and updates them with each change of an
-item or a claim. They are always what a pass over the queue would find. So they only save time, and
-members need not agree on which queues they follow.
+A member keeps the first free items of each long queue sorted, and updates them with each change of
+an item or a claim. They are always what a pass over the queue would find. So they only save time,
+and members need not agree on which queues they follow.
 """
 
 from collections import OrderedDict
 from collections.abc import Sequence
+from heapq import heappop, heappush
 from itertools import islice
 from typing import Final, NamedTuple
 
@@ -21,7 +22,9 @@ from pykvd.pb.writes_pb2 import WriteRequest
 from pykvd.store.apply.cluster_state import ClusterState
 from pykvd.store.auth.identity import Identity
 from pykvd.store.auth.store import AuthStore
+from pykvd.store.mvcc.index import ids_of
 from pykvd.store.mvcc.operations import DeleteOp, Op, PutOp, RangeOp, TxnOp
+from pykvd.store.mvcc.record import MAIN_SHIFT
 from pykvd.store.mvcc.store import Store
 
 OPERATIONS_MAX: Final = 4
@@ -83,40 +86,72 @@ class _Queue(NamedTuple):
             return None
         return 0 if self.by_key else revision, key
 
+    def lower_bound(self, store: Store, keys: list[bytes]) -> _Item:
+        """No item with one of these live, ascending keys sorts before this."""
+        if self.by_key:
+            return 0, keys[0]
+        return min(ids_of(map(store.index.live.__getitem__, keys))) >> MAIN_SHIFT, keys[0]
+
 
 class _FreeItems:
-    """The free items of a queue, in order; complete once nothing is `unread`."""
+    """The free items of a queue. All writes wait for a pick, so it sorts only the pages it needs.
+
+    Invariant: a free item is in `_sorted`, in a page of `_unsorted` and not before that page's
+    bound, or in the range `_unread`.
+    """
 
     def __init__(self, store: Store, queue: _Queue) -> None:
         self._store = store
         self.queue = queue
-        self.sorted: SortedList[_Item] = SortedList()
+        self._sorted: SortedList[_Item] = SortedList()
+        #: A heap of pages of keys, each with its lower bound.
+        self._unsorted: list[tuple[_Item, list[bytes]]] = []
         self._by_key: dict[bytes, _Item] = {}
-        #: The keys of locks and similar recipes among the free items.
+        #: The keys of locks and similar recipes among the free items; complete after `read`.
         self.holders: set[bytes] = set()
-        self.unread: tuple[bytes, bytes] | None = queue.prefix, prefix_end(queue.prefix)
+        self._unread: tuple[bytes, bytes] | None = queue.prefix, prefix_end(queue.prefix)
         self.weight = 0
         #: Changes since the last pick.
         self.changes = 0
 
     def update(self, key: bytes) -> None:
         if old := self._by_key.pop(key, None):
-            self.sorted.remove(old)
+            self._sorted.remove(old)
             self.holders.discard(key)
         if new := self.queue.item(self._store, key):
             self._by_key[key] = new
-            self.sorted.add(new)
+            self._sorted.add(new)
             if is_holder(key, self._store.lease_of.get(key, 0)):
                 self.holders.add(key)
 
     def read(self) -> Work[None]:
-        step = 1 + self._store.step // (2 + len(self.queue.claims) // ITEM_BYTES)
-        while self.unread:
-            keys, self.unread = self._store.index.first_keys(*self.unread, step)
+        store = self._store
+        step = 1 + store.step // (2 + len(self.queue.claims) // ITEM_BYTES)
+        while self._unread:
+            keys, self._unread = store.index.first_keys(*self._unread, step)
+            if keys:
+                heappush(self._unsorted, (self.queue.lower_bound(store, keys), keys))
+            for key in store.lease_of.keys() & keys:
+                if is_holder(key, store.lease_of[key]):
+                    self.update(key)
+            if self._unread:
+                yield
+
+    def first(self) -> Work[list[_Item]]:
+        yield from self.read()
+        while self._needs_page():
+            _, keys = heappop(self._unsorted)
             for key in keys:
                 self.update(key)
-            if self.unread:
+            if self._needs_page():
                 yield
+        return list(islice(self._sorted, _WANTED))
+
+    def _needs_page(self) -> bool:
+        if not self._unsorted:
+            return False
+        bound, _ = self._unsorted[0]
+        return len(self._sorted) < _WANTED or bound < self._sorted[_WANTED - 1]
 
 
 class Picker:
@@ -147,12 +182,14 @@ class Picker:
         free = [key for _, key in (yield from self._first(queue))]
         ops = [_completed(op, key[len(prefix) :]) for key in free[:1] for op in template.success]
         for key in free[1:]:
-            ops.append(RangeOp(key, 0, False, rpc.RangeRequest(key=key, count_only=True)))  # noqa: PERF401
+            counting = rpc.RangeRequest(key=key, count_only=True)
+            ops.append(RangeOp(key, 0, serializable=False, options=counting))
         return TxnOp([], ops, [], single_keys=True)
 
     def sees_holder(self, template: TxnOp, order: int) -> Work[bool]:
         """Whether a pick that is proposed now could take the key of a lock or a similar recipe."""
-        lease_of, index = self._store.lease_of, self._store.index
+        lease_of = self._store.lease_of
+        index = self._store.index
         if not lease_of:
             return False
         self._catch_up()
@@ -185,16 +222,15 @@ class Picker:
             free = sorted(item for key in keys if (item := queue.item(store, key)))
             if count <= SHORT or (queue.by_key and len(free) >= _WANTED):
                 return free[:_WANTED]
-        items = self._follow(queue, count)
-        yield from items.read()
-        return list(islice(items.sorted, _WANTED))
+        return (yield from self._follow(queue, count).first())
 
     def _follow(self, queue: _Queue, count: int) -> _FreeItems:
         items = self._followed.get(queue) or self._add(queue)
         self._followed.move_to_end(queue)
         weight = QUEUE_WEIGHT + count + len(queue.prefix) + len(queue.claims)
         self._weight += weight - items.weight
-        items.weight, items.changes = weight, 0
+        items.weight = weight
+        items.changes = 0
         while self._weight > WEIGHT_MIN + WEIGHT_FACTOR * len(self._store.index.live):
             self._drop(next(iter(self._followed)))
         return items
@@ -244,4 +280,4 @@ def _completed(op: Op, name: bytes) -> Op:
         return PutOp(key, op.value, op.lease, op.prev_kv, op.ignore_value, op.ignore_lease)
     if isinstance(op, DeleteOp):
         return DeleteOp(key, b"", op.prev_kv)
-    return RangeOp(key, 0, False, None)
+    return RangeOp(key, 0, serializable=False, options=None)

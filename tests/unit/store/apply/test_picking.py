@@ -1,9 +1,12 @@
 """A member picks the item that a sort would give, whatever it has cached."""
 
 import random
+from functools import partial
 
 import pytest
+from sortedcontainers import SortedList
 
+from pykvd.common.steps import finish
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.pb.pykvd_pb2 import LevelRequest
 from pykvd.pb.writes_pb2 import WriteRequest
@@ -94,7 +97,8 @@ def test_a_queue_is_read_once_and_in_steps_also_while_it_changes(machine, order)
     for _ in range(10):
         next(look)
     machine.delete(b"c/100")
-    assert picked(machine, order) == ([b"q/100", b"c/100"], 40)
+    # It reads the other 40 pages, and from the last of these steps on sorts all 50.
+    assert picked(machine, order) == ([b"q/100", b"c/100"], 89)
     for number in range(101, 120):
         machine.delete(b"q/%d" % (number - 1))
         machine.delete(b"c/%d" % number)
@@ -115,7 +119,7 @@ def test_what_is_followed_is_bounded(machine, monkeypatch, limit):
         other.compare[0].key = b"c%d/" % number
         picked(machine, order, other)
     for _ in range(400 if limit == "changes" else 0):
-        machine.put(b"q/0")
+        machine.put(b"q/99")
     assert picked(machine, order)[1] == 10
 
 
@@ -132,3 +136,33 @@ def test_the_limit_in_the_envelope_holds_for_the_completed_puts(machine, max_byt
     assert (answer == "etcdserver: request is too large") == is_refused
     assert machine.applier.store.revision == (2 if is_refused else 3)
     assert not machine.applier.lessor.leases
+
+
+@pytest.mark.parametrize("shuffled", [False, True])
+def test_a_pick_sorts_only_the_pages_with_the_oldest_items(machine, monkeypatch, shuffled):
+    keys = [b"q/%d" % number for number in range(100, 400)]
+    if shuffled:
+        random.Random(1).shuffle(keys)
+    for key in keys:
+        machine.put(key)
+    machine.applier.store.step = 18
+    added, add = [], SortedList.add
+    monkeypatch.setattr(SortedList, "add", lambda self, item: (added.append(item), add(self, item)))
+    for key in keys:
+        added.clear()
+        assert picked(machine, WriteRequest.BY_MOD_REVISION)[0][0] == key
+        assert len(added) <= 20
+        machine.delete(key)
+
+
+def test_a_lock_is_seen_at_the_end_of_a_long_queue(machine):
+    for number in range(100, 200):
+        machine.put(b"q/%d" % number)
+    machine.grant(7)
+    machine.put(b"q/7", lease=7)
+    machine.applier.store.step = 18
+    sees = partial(machine.applier.picker.sees_holder, decoded(CLAIM), WriteRequest.BY_MOD_REVISION)
+    assert finish(sees())
+    machine.put(b"q/8", lease=7)
+    machine.delete(b"q/7")
+    assert not finish(sees())
