@@ -2,7 +2,6 @@
 
 import subprocess
 from functools import partial
-from pathlib import Path
 from statistics import median
 from timeit import repeat
 
@@ -10,19 +9,18 @@ import click
 
 from benchmarks.command import Measurement, amount
 from benchmarks.report import Readings
-from benchmarks.servers import kind_of, lone_server, python_of
+from benchmarks.servers import lone_server, python_of, tool_of
 
 
 @click.command("command-line", Measurement, help=__doc__, side_by_side=True)
 @amount("--calls", 7, "Of each command in a round.")
 def command(name: str, calls: int) -> Readings:
     rows = {}
-    if name == "etcd":
-        program = [str(Path(kind_of(name).command[0]).with_name("etcdctl"))]
-    else:
-        program = [*python_of(name), "-m", "pykvctl"]
+    program = tool_of(name, "etcdctl")
+    if name != "etcd":
         rows["Python alone"] = [*python_of(name), "-c", ""]
         rows["Python with our messages"] = [*python_of(name), "-c", "import pykvd.pb.rpc_pb2"]
+    rows["`--help`"] = [*program, "--help"]
     with lone_server(name) as server:
         for call in ("put k v", "get k", "del k"):
             rows[f"`{call}`"] = [*program, f"--endpoints={server.endpoint}", *call.split()]

@@ -58,6 +58,7 @@ PARTS = {
         "large-values --gigabytes 0.2 --idle 0", "--gigabytes 0.002", "time|longest"
     ),
     "idle": Part("idle --keys 10000 --seconds 6", "--keys 100 --seconds 1", "CPU|memory with"),
+    "commands": Part("commands", "--keys 1000"),
     "command-line": Part("command-line --calls 3", "--calls 1"),
 }
 

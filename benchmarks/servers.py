@@ -1,6 +1,7 @@
 """The tests' members and clusters, with their data on a disk, and with what /proc says of them."""
 
 import os
+import shutil
 import sys
 import time
 from collections.abc import Iterator, Sequence
@@ -44,6 +45,15 @@ def kind_of(name: str) -> Kind:
     if not version:
         raise BenchmarkError("there is no etcd on the PATH or in PYKVD_TEST_ETCD")
     return kind
+
+
+def tool_of(name: str, tool: str) -> tuple[str, ...]:
+    """The command of `tool`, etcdctl or etcdutl, or of the pykvctl that does its work."""
+    if name != "etcd":
+        return *python_of(name), "-m", "pykvctl"
+    server = Path(kind_of(name).command[0])
+    # Before 3.5, etcdctl has the commands of etcdutl.
+    return (shutil.which(server.with_name(tool)) or str(server.with_name("etcdctl")),)
 
 
 class Server(harness.Member):

@@ -9,7 +9,8 @@ from benchmarks.headers import Method
 from benchmarks.messages import framed
 from pykvd.pb import rpc_pb2
 
-KEY_FORMAT = b"keys/%015d"
+PREFIX = b"keys/"
+KEY_FORMAT = PREFIX + b"%015d"
 KEY_COUNT = 100_000
 VALUE_SIZE = 300
 

@@ -62,6 +62,13 @@ def test_bulk_jobs_cost_cpu_time():
     assert "0" not in costs
 
 
+def test_commands_on_a_whole_store_are_timed():
+    result = run("commands", "--servers=pykvd", "--rounds=1", "--keys=300")
+    figures = re.findall(r"\| ([\d.,]+) \|", result.stdout)
+    assert (result.exit_code, len(figures)) == (0, 2 * 15), result.output
+    assert "0" not in figures
+
+
 def test_history_is_measured_at_two_sizes():
     result = run("history", "--servers=pykvd", "--rounds=1", "--revisions=50")
     rows = re.findall(r"(\d+) revisions \| [\d.,]+ \|", result.stdout)
