@@ -37,7 +37,7 @@ from typing import Protocol, TypeVar
 
 from google.protobuf.message import DecodeError, Message
 
-from pykvd.common.status import Code, RpcError
+from pykvd.common.status import DEADLINE, Code, RpcError
 
 M = TypeVar("M", bound=Message)
 
@@ -61,7 +61,7 @@ class CallError(RpcError):
         permanent: bool = False,
     ) -> None:
         # etcd may send its own timeout as UNKNOWN.
-        timed_out = code == Code.UNKNOWN and message == "context deadline exceeded"
+        timed_out = code == Code.UNKNOWN and message == DEADLINE
         super().__init__(Code.DEADLINE_EXCEEDED if timed_out else code, message)
         self.sent = sent
         self.absent = absent

@@ -2,6 +2,9 @@
 
 from enum import IntEnum
 
+#: The text of DEADLINE_EXCEEDED, as Go has it.
+DEADLINE = "context deadline exceeded"
+
 #: Text of a refusal with UNAVAILABLE that has changed nothing; another member may take the call.
 AUDIT_STALLED = "pykvd: the audit log of this member cannot be written"
 

@@ -17,9 +17,9 @@ from pykvd.api.v3.calls import LOW_WATER
 from pykvd.client.transport import CallError
 from pykvd.client.wire.carrying import ours
 from pykvd.common import clocks
-from pykvd.common.status import Code, RpcError
+from pykvd.common.status import DEADLINE, Code, RpcError
 from pykvd.server.embedding import check_threads
-from pykvd.server.loop_transport import CLOSED, DEADLINE, NOT_RUNNING, InProcessTransport
+from pykvd.server.loop_transport import CLOSED, NOT_RUNNING, InProcessTransport
 
 if TYPE_CHECKING:
     from collections.abc import Callable

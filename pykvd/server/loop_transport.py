@@ -13,7 +13,7 @@ from pykvd.client.wire.carrying import ours
 from pykvd.common import clocks, cycles
 from pykvd.common.files.pinned_paths import LostError
 from pykvd.common.hints import with_hint
-from pykvd.common.status import Code, RpcError
+from pykvd.common.status import DEADLINE, Code, RpcError
 from pykvd.server.running import RemovedError
 
 if TYPE_CHECKING:
@@ -21,7 +21,6 @@ if TYPE_CHECKING:
     from pykvd.api.v3.in_process import Host, InProcessServices
     from pykvd.client.transport import Metadata
 
-DEADLINE = "context deadline exceeded"
 CLOSED = "the client is closed"
 NOT_RUNNING = "the embedded server is not running"
 SERVER_CLOSED = "the embedded server is closed"

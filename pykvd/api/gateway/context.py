@@ -7,7 +7,7 @@ from types import MappingProxyType
 from typing import TYPE_CHECKING, Final
 
 from pykvd.common.clocks import monotonic, perf_counter
-from pykvd.common.status import Code, RpcError
+from pykvd.common.status import DEADLINE, Code, RpcError
 from pykvd.net.transport.grpc import decode_binary, parse_timeout
 
 if TYPE_CHECKING:
@@ -18,7 +18,6 @@ if TYPE_CHECKING:
     from pykvd.net.transport.statistics import MethodCounters
 
 METADATA_PREFIX: Final = "grpc-metadata-"
-DEADLINE_TEXT: Final = "context deadline exceeded"
 SUCCESS_HEADERS: Final = (
     ("Content-Type", "application/json"),
     ("Grpc-Metadata-Content-Type", "application/grpc"),
@@ -66,7 +65,7 @@ class CallContext:
             return
         # Not `loop.time`: uvloop updates it once per loop iteration, and rounds timers to 1 ms.
         call.deadline = monotonic() + seconds
-        late = RpcError(Code.DEADLINE_EXCEEDED, DEADLINE_TEXT)
+        late = RpcError(Code.DEADLINE_EXCEEDED, DEADLINE)
         self._timer = asyncio.get_running_loop().call_at(call.deadline + 0.001, call.refuse, late)
 
     def _ended(self, _call: BaseCall, code: int) -> None:

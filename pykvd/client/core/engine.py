@@ -27,7 +27,7 @@ from pykvd.client.runtime.threads import in_greenlet
 from pykvd.client.transport import CallError
 from pykvd.common import clocks
 from pykvd.common.etcd.methods import IDENTIFIED
-from pykvd.common.status import Code
+from pykvd.common.status import DEADLINE, Code
 from pykvd.pb import rpc_pb2 as rpc
 
 if TYPE_CHECKING:
@@ -317,7 +317,7 @@ def _first(stream: Stream | AsyncStream, deadline: float) -> Plan[bytes | None]:
         message: bytes | None = yield Receive(stream, deadline)
     except TimeoutError:
         stream.close()
-        raise CallError(Code.DEADLINE_EXCEEDED, "context deadline exceeded") from None
+        raise CallError(Code.DEADLINE_EXCEEDED, DEADLINE) from None
     except BaseException:
         stream.close()
         raise

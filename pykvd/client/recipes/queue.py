@@ -19,14 +19,13 @@ from __future__ import annotations
 
 import contextlib
 import math
-from datetime import timedelta
 from functools import partial
 from itertools import takewhile
 from typing import TYPE_CHECKING, Final, TypeVar
 
 from pykvd.client import errors
 from pykvd.client.core.engine import prefix_of
-from pykvd.client.core.misuse import Warner
+from pykvd.client.core.misuse import Warner, quoted
 from pykvd.client.inputs import arguments
 from pykvd.client.inputs.requests import range_request
 from pykvd.client.recipes.items import Items
@@ -40,6 +39,7 @@ from pykvd.client.services.recipe_keys import CLAIMS, DELAYED, DELAYS
 from pykvd.client.txn import Draft, delete, get, lease_of, nested, put, version
 from pykvd.client.values import DeleteResult, KeyValue, QueueCounts
 from pykvd.common.caller_warnings import CallSite
+from pykvd.common.clocks import in_seconds
 from pykvd.common.etcd.holders import may_be_holder
 from pykvd.common.hints import with_hint
 from pykvd.pb.writes_pb2 import WriteRequest
@@ -57,7 +57,7 @@ MAX_PRIORITY: Final = 65_535
 
 def whole_seconds(field: str, delay: Duration) -> int:
     """The time to live of the lease that times a delay; 0 if the delay is over."""
-    seconds = delay.total_seconds() if isinstance(delay, timedelta) else delay
+    seconds = in_seconds(delay)
     if seconds == 0 or (isinstance(seconds, int | float) and seconds < 0):
         return 0
     return math.ceil(arguments.seconds(field, delay))
@@ -97,10 +97,7 @@ class BaseQueue:
     def remedy(self, *prefixes: bytes) -> str:
         """Advice for a user who may not use the items or these prefixes."""
         outer = prefix_of(self.engine)
-        names = ", ".join(
-            repr((outer + each).decode(errors="backslashreplace"))
-            for each in (self.prefix, *prefixes)
-        )
+        names = ", ".join(quoted(outer + each) for each in (self.prefix, *prefixes))
         return (
             f"this call uses the keys below {names}; a user with one prefix makes its queues from "
             "client.namespace(PREFIX), which keeps all their keys inside it"

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, TypeVar
 
 from pykvd.client import errors
 from pykvd.client.core import methods, retry
+from pykvd.client.core.misuse import quoted
 from pykvd.client.core.steps import Pause
 from pykvd.client.core.watching import Watcher
 from pykvd.client.inputs import requests
@@ -171,7 +172,7 @@ def first_created(prefix: bytes) -> rpc.RangeRequest:
 
 def blocks(key: bytes) -> str:
     """Names the key that a wait is for."""
-    return f"the key {key.decode(errors='backslashreplace')!r} blocks it"
+    return f"the key {quoted(key)} blocks it"
 
 
 def only(result: RangeResult) -> KeyValue | None:

@@ -9,7 +9,6 @@ from typing import TYPE_CHECKING
 from pykvd.client.transport import CallError
 from pykvd.client.wire.limits import (
     CLOSED,
-    DEADLINE,
     DOUBT_AFTER,
     GONE,
     KEEPALIVE_PAUSE,
@@ -20,7 +19,7 @@ from pykvd.client.wire.reasons import dial_failure, reason
 from pykvd.common import clocks
 from pykvd.common.sockets import dialling
 from pykvd.common.sockets.resolving import forward
-from pykvd.common.status import Code
+from pykvd.common.status import DEADLINE, Code
 from pykvd.common.tasks import shield
 from pykvd.net.transport.client_call import Call, no_listener, timeout_text
 from pykvd.net.transport.client_connection import DEFAULT_LIMITS, ClientConnection

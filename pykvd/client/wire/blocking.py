@@ -6,14 +6,14 @@ import threading
 from typing import TYPE_CHECKING
 
 from pykvd.client.transport import CallError
-from pykvd.client.wire.limits import CLOSED, DEADLINE, READ_BYTES, Times
+from pykvd.client.wire.limits import CLOSED, READ_BYTES, Times
 from pykvd.client.wire.reasons import dial_failure
 from pykvd.client.wire.shared import Connection, opened, over
 from pykvd.common import clocks
 from pykvd.common.sockets.racing import race
 from pykvd.common.sockets.resolving import forward
 from pykvd.common.sockets.unix_sockets import connect_unix
-from pykvd.common.status import Code
+from pykvd.common.status import DEADLINE, Code
 
 if TYPE_CHECKING:
     import socket

@@ -7,11 +7,11 @@ import threading
 from collections.abc import Callable
 
 from pykvd.client.transport import CallError, Metadata, Stream, Transport
-from pykvd.client.wire.limits import CLOSED, DEADLINE
+from pykvd.client.wire.limits import CLOSED
 from pykvd.common import clocks
 from pykvd.common.etcd.methods import HEALTH_CHECK
 from pykvd.common.platforms import TIMER_SLACK_S
-from pykvd.common.status import Code
+from pykvd.common.status import DEADLINE, Code
 
 _NO_ANSWER = (Code.UNAVAILABLE, Code.DEADLINE_EXCEEDED, Code.CANCELLED)
 

@@ -13,12 +13,12 @@ from pykvd.client.runtime.threads import in_greenlet
 from pykvd.client.transport import CallError, Metadata
 from pykvd.client.wire.carrying import ours
 from pykvd.client.wire.endpoint import Endpoint
-from pykvd.client.wire.limits import CLOSED, DEADLINE, Times
+from pykvd.client.wire.limits import CLOSED, Times
 from pykvd.client.wire.tls import TLS
 from pykvd.common import clocks
 from pykvd.common.caller_warnings import warn_caller
 from pykvd.common.certificates.pem import read_file
-from pykvd.common.status import Code
+from pykvd.common.status import DEADLINE, Code
 
 #: Messages that a stream reads before they are asked for.
 AHEAD = 8

@@ -8,7 +8,6 @@ from pykvd.common.clocks import Duration, in_seconds
 from pykvd.net.transport.keepalive import KeepAlive
 from pykvd.net.transport.limits import Limits
 
-DEADLINE: Final = "context deadline exceeded"
 CLOSED: Final = "the client is closed"
 GONE: Final = "the connection was lost"
 SILENT: Final = "the server does not answer"

@@ -16,7 +16,6 @@ import threading
 from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
 
 from pykvd.client.wire.limits import (
-    DEADLINE,
     DOUBT_AFTER,
     GONE,
     KEEPALIVE_PAUSE,
@@ -25,7 +24,7 @@ from pykvd.client.wire.limits import (
 )
 from pykvd.common import clocks
 from pykvd.common.platforms import LONGEST_WAIT_S, POLLIN, POLLOUT, new_poll
-from pykvd.common.status import Code
+from pykvd.common.status import DEADLINE, Code
 from pykvd.net.transport.client_call import Call, no_listener, timeout_text
 from pykvd.net.transport.client_connection import ClientConnection
 from pykvd.net.transport.keepalive import Action, KeepAlive

@@ -11,6 +11,7 @@ from pykvd.common.hints import AFTER_HANDSHAKE
 from pykvd.common.logs import get_logger
 from pykvd.common.sockets.dialling import dial
 from pykvd.common.sockets.resolving import LOOKUP_S
+from pykvd.common.status import DEADLINE
 from pykvd.config.urls import URL
 from pykvd.net.tls import Dialler, TlsError
 from pykvd.net.transport.client_call import timeout_text
@@ -113,7 +114,7 @@ class Channel(ClientDriver):
             async with asyncio.timeout(limit):
                 await over
         except TimeoutError:
-            raise RpcError(Code.DEADLINE_EXCEEDED, "context deadline exceeded") from None
+            raise RpcError(Code.DEADLINE_EXCEEDED, DEADLINE) from None
         finally:
             self.cancel(call)
         if call.code or not call.messages:

@@ -19,6 +19,7 @@ from pykvd.common.files.oserrors import reason
 from pykvd.common.hints import hint_field
 from pykvd.common.logs import get_logger
 from pykvd.common.logs.repeats import Repeats
+from pykvd.common.status import DEADLINE
 from pykvd.net.transport.client_call import no_listener
 from pykvd.raft import Link
 
@@ -103,7 +104,7 @@ class Peer(Batcher):
                 async with asyncio.timeout_at(deadline):
                     await self._settled.wait()
             except TimeoutError:
-                raise RpcError(Code.DEADLINE_EXCEEDED, "context deadline exceeded") from None
+                raise RpcError(Code.DEADLINE_EXCEEDED, DEADLINE) from None
         channel = self._channel
         if channel is None or self._stream is None:
             raise RpcError(Code.UNAVAILABLE, f"peer {self.member_id:x} is unreachable")

@@ -3,7 +3,7 @@
 from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Any, Final
 
-from pykvd.common.status import Code
+from pykvd.common.status import DEADLINE, Code
 from pykvd.net.transport import grpc
 from pykvd.net.transport.frames import ErrorCode
 from pykvd.net.transport.hpack import Field
@@ -11,7 +11,7 @@ from pykvd.net.transport.hpack import Field
 if TYPE_CHECKING:
     from pykvd.net.transport.statistics import MethodCounters
 
-OVERDUE: tuple[int, str] = Code.DEADLINE_EXCEEDED, "context deadline exceeded"
+OVERDUE: tuple[int, str] = Code.DEADLINE_EXCEEDED, DEADLINE
 """The status of a call that times out, unless its method has another one."""
 
 _PSEUDO_HEADERS: Final = frozenset({":method", ":scheme", ":path", ":authority"})

@@ -17,6 +17,7 @@ from pykvd.cluster.node.write.backlog import Backlog
 from pykvd.cluster.node.write.entry_limit import ENTRY_COST_MIN, SMALL_COST, EntryLimit
 from pykvd.cluster.node.write.proposal import COMMAND_COST, Admission, InFlightBatch, Proposal
 from pykvd.common.etcd.errors import Code, Failure
+from pykvd.common.status import DEADLINE
 from pykvd.pb.writes_pb2 import WriteRequest
 from pykvd.raft import NONE, ProposalDropped
 from pykvd.store.apply.commands import ENVELOPED, BatchId, Command, Request, encode_batch, sign
@@ -323,7 +324,7 @@ class Proposals:
             self._remove(lambda each: (stalled and each.since < before) or each.responder.done)
         )
         self.failed += len(late)
-        _fail(late, Code.DEADLINE_EXCEEDED, "context deadline exceeded")
+        _fail(late, Code.DEADLINE_EXCEEDED, DEADLINE)
 
     def _refuse(self, proposals: list[Proposal]) -> None:
         self.refused += len(proposals)
