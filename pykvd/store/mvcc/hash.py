@@ -14,7 +14,7 @@ from pykvd.common.steps import STEP
 from pykvd.store.mvcc.backend.environment import Environment
 from pykvd.store.mvcc.backend.store_file import StoreFile
 from pykvd.store.mvcc.integrity.store_checksum import STEP_BYTES
-from pykvd.store.mvcc.record import FLAGS, MAIN_SHIFT, SUB_SHIFT, TOMBSTONE, keys_of
+from pykvd.store.mvcc.record import FLAGS, MAIN_SHIFT, SUB_SHIFT, TOMBSTONE
 from pykvd.store.mvcc.record_run import RecordRun, run_of
 
 _KEY = Struct(">QcQ")
@@ -51,10 +51,10 @@ def hash_kv(environment: StoreFile, revision: int, compact_revision: int) -> int
     compacted = (compact_revision + 1 << MAIN_SHIFT) - 1
     crc = SEED
     for run in _runs(environment, last):
-        if int.from_bytes(run.keys[0]) > compacted:
+        if int.from_bytes(run.keys[0]) > compacted or kept.issuperset(ids := run.ids()):
             crc = run.hashed(crc)
         else:
-            crc = run.only([each in kept or each > compacted for each in run.ids()]).hashed(crc)
+            crc = run.only([each in kept or each > compacted for each in ids]).hashed(crc)
     return crc
 
 
@@ -75,16 +75,19 @@ def _kept(environment: StoreFile, revision: int, *, recreated: bool) -> set[int]
     leaves it out, but a compaction must keep it.
     """
     newest: dict[bytes, int] = {}
-    deleted: set[bytes] = set()
+    deleted: list[bytes] = []
     for run in _runs(environment, (revision + 1 << MAIN_SHIFT) - 1):
-        for record_id, key in zip(run.ids(), keys_of(run.records()), strict=True):
-            if record_id & TOMBSTONE:
-                newest.pop(key, None)
-                if record_id >> MAIN_SHIFT == revision and not recreated:
-                    deleted.add(key)
-            else:
-                newest[key] = record_id
-    return {record_id for key, record_id in newest.items() if key not in deleted}
+        ids = run.ids()
+        names = run.names()
+        newest.update(zip(names, ids, strict=True))
+        for at in [at for at, each in enumerate(ids) if each & TOMBSTONE]:
+            if newest[names[at]] == ids[at]:
+                del newest[names[at]]
+            if ids[at] >> MAIN_SHIFT == revision and not recreated:
+                deleted.append(names[at])
+    for name in deleted:
+        newest.pop(name, None)
+    return set(newest.values())
 
 
 def hash_all(environment: Environment) -> int:

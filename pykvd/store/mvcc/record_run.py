@@ -7,13 +7,17 @@ from typing import Final
 from google_crc32c import extend
 
 from pykvd.store.mvcc.integrity.record_checksum import CHECKSUM_BYTES, without_checksums
-from pykvd.store.mvcc.record import ID_BYTES, SUB_SHIFT, TOMBSTONE, body_of
+from pykvd.store.mvcc.record import ID_BYTES, SUB_SHIFT, TOMBSTONE, body_of, keys_of
 
-#: A key of etcd's database as a Pascal string: length, main revision, `_`, sub-revision, `t`.
-_ETCD_KEY: Final = bytes(9) + b"_" + bytes(8) + b"t"
-#: That length by the last byte of an id; only a tombstone's includes the `t`.
-_LENGTHS: Final = bytes([17 + (byte & TOMBSTONE) for byte in range(256)])
+#: A key of etcd's database: main revision, `_`, sub-revision. A tombstone's has a `t` after that.
+_ETCD_KEY_BYTES: Final = 17
+#: Room for such a key as a Pascal string, whose first byte is its length.
+_ETCD_KEY: Final = bytes(1 + _ETCD_KEY_BYTES) + b"t"
+#: That length by the last byte of an id.
+_LENGTHS: Final = bytes([_ETCD_KEY_BYTES + (byte & TOMBSTONE) for byte in range(256)])
+#: The bits that a shift by SUB_SHIFT leaves in a byte, and those that it moves to the next byte.
 _SHIFTED: Final = bytes([byte >> SUB_SHIFT for byte in range(256)])
+_CARRIED: Final = bytes([(byte << 8 >> SUB_SHIFT) % 256 for byte in range(256)])
 #: More bytes than any record has.
 _WHOLE: Final = 1 << 40
 
@@ -34,6 +38,10 @@ class RecordRun:
         """The framed KeyValues."""
         return without_checksums(self._values) if self._checksums else self._values
 
+    def names(self) -> list[bytes]:
+        """The keys that the records change."""
+        return keys_of(self._values)
+
     def only(self, chosen: list[bool]) -> "RecordRun":
         """The records whose place in `chosen` is true."""
         keys, values = list(compress(self.keys, chosen)), list(compress(self._values, chosen))
@@ -41,9 +49,14 @@ class RecordRun:
 
     def hashed(self, crc: int) -> int:
         """Extend a CRC-32C by the records as etcd stores them (`hash.py`)."""
+        ids = b"".join(self.keys)
+        lengths = ids[ID_BYTES - 1 :: ID_BYTES].translate(_LENGTHS)
+        has_tombstones = _ETCD_KEY_BYTES + 1 in lengths
+        if self._checksums and not has_tombstones and _have_one_size(self._values):
+            return int(extend(crc, _etcd_rows(ids, self._values)))
         end = -CHECKSUM_BYTES if self._checksums else _WHOLE
         parts = self.keys * 2
-        parts[::2] = _etcd_keys(self.keys)
+        parts[::2] = _etcd_keys(ids, lengths)
         parts[1::2] = [
             each[2:end] if each[1] < 128 else each[3:end] if each[2] < 128 else body_of(each)[:end]
             for each in self._values
@@ -57,16 +70,41 @@ def run_of(records: list[tuple[int, bytes]]) -> RecordRun:
     return RecordRun(keys, [each[1] for each in records], checksums=False)
 
 
-def _etcd_keys(keys: list[bytes]) -> tuple[bytes, ...]:
-    """`hash.record_key` for many ids: each assignment copies one byte of all of them."""
-    ids, width = b"".join(keys), len(_ETCD_KEY)
-    shifted = (int.from_bytes(ids) >> SUB_SHIFT).to_bytes(len(ids))
-    table = bytearray(_ETCD_KEY * len(keys))
-    table[::width] = ids[ID_BYTES - 1 :: ID_BYTES].translate(_LENGTHS)
-    for at in range(8):
-        table[1 + at :: width] = ids[at::ID_BYTES]
-    # In `shifted` the first byte of the sub-revision has bits of the main revision.
-    table[14::width] = ids[8::ID_BYTES].translate(_SHIFTED)
-    for at in range(9, ID_BYTES):
-        table[6 + at :: width] = shifted[at::ID_BYTES]
-    return unpack(f"{width}p" * len(keys), table)
+def _have_one_size(values: list[bytes]) -> bool:
+    """Whether there are several, all of one length."""
+    return len(values) > 1 and len(values[0]) == len(values[-1]) and len(set(map(len, values))) == 1
+
+
+def _etcd_rows(ids: bytes, stored: list[bytes]) -> bytes:
+    """The keys and values that etcd has for puts of one size, joined, without an object for each.
+
+    Each key is written over the checksum of the record before, a gap, and its own record's frame.
+    """
+    frame = len(stored[0]) - len(body_of(stored[0]))
+    gap = _ETCD_KEY_BYTES - CHECKSUM_BYTES - frame
+    table = bytearray(gap).join([bytes(CHECKSUM_BYTES), *stored])
+    del table[-CHECKSUM_BYTES:]
+    width = gap + len(stored[0])
+    for at, column in enumerate(_key_columns(ids)):
+        table[at::width] = column
+    return bytes(table)
+
+
+def _etcd_keys(ids: bytes, lengths: bytes) -> tuple[bytes, ...]:
+    """`hash.record_key` for each of the joined ids."""
+    width = len(_ETCD_KEY)
+    table = bytearray(_ETCD_KEY * len(lengths))
+    for at, column in enumerate([lengths, *_key_columns(ids)]):
+        table[at::width] = column
+    return unpack(f"{width}p" * len(lengths), table)
+
+
+def _key_columns(ids: bytes) -> list[bytes]:
+    """For joined ids: the first byte of each one's key in etcd, then the second, up to the 17th."""
+    count = len(ids) // ID_BYTES
+    main = [ids[at::ID_BYTES] for at in range(8)]
+    sub = b"".join([ids[at::ID_BYTES] for at in range(8, ID_BYTES)])
+    carried = int.from_bytes(sub[:-count].translate(_CARRIED))
+    sub = (int.from_bytes(sub.translate(_SHIFTED)) | carried).to_bytes(len(sub))
+    shifted = [sub[at * count : (at + 1) * count] for at in range(4)]
+    return [*main, b"_" * count, *[bytes(count)] * 4, *shifted]

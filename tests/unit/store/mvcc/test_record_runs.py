@@ -2,6 +2,9 @@
 
 import os
 from contextlib import closing
+from itertools import product
+from operator import add
+from random import Random
 
 from google_crc32c import extend
 from hypothesis import given
@@ -11,6 +14,9 @@ from pykvd.common.etcd.protowire import KEY_VALUE, delimited
 from pykvd.store.mvcc.backend.environment import Environment, data_file
 from pykvd.store.mvcc.errors import CorruptStoreError
 from pykvd.store.mvcc.hash import record_key
+from pykvd.store.mvcc.integrity.record_checksum import with_checksums
+from pykvd.store.mvcc.record import TOMBSTONE
+from pykvd.store.mvcc.record_run import RecordRun
 from tests.harness.damage import PAGE
 from tests.harness.models import model_settings
 from tests.harness.server import memory_directory
@@ -44,6 +50,22 @@ def test_runs_have_the_records_and_their_hash(sizes, unchecked, span, limit, siz
         assert sum(map(len, run.records()[:-1])) <= size
         plain = b"".join(record_key(each) + bodies[each] for each in run.ids())
         assert run.hashed(7) == extend(7, plain)
+
+
+@model_settings(max_examples=40)
+@given(ids=st.sets(IDS, min_size=3, max_size=6), size=SIZES)
+def test_records_of_one_size_have_the_same_hash(ids, size):
+    """Also if one of them is a deletion or has another size, and without checksums."""
+    for flag, longer, checksums in product((0, TOMBSTONE), (0, 1), (True, False)):
+        changed = [each & ~TOMBSTONE for each in sorted(ids)]
+        changed[1] |= flag
+        bodies = [Random(each).randbytes(size) for each in changed]
+        bodies[1] += bytes(longer)
+        keys = [each.to_bytes(12) for each in changed]
+        records = [delimited(KEY_VALUE, body) for body in bodies]
+        stored = with_checksums(keys, records) if checksums else records
+        plain = b"".join(map(add, map(record_key, changed), bodies))
+        assert RecordRun(keys, stored, checksums=checksums).hashed(7) == extend(7, plain)
 
 
 def flat(runs):
