@@ -18,7 +18,7 @@ from typing import BinaryIO, cast
 import lmdb
 
 from pykvd.common.histogram import Histogram, timing
-from pykvd.common.system import sync_data, sync_file
+from pykvd.common.system import start_writeback, sync_data, sync_file
 from pykvd.common.tasks import shield
 from pykvd.store.mvcc.backend.contents import Contents
 from pykvd.store.mvcc.backend.copying import copy_of
@@ -214,6 +214,8 @@ class Export:
                 target.write(piece)
                 if target.tell() % SYNC_BYTES == 0:
                     sync_data(target.fileno())
+                else:
+                    start_writeback(target.fileno(), target.tell() - len(piece))
             target.flush()
             sync_file(target.fileno())
 

@@ -178,6 +178,21 @@ def test_one_that_is_cancelled_before_it_begins_holds_nothing(disk: Disk) -> Non
     disk.run(cancel())
 
 
+@pytest.mark.parametrize("sizes", [[1900], [40, 900] * 30 + [9000]], ids=["equal", "mixed"])
+def test_runs_of_leaves_are_copied_like_single_ones(tmp_path, monkeypatch, sizes) -> None:
+    records = [(each, b"k" * sizes[each % len(sizes)]) for each in range(1, 1500)]
+    records[1000::5] = removed = [(each, b"erased!" * 40) for each, _ in records[1000::5]]
+    with closing(Environment(tmp_path, sync=False)) as store:
+        store.write(records, [], {("meta", b"format"): b"3"})
+        store.write([], [each for each, _ in removed], {})
+        with closing(store.export()) as export:
+            in_runs = export.open().read()
+            monkeypatch.setattr("pykvd.store.mvcc.integrity.pages.records_of_run", lambda *_: None)
+            assert export.open().read() == in_runs
+    assert b"erased!" in (tmp_path / "data.mdb").read_bytes()
+    assert b"erased!" not in in_runs
+
+
 def writing(content: bytes, error: Exception | None) -> Pipe:
     def produce() -> Iterator[bytes]:
         yield content
