@@ -16,6 +16,7 @@ from pykvctl.options.command import Group, flag
 from pykvctl.session import Session
 from pykvctl.terminal.fancy import progress_of_bytes
 from pykvctl.terminal.interrupts import interruptible
+from pykvctl.terminal.progress_line import ProgressLine
 from pykvd.common.etcd.methods import SNAPSHOT
 from pykvd.common.files import durable, owners
 from pykvd.common.files.directories import path_meant
@@ -27,6 +28,8 @@ from pykvd.common.platforms import require_unix
 from pykvd.pb import rpc_pb2 as rpc
 
 if TYPE_CHECKING:
+    from _typeshed import SupportsWrite
+
     from pykvctl.connection.client import Client
 
 snapshot = Group(
@@ -95,10 +98,11 @@ def _save_file(session: Session, path: str, wanted: str) -> str:
         with interruptible(), _worded(lambda why: f"write {shown}: {why}"):
             with file:
                 _log(session, "created temporary db file", path=str(output.part))
-                version = fetch(session, session.client, file)
+                version = fetch(session, session.client, output)
             if wanted:
                 _convert(session, str(output.part), wanted)
-            output.publish()
+            with ProgressLine(session, "syncing snapshot"):
+                output.publish()
     return version
 
 
@@ -181,7 +185,7 @@ def _log(session: Session, message: str, *, logger: str = "", **fields: object) 
     session.log("info", message, logger=logger, caller=_CALLER, **fields)
 
 
-def fetch(session: Session, client: "Client", file: BinaryIO) -> str:
+def fetch(session: Session, client: "Client", file: "SupportsWrite[bytes]") -> str:
     """Write a snapshot to `file`; returns the storage version from the server, if any."""
     from pykvd.client.services.snapshots import Checksum, Freshness  # noqa: PLC0415 - as above
 
@@ -206,8 +210,10 @@ def fetch(session: Session, client: "Client", file: BinaryIO) -> str:
                     _log(session, "opened snapshot stream; downloading", logger="client")
                     _log(session, "fetching snapshot", endpoint=endpoint.text)
                 version = version or piece.version
-                size += file.write(piece.blob)
-                checksum.add(piece.blob)
+                blob = piece.blob  # each access copies it
+                file.write(blob)
+                checksum.add(blob)
+                size += len(blob)
                 progress(size, size + piece.remaining_bytes if piece.remaining_bytes else 0)
     except RequestError as error:
         text = "streamer failed to create ClientStream"

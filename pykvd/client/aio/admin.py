@@ -154,9 +154,9 @@ class Maintenance(_Service):
         output = SnapshotFile(arguments.path("path", path))
         snapshot = Snapshot.for_saving(self._engine, endpoint, timeout)
         with closing(snapshot), closing(output):
-            file = await self._runner.run_blocking(output.open)
+            await self._runner.run_blocking(output.open)
             while chunks := await self._runner.run(snapshot.batch()):
-                await self._runner.run_blocking(file.writelines, chunks)
+                await self._runner.run_blocking(output.write, *chunks)
             await self._runner.run_blocking(output.publish)
         return snapshot.checksum.size
 

@@ -8,6 +8,10 @@ from typing import BinaryIO
 
 from pykvd.common.files import durable, owners
 from pykvd.common.platforms import open_descriptor
+from pykvd.common.system import start_writeback
+
+#: Bytes that are handed to the disk together during a download.
+WRITEBACK_BYTES = 4 << 20
 
 
 def is_special(name: str) -> bool:
@@ -22,7 +26,7 @@ def is_special(name: str) -> bool:
 class SnapshotFile:
     """A private temporary file, which gets its name once it is complete and synced.
 
-    Call `open`, write, `publish`, and in any case `close`. All of them raise OSError.
+    Call `open`, `write`, `publish`, and in any case `close`. All of them raise OSError.
     """
 
     def __init__(self, name: str) -> None:
@@ -31,6 +35,8 @@ class SnapshotFile:
         self.part: Path | None = None
         """The temporary file; None for a FIFO or a device, which is written in place."""
         self._file: BinaryIO | None = None
+        self._size = 0
+        self._handed_over = 0
 
     def open(self) -> BinaryIO:
         """Make the file."""
@@ -43,6 +49,14 @@ class SnapshotFile:
         self._file = os.fdopen(descriptor, "wb")
         owners.keep_owner(descriptor, Path(self.target))
         return self._file
+
+    def write(self, *chunks: bytes) -> None:
+        """Append bytes. The disk begins on them early, so that little is left for the sync."""
+        assert self._file
+        self._size += sum(map(self._file.write, chunks))
+        if self.part and self._size - self._handed_over >= WRITEBACK_BYTES:
+            start_writeback(self._file.fileno(), self._handed_over)
+            self._handed_over = self._size
 
     def publish(self) -> None:
         """Sync the file, and replace the target with it."""

@@ -68,7 +68,11 @@ class Checksum:
 
     def add(self, blob: bytes) -> None:
         """Add the next bytes."""
-        data = self._tail + blob
+        if len(blob) < DIGEST_BYTES:
+            data = self._tail + blob
+        else:  # joining would copy the whole file once more
+            self._digest.update(self._tail)
+            data = blob
         self._digest.update(memoryview(data)[:-DIGEST_BYTES])
         self._tail = data[-DIGEST_BYTES:]
         self.size += len(blob)

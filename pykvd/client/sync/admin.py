@@ -146,9 +146,9 @@ class Maintenance(_Service):
         output = SnapshotFile(arguments.path("path", path))
         snapshot = Snapshot.for_saving(self._engine, endpoint, timeout)
         with closing(snapshot), closing(output):
-            file = self._runner.run_blocking(output.open)
+            self._runner.run_blocking(output.open)
             while chunks := self._runner.run(snapshot.batch()):
-                self._runner.run_blocking(file.writelines, chunks)
+                self._runner.run_blocking(output.write, *chunks)
             self._runner.run_blocking(output.publish)
         return snapshot.checksum.size
 

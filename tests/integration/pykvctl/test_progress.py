@@ -11,6 +11,7 @@ from pykvctl.connection.client import Client
 from pykvctl.dispatch import run
 from pykvctl.terminal import progress_line
 from pykvctl.terminal.streams import Streams
+from pykvd.client.services.saving import SnapshotFile
 from pykvd.offline import directory
 from tests.harness import PYKVD, running, wait_until
 from tests.integration.pykvctl.relay import relayed
@@ -98,6 +99,20 @@ def test_a_stopped_member_is_defragmented_with_the_line(cli, monkeypatch):
     assert cli("defrag --data-dir d", terminal, terminal) == 0
     assert b"defragmenting: " in terminal.getvalue()
     assert b"defragmenting: " not in terminal.screen()
+
+
+def test_a_snapshot_is_saved_with_a_bar_and_synced_with_the_line(cli, monkeypatch):
+    terminal = Terminal()
+    publish = SnapshotFile.publish
+
+    def slowly(output):
+        terminal.wait_for_refresh()
+        publish(output)
+
+    monkeypatch.setattr(SnapshotFile, "publish", slowly)
+    assert cli("snapshot save s.db", terminal, terminal) == 0
+    assert re.search(rb"(?s)fetching snapshot.*syncing snapshot: .*saved at", terminal.getvalue())
+    assert b"syncing" not in terminal.screen()
 
 
 PRINTING = ["get k/ --prefix", "get k/ --prefix --stream -w json", "export k/"]

@@ -1,0 +1,42 @@
+"""The checksum and the file of a snapshot that is downloaded."""
+
+import hashlib
+from contextlib import closing
+from itertools import cycle
+
+import pytest
+
+from pykvd.client.services import saving
+from pykvd.client.services.snapshots import Checksum
+
+DATA = bytes(range(256)) * 2
+
+
+def fault_of(content, sizes):
+    checksum = Checksum()
+    sizes = cycle(sizes)
+    while checksum.size < len(content):
+        checksum.add(content[checksum.size :][: next(sizes)])
+    return checksum.fault()
+
+
+@pytest.mark.parametrize("sizes", [[1], [31], [32], [33], [512], [544], [5, 0, 100]], ids=str)
+def test_the_checksum_does_not_depend_on_the_chunks(sizes):
+    content = DATA + hashlib.sha256(DATA).digest()
+    assert fault_of(content, sizes) == ""
+    for at in (0, 31, 32, 511, 512, 543):
+        changed = content[:at] + b"%c" % (content[at] ^ 1) + content[at + 1 :]
+        assert fault_of(changed, sizes).startswith("expected sha256")
+
+
+def test_the_disk_begins_on_the_file_before_its_sync(tmp_path, monkeypatch):
+    offsets = []
+    monkeypatch.setattr(saving, "WRITEBACK_BYTES", 4 * len(DATA))
+    monkeypatch.setattr(saving, "start_writeback", lambda _, offset: offsets.append(offset))
+    with closing(saving.SnapshotFile(str(tmp_path / "s.db"))) as output:
+        output.open()
+        for _ in range(5):
+            output.write(DATA, DATA)
+        assert offsets == [0, 4 * len(DATA)]
+        output.publish()
+    assert (tmp_path / "s.db").read_bytes() == 10 * DATA
