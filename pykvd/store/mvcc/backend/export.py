@@ -5,7 +5,6 @@ while a slow reader reads. `ExportSpill` then takes the bytes to temporary files
 `Backend` ends an export that takes too much space.
 """
 
-import asyncio
 import io
 import os
 import shutil
@@ -13,17 +12,19 @@ import threading
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Iterator
 from contextlib import ExitStack, asynccontextmanager
 from pathlib import Path
-from typing import BinaryIO, cast
+from typing import TYPE_CHECKING, BinaryIO, cast
 
 import lmdb
 
 from pykvd.common.histogram import Histogram, timing
 from pykvd.common.system import start_writeback, sync_data, sync_file
-from pykvd.common.tasks import shield
 from pykvd.store.mvcc.backend.contents import Contents
 from pykvd.store.mvcc.backend.copying import copy_of
 from pykvd.store.mvcc.errors import StoreDamagedError
 from pykvd.store.mvcc.integrity.page_format import META_PAGES, Meta, current_meta
+
+if TYPE_CHECKING:
+    import asyncio
 
 #: Bytes that are read at once for a file.
 PIPE_BYTES = 1 << 20
@@ -248,6 +249,8 @@ class Export:
     @asynccontextmanager
     async def limited(self) -> AsyncIterator[None]:
         """Cancel the block when the export is ended; it then raises ExportInTheWayError."""
+        import asyncio  # noqa: PLC0415 - `snapshot status` does without
+
         if self._reason:
             raise ExportInTheWayError(self._reason)
         try:
@@ -282,6 +285,9 @@ async def exporting(
     seconds: Histogram,
 ) -> AsyncIterator[Export]:
     """An export for the length of a block, which is cancelled if the export has to end."""
+    import asyncio  # noqa: PLC0415 - `snapshot status` does without
+
+    from pykvd.common.tasks import shield  # noqa: PLC0415
 
     def abandon(opening: asyncio.Future[Export]) -> None:
         if not opening.cancelled() and not opening.exception():
