@@ -166,8 +166,11 @@ def get(
             raise BadArgumentsError("--count-only is only for `--write-out=fields`")
         if print_value_only and printer.name != "simple":
             raise BadArgumentsError("print-value-only is only for `--write-out=simple`")
-        progress.begin("writing")
-        progress.hide_for_output()
+        stdout = session.streams.stdout
+        if stdout.isatty() or not stdout.seekable():  # a pipe's reader may print to the terminal
+            progress.hide()
+        else:
+            progress.begin("writing")
         printer.get(answer, value_only=print_value_only)
     if not answer.count:
         hint_at_prefix(session.streams, "get", args[0], is_range=bool(request.range_end))

@@ -96,7 +96,7 @@ def export(
                     yield Pair(key, pair.value)
 
         with _output(session, name) as out:
-            if out.isatty() or not out.seekable():  # a pipe's reader may print to the terminal
+            if out.isatty():
                 progress.hide()
             out.writelines(map(str.encode, write_pairs(pairs(), form)))
             out.flush()
@@ -196,10 +196,11 @@ def _import(
         signs: Counter[str] = Counter()
         found = chain(job.changes(progress.reach), job.surplus(target) if prune else ())
         done = _counted(found if dry_run else job.writer.write(found), signs)
-        if session.printer.name == "json":  # all of it is one line
-            progress.hide_for_output()
-        else:
-            done = progress.between(done)
+        if session.streams.stdout.isatty():
+            if session.printer.name == "json":  # all of it is one line
+                progress.hide()
+            else:
+                done = progress.between(done)
         try:
             heads = {"dry_run": dry_run}
             show_differences(session, done, heads, keys_only=keys_only, readable=True)

@@ -23,8 +23,8 @@ REFRESH_S = 0.2
 class ProgressLine:
     """A context manager that shows the line on standard error, and erases it in the end.
 
-    The caller may count keys in `done` and `total` (0: not known). It calls
-    `hide_for_output` before it writes to standard output; lines of errors need no care.
+    The caller may count keys in `done` and `total` (0: not known). It calls `hide` before its
+    output reaches the terminal; lines of errors need no care.
     """
 
     def __init__(self, session: Session, text: str) -> None:
@@ -33,7 +33,6 @@ class ProgressLine:
         self._session = session
         self._began = self._quiet_since = time.monotonic()
         self._is_hidden = False
-        self._shares_screen = False
         self._lock = threading.Lock()
         self._ended = threading.Event()
 
@@ -43,8 +42,6 @@ class ProgressLine:
             from pykvctl.terminal.fancy import is_fancy  # noqa: PLC0415 - scripts do without
 
             if is_fancy(streams.stderr, self._session.environ):
-                # The reader of a pipe may print to the same terminal.
-                self._shares_screen = streams.stdout.isatty() or not streams.stdout.seekable()
                 with suppress(RuntimeError):  # the command also works without a further thread
                     threading.Thread(target=self._refresh, daemon=True).start()
         return self
@@ -71,16 +68,8 @@ class ProgressLine:
             self._is_hidden = True
             self._session.streams.status("")
 
-    def hide_for_output(self) -> None:
-        """As `hide`, unless standard output is a file."""
-        if self._shares_screen:
-            self.hide()
-
     def between(self, items: Iterable[T]) -> Iterator[T]:
         """For items that are printed as whole lines: the line appears only in long pauses."""
-        if not self._shares_screen:
-            yield from items
-            return
         for item in items:
             self.hide()
             yield item

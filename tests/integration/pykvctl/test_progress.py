@@ -119,19 +119,34 @@ PRINTING = ["get k/ --prefix", "get k/ --prefix --stream -w json", "export k/"]
 PRINTING += ["import - --dry-run", "import - --dry-run -w json"]
 
 
-@pytest.mark.parametrize("line", PRINTING)
-def test_the_line_is_gone_while_a_pipe_gets_output(cli, line):
-    terminal, plain = Terminal(), io.BytesIO()
+class Pipe(io.BytesIO):
+    def seekable(self):
+        return False
 
-    class Pipe(io.BytesIO):
-        def seekable(self):
-            return False
 
-        def flush(self):
+@pytest.mark.parametrize(
+    ("line", "method"), [("export k/", "Range"), ("import - --dry-run", "Txn")]
+)
+def test_a_transfer_into_a_pipe_shows_the_line(cli, monkeypatch, line, method):
+    terminal = Terminal()
+    hold_up(monkeypatch, terminal, method)
+    assert cli(line, Pipe(), terminal) == 0
+    assert re.search(rb"porting: \d+ of \d+ keys", terminal.getvalue())
+
+
+@pytest.mark.parametrize(
+    ("line", "kind"), [*((line, Terminal) for line in PRINTING), ("get k/ --prefix", Pipe)]
+)
+def test_the_line_is_gone_while_output_may_reach_the_screen(cli, line, kind):
+    terminal, plain = Terminal(), kind()
+
+    class Watched(kind):
+        def write(self, data):
             threading.Event().wait(0.01)  # a line that is not hidden would be drawn now
             assert terminal.screen() == b""
+            return super().write(data)
 
-    piped = Pipe()
+    piped = Watched()
     assert cli(line, piped, terminal) == cli(line, plain, io.BytesIO()) == 0
     assert piped.getvalue() == plain.getvalue() != b""
 
