@@ -183,8 +183,8 @@ def test_runs_of_leaves_are_copied_like_single_ones(tmp_path, monkeypatch, sizes
     records = [(each, b"k" * sizes[each % len(sizes)]) for each in range(1, 1500)]
     records[1000::5] = removed = [(each, b"erased!" * 40) for each, _ in records[1000::5]]
     with closing(Environment(tmp_path, sync=False)) as store:
-        store.write(records, [], {("meta", b"format"): b"3"})
-        store.write([], [each for each, _ in removed], {})
+        # In one commit, so that the leaves with removals stay consecutive.
+        store.write(records, [each for each, _ in removed], {("meta", b"format"): b"3"})
         with closing(store.export()) as export:
             in_runs = export.open().read()
             monkeypatch.setattr("pykvd.store.mvcc.integrity.pages.records_of_run", lambda *_: None)
