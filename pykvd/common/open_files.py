@@ -6,10 +6,13 @@ stay free for files, whatever the listeners and the rest of the program have ope
 
 import errno
 import os
-from asyncio import BaseTransport
 from contextlib import ExitStack
+from typing import TYPE_CHECKING
 
 from pykvd.common.platforms import open_descriptor
+
+if TYPE_CHECKING:
+    from asyncio import BaseTransport
 
 #: Descriptors that no connection gets: for log, store, archive and the snapshots of peers.
 FOR_FILES = 64
@@ -50,7 +53,7 @@ def client_budget() -> int:
     return max(FEW, min(CLIENTS_MAX, _for_connections(is_peer=False)))
 
 
-def may_keep(transport: BaseTransport, others: int, *, is_peer: bool = False) -> bool:
+def may_keep(transport: "BaseTransport", others: int, *, is_peer: bool = False) -> bool:
     """Whether a listener that has `others` may keep a new connection."""
     sock = transport.get_extra_info("socket")
     return others < FEW or sock is None or sock.fileno() < _for_connections(is_peer=is_peer)

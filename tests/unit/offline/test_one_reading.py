@@ -2,6 +2,8 @@
 
 import errno
 import os
+import subprocess
+import sys
 import threading
 from contextlib import closing
 from hashlib import sha256
@@ -126,3 +128,10 @@ def test_a_read_error_of_the_thread_reaches_the_caller(old: Old, read, monkeypat
     monkeypatch.setattr(os, "pread", fail)
     with pytest.raises(OSError, match="bad sector"):
         read(old.file.read_bytes())
+
+
+def test_status_imports_no_event_loop(old: Old) -> None:
+    command = [sys.executable, "-Ximporttime", "-m", "pykvctl", "snapshot", "status", old.file]
+    imports = subprocess.run(command, capture_output=True, text=True, check=True).stderr
+    assert "lmdb" in imports
+    assert "asyncio" not in imports
