@@ -62,3 +62,8 @@ def test_every_rare_path_is_reached() -> None:
         if not never_reached(counts):
             return
     assert never_reached(counts) == []
+
+
+@pytest.mark.slow
+def test_a_snapshot_may_end_while_it_waits_for_the_spool() -> None:
+    assert run_seed(9950788).counts["snapshot sent"]

@@ -204,6 +204,8 @@ class Export:
     def _copy(self) -> Pipe:
         if self._damage:
             raise corrupt(self.path, self._damage)
+        if self._file.closed:
+            raise _ended(None)
         descriptor = self._file.fileno()
         pieces = copy_of(self._contents.file, descriptor, os.fstat(descriptor).st_size, self._meta)
         return Pipe(pieces, self.size, self._failed)

@@ -117,6 +117,27 @@ def test_a_slow_receiver_gets_the_rest_from_the_spool(disk, tmp_path, begun, reo
     disk.run(read())
 
 
+@pytest.mark.parametrize("iterations", range(3))
+@pytest.mark.parametrize("ended", [0, 1])
+def test_an_export_may_end_before_it_is_spilled(disk, tmp_path, ended, iterations) -> None:
+    async def read() -> None:
+        backend, failures = disk.backend, []
+        asyncio.get_running_loop().set_exception_handler(lambda _, each: failures.append(each))
+        receiver = Receiver("client", Spool(tmp_path, backend, quota=0))
+        async with backend.export(receiver) as first, backend.export(receiver) as second:
+            expected = first.open().read()
+            files = [first.open(), second.open()]
+            spilling = asyncio.create_task(backend.spills.spill_all())
+            for _ in range(iterations):
+                await asyncio.sleep(0)
+            backend.close_export([first, second][ended])
+            await spilling
+            assert files[1 - ended].read() == expected
+        assert not failures
+
+    disk.run(read())
+
+
 def test_a_replaced_file_is_not_kept_on_a_disk_that_is_short(disk, tmp_path, monkeypatch) -> None:
     monkeypatch.setattr("pykvd.store.mvcc.backend.spool.RESERVE_BYTES", 1 << 60)
 
