@@ -51,6 +51,15 @@ def without_echo(terminal: int) -> Iterator[None]:
             termios.tcsetattr(terminal, termios.TCSADRAIN, before)
 
 
+def is_taken(terminal: int) -> bool:
+    """Whether another job is in the foreground, or a pager or a password prompt hides the input."""
+    if sys.platform != "win32":
+        with suppress(OSError, termios.error):
+            has_echo = termios.tcgetattr(terminal)[3] & termios.ECHO
+            return not has_echo or os.tcgetpgrp(terminal) != os.getpgrp()
+    return False
+
+
 def wait_for_line(terminal: BinaryIO) -> None:
     """Wait until a line is typed: a blocking read would miss a Ctrl-C that came just before it."""
     if sys.platform != "win32":  # Windows can select only sockets

@@ -79,8 +79,17 @@ class ProgressLine:
     def _refresh(self) -> None:
         while not self._ended.wait(REFRESH_S):
             with self._lock:
-                if not self._is_hidden and time.monotonic() - self._quiet_since >= QUIET_S:
-                    self._session.streams.status(self._line())
+                if self._is_due():
+                    self._session.streams.status(self._line(), self._columns())
+
+    def _is_due(self) -> bool:
+        if self._is_hidden or time.monotonic() - self._quiet_since < QUIET_S:
+            return False
+        from pykvctl.terminal.platforms import is_taken  # noqa: PLC0415 - quick calls do without
+
+        with suppress(OSError):
+            return not is_taken(self._session.streams.stderr.fileno())
+        return True
 
     def _line(self) -> str:
         figures = f"{int(time.monotonic() - self._began)} s"
@@ -91,7 +100,7 @@ class ProgressLine:
         # A line that wraps cannot be erased. Other characters than ASCII may take two columns.
         text = visible(self._text).encode("ascii", "replace").decode()
         width = self._columns() - 1
-        return f"{text[: max(width - len(figures) - 2, 0)]}: {figures}"[:width]
+        return f"{text[: max(width - len(figures) - 2, 0)]}: {figures}".lstrip(": ")[:width]
 
     def _columns(self) -> int:
         columns = 0

@@ -74,16 +74,18 @@ class Streams:
             except OSError:
                 return
 
-    def status(self, text: str) -> None:
+    def status(self, text: str, columns: int = 0) -> None:
         """Show a line on the terminal of standard error until the next one; "" only erases it."""
         with self._lock:
-            self._replace_status(text)
+            self._replace_status(text, columns)
 
-    def _replace_status(self, text: str) -> None:
+    def _replace_status(self, text: str, columns: int = 0) -> None:
         if text or self._has_status:
+            # A row of blanks wraps only if another program has begun a line, which then stays.
+            blanks = b"" if self._has_status else b" " * columns
             self._has_status = bool(text)
             with suppress(OSError):  # the command goes on without its terminal
-                self.stderr.write(_ERASE_LINE + encode(text))
+                self.stderr.write(blanks + _ERASE_LINE + encode(text))
                 self.stderr.flush()
 
 

@@ -2,6 +2,7 @@
 
 import io
 import re
+import sys
 import threading
 
 import pytest
@@ -9,11 +10,12 @@ import pytest
 import pykvd
 from pykvctl.connection.client import Client
 from pykvctl.dispatch import run
-from pykvctl.terminal import progress_line
+from pykvctl.terminal import platforms, progress_line
 from pykvctl.terminal.streams import Streams
 from pykvd.client.services.saving import SnapshotFile
 from pykvd.offline import directory
 from tests.harness import PYKVD, running, wait_until
+from tests.integration.pykvctl import tmux
 from tests.integration.pykvctl.relay import relayed
 from tests.integration.pykvctl.test_terminal import in_tmux
 from tests.integration.pykvctl.tmux import Tmux
@@ -185,3 +187,34 @@ def test_a_slow_get_on_a_real_terminal(filled):
         seen.set()
         assert terminal.ended() == 0
         terminal.until(lambda screen: screen == "k/07\nv", "the pair alone")
+
+
+@in_tmux
+def test_the_question_of_another_program_in_the_pipe_stays(monkeypatch):
+    script = '{ printf "Continue? " >&2; read answer; } | "$@"'
+    monkeypatch.setattr(tmux, "PROGRAM", ["sh", "-c", script, "sh", *tmux.PROGRAM])
+    with Tmux(["snapshot", "status", "-"], {}) as terminal:
+        screen = terminal.until(lambda screen: screen.endswith(" s"), "the line")
+        assert re.fullmatch(r"Continue\? *\nreading the snapshot: \d+ s", screen)
+
+
+@in_tmux
+@pytest.mark.parametrize(
+    ("script", "answer"),
+    [('"$@"', "False"), ('stty -echo; "$@"', "True"), ('set -m; "$@" & wait', "True")],
+)
+def test_a_prompt_or_another_job_takes_the_terminal(monkeypatch, script, answer):
+    code = "from pykvctl.terminal.platforms import is_taken; print(is_taken(2))"
+    monkeypatch.setattr(tmux, "PROGRAM", ["sh", "-c", script, "sh", sys.executable, "-c", code])
+    with Tmux([], {}) as terminal:
+        assert terminal.until(bool, "the answer").split()[0] == answer
+
+
+def test_a_taken_terminal_gets_no_line(cli, monkeypatch):
+    terminal, looks = Terminal(), []
+    monkeypatch.setattr(platforms, "is_taken", lambda descriptor: not looks.append(descriptor))
+    terminal.fileno = lambda: 2
+    terminal.wait_for_refresh = lambda: wait_until(lambda: len(looks) > 2, "refreshes")
+    hold_up(monkeypatch, terminal, "Range")
+    assert cli("get k/00", io.BytesIO(), terminal) == 0
+    assert terminal.getvalue() == b""
