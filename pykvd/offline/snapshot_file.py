@@ -82,6 +82,13 @@ def snapshot_status(
     For a file of pykvd, `progress` gets the number of records read, and of all. Raises RestoreError
     if the file is not a store, is cut short or does not match its digest.
     """
+    status = _read_status(path, progress)
+    if status.total_size % _SECTOR:
+        raise RestoreError(f"{path} does not end with its checksum\n{_WAY_OUT}")
+    return status
+
+
+def _read_status(path: Path, progress: Callable[[int, int], object]) -> SnapshotStatus:
     summary = StoreSummary()
     with _digest_checked(path) as size:
         if is_etcd(path):

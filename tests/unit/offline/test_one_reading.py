@@ -135,3 +135,9 @@ def test_status_imports_no_event_loop(old: Old) -> None:
     imports = subprocess.run(command, capture_output=True, text=True, check=True).stderr
     assert "lmdb" in imports
     assert "asyncio" not in imports
+
+
+@pytest.mark.parametrize("length", [1, 31, 33])
+def test_a_digest_of_another_length_is_refused(old: Old, read, length: int) -> None:
+    with pytest.raises(RestoreError, match=r"does not end with its checksum|missing hash"):
+        read(old.data + (sha256(old.data).digest() + b"\n")[:length])
