@@ -195,7 +195,7 @@ def _import(
         _warn_of_jobs(session, job, dry_run=dry_run)
         signs: Counter[str] = Counter()
         found = chain(job.changes(progress.reach), job.surplus(target) if prune else ())
-        done = _counted(found if dry_run else job.writer.write(found), signs)
+        done = _counted(found if dry_run else job.write(found), signs)
         if session.streams.stdout.isatty():
             if session.printer.name == "json":  # all of it is one line
                 progress.hide()
@@ -210,12 +210,27 @@ def _import(
             written = _keys(job.writer.written)
             advice = how_to_finish(error) or "a second run does the rest"
             raise CommandError(f"{error}; at least {written} changed; {advice}") from None
+        except BrokenPipeError:
+            if not dry_run:
+                text = f"the import stopped after {_keys(job.writer.written)}"
+                session.streams.error_line(f"Warning: {text}, because its output is not read")
+            raise
+        finally:
+            _warn_of_overwritten(session, job.overwritten)
     if job.spared:
         session.streams.error_line(f"Warning: keys with a lease were not pruned: {job.spared}")
     if session.printer.name == "simple":
         same = wanted.count - signs["+"] - signs["~"]
         text = f"{signs['+']} added, {signs['~']} changed, {signs['-']} deleted, {same} unchanged"
         session.streams.line(f"{text} (dry run: nothing was written)" if dry_run else text)
+
+
+def _warn_of_overwritten(session: Session, keys: list[bytes]) -> None:
+    if keys:
+        session.streams.error_line(
+            f"Warning: the import changed or deleted {_keys(len(keys))} that another client wrote "
+            f"meanwhile, such as {quote(keys[0])}; `pykvctl history` has the values"
+        )
 
 
 def _warn_of_jobs(session: Session, job: Import, *, dry_run: bool) -> None:

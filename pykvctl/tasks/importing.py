@@ -92,6 +92,16 @@ class Import:
         self._timeout_s = timeout_s
         self.writer = GuardedWriter(client, timeout_s)
         self.spared = 0
+        #: Keys that another client wrote after the first comparison, and the import then replaced.
+        self.overwritten: list[bytes] = []
+        self._first_revision = 0
+
+    def write(self, differences: Iterable[Difference]) -> Iterator[Difference]:
+        """Write the differences, and yield each once it is written."""
+        for each in self.writer.write(differences):
+            if each.before and each.before.mod_revision > self._first_revision:
+                self.overwritten.append(each.key)
+            yield each
 
     def changes(self, progress: Callable[[int], None]) -> Iterator[Difference]:
         """Keys of the file that are missing or differ; `progress` gets the number compared."""
@@ -135,6 +145,7 @@ class Import:
                 raise
             half = self.writer.keys_at_once = (len(batch) + 1) // 2
             return self._read(batch[:half]) + self._read(batch[half:])
+        self._first_revision = self._first_revision or answer.header.revision
         found = (each.response_range.kvs for each in answer.responses)
         return [pairs[0] if pairs else None for pairs in found]
 

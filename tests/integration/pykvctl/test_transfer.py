@@ -1,7 +1,9 @@
 """export and import against a server."""
 
 import json
+import os
 import resource
+import signal
 import subprocess
 import sys
 from base64 import b64encode
@@ -116,6 +118,37 @@ def test_a_concurrent_write_is_not_overwritten(client, cli, monkeypatch):
     _, err, status = cli("import", "-", stdin="a: 1\nb: 2\n")
     assert (status, "changed by another client" in err) == (1, True)
     assert stored(client) == {b"b": b"theirs"}
+
+
+def test_writes_ahead_of_a_long_import_are_not_replaced_in_silence(client, cli, monkeypatch):
+    commit = GuardedWriter._commit
+
+    def after_another_client(self, batch):
+        if not self.written:
+            client.put_many({"k/399": "theirs", "k/new": "theirs"})
+        return commit(self, batch)
+
+    client.put_many({"k/398": "earlier", "k/old": "earlier"})
+    monkeypatch.setattr(GuardedWriter, "_commit", after_another_client)
+    text = "".join(f"k/{number:03}: v\n" for number in range(400))
+    _, err, status = cli("import", "-", "k/", "--prune", stdin=text)
+    assert status == 0
+    assert 'deleted 2 keys that another client wrote meanwhile, such as "k/399"' in err
+
+
+def test_an_import_without_a_reader_says_that_it_has_stopped(client, server):
+    reading, writing = os.pipe()
+    os.close(reading)
+    with open(writing, "wb") as pipe:
+        done = subprocess.run(
+            [sys.executable, "-m", "pykvctl", f"--endpoints={server.endpoint}", "import", "-"],
+            input="".join(f"k/{number}: v\n" for number in range(400)).encode(),
+            stdout=pipe,
+            stderr=subprocess.PIPE,
+            check=False,
+        )
+    assert done.returncode == -signal.SIGPIPE
+    assert b"stopped after %d keys" % len(stored(client)) in done.stderr
 
 
 def test_pipes_get_decoded_values_only_on_request(client, cli):
