@@ -24,6 +24,7 @@ LEFT_OUT = {
     "test_once.py",
     "test_quiet_watches.py",
     "test_revocation.py",
+    "test_saving.py",
     "test_a_member_checks_form_and_permissions_before_it_picks",
     "test_ttl_where_keys_only_has_no_lease",
     # They run etcdctl, an earlier release, or a script of the environment on Linux.

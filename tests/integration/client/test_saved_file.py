@@ -1,0 +1,19 @@
+"""`save_snapshot` from a server in another process, which also runs on Windows."""
+
+from hashlib import sha256
+
+import pykvd
+from pykvd.client.services.saving import WRITEBACK_BYTES
+from tests.harness import PYKVD, running
+
+
+def test_a_saved_file_replaces_the_last_and_ends_with_its_digest(tmp_path):
+    file = tmp_path / "backup.db"
+    file.write_text("the last one")
+    with running(PYKVD) as server, pykvd.Client(server.endpoint) as client:
+        for number in range(5):
+            client.put(f"lines/{number}", b"\n" * (1 << 20))
+        size = client.maintenance.save_snapshot(file)
+    content = file.read_bytes()
+    assert len(content) == size > WRITEBACK_BYTES
+    assert sha256(content[:-32]).digest() == content[-32:]
