@@ -65,9 +65,12 @@ def is_member_folder(path: str) -> bool:
 
 def foreign_folder(data_dir: os.PathLike[str] | str, name: str) -> str:
     """Why the folder `member` or `daemon` must be left alone; empty if it may be ours."""
+    from pykvd.common.files.durable import is_part  # noqa: PLC0415 - pykvctl starts without
+
     with suppress(OSError):
         found = {each for each in os.listdir(os.path.join(data_dir, name)) if each[0] != "."}
-        if found and not found & _MARKS[name]:
+        # A crash during the first write leaves only a temporary file.
+        if not (found & _MARKS[name] or all(map(is_part, found))):
             return f"its folder `{name}` holds another program's files: name another directory"
     return ""
 

@@ -81,6 +81,11 @@ def part_for(target: Path) -> Path:
     return target.parent / name
 
 
+def is_part(name: str) -> bool:
+    """Whether a name comes from `part_for`."""
+    return _PART.search(name) is not None
+
+
 def sweep(directory: Path) -> None:
     """Remove the abandoned temporary files and directories in `directory`; never raises."""
     with suppress(OSError):

@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 import pykvd
+from pykvd.common.files import durable
 from pykvd.config import ConfigError
 from tests.harness import free_port, hardened, wait_until
 from tests.harness.certificates import CertificateAuthority
@@ -141,6 +142,14 @@ def test_a_projects_own_folder_of_our_name_is_left_alone(path, name, folder):
     ):
         pass
     assert (mode(theirs), os.listdir(theirs)) == (0o755, ["theirs"])
+
+
+@pytest.mark.parametrize("first", ["member/cluster-seen", "member/founders.json", "daemon/leases"])
+def test_a_crash_during_the_first_write_leaves_the_folder_ours(path, first):
+    (path / first).parent.mkdir(mode=0o700, parents=True)
+    durable.part_for(path / first).touch()
+    with pykvd.open(path) as db:
+        assert db.put("k", "v").revision == 2
 
 
 def at_entrance(name, options, code):
