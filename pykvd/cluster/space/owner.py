@@ -50,6 +50,8 @@ RECOMMENDED_BYTES = 8 << 30
 #: for the claims that empty a queue.
 SPARE_PART = 10
 SPARE_MIN = 1 << 20
+#: With more uncommitted bytes at an alarm, an estimate of their pages is too rough for SPARE_MIN.
+ESTIMATED_BYTES_MAX = SPARE_MIN // 10
 #: Seconds between two checks of the file.
 INTERVAL = 1.0
 #: A defragmentation copies the whole store, so it must free at least this part of the quota.
@@ -129,7 +131,7 @@ class Space(PeriodicTask):
         self._repeats = Repeats()
         #: Members with an alarm at the start. After a restore they are those of the old cluster.
         self._alarmed_before = {member for member, _ in applier.alarms}
-        applier.before_alarm = self._note_use
+        applier.before_alarm = self._before_alarm
         peers.serve(DISARM, self._disarm)
         self._note_use()
         _report(limit)
@@ -237,6 +239,17 @@ class Space(PeriodicTask):
         may_fill = self._is_filling or backend.size_in_use < self._limit
         self._is_filling = may_fill and not self._applier.space_exceeded
         self._full_at = used if self._is_filling else min(self._full_at, used)
+
+    def _before_alarm(self) -> None:
+        self._note_use()
+        if self._is_filling and self._backend.uncommitted_bytes > ESTIMATED_BYTES_MAX:
+            self._spawn(self._measure_use())
+
+    async def _measure_use(self) -> None:
+        """Correct the estimate now: later it would include what others put into the spare room."""
+        with suppress(RpcError):  # the member stops
+            await self._committer.flush()
+            self._note_use()
 
     # Alarms
 

@@ -71,6 +71,23 @@ def test_only_a_compaction_renews_it(event):
         assert use_up(cluster.leader())[0] > 10
 
 
+def test_a_follower_that_has_not_committed_at_the_alarm_gets_no_more(monkeypatch):
+    monkeypatch.setattr("pykvd.cluster.space.owner.INTERVAL", 3600)
+    config = pykvd.Config(quota_backend_bytes=QUOTA, backend_batch_interval="1h")
+    with pykvd.serve_cluster(3, config) as cluster:
+        with cluster.leader().client() as client:
+            with suppress(NoSpace):
+                for number in range(200):
+                    client.put(f"fill/{number}", bytes(50_000))
+            wait_until(client.maintenance.alarms, "the alarm")
+        for member in cluster:
+            with member.client() as client:
+                client.get("k")  # it has applied the alarm
+                client.maintenance.hash()
+        sizes = [use_up(member)[1] for member in cluster]
+        assert max(sizes) < QUOTA + SPARE + SLACK
+
+
 async def test_it_begins_where_writes_in_flight_have_ended(tmp_path):
     with pykvd.serve(pykvd.Config(quota_backend_bytes=QUOTA), data_dir=tmp_path, port=0) as server:
         async with pykvd.AsyncClient(server.endpoint, timeout=60) as client:
