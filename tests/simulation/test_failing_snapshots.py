@@ -5,13 +5,13 @@ from __future__ import annotations
 from itertools import pairwise
 from typing import TYPE_CHECKING
 
+import pytest
+
 from pykvd.raft import MessageKind
 from tests.simulation.simulator.peers import SimulatedPeers
 from tests.simulation.simulator.script import Script
 
 if TYPE_CHECKING:
-    import pytest
-
     from pykvd.raft import Message
 
 
@@ -40,8 +40,9 @@ def test_retries_back_off_and_go_on(monkeypatch: pytest.MonkeyPatch) -> None:
         script.until(lambda: behind.node.store.revision == revision)
 
 
-def test_a_follower_that_caught_up_beside_its_snapshot_may_need_another() -> None:
-    """Late acknowledgements overtake a slow snapshot; the check once took the next for needless."""
+@pytest.mark.parametrize(("pause", "sent"), [(0.2, 1), (3.0, 2)], ids=["during", "after"])
+def test_a_follower_that_caught_up_beside_its_snapshot_may_need_another(pause, sent) -> None:
+    """Late acknowledgements overtake a slow snapshot; the log is kept only until its end."""
     settings = {"snapshot_count": 5, "snapshot_catchup": 0, "spare_log_bytes": 1 << 20}
     with Script(**settings, snapshot_seconds=2.0) as script:
         leader, behind = script.leader, script.followers[0]
@@ -66,13 +67,13 @@ def test_a_follower_that_caught_up_beside_its_snapshot_may_need_another() -> Non
         behind.loop.run(lambda: send(held))
         script.run(0.2)
         script.put(leader, b"k")
-        script.run(0.2)
+        script.run(pause)
         script.world.network.cut([leader.id], [behind.id])
         write()
         leader.loop.run(lambda: leader.node.peer_events.unreachable(behind.id))
         script.reconnect()
         script.until(lambda: behind.node.store.revision == leader.node.store.revision)
-        assert counts["snapshot sent"] == before + 2
+        assert counts["snapshot sent"] == before + sent
 
 
 def test_a_member_that_waits_for_a_snapshot_does_not_blame_its_urls(caplog) -> None:
