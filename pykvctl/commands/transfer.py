@@ -27,6 +27,7 @@ from pykvctl.tasks.guarded_writer import how_to_finish
 from pykvctl.tasks.importing import Import, Wanted, moved
 from pykvctl.tasks.keyfiles import FORMATS, READ_FORMATS, read_pairs, write_pairs
 from pykvctl.tasks.timeline import revision_at
+from pykvctl.terminal.fancy import is_fancy
 from pykvctl.terminal.interrupts import interruptible
 from pykvctl.terminal.progress_line import ProgressLine
 from pykvd.client.services.recipe_keys import queue_of
@@ -178,7 +179,13 @@ def _import(
     dump = Dump(with_leased, named=bool(form))
     place = partial(moved, prefix=prefix, to=target, any_prefix=any_prefix)
     client = session.client  # a password comes before the file on standard input
-    with closing(Wanted()) as wanted, ProgressLine(session, "reading") as progress:
+    # A person gets a warning at Ctrl-C; a script sees the signal in the exit status.
+    is_watched = is_fancy(session.streams.stderr, session.environ)
+    with (
+        interruptible() if is_watched else nullcontext(),
+        closing(Wanted()) as wanted,
+        ProgressLine(session, "reading") as progress,
+    ):
         _load(session, wanted, args[0], form, dump, place, progress)
         progress.begin("importing", wanted.count)
         if prune and dump.partial:
@@ -201,28 +208,38 @@ def _import(
                 progress.hide()
             else:
                 done = progress.between(done)
-        try:
+        with nullcontext() if dry_run else _reporting_writes(session, job):
             heads = {"dry_run": dry_run}
             show_differences(session, done, heads, keys_only=keys_only, readable=True)
-        except (RequestError, CommandError) as error:
-            if dry_run:
-                raise
-            written = _keys(job.writer.written)
-            advice = how_to_finish(error) or "a second run does the rest"
-            raise CommandError(f"{error}; at least {written} changed; {advice}") from None
-        except BrokenPipeError:
-            if not dry_run:
-                text = f"the import stopped after {_keys(job.writer.written)}"
-                session.streams.error_line(f"Warning: {text}, because its output is not read")
-            raise
-        finally:
-            _warn_of_overwritten(session, job.overwritten)
     if job.spared:
         session.streams.error_line(f"Warning: keys with a lease were not pruned: {job.spared}")
     if session.printer.name == "simple":
         same = wanted.count - signs["+"] - signs["~"]
         text = f"{signs['+']} added, {signs['~']} changed, {signs['-']} deleted, {same} unchanged"
         session.streams.line(f"{text} (dry run: nothing was written)" if dry_run else text)
+
+
+@contextmanager
+def _reporting_writes(session: Session, job: Import) -> Iterator[None]:
+    """Say how far the import came if the block ends early, and whose writes it replaced."""
+
+    def outcome(advice: str = "") -> str:
+        written = _keys(job.writer.written)
+        return f"at least {written} changed; {advice or 'a second run does the rest'}"
+
+    try:
+        yield
+    except (RequestError, CommandError) as error:
+        raise CommandError(f"{error}; {outcome(how_to_finish(error))}") from None
+    except KeyboardInterrupt:
+        session.streams.error_line(f"Warning: the import was interrupted; {outcome()}")
+        raise
+    except BrokenPipeError:
+        text = f"the import stopped after {_keys(job.writer.written)}"
+        session.streams.error_line(f"Warning: {text}, because its output is not read")
+        raise
+    finally:
+        _warn_of_overwritten(session, job.overwritten)
 
 
 def _warn_of_overwritten(session: Session, keys: list[bytes]) -> None:

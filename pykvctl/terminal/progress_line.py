@@ -42,8 +42,7 @@ class ProgressLine:
             from pykvctl.terminal.fancy import is_fancy  # noqa: PLC0415 - scripts do without
 
             if is_fancy(streams.stderr, self._session.environ):
-                with suppress(RuntimeError):  # the command also works without a further thread
-                    threading.Thread(target=self._refresh, daemon=True).start()
+                self._start_refreshing()
         return self
 
     def __exit__(self, *_: object) -> None:
@@ -76,11 +75,19 @@ class ProgressLine:
             self._quiet_since = time.monotonic()
             self._is_hidden = False
 
-    def _refresh(self) -> None:
-        while not self._ended.wait(REFRESH_S):
-            with self._lock:
-                if self._is_due():
-                    self._session.streams.status(self._line(), self._columns())
+    def refresh(self) -> None:
+        """Draw the line if it is due."""
+        with self._lock:
+            if self._is_due():
+                self._session.streams.status(self._line(), self._columns())
+
+    def _start_refreshing(self) -> None:
+        def run() -> None:
+            while not self._ended.wait(REFRESH_S):
+                self.refresh()
+
+        with suppress(RuntimeError):  # the command also works without a further thread
+            threading.Thread(target=run, daemon=True).start()
 
     def _is_due(self) -> bool:
         if self._is_hidden or time.monotonic() - self._quiet_since < QUIET_S:

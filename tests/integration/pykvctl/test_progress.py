@@ -11,6 +11,7 @@ import pykvd
 from pykvctl.connection.client import Client
 from pykvctl.dispatch import run
 from pykvctl.terminal import platforms, progress_line
+from pykvctl.terminal.progress_line import ProgressLine
 from pykvctl.terminal.streams import Streams
 from pykvd.client.services.saving import SnapshotFile
 from pykvd.offline import directory
@@ -139,12 +140,18 @@ def test_a_transfer_into_a_pipe_shows_the_line(cli, monkeypatch, line, method):
 @pytest.mark.parametrize(
     ("line", "kind"), [*((line, Terminal) for line in PRINTING), ("get k/ --prefix", Pipe)]
 )
-def test_the_line_is_gone_while_output_may_reach_the_screen(cli, line, kind):
+def test_the_line_is_gone_while_output_may_reach_the_screen(cli, monkeypatch, line, kind):
     terminal, plain = Terminal(), kind()
+    running_lines = []
+
+    def refresh_at_each_write(progress):
+        running_lines.append(progress)
+
+    monkeypatch.setattr(ProgressLine, "_start_refreshing", refresh_at_each_write)
 
     class Watched(kind):
         def write(self, data):
-            threading.Event().wait(0.01)  # a line that is not hidden would be drawn now
+            running_lines[0].refresh()
             assert terminal.screen() == b""
             return super().write(data)
 
@@ -187,6 +194,36 @@ def test_a_slow_get_on_a_real_terminal(filled):
         seen.set()
         assert terminal.ended() == 0
         terminal.until(lambda screen: screen == "k/07\nv", "the pair alone")
+
+
+@in_tmux
+def test_an_interrupted_import_says_how_far_it_came(filled, tmp_path):
+    file = tmp_path / "keys.yaml"
+    file.write_text("".join(f"cut/{number:04}: v\n" for number in range(2000)))
+    reached, ended = threading.Event(), threading.Event()
+
+    def hold_up_the_last_pair(piece):
+        if b"cut/1999" in piece:
+            reached.set()
+            ended.wait(60)
+        return piece
+
+    words = ["import", str(file), "--command-timeout=1m"]
+    with pykvd.Client(filled.endpoint) as client:
+        client.put("cut/1999", "old")
+        with (
+            relayed(filled, hold_up_the_last_pair) as endpoint,
+            Tmux(words, {"ETCDCTL_ENDPOINTS": endpoint}) as terminal,
+        ):
+            terminal.until(lambda screen: reached.is_set() and "importing: " in screen, "the line")
+            terminal.press("C-c")
+            assert terminal.ended() == 130
+            ended.set()
+            screen = terminal.until(lambda screen: "Warning" in screen, "the warning")
+        written = client.count("cut/", prefix=True) - 1
+    assert written > 0
+    assert screen.endswith(f"at least {written} keys changed; a second run does the rest")
+    assert "importing: " not in screen
 
 
 @in_tmux
