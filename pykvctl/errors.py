@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING
 
 from pykvd.common.gotext.quoting import visible
 from pykvd.common.platforms import server_refusal
+from pykvd.common.status import DEADLINE, Code
 
 if TYPE_CHECKING:
     from pykvd.client.errors import EtcdError
@@ -64,7 +65,7 @@ class RequestError(Exception):
     def __str__(self) -> str:
         """The text clients show: texts of the API stand alone, others keep the gRPC form."""
         if self.code == "DeadlineExceeded":
-            return "context deadline exceeded"
+            return DEADLINE
         if self.details.startswith("etcdserver: ") and not _is_unmapped(self.details):
             return visible(self.details)
         return self.grpc_text
@@ -78,7 +79,6 @@ class RequestError(Exception):
         """Its class among those of `pykvd.client.errors`."""
         from pykvd.client import errors  # noqa: PLC0415 - a start does without
         from pykvd.client.core.failures import kind_of  # noqa: PLC0415
-        from pykvd.common.status import Code  # noqa: PLC0415
 
         name = re.sub(r"\B(?=[A-Z][a-z])", "_", self.code).upper()
         code = Code.CANCELLED if name == "CANCELED" else Code[name]

@@ -15,7 +15,7 @@ from pykvd.client.core.failures import kind_of
 from pykvd.client.core.steps import Open, Plan, Receive, Send, Step
 from pykvd.client.errors import EtcdError, NoLeader
 from pykvd.client.transport import CallError
-from pykvd.common.status import Code
+from pykvd.common.status import DEADLINE, Code
 
 T = TypeVar("T")
 
@@ -125,7 +125,7 @@ class Attempts:
             return UnreachedError(error.message)
         # At the deadline the server's answer may arrive before the transport gives up by itself.
         if time.monotonic() >= self._deadline:
-            return RequestError("DeadlineExceeded", "context deadline exceeded")
+            return RequestError("DeadlineExceeded", DEADLINE)
         # The failure may be an earlier one, such as the refusal of a ticket.
         is_cause = self.failure is not None and self.failure.message in error.message
         return request_error(self.failure if self.failure and is_cause else error)

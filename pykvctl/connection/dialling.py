@@ -4,7 +4,7 @@ import re
 
 from pykvctl.connection.endpoints import Endpoint
 from pykvd.client.transport import CallError
-from pykvd.common.status import Code
+from pykvd.common.status import DEADLINE, Code
 
 #: The error when plain text is sent to a TLS port.
 HUNG_UP = "error reading server preface: EOF"
@@ -38,7 +38,7 @@ def reworded(failure: CallError, endpoint: Endpoint) -> CallError:
     if failure.sent or not failure.message.startswith("cannot connect to "):
         return failure
     if failure.code == Code.DEADLINE_EXCEEDED:
-        return CallError(failure.code, "context deadline exceeded", sent=False)
+        return CallError(failure.code, DEADLINE, sent=False)
     reasons = failure.message.replace(f"cannot connect to {endpoint.text}: ", "").split(_PROXIED)
     reason = _PROXIED.join(_dial_text(each, endpoint) for each in reasons)
     text = f'connection error: desc = "{reason}"'

@@ -97,9 +97,8 @@ class Tokens:
         text = self._text
         found = _TOKEN.search(text, self._end)
         if found and found[0] != '"' and found.end() < len(text):
-            start, self._end = found.span()
-            self._lines_before += text.count("\n", self._start, start)
-            self._start = start
+            self._move_to(found.start())
+            self._end = found.end()
             self.line = self._lines_before + 1
             return found[0]
         while True:

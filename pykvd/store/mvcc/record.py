@@ -130,10 +130,10 @@ def key_of(framed: bytes) -> bytes:
 
 def keys_of(records: list[bytes]) -> list[bytes]:
     """`key_of` for many records; the usual sizes, varints of one or two bytes, are read inline."""
-    # Compiled, the loop below is faster for these too.
+    # A shortcut for records of one layout. In the compiled build the loop below is faster.
     if len(records) >= _MANY and len(records[0]) == len(records[-1]) and isfunction(key_of):
         length, start = read_varint(records[0], read_varint(records[0], 1)[1] + 1)
-        # What the lowest and the highest record begin with, all begin with.
+        # A prefix of both the lowest and the highest record is a prefix of every record.
         if min(records)[:start] == max(records)[:start]:
             return list(map(itemgetter(slice(start, start + length)), records))
     return [

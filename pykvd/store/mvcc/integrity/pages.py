@@ -522,7 +522,7 @@ def _grouped(
     groups = []
     start = 0
     for end in [*gaps, len(numbers)]:
-        # The large values of a leaf lie before it, so the one after a gap would fail its run.
+        # A leaf after a gap stands alone: the gap often holds its large values, which no run takes.
         length = 1
         while start < end:
             groups.append((numbers[start], level, bounds[start : start + length + 1]))
