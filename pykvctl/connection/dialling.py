@@ -4,7 +4,7 @@ import re
 
 from pykvctl.connection.endpoints import Endpoint
 from pykvd.client.transport import CallError
-from pykvd.common.status import DEADLINE, Code
+from pykvd.common.status import CANNOT_CONNECT, DEADLINE, Code
 
 #: The error when plain text is sent to a TLS port.
 HUNG_UP = "error reading server preface: EOF"
@@ -35,11 +35,11 @@ _TEXTS = (
 
 def reworded(failure: CallError, endpoint: Endpoint) -> CallError:
     """Give a connection error etcd's text; other failures stay unchanged."""
-    if failure.sent or not failure.message.startswith("cannot connect to "):
+    if failure.sent or not failure.message.startswith(CANNOT_CONNECT):
         return failure
     if failure.code == Code.DEADLINE_EXCEEDED:
         return CallError(failure.code, DEADLINE, sent=False)
-    reasons = failure.message.replace(f"cannot connect to {endpoint.text}: ", "").split(_PROXIED)
+    reasons = failure.message.replace(f"{CANNOT_CONNECT} {endpoint.text}: ", "").split(_PROXIED)
     reason = _PROXIED.join(_dial_text(each, endpoint) for each in reasons)
     text = f'connection error: desc = "{reason}"'
     return CallError(failure.code, text, sent=False)

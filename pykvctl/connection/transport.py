@@ -14,7 +14,7 @@ from pykvd.client.transport import CallError
 from pykvd.client.wire.limits import Times
 from pykvd.common.etcd.methods import PLAIN
 from pykvd.common.gotext.durations import SECOND
-from pykvd.common.status import Code
+from pykvd.common.status import CANNOT_CONNECT, Code
 from pykvd.pb.writes_pb2 import WriteRequest
 
 if TYPE_CHECKING:
@@ -85,7 +85,7 @@ class FlagTransport:
 
     def _usable(self) -> Transport:
         if isinstance(self._inner, str):
-            text = f"cannot connect to {self._endpoint.text}: {self._inner}"
+            text = f"{CANNOT_CONNECT} {self._endpoint.text}: {self._inner}"
             raise CallError(Code.UNAVAILABLE, text, sent=False)
         return self._inner
 

@@ -5,13 +5,14 @@ import shlex
 from collections.abc import Iterable
 
 from pykvctl.terminal.streams import Streams
+from pykvd.common.etcd.errors import Failure
 from pykvd.common.gotext.quoting import visible
 from pykvd.common.hints import USE_PREFIX, hint_for
 
 #: As `HINTS`, for errors that scripts get without a hint.
 _TERMINAL_HINTS = {
-    "etcdserver: bad leader transferee": "name a voting member; `pykvctl member list` has the IDs",
-    "etcdserver: user name is empty": "auth is on: log in with --user NAME, or set ETCDCTL_USER",
+    Failure.BAD_TRANSFEREE.text: "name a voting member; `pykvctl member list` has the IDs",
+    Failure.USER_EMPTY.text: "auth is on: log in with --user NAME, or set ETCDCTL_USER",
     "is not a data directory of etcd": (
         "if it is an archive of --backup-to, type `pykvctl backup restore DIR --latest`"
     ),

@@ -28,6 +28,9 @@ DAEMON_TABLE = 1
 #: Most bytes to unpack of a snapshot: twice the largest database that etcd recommends.
 UNPACKED_BYTES = 16 << 30
 
+#: Other releases look for these words in the failure of a daemon, so they must stay.
+WRITTEN_BY_NEWER = "written by a newer pykvd"
+
 
 class NewerFormatError(Exception):
     """A file needs a newer pykvd. It is intact, and nothing was changed."""
@@ -36,7 +39,7 @@ class NewerFormatError(Exception):
         """`what` is an unknown part; if it is given, `version` is a lower bound."""
         number = f"{version} or later" if what else str(version)
         super().__init__(
-            f"{source} was written by a newer pykvd, version {number} of its format"
+            f"{source} was {WRITTEN_BY_NEWER}, version {number} of its format"
             f"{f' ({what})' if what else ''}, and this one knows version {known}: the data are "
             "whole and unchanged; start the newer pykvd again"
         )

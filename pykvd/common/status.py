@@ -5,6 +5,12 @@ from enum import IntEnum
 #: The text of DEADLINE_EXCEEDED, as Go has it.
 DEADLINE = "context deadline exceeded"
 
+#: Begins the text of a call that found no connection; the endpoint and the reason follow.
+CANNOT_CONNECT = "cannot connect to"
+
+#: Ends the reason why a peer is unreachable, if connecting has timed out.
+NO_ANSWER = "no answer"
+
 #: Text of a refusal with UNAVAILABLE that has changed nothing; another member may take the call.
 AUDIT_STALLED = "pykvd: the audit log of this member cannot be written"
 
@@ -17,20 +23,6 @@ ANSWER_DROPPED = "pykvd: this write was carried out before, and its answer is no
 HOLDER_IN_QUEUE = "pykvd: a lock or a similar recipe has a key among the items of the queue"
 NOT_A_NUMBER = "pykvd: the value is not a decimal number of 64 bits"
 OVERFLOW = "pykvd: the increment would overflow 64 bits"
-#: Refusals that hold for every attempt at a write: only applying causes them, and receipts keep
-#: them. Others, such as a missing permission, may meet one attempt and not another.
-FINAL_REFUSALS = frozenset(
-    {
-        NOT_A_NUMBER,
-        OVERFLOW,
-        "etcdserver: key not found",
-        "etcdserver: requested lease not found",
-        "etcdserver: lease already exists",
-        "etcdserver: too large lease TTL",
-        "etcdserver: mvcc: required revision has been compacted",
-        "etcdserver: mvcc: required revision is a future revision",
-    }
-)
 
 
 class Code(IntEnum):

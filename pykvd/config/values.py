@@ -42,7 +42,8 @@ def parse_integer(text: str, low: int, high: int) -> int:
 
 
 def _flag_error(error: numbers.NumberError) -> ValueError:
-    return ValueError("parse error" if error.reason == "invalid syntax" else error.reason)
+    is_malformed = isinstance(error, numbers.NumberSyntaxError)
+    return ValueError("parse error" if is_malformed else error.reason)
 
 
 def parse_duration(text: str) -> float:

@@ -20,6 +20,7 @@ from pykvd.client.wire.reasons import PermanentDialError
 from pykvd.common import clocks
 from pykvd.common.caller_warnings import warn_caller
 from pykvd.common.files.pinned_paths import Pins
+from pykvd.common.formats import WRITTEN_BY_NEWER
 from pykvd.common.hints import with_hint
 from pykvd.common.sockets.unix_sockets import connect_unix
 from pykvd.common.version import VERSION
@@ -393,7 +394,7 @@ def _concerns(hello: Hello, failure: Failed) -> bool:
     if failure.release == VERSION:
         return True
     # A tool starts its own server only if the other release is too old to read the data.
-    return hello.role == "tool" and "written by a newer pykvd" not in failure.reason
+    return hello.role == "tool" and WRITTEN_BY_NEWER not in failure.reason
 
 
 def _this_process() -> str:

@@ -15,6 +15,7 @@ from pykvd.api.v3.overview import EXAMINE, MEMBER_TIMEOUT_S, STATUS
 from pykvd.common import clocks
 from pykvd.common.etcd.errors import Code, RpcError
 from pykvd.common.sockets.dialling import accepts_connections
+from pykvd.common.status import NO_ANSWER
 from pykvd.config.urls import parse_urls
 from pykvd.doctor.checks.clients import USAGE_REQUESTS, is_busy
 from pykvd.doctor.facts import Facts, MemberFacts, with_peers
@@ -167,7 +168,7 @@ class Doctor:
             status = rpc.StatusResponse(leader=self._local.leader)
             return MemberFacts(message_of(member), status, _release("0.1.0"))
         reason = self._peers.failure(member.id) or error.message
-        timed_out = error.code == Code.DEADLINE_EXCEEDED or reason.endswith("no answer")
+        timed_out = error.code == Code.DEADLINE_EXCEEDED or reason.endswith(NO_ANSWER)
         frozen = timed_out and await asyncio.to_thread(_accepts_connections, member)
         return MemberFacts(message_of(member), error=reason, frozen=frozen)
 

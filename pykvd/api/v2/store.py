@@ -27,7 +27,7 @@ from pykvd.pb import kv_pb2 as kvpb
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.store.apply.commands import Command
 from pykvd.store.auth.identity import ITSELF, Identity, shown
-from pykvd.store.watch.watcher import Watcher
+from pykvd.store.watch.watcher import Selector, Watcher
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -131,9 +131,9 @@ class V2Store:
 
     def start(self) -> None:
         """Read all v2 keys and follow their changes."""
-        selector = (records.PREFIX, prefix_end(records.PREFIX), False, False, False)
+        selector = Selector(records.PREFIX, prefix_end(records.PREFIX))
         store = self._applier.store
-        request = rpc.RangeRequest(key=selector[0], range_end=selector[1])
+        request = rpc.RangeRequest(key=selector.key, range_end=selector.end)
         response = rpc.RangeResponse.FromString(b"".join(store.range(request).kvs))
         found = [Record(kv.key, kv.value, kv.mod_revision) for kv in response.kvs]
         self._drop_received()

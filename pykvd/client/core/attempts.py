@@ -11,9 +11,10 @@ from pykvd.client.core.failures import kind_of
 from pykvd.client.core.retry import Verdict
 from pykvd.client.core.steps import REQUIRE_LEADER, Pause, Send
 from pykvd.client.transport import CallError, decode
+from pykvd.common.etcd.errors import FINAL_REFUSALS
 from pykvd.common.etcd.methods import IDENTIFIED
 from pykvd.common.hints import WAIT_FOR_SERVER
-from pykvd.common.status import ANSWER_DROPPED, FINAL_REFUSALS, FORGOTTEN, Code
+from pykvd.common.status import ANSWER_DROPPED, FORGOTTEN, Code
 
 if TYPE_CHECKING:
     from collections.abc import Callable

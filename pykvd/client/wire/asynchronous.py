@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import ssl
+from functools import partial
 from typing import TYPE_CHECKING
 
 from pykvd.client.transport import CallError
@@ -170,14 +171,15 @@ async def _wait(connection: ClientDriver, call: Call, deadline: float | None) ->
     """Wait until the call has changed; raises TimeoutError."""
     changed = connection.loop.create_future()
 
-    def wake(in_time: bool = True) -> None:
+    def wake(*, in_time: bool = True) -> None:
         if not changed.done():
             changed.set_result(in_time)  # an exception would form a cycle with this frame
 
     call.changed = wake
     timer = None
     if deadline is not None:
-        timer = connection.loop.call_later(max(0.0, deadline - clocks.monotonic()), wake, False)
+        left = max(0.0, deadline - clocks.monotonic())
+        timer = connection.loop.call_later(left, partial(wake, in_time=False))
     try:
         if not await changed:
             raise TimeoutError(DEADLINE)

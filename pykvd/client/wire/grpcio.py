@@ -18,7 +18,7 @@ from pykvd.client.wire.tls import TLS
 from pykvd.common import clocks
 from pykvd.common.caller_warnings import warn_caller
 from pykvd.common.certificates.pem import read_file
-from pykvd.common.status import DEADLINE, Code
+from pykvd.common.status import CANNOT_CONNECT, DEADLINE, Code
 
 #: Messages that a stream reads before they are asked for.
 AHEAD = 8
@@ -107,7 +107,7 @@ class GrpcioTransport:
         if not details.startswith(_NEVER_SENT):
             return CallError(code, details)
         self._renew_files()
-        text = f"cannot connect to {self._endpoint.text}: {details.rpartition('last error: ')[2]}"
+        text = f"{CANNOT_CONNECT} {self._endpoint.text}: {details.rpartition('last error: ')[2]}"
         return CallError(code, text, sent=False, absent="Connection refused" in details)
 
     def _renew_files(self) -> None:

@@ -11,7 +11,7 @@ from pykvd.common import clocks
 from pykvd.common.hints import AFTER_HANDSHAKE, USE_OPEN, with_hint
 from pykvd.common.platforms import TIMER_SLACK_S
 from pykvd.common.sockets.racing import PartlyRefusedError
-from pykvd.common.status import Code
+from pykvd.common.status import CANNOT_CONNECT, Code
 
 if TYPE_CHECKING:
     from pykvd.client.wire.endpoint import Endpoint
@@ -67,7 +67,7 @@ def dial_reason(error: BaseException, *, secure: bool) -> str:
 
 def dial_failure(error: OSError, endpoint: Endpoint, deadline: float, *, secure: bool) -> CallError:
     """The error of a call that got no connection."""
-    text = f"cannot connect to {endpoint.text}: {dial_reason(error, secure=secure)}"
+    text = f"{CANNOT_CONNECT} {endpoint.text}: {dial_reason(error, secure=secure)}"
     if endpoint.text.endswith(".pykvd") or os.path.isdir(endpoint.text):
         text = with_hint(text, USE_OPEN)
     # A timeout at the caller's deadline is less informative than an earlier failure.

@@ -109,7 +109,7 @@ class Node:
 
         # Fair scheduling of clients, and measurements
         self.scheduler = scheduler = Scheduler(machine.apply_stopwatch)
-        backlog = Backlog(scheduler.hold, config.max_request_bytes)
+        backlog = Backlog(scheduler, config.max_request_bytes)
         self.audit = audit = Audit(loop.time)
         self.timings = timings = RequestTimings(
             apply_limit=config.slow_apply,

@@ -19,7 +19,7 @@ from pykvd.common.files.oserrors import reason
 from pykvd.common.hints import hint_field
 from pykvd.common.logs import get_logger
 from pykvd.common.logs.repeats import Repeats
-from pykvd.common.status import DEADLINE
+from pykvd.common.status import DEADLINE, NO_ANSWER
 from pykvd.net.transport.client_call import no_listener
 from pykvd.raft import Link
 
@@ -212,7 +212,7 @@ class Peer(Batcher):
                     self._context.removed()
             except (OSError, ValueError) as error:
                 told = reason(error) if isinstance(error, OSError) else str(error)
-                self._failed(f"{url}: {told or 'no answer'}", refused=False)
+                self._failed(f"{url}: {told or NO_ANSWER}", refused=False)
                 if isinstance(error, ConnectionRefusedError):
                     link = Link.REFUSED
             else:

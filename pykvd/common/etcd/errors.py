@@ -5,9 +5,9 @@ Clients recognise errors by their text, so the texts are part of the API.
 
 from enum import Enum
 
-from pykvd.common.status import Code, RpcError
+from pykvd.common.status import NOT_A_NUMBER, OVERFLOW, Code, RpcError
 
-__all__ = ["Code", "Failure", "RpcError"]
+__all__ = ["FINAL_REFUSALS", "Code", "Failure", "RpcError"]
 
 
 class Failure(Enum):
@@ -110,3 +110,18 @@ class Failure(Enum):
 
 
 _BY_TEXT = {failure.text: failure for failure in Failure}
+
+#: Refusals that hold for every attempt at a write: only applying causes them, and receipts keep
+#: them. Others, such as a missing permission, may meet one attempt and not another.
+FINAL_REFUSALS = frozenset(
+    {
+        NOT_A_NUMBER,
+        OVERFLOW,
+        Failure.KEY_NOT_FOUND.text,
+        Failure.LEASE_NOT_FOUND.text,
+        Failure.LEASE_EXISTS.text,
+        Failure.LEASE_TTL_TOO_LARGE.text,
+        Failure.COMPACTED.text,
+        Failure.FUTURE_REVISION.text,
+    }
+)

@@ -26,11 +26,18 @@ class NumberError(ValueError):
         self.reason = reason
 
 
+class NumberSyntaxError(NumberError):
+    """The text has the wrong form."""
+
+    def __init__(self, function: str, text: str) -> None:
+        super().__init__(function, text, "invalid syntax")
+
+
 def _magnitude(function: str, text: str, digits: str, base: int) -> int:
     """Value of unsigned `digits`; base 0 takes the base from the prefix and allows `_`."""
     digits = digits.lower()
     if not (_DIGITS if base else _LITERAL).fullmatch(digits):
-        raise NumberError(function, text, "invalid syntax")
+        raise NumberSyntaxError(function, text)
     if base == 0:
         digits = digits.replace("_", "")
         base = _PREFIXED.get(digits[:2], 0)
@@ -42,7 +49,7 @@ def _magnitude(function: str, text: str, digits: str, base: int) -> int:
     try:
         value = int(digits[:_MAX_DIGITS], base)
     except ValueError:
-        raise NumberError(function, text, "invalid syntax") from None
+        raise NumberSyntaxError(function, text) from None
     if len(digits) > _MAX_DIGITS:
         raise NumberError(function, text, "value out of range")
     return value
@@ -73,7 +80,7 @@ def parse_bool(text: str) -> bool:
         return True
     if text in _FALSE:
         return False
-    raise NumberError("ParseBool", text, "invalid syntax")
+    raise NumberSyntaxError("ParseBool", text)
 
 
 def parse_size(text: str) -> int | None:

@@ -7,7 +7,7 @@ one look-up per length; other ranges in a tree.
 
 from collections import Counter
 from collections.abc import Iterator, Sequence
-from typing import TYPE_CHECKING, Protocol
+from typing import TYPE_CHECKING, NamedTuple, Protocol
 
 from pykvd.common.etcd.keyrange import FROM_KEY, prefix_end
 from pykvd.store.mvcc.record import TOMBSTONE
@@ -16,9 +16,18 @@ from pykvd.store.watch.intervals import Intervals
 if TYPE_CHECKING:
     from pykvd.store.mvcc.slow_readers import Hold
 
-Selector = tuple[bytes, bytes, bool, bool, bool]
 #: Most groups that `may_match` looks at: about a millisecond.
 SEARCHED_MAX = 10_000
+
+
+class Selector(NamedTuple):
+    """The events that a watcher wants, and whether with their previous values."""
+
+    key: bytes
+    end: bytes
+    no_put: bool = False
+    no_delete: bool = False
+    prev_kv: bool = False
 
 
 class Session(Protocol):

@@ -16,6 +16,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from pykvd.cluster.node.write.proposal import Proposal
+    from pykvd.net.transport.scheduler import Scheduler
 
 #: Most cost of others' commands that a client sits out for its own that took long.
 DEBT_MAX: Final = 2 << 20
@@ -43,14 +44,14 @@ def sender(proposal: Proposal) -> Client:
 class Backlog:
     """Commands that wait for an entry.
 
-    `hold(peer, held)` holds back the further requests of a connection, or lets them come. Its share
+    The scheduler holds back the further requests of a connection, or lets them come. Its share
     is never below `largest`, the bytes of the largest request.
 
     Invariant: a held connection has commands here, so it is released at the latest with the last.
     """
 
-    def __init__(self, hold: Callable[[str, bool], None], largest: int) -> None:
-        self._hold = hold
+    def __init__(self, scheduler: Scheduler, largest: int) -> None:
+        self._scheduler = scheduler
         self._least_share = largest + RANGES_COST
         self._urgent: FairQueue[Proposal] = FairQueue()
         self._ordinary: FairQueue[Proposal] = FairQueue()
@@ -99,10 +100,10 @@ class Backlog:
         if peer in self._held:
             if waiting <= share * 3 // 4:
                 self._held.remove(peer)
-                self._hold(peer, False)
+                self._scheduler.hold(peer, held=False)
         elif waiting > share:
             self._held.add(peer)
-            self._hold(peer, True)
+            self._scheduler.hold(peer, held=True)
 
     def take(self, limit: int) -> list[Proposal]:
         """The commands of the next entry, up to a cost of `limit`.

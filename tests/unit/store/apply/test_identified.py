@@ -6,8 +6,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from pykvd.common.etcd.errors import Failure, RpcError
-from pykvd.common.status import ANSWER_DROPPED, FINAL_REFUSALS, FORGOTTEN, NOT_A_NUMBER, OVERFLOW
+from pykvd.common.etcd.errors import FINAL_REFUSALS, Failure, RpcError
+from pykvd.common.status import ANSWER_DROPPED, FORGOTTEN, NOT_A_NUMBER, OVERFLOW
 from pykvd.common.steps import finish
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.pb.pykvd_pb2 import LevelRequest
