@@ -61,6 +61,12 @@ def test_elections_that_once_failed(seed):
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("seed", [10118, 21254, 21537, 21899, 310255, 310949, 7300571])
+def test_runs_that_the_model_once_misjudged(seed):
+    Run(seed).check()
+
+
+@pytest.mark.slow
 def test_a_pool_that_resigns_for_lost_leaders_ends_no_lead_in_silence():
     plan = {"way": "pool releases", "shared": True, "faults": ("meddling",), "workers": 3}
     runs = [
@@ -79,8 +85,15 @@ def test_few_runs_skip_a_check():
         (run := Run(seed, burst=0)).check()
         counts.append(run.counts)
     shares = {"lost items": 0.2, "delays": 0.1, "attempts": 0.1, "the limit of attempts": 0.35}
+    shares["refusals of a barrier"] = 0.2
+    shares["ends of waits"] = 0.5  # only failed waits count, and many of those began in a fault
     # The manual promises these only with a sound connection, and six plans in ten may break it.
-    timely = "silent losses", "what a holder believes", "keys that stay", "waits for a free place"
+    timely = (
+        "reports of losses",
+        "what a holder believes",
+        "keys that stay",
+        "waits for a free place",
+    )
     assert_few_skip(counts, shares | dict.fromkeys(timely, 0.7))
 
 

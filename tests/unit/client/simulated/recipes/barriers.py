@@ -109,11 +109,14 @@ class Meeting(Scenario):
                 leave = partial(barrier.leave, limit and self.timeout())
                 await actor.call(leave, elsewhere=in_pool, limit=limit)
         except errors.TooManyClients:
-            has_cause = limit and (self._has_one_name or self.run.troubled(actor))
-            require(has_cause, f"{actor.name} is one too many of {count}")
+            is_refused = True
         else:
+            is_refused = False
             inside = [kv.key for kv in self.history.now(prefix) if kv.lease and _is_among(kv, met)]
             require(not inside, f"{actor.name} has left before {inside}")
+        may_be_full = limit and (self._has_one_name or self.run.troubled(actor))
+        if not self.skips("refusals of a barrier", excused=may_be_full):
+            require(not is_refused, f"{actor.name} is one too many of {count}")
 
 
 def _is_among(kv, others):

@@ -78,7 +78,8 @@ class Claiming(Queueing):
                     min(job.attempt, 3) if self._grows else 1
                 )
         except errors.LeaseLost:
-            require(self.run.troubled(actor) or job.is_lost(), f"{actor.name} has lost nothing")
+            if self.must_know_of_losses(actor):
+                require(job.is_lost(), f"{actor.name} has lost nothing")
             raise
         except (GaveUp, TimeoutError, errors.Unavailable) as error:
             if not job.item:
@@ -258,7 +259,7 @@ class _Job:
     def check_end(self):
         """After a block that has ended without an error."""
         name, value = self._actor.name, self._kv.value
-        if not self._scenario.skips("silent losses", excused=self._run.troubled(self._actor)):
+        if self._scenario.must_know_of_losses(self._actor):
             require(not self.was_lost, f"{name} has lost in silence")
         if self._gives_back:
             require(not self._has_claim(None), f"{value} is given back and stays hidden")

@@ -138,10 +138,11 @@ class Contest(Line):
         try:
             await actor.within(contender, body)
         except errors.LeaseLost:
-            is_true = not keys or self.run.troubled(actor) or self.is_lost(actor, *keys)
-            require(is_true, f"the block of {actor.name} reports a loss without one")
+            if keys and self.must_know_of_losses(actor):
+                is_true = self.is_lost(actor, *keys)
+                require(is_true, f"the block of {actor.name} reports a loss without one")
             raise
-        if not self.skips("silent losses", excused=self.run.troubled(actor)):
+        if self.must_know_of_losses(actor):
             require(not was_lost, f"{actor.name} is not told of its loss")
         self._check_gone(actor, *keys)
 

@@ -74,11 +74,17 @@ class Scenario:
 
     def check_patience(self, actor, error, began, timeout):
         """A call that has begun to wait outlasts any outage, until its own timeout."""
+        seconds = 0.1 + 20 * self.plan.latency  # of the requests that precede a wait
+        may_not_wait = self.run.troubled(actor, began - seconds, began + seconds)
+        if self.skips("ends of waits", excused=may_not_wait):
+            return
         if isinstance(error, errors.Unavailable) and not error.maybe_applied:
             is_late = timeout and self.run.now >= began + timeout
-            seconds = 0.1 + 20 * self.plan.latency  # of the requests that precede a wait
-            has_begun = not self.run.troubled(actor, began - seconds, began + seconds)
-            require(is_late or not has_begun, f"the wait of {actor.name} ends with {error!r}")
+            require(is_late, f"the wait of {actor.name} ends with {error!r}")
+
+    def must_know_of_losses(self, actor):
+        """Whether a block has to raise LeaseLost after a loss, and only then."""
+        return not self.skips("reports of losses", excused=self.run.troubled(actor))
 
     def has_cause(self, warning):
         """Whether the run has done what a warning of misuse says."""
