@@ -149,6 +149,14 @@ def test_a_read_of_half_a_write_is_noticed(monkeypatch: pytest.MonkeyPatch) -> N
         _count_in_the_middle(script)
 
 
+@pytest.mark.skipif(build() == "compiled", reason="changes a compiled class")
+def test_a_client_notices_half_a_write_without_the_probe(monkeypatch: pytest.MonkeyPatch) -> None:
+    FAULTS["half a write read"][1](monkeypatch)
+    monkeypatch.setattr("tests.simulation.simulator.command_check._check_pause", lambda *_: None)
+    with pytest.raises(AssertionError, match="half a write"), cluster() as script:
+        _count_in_the_middle(script)
+
+
 def _read_after_a_fast_follower(script: Script) -> None:
     leader, fast = script.leader, script.followers[0]
     deletion = begin_deleting(script, fast)

@@ -28,6 +28,11 @@ def test_runs_that_once_missed_a_bound(seed):
     run_world(LivenessWorld(seed))
 
 
+@pytest.mark.parametrize("seed", [9962001, 9963241, 9963861])
+def test_runs_in_which_a_renewal_queued_three_times(seed):
+    run_world(LivenessWorld(seed))
+
+
 @pytest.mark.long
 @pytest.mark.parametrize("chunk", range(24))
 def test_a_healed_majority_makes_progress_in_new_runs(chunk):

@@ -9,7 +9,7 @@ from tests.simulation.simulator.lives import MACHINES, explore
 PARTS = {1: 1, 2: 1, 3: 1, 4: 3, MACHINES: 8}
 
 
-@pytest.mark.one_in_ci
+@pytest.mark.in_ci("1-3", "3-2")
 @pytest.mark.parametrize(("size", "events"), [(1, 3), (2, 3), (3, 2), (MACHINES, 1)])
 def test_short_lives(size, events):
     assert explore(size, events) > 30

@@ -67,3 +67,8 @@ def test_every_rare_path_is_reached() -> None:
 @pytest.mark.slow
 def test_a_snapshot_may_end_while_it_waits_for_the_spool() -> None:
     assert run_seed(9950788).counts["snapshot sent"]
+
+
+@pytest.mark.slow
+def test_the_run_whose_watcher_once_gave_up_too_soon() -> None:
+    run_seed(310354)

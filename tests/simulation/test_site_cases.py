@@ -10,8 +10,6 @@ from tests.simulation.simulator.run import SeedFailed
 from tests.simulation.simulator.site import Layout, site_of
 from tests.simulation.simulator.site_machine import SiteInspector
 
-long = partial(pytest.param, marks=pytest.mark.long)
-
 
 def serve(site, *machines):
     """Start these machines, and wait until all are voters that acknowledge writes."""
@@ -89,7 +87,7 @@ def test_an_empty_disk_is_refused_by_a_member_that_answers_late():
         assert nobody_serves(site)
 
 
-@pytest.mark.parametrize("moves", [long(False), True])
+@pytest.mark.parametrize("moves", [False, True])
 def test_survivors_outside_the_list_hold_the_others_back_and_gather_them(moves):
     with site_of(layout=Layout()) as site:
         *listed, m3, m4 = site.machines
@@ -105,7 +103,7 @@ def test_survivors_outside_the_list_hold_the_others_back_and_gather_them(moves):
         assert len(site.checks.writes[m3.node.local.identity]) < m3.node.store.revision - 1
 
 
-@pytest.mark.parametrize("heard", [long("answering"), "calling", long("later")])
+@pytest.mark.parametrize("heard", ["answering", "calling", "later"])
 def test_a_copy_of_the_first_member_does_not_lead_alone(heard):
     with site_of(layout=Layout(grows=True)) as site:
         m0, m1, m2, m3, m4 = site.machines

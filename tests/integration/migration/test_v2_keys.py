@@ -130,7 +130,6 @@ def check_random_changes(etcd: Server, ours: Server, seed: int, snapshot_count: 
     assert call(ours, "PUT", "keys/next?value=v")[0] == last + 2
 
 
-@pytest.mark.one_in_ci
 @pytest.mark.parametrize("snapshot_count", [50, 100_000])
 def test_random_changes(etcd: Server, ours: Server, snapshot_count: int) -> None:
     check_random_changes(etcd, ours, snapshot_count, snapshot_count)

@@ -25,8 +25,8 @@ SCENARIOS = {
     [
         ("lone", 1, 10),
         ("three", 0, 2),
-        pytest.param("joining", 0, 2, marks=pytest.mark.long),
-        pytest.param("one_at_a_time", 0, 2, marks=pytest.mark.long),
+        ("joining", 0, 2),
+        ("one_at_a_time", 0, 2),
         ("archiving", 0, 4),
         ("commands", 0, 20),
     ],
