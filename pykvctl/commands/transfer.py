@@ -27,8 +27,7 @@ from pykvctl.tasks.guarded_writer import how_to_finish
 from pykvctl.tasks.importing import Import, Wanted, moved
 from pykvctl.tasks.keyfiles import FORMATS, READ_FORMATS, read_pairs, write_pairs
 from pykvctl.tasks.timeline import revision_at
-from pykvctl.terminal.fancy import is_fancy
-from pykvctl.terminal.interrupts import interruptible
+from pykvctl.terminal.interrupts import ending_by_signal, interruptible
 from pykvctl.terminal.progress_line import ProgressLine
 from pykvd.client.services.recipe_keys import queue_of
 from pykvd.common.files import durable
@@ -179,10 +178,8 @@ def _import(
     dump = Dump(with_leased, named=bool(form))
     place = partial(moved, prefix=prefix, to=target, any_prefix=any_prefix)
     client = session.client  # a password comes before the file on standard input
-    # A person gets a warning at Ctrl-C; a script sees the signal in the exit status.
-    is_watched = is_fancy(session.streams.stderr, session.environ)
     with (
-        interruptible() if is_watched else nullcontext(),
+        ending_by_signal(),
         closing(Wanted()) as wanted,
         ProgressLine(session, "reading") as progress,
     ):

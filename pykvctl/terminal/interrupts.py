@@ -10,6 +10,8 @@ from contextlib import contextmanager
 from types import FrameType
 from typing import NoReturn
 
+from pykvd.common.platforms import WINDOWS
+
 #: A signal that comes just before the main thread blocks on a lock does not wake it, so
 #: interruptible waits poll at this interval.
 LOOK_UP_S = 0.5
@@ -20,8 +22,8 @@ _Handler = Callable[[int, FrameType | None], object]
 
 # The signal that came in an `uninterrupted` block; a nested `interruptible` then raises at once.
 _early = 0
-# Whether any signal was received, and whether the process ends after one.
-_taken = False
+# The last signal that was handled, and whether the process ends after one.
+_taken = 0
 _ending = False
 
 
@@ -56,12 +58,12 @@ def _ignore(_number: int, _frame: FrameType | None) -> None:
 
 def _remember(number: int, _frame: FrameType | None) -> None:
     global _early, _taken  # as signal handlers are the process's
-    _early, _taken = number, True
+    _early = _taken = number
 
 
-def _interrupt(_number: int, _frame: FrameType | None) -> NoReturn:
+def _interrupt(number: int, _frame: FrameType | None) -> NoReturn:
     global _taken  # noqa: PLW0603
-    _taken = True
+    _taken = number
     _handle(_ignore)
     raise KeyboardInterrupt
 
@@ -76,6 +78,25 @@ def interruptible() -> Iterator[None]:
         if take_early():
             raise KeyboardInterrupt
         yield
+
+
+@contextmanager
+def ending_by_signal() -> Iterator[None]:
+    """As `interruptible`, but after the block the signal ends the process as it would have.
+
+    A shell stops its script at Ctrl-C only if the command ends by the signal, not with 130.
+    """
+    if not _ending:  # another program owns the process and its signals
+        yield
+        return
+    before = {int(number): signal.getsignal(number) for number in _SIGNALS}
+    try:
+        with interruptible():
+            yield
+    finally:
+        if _taken and not WINDOWS:  # there a raised signal gives the status 3
+            signal.signal(_taken, before[_taken])
+            signal.raise_signal(_taken)
 
 
 @contextmanager

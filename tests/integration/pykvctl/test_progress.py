@@ -2,8 +2,11 @@
 
 import io
 import re
+import signal
 import sys
 import threading
+from subprocess import DEVNULL, PIPE, Popen
+from types import SimpleNamespace
 
 import pytest
 
@@ -196,34 +199,53 @@ def test_a_slow_get_on_a_real_terminal(filled):
         terminal.until(lambda screen: screen == "k/07\nv", "the pair alone")
 
 
-@in_tmux
-def test_an_interrupted_import_says_how_far_it_came(filled, tmp_path):
+@pytest.fixture
+def stalling(filled, tmp_path):
+    """An import whose last comparison gets no answer."""
     file = tmp_path / "keys.yaml"
-    file.write_text("".join(f"cut/{number:04}: v\n" for number in range(2000)))
+    file.write_text("".join(f"cut/{number:03}: v\n" for number in range(500)))
     reached, ended = threading.Event(), threading.Event()
 
     def hold_up_the_last_pair(piece):
-        if b"cut/1999" in piece:
+        if b"cut/499" in piece:
             reached.set()
             ended.wait(60)
         return piece
 
-    words = ["import", str(file), "--command-timeout=1m"]
-    with pykvd.Client(filled.endpoint) as client:
-        client.put("cut/1999", "old")
-        with (
-            relayed(filled, hold_up_the_last_pair) as endpoint,
-            Tmux(words, {"ETCDCTL_ENDPOINTS": endpoint}) as terminal,
-        ):
-            terminal.until(lambda screen: reached.is_set() and "importing: " in screen, "the line")
-            terminal.press("C-c")
-            assert terminal.ended() == 130
-            ended.set()
-            screen = terminal.until(lambda screen: "Warning" in screen, "the warning")
+    def outcome():
         written = client.count("cut/", prefix=True) - 1
-    assert written > 0
-    assert screen.endswith(f"at least {written} keys changed; a second run does the rest")
+        assert written > 0
+        return f"interrupted; at least {written} keys changed; a second run does the rest"
+
+    with pykvd.Client(filled.endpoint) as client, relayed(filled, hold_up_the_last_pair) as relay:
+        client.put("cut/499", "old")
+        words = ["import", str(file), "--command-timeout=1m", f"--endpoints={relay}"]
+        yield SimpleNamespace(words=words, reached=reached, outcome=outcome)
+        ended.set()
+        client.delete("cut/", prefix=True)
+
+
+@in_tmux
+def test_ctrl_c_ends_an_import_with_a_warning_and_stops_its_script(stalling, monkeypatch):
+    script = '"$@"; echo the script goes on'
+    monkeypatch.setattr(tmux, "PROGRAM", ["bash", "-c", script, "bash", *tmux.PROGRAM])
+    with Tmux(stalling.words, {}) as terminal:
+        assert stalling.reached.wait(60)
+        terminal.until(lambda screen: "importing: " in screen, "the line")
+        terminal.press("C-c")
+        assert terminal.ended() == 130
+        screen = terminal.until(lambda screen: "Warning" in screen, "the warning")
+    assert screen.endswith(stalling.outcome())
     assert "importing: " not in screen
+
+
+@pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
+def test_an_import_without_a_terminal_warns_and_ends_by_the_signal(stalling, number):
+    with Popen([*tmux.PROGRAM, *stalling.words], stdout=DEVNULL, stderr=PIPE, text=True) as process:
+        assert stalling.reached.wait(60)
+        process.send_signal(number)
+        assert stalling.outcome() in process.stderr.read()
+    assert process.returncode == -number
 
 
 @in_tmux
