@@ -70,6 +70,11 @@ class RequestError(Exception):
             return visible(self.details)
         return self.grpc_text
 
+    @property
+    def is_unanswered(self) -> bool:
+        """Whether the call has failed as it would in a cluster without a leader."""
+        return self.code in {"DeadlineExceeded", "Unavailable"}
+
     def is_a(self, *kinds: type[Exception]) -> bool:
         """Whether it is of one of these classes of `pykvd.client.errors`."""
         return issubclass(self.kind, kinds)

@@ -42,8 +42,6 @@ if TYPE_CHECKING:
     from pykvd.daemon.attachment import Attachment
 
 LOGGER = "etcd-client"
-#: Codes of calls that a cluster without a leader does not answer.
-UNANSWERED = frozenset({"DeadlineExceeded", "Unavailable"})
 
 
 class Session:
@@ -277,7 +275,7 @@ class Session:
     ) -> None:
         """Explain why a call failed, because its own error may only be a timeout."""
         addresses = ",".join(endpoint.address for endpoint in endpoints)
-        if error.code in UNANSWERED and self._clients:
+        if error.is_unanswered and self._clients:
             self._unanswered = self._clients[-1]
         if self._is_for_people:
             return

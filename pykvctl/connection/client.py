@@ -183,14 +183,16 @@ class Client:
         timeout_s: float | None,
         *,
         quiet: bool = False,
+        may_refuse: bool = False,
     ) -> Resp:
         """Return the answer; raises RequestError. `timeout_s` None waits for a server for ever.
 
         `quiet` logs no failure and prints no notice, for callers that expect failures.
+        With `may_refuse` only the server's refusals are left to the caller.
         """
         timeout = seconds(timeout_s)
         attempts = Attempts(self._waiting, self.engine.deadline(timeout), quiet=quiet)
-        with self._reported(method.path, attempts, quiet=quiet):
+        with self._reported(method.path, attempts, quiet=quiet, may_refuse=may_refuse):
             size = request.ByteSize()
             if size > self._send_limit:
                 text = f"trying to send message larger than max ({size} vs. {self._send_limit})"
@@ -284,11 +286,13 @@ class Client:
             raise attempts.explain(error) from None
 
     @contextmanager
-    def _reported(self, path: str, attempts: Attempts, *, quiet: bool = False) -> Iterator[None]:
+    def _reported(
+        self, path: str, attempts: Attempts, *, quiet: bool = False, may_refuse: bool = False
+    ) -> Iterator[None]:
         try:
             yield
         except RequestError as error:
-            if not quiet:
+            if not quiet and (error.is_unanswered or not may_refuse):
                 self._on_failure(path, attempts.address, error)
             raise
 

@@ -46,7 +46,7 @@ def _deleted(client: Client, prefix: bytes, timeout_s: float) -> Iterator[pb.Del
     request = pb.DeletedRequest(key=key, range_end=end)
     while request.key:
         try:
-            answer = client.unary(_DELETED, request, timeout_s, quiet=True)
+            answer = client.unary(_DELETED, request, timeout_s, may_refuse=True)
         except RequestError as error:
             if error.is_a(errors.Unimplemented, errors.PermissionDenied):
                 return

@@ -93,7 +93,7 @@ class GuardedWriter:
                 put.value = each.after.value
                 put.lease = each.before.lease if each.before else 0
         try:
-            return self._client.unary(TXN, request, self._timeout_s, quiet=True).succeeded
+            return self._client.unary(TXN, request, self._timeout_s, may_refuse=True).succeeded
         except RequestError as error:
             if len(batch) > 1 or batch[0].after is None or not is_too_large(error):
                 raise
@@ -102,10 +102,10 @@ class GuardedWriter:
     def _put(self, put: rpc.PutRequest, revision: int) -> bool:
         """Write a value that leaves no room for a guard, if its key is unchanged just before."""
         read = rpc.RangeRequest(key=put.key, keys_only=True)
-        found = self._client.unary(RANGE, read, self._timeout_s, quiet=True).kvs
+        found = self._client.unary(RANGE, read, self._timeout_s, may_refuse=True).kvs
         if (found[0].mod_revision if found else 0) != revision:
             return False
-        self._client.unary(PUT, put, self._timeout_s, quiet=True)
+        self._client.unary(PUT, put, self._timeout_s, may_refuse=True)
         return True
 
 

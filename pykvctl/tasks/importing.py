@@ -139,7 +139,7 @@ class Import:
         for each in batch:
             add().request_range.key = each.key
         try:
-            answer = self._client.unary(TXN.repeated(), request, self._timeout_s, quiet=True)
+            answer = self._client.unary(TXN.repeated(), request, self._timeout_s, may_refuse=True)
         except RequestError as error:
             if len(batch) == 1 or not is_too_large(error):
                 raise

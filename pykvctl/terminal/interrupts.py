@@ -57,7 +57,7 @@ def _ignore(_number: int, _frame: FrameType | None) -> None:
 
 
 def _remember(number: int, _frame: FrameType | None) -> None:
-    global _early, _taken  # as signal handlers are the process's
+    global _early, _taken  # noqa: PLW0603 - as signal handlers are the process's
     _early = _taken = number
 
 

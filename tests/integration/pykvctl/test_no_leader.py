@@ -52,6 +52,14 @@ def test_requests_say_what_is_missing(left: tuple[Member, str], words: str) -> N
     assert (out, second, status) == ([], reason, 1)
 
 
+def test_an_import_says_what_is_missing(left: tuple[Member, str], tmp_path) -> None:
+    member, reason = left
+    (file := tmp_path / "keys.yaml").write_text("k: v\n")
+    out, told, status = lines(member, f"import {file}")
+    assert told[0].startswith(LATE)
+    assert (out, told[1:], status) == ([], [reason], 1)
+
+
 def test_the_member_list_is_that_of_the_member(left: tuple[Member, str]) -> None:
     member, reason = left
     out, err, status = lines(member, "member list -w json")
