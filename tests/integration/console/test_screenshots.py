@@ -23,6 +23,8 @@ pytestmark = pytest.mark.long
 
 PAGE = Path(__file__).parents[3] / "docs" / "console.md"
 SIZE = {"width": 1200, "height": 600}
+#: The browser's start must cause no election, which would spoil the verdict.
+FLAGS = ("--heartbeat-interval=300", "--election-timeout=3000")
 GATEWAY = """\
 listen: 0.0.0.0:8443
 timeout: 30  # seconds
@@ -65,7 +67,7 @@ def test_pictures(browser: Browser, tmp_path: Path) -> None:
         page.screenshot(path=out / f"console-{name}.png", animations="disabled")
         assert f"images/console-{name}.png" in PAGE.read_text()
 
-    with clustered(("n1", "n2", "n3")) as cluster:
+    with clustered(("n1", "n2", "n3"), flags=FLAGS) as cluster:
         cluster.start()
         leader = cluster.leader()
         with Client(leader.endpoint) as client:
