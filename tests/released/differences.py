@@ -10,6 +10,9 @@ RENAMED: dict[str, str] = {
     "node.config import THIS_MACHINE": "node.machine import THIS_MACHINE",
     "node.config import Machine": "node.machine import Machine",
     "feature_level import LeaseComparison": "lease_comparison import LeaseComparison",
+    "status import ANSWER_DROPPED, FINAL_REFUSALS": (
+        "etcd.errors import FINAL_REFUSALS\nfrom pykvd.common.status import ANSWER_DROPPED"
+    ),
     "logs import repeats": "logs import progress as repeats",
     "receipts import SMALL_BYTES": "receipts import SMALL_RECEIPT_BYTES as SMALL_BYTES",
     'long_reads, "SMALL_BYTES': 'long_reads, "UNRESERVED_ANSWER_BYTES',
