@@ -7,6 +7,7 @@ first only: a member without peers can still be asked what it believes.
 from __future__ import annotations
 
 import contextlib
+import fcntl
 import os
 import shutil
 import subprocess
@@ -25,6 +26,8 @@ PEER_PORT = 2380
 #: Two networks out of 198.18.0.0/15, which is set aside for tests (RFC 2544).
 CLIENTS = "198.18.77"
 PEERS = "198.19.77"
+#: The names and addresses are the machine's, so workers take turns.
+LOCK = "/run/pykvd-test-namespaces.lock"
 
 
 def ip(*words: str) -> None:
@@ -36,9 +39,10 @@ def available() -> bool:
     """Whether namespaces can be made here."""
     if os.geteuid() != 0 or shutil.which("ip") is None:
         return False
+    probe = f"pykvd-probe-{os.getpid()}"  # all workers ask at once
     try:
-        ip("netns", "add", "pykvd-probe")
-        ip("netns", "delete", "pykvd-probe")
+        ip("netns", "add", probe)
+        ip("netns", "delete", probe)
     except subprocess.CalledProcessError:
         return False
     return True
@@ -82,6 +86,15 @@ class NamespacedMember(Member):
             ip(*inside, "link", "set", inner, "up")
         ip("-n", self.namespace, "link", "set", "lo", "up")
 
+    def remove(self) -> None:
+        """Undo `create`, as far as it came."""
+        # The kernel removes a namespace's links only later, when the next test needs their names.
+        for letter in "cp":
+            with contextlib.suppress(subprocess.CalledProcessError):
+                ip("link", "delete", f"pykvd-{letter}{self.number}")
+        with contextlib.suppress(subprocess.CalledProcessError):
+            ip("netns", "delete", self.namespace)
+
     def isolate(self) -> None:
         """Cut it off from all its peers."""
         ip("link", "set", f"pykvd-p{self.number}", "down")
@@ -115,7 +128,8 @@ class NamespacedCluster(Cluster):
 @contextlib.contextmanager
 def namespaced() -> Iterator[NamespacedCluster]:
     """A cluster in namespaces, not started; namespaces and bridges are gone at the end."""
-    with memory_directory() as home:
+    with open(LOCK, "w") as lock, memory_directory() as home:
+        fcntl.flock(lock, fcntl.LOCK_EX)
         cluster = NamespacedCluster(home, NAMES, QUICK)
         try:
             for letter, network in (("c", CLIENTS), ("p", PEERS)):
@@ -132,8 +146,7 @@ def namespaced() -> Iterator[NamespacedCluster]:
         finally:
             for member in cluster:
                 member.kill()
-                with contextlib.suppress(subprocess.CalledProcessError):
-                    ip("netns", "delete", cluster.namespaced(member).namespace)
+                cluster.namespaced(member).remove()
             for letter in "cp":
                 with contextlib.suppress(subprocess.CalledProcessError):
                     ip("link", "delete", f"pykvd-{letter}")
