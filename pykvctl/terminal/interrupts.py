@@ -10,8 +10,6 @@ from contextlib import contextmanager
 from types import FrameType
 from typing import NoReturn
 
-from pykvd.common.platforms import WINDOWS
-
 #: A signal that comes just before the main thread blocks on a lock does not wake it, so
 #: interruptible waits poll at this interval.
 LOOK_UP_S = 0.5
@@ -94,9 +92,11 @@ def ending_by_signal() -> Iterator[None]:
         with interruptible():
             yield
     finally:
-        if _taken and not WINDOWS:  # there a raised signal gives the status 3
+        if _taken:
+            from pykvctl.terminal.platforms import raise_signal  # noqa: PLC0415 - seldom needed
+
             signal.signal(_taken, before[_taken])
-            signal.raise_signal(_taken)
+            raise_signal(_taken)
 
 
 @contextmanager

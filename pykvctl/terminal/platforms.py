@@ -130,3 +130,9 @@ def fastest_loop() -> Callable[[], AbstractEventLoop] | None:
     import uvloop  # noqa: PLC0415 - only `pykvctl check` needs it
 
     return uvloop.new_event_loop
+
+
+def raise_signal(number: int) -> None:
+    """Send this process a signal, except on Windows, where it would then exit with 3."""
+    if sys.platform != "win32":
+        signal.raise_signal(number)
