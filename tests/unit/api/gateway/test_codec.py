@@ -70,6 +70,8 @@ def test_lower_camel_names_are_read_too(message: Message) -> None:
 @given(ANY_JSON)
 @example(("etcdserverpb.AlarmRequest", {"action": 0.5}))
 @example(("etcdserverpb.AlarmRequest", {"action": -1.5e-20}))
+@example(("etcdserverpb.RangeRequest", {"sortTarget": True}))
+@pytest.mark.filterwarnings("ignore:Bool value:FutureWarning")  # of json_format itself
 def test_what_is_read_is_what_json_format_reads(case: tuple[str, Any]) -> None:
     """What it accepts we accept, and alike, but for what Go refuses too."""
     name, value = case
