@@ -120,8 +120,10 @@ async def test_connections_beyond_the_memory_budget_are_all_answered(
 async def test_a_client_that_stalls_keeps_no_room_from_others():
     budget = MemoryBudget(4 << 20)
     async with connected(2, budget=budget) as (_, [stalling, other]):
-        stalling.call(2_000_000)
-        await stalling.until(lambda: budget._promised)
+        # A tick may take the promise back before this client sees it, and the call then ends.
+        while not budget._promised:
+            stalling.call(2_000_000)
+            await stalling.until(lambda: budget._promised or not stalling.open)
         other.call(1_500_000)
         await other.finish()
 
