@@ -23,7 +23,7 @@ class NewerArchiveError(ArchiveError):
 
     def __init__(self, name: object, version: int) -> None:
         super().__init__(
-            f"{name} was written by a newer pykvd, version {version} of its format, and this one "
+            f"{name} was {formats.WRITTEN_BY_NEWER}, version {version} of its format, and this one "
             f"knows version {FORMAT}: use a newer one"
         )
 
