@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import suppress
 from threading import Thread
@@ -24,6 +23,10 @@ async def in_thread(work: Callable[[], T]) -> T:
     unresponsive store or name server would delay. If the call is cancelled, the thread continues
     and its result is dropped.
     """
+    return await _start(work)
+
+
+def _start(work: Callable[[], T]) -> asyncio.Future[T]:
     loop = asyncio.get_running_loop()
     future: asyncio.Future[T] = loop.create_future()
 
@@ -45,7 +48,7 @@ async def in_thread(work: Callable[[], T]) -> T:
             loop.call_soon_threadsafe(finish, result, failure)
 
     Thread(target=run, name="pykvd-job", daemon=True).start()
-    return await future
+    return future
 
 
 class ThreadPool(ThreadPoolExecutor):
@@ -74,12 +77,14 @@ class ThreadPool(ThreadPoolExecutor):
 async def off_loop(work: Callable[..., T], *arguments: object) -> T:
     """Run `work` in a thread of its own: clients can fill the loop's pool.
 
-    A cancelled caller still waits for the thread, so that its files are not closed or removed
-    early.
+    However often the caller is cancelled, it waits for the thread, so that its files are not closed
+    or removed early.
     """
-    future = asyncio.ensure_future(in_thread(lambda: work(*arguments)))
+    future = _start(lambda: work(*arguments))
     try:
         return await shield(future)
     except asyncio.CancelledError:
-        await asyncio.wait([future])
+        while not future.done():
+            with suppress(asyncio.CancelledError):
+                await asyncio.wait([future])
         raise

@@ -273,6 +273,34 @@ async def test_removing_the_peer_ends_the_attempts(
     assert two.handler.snapshots == []
 
 
+async def test_a_stop_after_a_lost_connection_waits_for_the_write(
+    pair: tuple[Station, Station], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The number of a descriptor that is closed too early can be another file's."""
+    one, two = pair
+    path, data = make_file(tmp_path, 100)
+    is_writing, may_write, pwrite = threading.Event(), threading.Event(), os.pwrite
+
+    def slow_write(*arguments):
+        is_writing.set()
+        may_write.wait(60)
+        return pwrite(*arguments)
+
+    monkeypatch.setattr(os, "pwrite", slow_write)
+    sending = asyncio.create_task(one.network.send_snapshot(snapshot_message(2, 1), path))
+    await eventually(is_writing.is_set, "the write")
+    sending.cancel()
+    await asyncio.wait([sending])
+    await eventually(
+        lambda: any(task.cancelling() for task in asyncio.all_tasks()), "the receiver to notice"
+    )
+    stopping = asyncio.create_task(two.network.close())
+    await asyncio.wait([stopping], timeout=0.1)
+    may_write.set()
+    await stopping
+    assert [each.read_bytes() for each in two.scratch_files] == [data]
+
+
 async def test_too_large_and_unreadable_ones_fail(build: Builder, tmp_path: Path) -> None:
     one, two = await build(1), await build(2, limits=replace(QUICK, max_snapshot_bytes=MIB))
     introduce(one, two)
