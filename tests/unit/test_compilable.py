@@ -78,6 +78,17 @@ def test_different_exceptions_have_different_names() -> None:
     assert mixed == []
 
 
+def test_no_cause_is_given_with_from() -> None:
+    """The compiled `raise` drops it, and callers read it for the error of the system."""
+    with_cause = [
+        name
+        for name, nodes in functions("raise")
+        for each in nodes
+        if isinstance(each, ast.Raise) and each.cause and ast.unparse(each.cause) != "None"
+    ]
+    assert with_cause == []
+
+
 def test_no_module_is_listed_twice() -> None:
     """Otherwise mypyc refuses the list."""
     assert len(set(FILES)) == len(FILES)

@@ -143,7 +143,7 @@ class Inbox:
             messages = wire.decode_batch(data)
         except wire.WireError as error:
             self.rejected[sender] += 1
-            raise RpcError(Code.INVALID_ARGUMENT, f"peer: {error}") from error
+            raise RpcError(Code.INVALID_ARGUMENT, f"peer: {error}") from None
         for message in messages:
             if message.sender != sender or message.kind is MessageKind.SNAPSHOT:
                 self.rejected[sender] += 1
@@ -224,7 +224,7 @@ class CallServer:
         try:
             kind, payload = wire.decode_call(request)
         except wire.WireError as error:
-            raise RpcError(Code.INVALID_ARGUMENT, f"peer: {error}") from error
+            raise RpcError(Code.INVALID_ARGUMENT, f"peer: {error}") from None
         self._start(call, kind, payload)
 
     def serve_newcomer(self, call: Call, request: bytes) -> None:

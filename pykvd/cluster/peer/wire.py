@@ -94,7 +94,7 @@ def decode_batch(data: bytes) -> list[Message]:
     try:
         return [decode_message(piece) for piece in _split(data, 0)]
     except MessageDecodeError as error:
-        raise WireError(str(error)) from error
+        raise WireError(str(error)) from None
 
 
 def _split(data: bytes, position: int) -> Iterable[bytes]:
@@ -126,8 +126,8 @@ def decode_call(data: bytes) -> tuple[str, bytes]:
     end = 1 + data[0]
     try:
         return data[1:end].decode("ascii"), data[end:]
-    except UnicodeDecodeError as error:
-        raise WireError("kind of call is not ASCII") from error
+    except UnicodeDecodeError:
+        raise WireError("kind of call is not ASCII") from None
 
 
 def encode_members(cluster_id: int, members: Sequence[bytes]) -> bytes:
@@ -317,7 +317,7 @@ def decode_transfer(data: bytes) -> Offer | Chunk | Digest:
         try:
             return Offer(snapshot_id, size, decode_message(data[_OFFER.size :]))
         except MessageDecodeError as error:
-            raise WireError(str(error)) from error
+            raise WireError(str(error)) from None
     raise WireError("malformed part of a snapshot")
 
 

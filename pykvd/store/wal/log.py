@@ -106,7 +106,7 @@ class _DiskGuard:
 
     def __enter__(self) -> None:
         if self.failure is not None:
-            raise WalFailed(f"the log has failed before: {self.failure}") from self.failure
+            raise self._with_cause(WalFailed(f"the log has failed before: {self.failure}"))
 
     def __exit__(self, _kind: object, error: object, _traceback: object) -> None:
         if isinstance(error, MemoryError):  # a record may be counted and not written
@@ -114,7 +114,11 @@ class _DiskGuard:
         if isinstance(error, OSError):
             self.failure = error
             kind = WalDiskFull if error.errno in _NO_SPACE else WalFailed
-            raise kind(f"the log in {self._directory} failed: {error}") from error
+            raise self._with_cause(kind(f"the log in {self._directory} failed: {error}"))
+
+    def _with_cause(self, error: WalFailed) -> WalFailed:
+        error.__cause__ = self.failure  # compiled code ignores the `from` of a `raise`
+        return error
 
 
 class Wal:
