@@ -315,6 +315,7 @@ class RunningMember:
         await maintenance.prepare()
         guard.start()
         await node.start()
+        await node.update_log_format()  # once it serves, a host program's tests may fake all files
         if self._network:
             await self._network.caught_up()
         await maintenance.start()

@@ -246,6 +246,18 @@ class Node:
         await self._publisher.offer_identity()
         await self._publisher.publish_name()
 
+    async def update_log_format(self) -> None:
+        """Make the log's file for a level that has just risen, instead of at the next write."""
+        if not self._storage.wal.has_old_format:
+            return
+        updated = asyncio.Event()
+
+        def report() -> None:
+            self._loop.call_soon_threadsafe(updated.set)
+
+        self.log.submit([], report)
+        await updated.wait()
+
     def _tick(self, now: float) -> None:
         self._memory.tick(now)
         self.reads.queue.tick(now)

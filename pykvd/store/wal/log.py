@@ -258,6 +258,17 @@ class Wal:
         """
         self._required_format = number
 
+    @property
+    def has_old_format(self) -> bool:
+        """Whether the next write has to begin a segment of the required format."""
+        return self._format < self._required_format
+
+    def update_format(self) -> None:
+        """Begin that segment now, if it is needed. Raises `WalDiskFull` or `WalFailed`."""
+        if self.has_old_format:
+            with self._disk:
+                self._cut()
+
     def append(self, records: Sequence[Record]) -> None:
         """Append records; they are durable only after `sync`.
 
@@ -393,7 +404,7 @@ class Wal:
     def _cut_if_due(self) -> None:
         is_full = self._offset >= self._segment_bytes
         is_due = is_full and (self._offset >= SEGMENT_BYTES_MAX or self._can_cut())
-        if is_due or self._format < self._required_format:
+        if is_due or self.has_old_format:
             self._cut()
 
     def _can_cut(self) -> bool:

@@ -82,7 +82,8 @@ class WalWriter:
         """Make the records durable, in the order of the calls, then call `done`.
 
         Returns at once; can be called from any thread. `done` runs on the writer's thread and
-        should only pass the news on. `records` must not change afterwards.
+        should only pass the news on. `records` must not change afterwards. Without records, it
+        only brings the log to the required format.
         """
         self._tasks.put(_Submission(records, done))
 
@@ -188,6 +189,8 @@ class WalWriter:
                 going = False
         if records:
             self._write(records)
+        elif waiting:
+            self._wal.update_format()
         for done in waiting:
             done()
         if releases:

@@ -234,6 +234,27 @@ def test_faked_files_are_no_loss_of_the_directory(patch):
     assert host(program) == ["[True, True, True]", "v None"]
 
 
+def test_the_first_write_after_a_slow_start_needs_no_new_file():
+    """On a busy machine the level, which needs a new segment, rises after the start's writes."""
+    program = """
+        from pyfakefs.fake_filesystem_unittest import Patcher
+        from pykvd.cluster.node.publisher import Publisher
+        from pykvd.cluster.node.feature_level import FeatureLevel
+        propose, publish = FeatureLevel._propose, Publisher.publish_name
+        async def publish_then_rise(self):
+            await publish(self)
+            propose(self._feature_level)
+            while self._local.level == 1:
+                await asyncio.sleep(0.01)
+        FeatureLevel._propose, Publisher.publish_name = lambda self: None, publish_then_rise
+        with pykvd.serve() as server, pykvd.Client(server.endpoint) as client:
+            with Patcher():
+                client.put("k", "v")
+            print(client.get_text("k"), server.failure)
+    """
+    assert host(program) == ["v None"]
+
+
 def test_timeouts_end_when_the_c_function_of_the_clock_is_replaced():
     """As time-machine 2 does it, in every copy of the module."""
     program = """
