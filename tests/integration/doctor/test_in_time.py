@@ -101,7 +101,8 @@ def test_certificates_of_clients_until_the_last_old_one_is_gone(member, tmp_path
     doctor.is_content("certificates")
 
 
-def test_setup_that_ended_before_auth(member, tmp_path):
+def test_setup_that_ended_before_auth(member, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)  # the advice writes root.password
     authority = CertificateAuthority(tmp_path, ends=YEAR)
     doctor = start_with_tls(member, authority, f"--peer-cert-allowed-cn={MEMBER}")
     finding = doctor.finds("setup", "auth is off")
