@@ -176,12 +176,25 @@ def test_a_follower_that_shows_the_write_first_is_noticed(monkeypatch: pytest.Mo
         _read_after_a_fast_follower(script)
 
 
+class NeverUnblocked:
+    """Wraps an ApplyQueue, whose methods cannot be replaced in the compiled build."""
+
+    def __init__(self, queue):
+        self._queue = queue
+
+    def __getattr__(self, name):
+        return getattr(self._queue, name)
+
+    def unblock(self):
+        pass
+
+
 def test_a_new_leader_shows_the_write_and_the_old_one_answers_no_read() -> None:
     with cluster() as script:
         old = script.leader
         begin_deleting(script, old)
         old.node.writes.applying.block()
-        old.node.writes.applying.unblock = lambda: None
+        old.node.reads.large_writes._applying = NeverUnblocked(old.node.writes.applying)
         script.isolate(old)
         others = [each for each in script.members if each is not old]
         script.until(lambda: not any(each.node.store.suspended for each in others))
@@ -190,7 +203,7 @@ def test_a_new_leader_shows_the_write_and_the_old_one_answers_no_read() -> None:
         script.run(1.0)
         assert stale.outcome is not Outcome.ANSWERED
         assert has_first_key(script, old)
-        del old.node.writes.applying.unblock
+        old.node.reads.large_writes._applying = old.node.writes.applying
 
 
 def _crash_in_the_middle(script: Script) -> None:

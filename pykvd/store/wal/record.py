@@ -176,9 +176,7 @@ class FrameEncoder:
             return self._frame(RecordKind.METADATA, b"", record.data, synced, out)
         return self._frame(RecordKind.SYNCED, b"", b"", synced, out)
 
-    def _frame(
-        self, kind: RecordKind, fixed: bytes, data: bytes, synced: int, out: list[bytes]
-    ) -> int:
+    def _frame(self, kind: int, fixed: bytes, data: bytes, synced: int, out: list[bytes]) -> int:
         length = len(fixed) + len(data)
         header = _HEADER.pack(length, kind, MAGIC, synced, self.chain)
         crc = extend(extend(self.seed, header + fixed), data)

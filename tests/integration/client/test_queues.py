@@ -128,8 +128,9 @@ with pykvd.Client(sys.argv[1]) as client:
 
 @pytest.mark.in_ci("pykvd-*")
 @pytest.mark.parametrize("release", ["0.5.0", "0.6.0"])
-def test_a_worker_of_an_earlier_release_shares_a_queue(server, tmp_path, release):
+def test_a_worker_of_an_earlier_release_shares_a_queue(server, tmp_path, monkeypatch, release):
     released(release, tmp_path, ("pykvd",))
+    monkeypatch.setenv("PYTHONPATH", str(tmp_path))
     command, pipe = [sys.executable, "-c", OLD_WORKER, server.endpoint], subprocess.PIPE
     with pykvd.Client(server.endpoint) as client:
         queue = client.queue(release)
@@ -254,8 +255,9 @@ with pykvd.Client(sys.argv[1]) as client:
 
 @pytest.mark.in_ci("pykvd-*")
 @pytest.mark.parametrize("release", ["0.6.0", "0.7.0"])
-def test_an_earlier_release_shares_a_priority_queue(server, tmp_path, release):
+def test_an_earlier_release_shares_a_priority_queue(server, tmp_path, monkeypatch, release):
     released(release, tmp_path, ("pykvd",))
+    monkeypatch.setenv("PYTHONPATH", str(tmp_path))
     command, pipe = [sys.executable, "-c", OLD_PRODUCER, server.endpoint], subprocess.PIPE
     with (
         pykvd.Client(server.endpoint) as client,

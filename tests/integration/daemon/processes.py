@@ -117,4 +117,6 @@ def copy_of_release(folder, version):
     """Install today's code under a version; returns the options of a process that uses it."""
     file = shutil.copytree(pykvd.__path__[0], folder / "pykvd") / "common" / "version.py"
     file.write_text(file.read_text().replace(f'"{VERSION}"', f'"{version}"'))
+    for library in Path(pykvd.__path__[0]).parent.glob("pykvd__mypyc.*"):
+        shutil.copy(library, folder)
     return {"cwd": folder.parent, "env": os.environ | {"PYTHONPATH": str(folder)}}

@@ -190,7 +190,8 @@ def test_uvicorn_reloads_with_another_config(path):
         assert '"max_txn_ops": 1000' in (path / "daemon" / "settings.json").read_text()
 
 
-def test_django_with_a_management_command(path):
+def test_django_with_a_management_command(path, monkeypatch):
+    monkeypatch.delenv("PYTHONSAFEPATH", raising=False)  # manage.py imports from its own folder
     output(BIN / "django-admin", "startproject", "shop", path.parent)
     shop = path.with_name("shop")
     with (shop / "settings.py").open("a") as settings:

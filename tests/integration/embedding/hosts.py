@@ -5,11 +5,15 @@ import sys
 from pathlib import Path
 from textwrap import dedent
 
+import pykvd
+
 ROOT = Path(__file__).parents[3]
+#: The checkout, or the compiled build.
+BUILD = Path(pykvd.__file__).parents[1]
 TIMEOUT = 60
 PRELUDE = f"""
 import asyncio, os, signal, socket, sys, threading, time, warnings
-sys.path.insert(0, {str(ROOT)!r})
+sys.path.insert(0, {str(BUILD)!r})
 import pykvd
 warnings.filterwarnings("ignore", ".*use of fork", DeprecationWarning)
 

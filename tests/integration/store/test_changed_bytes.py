@@ -236,7 +236,7 @@ async def test_a_record_whose_pointer_leads_to_a_stale_one_is_listed_as_lost(tmp
     file = store_file(tmp_path / "data")
     content = bytearray(file.read_bytes())
     page, stale = content.index(b"second") // PAGE * PAGE, PAGE // 2
-    node = content[page + pointers(content[page : page + PAGE])[0] : page + PAGE]
+    node = content[page + pointers(bytes(content[page : page + PAGE]))[0] : page + PAGE]
     node = node if is_intact else node.replace(b"first", b"other")
     content[page + stale : page + stale + len(node)] = node
     content[page + 18 : page + 20] = stale.to_bytes(2, "little")  # the second pointer
