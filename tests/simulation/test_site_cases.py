@@ -6,6 +6,7 @@ from functools import partial
 import pytest
 
 from pykvd.cluster.autopilot import startup_policy
+from pykvd.server.split_brain_guard import SplitBrainGuard
 from tests.simulation.simulator.run import SeedFailed
 from tests.simulation.simulator.site import Layout, site_of
 from tests.simulation.simulator.site_machine import SiteInspector
@@ -132,8 +133,22 @@ def test_a_copy_of_the_first_member_does_not_lead_alone(heard):
         assert m0.node.local.identity == m4.node.local.identity
 
 
+def forbid_campaigns(machine, monkeypatch):
+    """Until the machine's next start, whatever its guard decides."""
+    raft, abstain = machine.network.node.raft, SplitBrainGuard._abstain
+
+    def leave_it_alone(guard, reason):
+        if guard._raft is raft:
+            guard._event_log.abstaining = reason
+        else:
+            abstain(guard, reason)
+
+    machine.loop.run(partial(raft.allow_campaigns, allowed=False))
+    monkeypatch.setattr(SplitBrainGuard, "_abstain", leave_it_alone)
+
+
 @pytest.mark.parametrize("joins", [False, True])
-def test_a_majority_of_old_copies_lets_the_member_with_more_lead(joins):
+def test_a_majority_of_old_copies_lets_the_member_with_more_lead(joins, monkeypatch):
     with site_of(layout=Layout(3, joins, by_name=True)) as site:
         *old, whole = site.machines
         serve(site, *site.machines)
@@ -144,8 +159,7 @@ def test_a_majority_of_old_copies_lets_the_member_with_more_lead(joins):
             machine.stop()
             machine.disk = copy
         whole.start()
-        whole.loop.run(partial(whole.network.node.raft.allow_campaigns, allowed=False))
-        whole.network.node.raft.allow_campaigns = lambda allowed: None
+        forbid_campaigns(whole, monkeypatch)
         for machine in old:
             machine.start()
         assert nobody_serves(site)
