@@ -72,3 +72,8 @@ def test_a_snapshot_may_end_while_it_waits_for_the_spool() -> None:
 @pytest.mark.slow
 def test_the_run_whose_watcher_once_gave_up_too_soon() -> None:
     run_seed(310354)
+
+
+@pytest.mark.slow
+def test_the_run_whose_scan_of_the_history_outlasts_the_quiet_time() -> None:
+    run_seed(1411471484)

@@ -236,8 +236,18 @@ class World:
             self.operator.start_missing(asked)
         self.scheduler.run(end)
         # Leases go on being recorded, and ending: what was begun just now may yet be done.
+        reached = self._scan_positions()
         while not self._at_rest() and self.scheduler.now < end + REST_SECONDS:
             self.scheduler.run(self.scheduler.now + REST_SECONDS / 100)
+            # With slow steps a scan of the history takes longer; only one that advances may.
+            if (new := self._scan_positions() - reached) and self.checks.at_rest():
+                reached |= new
+                end = self.scheduler.now
+
+    def _scan_positions(self) -> set[tuple[int, int]]:
+        """The member and the next revision of each watcher that reads history."""
+        serving = [each for each in self.members.values() if each.serving]
+        return {(each.id, watcher.next) for each in serving for watcher in each.node.hub._unsynced}
 
     def _at_rest(self) -> bool:
         watched = not any(watch.missing() for watch in self.watches)
