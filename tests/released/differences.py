@@ -40,6 +40,12 @@ INSERTED: list[tuple[str, str, str]] = [
     ),
     # This test tries every method of today's client, and needs a value for `save_snapshot`.
     ("tests/unit/client/test_any_argument.py", '"values": ["v"],', ' "path": "/dev/null",'),
+    # A race of this test: it keeps one child of a span, and a write that fetches a ticket has two.
+    (
+        "tests/integration/daemon/test_client_spans.py",
+        "each.name for each in scope.spans",
+        ' if each.name != "pykvdpb.Writes/Begin"',
+    ),
     # These programs get new warnings: one cannot open streams, and one waits for its own lock.
     ("tests/integration/pykvctl/test_http_proxy.py", '".*multi-threaded.*', "|under gevent"),
     (
