@@ -8,6 +8,7 @@ took.
 from __future__ import annotations
 
 from contextlib import suppress
+from math import inf
 from time import perf_counter
 from typing import TYPE_CHECKING, Any, NamedTuple
 
@@ -46,6 +47,7 @@ from pykvd.store.mvcc.backend.backend import Backend
 from pykvd.store.mvcc.index import Index
 from pykvd.store.mvcc.ranges import RangeReader, Totals
 from pykvd.store.mvcc.reads import oldest_revision, read_in_steps
+from pykvd.store.mvcc.slow_readers import SlowReaders
 from pykvd.store.mvcc.store import Store
 from pykvd.store.wal import Wal
 from tests.simulation.simulator.call import InjectedError
@@ -336,6 +338,13 @@ def _keep_swept_keys_in_order(patch: pytest.MonkeyPatch) -> None:
 
 @fault("sweep beside reads", "a sweep does not wait for the long reads that began before it")
 def _sweep_beside_reads(patch: pytest.MonkeyPatch) -> None:
+    release_before = SlowReaders.release_before
+
+    async def only_for_a_new_store(self: SlowReaders, revision: float) -> None:
+        if revision == inf:
+            await release_before(self, revision)
+
+    patch.setattr(SlowReaders, "release_before", only_for_a_new_store)
     patch.setattr(Store, "held_before", lambda *_: False)
 
 
