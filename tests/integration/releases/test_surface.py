@@ -14,6 +14,7 @@ ADDED_NONE = {
     "0.6.0": {"route"},
     "0.7.0": {"flag", "route"},
     "0.8.0": {"route"},
+    "0.9.0": {"route"},
 }
 
 
