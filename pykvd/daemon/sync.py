@@ -60,11 +60,13 @@ class Database(Client):
 
     def close(self) -> None:
         """Close the client. The server stops a few seconds after its last user has."""
+        super().close()
+
+    def _close_now(self) -> None:
         try:
-            super().close()
+            super()._close_now()
         finally:
-            if not self._is_view:
-                self._attachment.close()
+            self._attachment.close()
 
     def wait_stopped(self, timeout: Duration = START_TIMEOUT_S) -> None:
         """Close the client and wait for the server, which then stops as soon as it has no user.

@@ -109,6 +109,10 @@ class Acquisition(BaseAcquisition[R]):
             await self.abandon()
             raise
 
+    async def end(self, plan: Plan[T]) -> T | None:
+        """As `run`, for a plan that gives up what it holds."""
+        return await self.run(plan)
+
     def watch(self, key_watch: KeyWatch[Any]) -> None:
         """Watch the holder's key in the background; called by a plan. Raises ClientClosed."""
         self._runner.spawn(key_watch.watch(), key_watch.stop)

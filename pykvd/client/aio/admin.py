@@ -9,7 +9,7 @@ from contextlib import closing
 from typing import TYPE_CHECKING, Self
 
 from pykvd.client.inputs import arguments, requests
-from pykvd.client.runtime.forking import Owner
+from pykvd.client.runtime.endings import Closer
 from pykvd.client.services import calls, quotas
 from pykvd.client.services.snapshots import Snapshot
 from pykvd.common.caller_warnings import Reminder
@@ -177,7 +177,7 @@ class SnapshotReader:
     def __init__(self, runner: Runner, snapshot: Snapshot) -> None:
         self._runner = runner
         self._snapshot = snapshot
-        self._owner = Owner()
+        self._closer = Closer(runner, snapshot, self)
         self._unread = Reminder(
             "the result of snapshot() was never read, so nothing was downloaded or saved: "
             "maintenance.save_snapshot(path) writes a file",
@@ -190,15 +190,13 @@ class SnapshotReader:
     def close(self) -> None:
         """Cancel the download."""
         self._unread.text = ""
-        if not self._owner.inherited:
-            self._snapshot.close()
+        self._closer.close()
 
     def __aiter__(self) -> Self:
         return self
 
     async def __anext__(self) -> bytes:
         self._unread.text = ""
-        self._owner.check("snapshot")
         piece = await self._runner.run(self._snapshot.next())
         if piece is None:
             raise StopAsyncIteration

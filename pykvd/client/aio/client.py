@@ -172,8 +172,10 @@ class AsyncClient:
 
         After `fork` it closes only the connections of the process that calls it.
         """
-        if self._is_view:
-            return
+        if not self._is_view:
+            await self._runner.end(self._close_now)
+
+    async def _close_now(self) -> None:
         await self._runner.close(self._engine.watches.shut)
         await self._leases.close()
 

@@ -92,9 +92,13 @@ class Lease:
         """Revoke it, which deletes its keys; raises LeaseNotFound."""
         self._owner.check("lease")
         plan = leases.revoke(self._engine, self.id, timeout)
-        # Mark it lost first: another client may get its lock before the response arrives.
-        self.let_go()
-        await self._runner.run(plan)
+
+        async def revoke() -> None:
+            # Mark it lost first: another client may get its lock before the response arrives.
+            self.let_go()
+            await self._runner.run(plan)
+
+        await self._runner.end(revoke)
 
     async def __aenter__(self) -> Self:
         self._owner.check("lease")
@@ -109,7 +113,7 @@ class Lease:
             self.let_go()
         if not self.inherited:
             block = self._block or Acquisition(self._runner, _Block(self, self._engine))
-            await block.run(block.recipe.abandon())
+            await block.end(block.recipe.abandon())
             self._block = None
 
 

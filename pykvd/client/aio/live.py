@@ -8,6 +8,7 @@ from pykvd.client.aio.acquisition import Acquisition
 from pykvd.client.inputs import arguments
 from pykvd.client.recipes.mirror import MirrorView
 from pykvd.client.recipes.registration import Registrar
+from pykvd.client.runtime.endings import Closer
 from pykvd.client.runtime.statements import Statement, with_statement
 
 if TYPE_CHECKING:
@@ -36,6 +37,8 @@ class Mirror(MirrorView[V]):
     def __init__(self, runner: Runner, replica: Replica[V]) -> None:
         super().__init__(replica)
         self._runner = runner
+        # A callback has an effect without a reference to the mirror.
+        self._closer = Closer(runner, replica, self if replica.on_change is None else None)
 
     async def start(self, timeout: Duration | None) -> Self:
         """Read the prefix and start following it; called by the client."""
@@ -56,7 +59,7 @@ class Mirror(MirrorView[V]):
 
     def close(self) -> None:
         """Stop following; the last state stays readable."""
-        self._replica.close()
+        self._closer.close()
 
     async def __aenter__(self) -> Self:
         return self
@@ -102,7 +105,7 @@ class Registration:
     async def close(self) -> None:
         """Delete the key; if no server answers, it expires with its lease."""
         if not (self._acquisition.inherited or self._runner.closed):
-            await self._acquisition.run(self._registrar.abandon())
+            await self._acquisition.end(self._registrar.abandon())
 
     async def __aenter__(self) -> Self:
         self._acquisition.bind(Statement.entering(self))

@@ -97,7 +97,7 @@ class Claim:
         use = self._acquisitions.current()
         if not use.recipe.has_item:
             raise RuntimeError("the claim has no item")
-        await use.run(use.recipe.give_back())
+        await use.end(use.recipe.give_back())
         if use.recipe.was_lost:
             self._block.lost(failed=False)
 
@@ -122,7 +122,7 @@ class Claim:
 
     async def _end(self, use: Acquisition[claim.Claim[Lease]], *, failed: bool) -> None:
         try:
-            await use.run(use.recipe.end(done=not failed))
+            await use.end(use.recipe.end(done=not failed))
         finally:
             if use.recipe.was_lost:
                 self._block.lost(failed=failed)

@@ -17,6 +17,7 @@ from pykvd.client.core.misuse import Warner, quoted
 from pykvd.client.inputs import arguments
 from pykvd.client.recipes import barrier, election, mutex
 from pykvd.client.recipes.acquisitions import ADVICE, Acquisitions, Block
+from pykvd.client.runtime.endings import Closer
 from pykvd.client.runtime.log import logger
 from pykvd.client.runtime.statements import Statement, with_statement
 from pykvd.common.caller_warnings import CallSite
@@ -223,7 +224,7 @@ class Lock(_Contest["mutex.Mutex[Lease]"]):
             use = self._acquisitions.ending()
             if use.waiting or not use.recipe.key:
                 raise RuntimeError(f"the {self._kind} is not held{self._acquisitions.hint()}")  # noqa: TRY301
-            use.checked &= await use.run(use.recipe.release(check=use.checked))
+            use.checked &= await use.end(use.recipe.release(check=use.checked)) is not False
         except BaseException:
             await _abandon(use or self._acquisitions.own())
             raise
@@ -357,7 +358,7 @@ class Election(_Contest["election.Candidacy[Lease]"]):
         try:
             use = self._acquisitions.ending()
             self._warn_if_for_another(use)
-            use.checked &= await use.run(use.recipe.resign(check=use.checked))
+            use.checked &= await use.end(use.recipe.resign(check=use.checked)) is not False
         except BaseException:
             await _abandon(use or self._acquisitions.own())
             raise
@@ -388,13 +389,14 @@ class Observer:
     def __init__(self, runner: Runner, observation: election.Observation) -> None:
         self._runner = runner
         self._observation = observation
+        self._closer = Closer(runner, observation, self)
 
     def __repr__(self) -> str:
         return f"<Observer of {self._observation.name!r}>"
 
     def close(self) -> None:
         """Stop observing."""
-        self._observation.close()
+        self._closer.close()
 
     def __aiter__(self) -> Self:
         return self
@@ -436,7 +438,7 @@ class Barrier:
     async def release(self) -> None:
         """Open the barrier."""
         use = self._new_acquisition()
-        await use.run(use.recipe.release())
+        await use.end(use.recipe.release())
 
     async def wait(self, timeout: Duration | None = None) -> None:
         """Wait until the barrier is open; raises TimeoutError."""
@@ -478,7 +480,7 @@ class DoubleBarrier:
     async def leave(self, timeout: Duration | None = None) -> None:
         """Wait until all have left; raises TimeoutError, after which it may be called again."""
         use = self._acquisitions.ending()
-        await use.run(use.recipe.leave(arguments.deadline(timeout)))
+        await use.end(use.recipe.leave(arguments.deadline(timeout)))
 
     async def __aenter__(self) -> Self:
         await _begin_block(self, self._acquisitions, self.enter)

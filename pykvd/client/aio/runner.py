@@ -25,11 +25,18 @@ from pykvd.common import clocks
 from pykvd.common.tasks import shield
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Coroutine
+    from collections.abc import Awaitable, Callable, Coroutine
 
     from pykvd.client.transport import AsyncTransport
 
 T = TypeVar("T")
+
+
+def _is_in_task_of(loop: asyncio.AbstractEventLoop) -> bool:
+    try:
+        return asyncio.get_running_loop() is loop and asyncio.current_task() is not None
+    except RuntimeError:
+        return False
 
 
 class Runner(PerProcess):
@@ -57,6 +64,8 @@ class Runner(PerProcess):
         """Whether the transports are closed."""
         self._spawned: dict[asyncio.Task[None], Callable[[], None]] = {}
         """The tasks of plans that run until they are stopped, each with its stop function."""
+        self._loop: asyncio.AbstractEventLoop | None = None
+        """The loop of its streams."""
 
     async def run(self, plan: Plan[T]) -> T:
         """Run a plan and return its result; raises its errors, and ClientClosed."""
@@ -121,6 +130,21 @@ class Runner(PerProcess):
         self._spawned[task] = stop
         task.add_done_callback(self._spawned.pop)
 
+    def cancel(self, close: Callable[[], None], *, defer: bool) -> None:
+        """See `Canceller.cancel`."""
+        self._check_process()
+        loop = self._loop
+        # Outside of a task, as in a signal handler, the loop may sleep and must be woken.
+        if loop is None or (not defer and _is_in_task_of(loop)):
+            close()
+        elif not self.closed:
+            with contextlib.suppress(RuntimeError):  # the loop is closed
+                loop.call_soon_threadsafe(close)
+
+    async def end(self, work: Callable[[], Awaitable[T]]) -> T | None:
+        """Await a function that ends something at a server; a task is never reentrant."""
+        return await work()
+
     async def close(self, wake: Callable[[], None]) -> None:
         """End all calls; `wake` ends the waits of plans that may have something to undo."""
         self._check_process()
@@ -146,6 +170,7 @@ class Runner(PerProcess):
         if isinstance(step, Receive):
             return await cast("AsyncStream", step.stream).receive(step.deadline)
         if isinstance(step, Open):
+            self._loop = asyncio.get_running_loop()
             transport = self._transport(step.endpoint)
             return await transport.stream(step.path, step.deadline, step.metadata)
         if isinstance(step, Await):

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Self
 from pykvd.client import errors
 from pykvd.client.errors import ClientClosed
 from pykvd.client.inputs import arguments
+from pykvd.client.runtime.endings import Closer
 
 if TYPE_CHECKING:
     from pykvd.client.aio.runner import Runner
@@ -28,6 +29,7 @@ class Watch:
         self._runner = runner
         self._watcher = watcher
         self._events: deque[Event] = deque()
+        self._closer = Closer(runner, watcher, self)
 
     def __repr__(self) -> str:
         return f"<Watch {self._watcher.keys}{', closed' * self._watcher.closed}>"
@@ -39,7 +41,7 @@ class Watch:
         try:
             await runner.run(watcher.start(deadline))
         except BaseException:
-            watcher.close()
+            watch.close()
             raise
         return watch
 
@@ -72,7 +74,7 @@ class Watch:
 
     def close(self) -> None:
         """Cancel the watch."""
-        self._watcher.close()
+        self._closer.close()
 
     def __aiter__(self) -> Self:
         return self

@@ -21,6 +21,7 @@ from pykvd.client.core.watching import Watcher
 from pykvd.client.inputs import arguments
 from pykvd.client.inputs.requests import range_request, watch_request
 from pykvd.client.recipes.waiting import commit
+from pykvd.client.runtime.endings import call_back
 from pykvd.client.runtime.log import logger
 from pykvd.client.services import calls
 from pykvd.client.services.paging import FIRST_PAGE
@@ -91,7 +92,7 @@ class Replica(Generic[V]):
         self._engine = engine
         self.prefix = arguments.data("prefix", prefix)
         self._decode = decode
-        self._on_change = on_change
+        self.on_change = on_change
         self._max_bytes = arguments.integer("max_bytes", max_bytes, 1)
         #: Deleted keys are `_ABSENT` for a moment, so that one `update` shows a whole revision.
         self.data: dict[str, V] = {}
@@ -248,9 +249,9 @@ class Replica(Generic[V]):
         return size
 
     def _report(self, changes: list[Change]) -> None:
-        if changes and self._on_change and not self.closed:
+        if changes and self.on_change and not self.closed:
             try:
-                self._on_change(changes)
+                call_back(self.on_change, changes)
             except Exception:  # noqa: BLE001 - the program's fault must not end the mirror
                 logger().exception("on_change of the mirror of %r has failed", self.prefix)
 
@@ -401,7 +402,7 @@ class MirrorView(Mapping[str, V]):
     @property
     def stale(self) -> bool:
         """Whether the mirror is not following changes now; it keeps the last state meanwhile."""
-        return self._replica.stale
+        return self._replica.stale or self._replica.closed
 
     @property
     def failure(self) -> errors.EtcdError | None:

@@ -7,9 +7,11 @@ reference reports: no `try` covers an interrupt at the first instruction of `__e
 
 from __future__ import annotations
 
+import inspect
+import sys
 import weakref
 from contextvars import ContextVar
-from functools import partial, update_wrapper
+from functools import partial, update_wrapper, wraps
 from types import FunctionType
 from typing import TYPE_CHECKING, Any, TypeVar, cast
 
@@ -46,6 +48,15 @@ class Statement:
         # The class's attribute may be dropped at any time.
         return weakref.ref(found, lambda _: then()) if isinstance(found, partial) else None
 
+    def abandon_if_collected(self) -> bool:
+        """Whether the garbage collector ends the statement; its thread must not wait then."""
+        use = self.acquisition
+        if not use or self.exit() or sys.is_finalizing():
+            return False
+        if use.active:
+            use.abandon_later()
+        return bool(use.abandoned)
+
 
 def _is_exit_of(found: object, manager: object) -> bool:
     if isinstance(found, FunctionType):
@@ -67,11 +78,19 @@ class _Exit(partial[Any]):
             update_wrapper(found, method)
         else:  # no frame, and so no traceback, refers to a `partial`
             found = partial(method, manager, _statement=statement)
-        statement.exit = weakref.ref(found)
+        # With a callback, the collector of every Python clears it before it runs finalizers.
+        statement.exit = weakref.ref(found, id)
         _looked_up.set([statement])
         return found
 
 
 def with_statement(method: F) -> F:
     """Decorates an `__exit__` or `__aexit__`, which then gets the argument `_statement`."""
-    return cast("F", _Exit(method))
+
+    @wraps(method)
+    def blocking_exit(*arguments: object, _statement: Statement | None = None) -> None:
+        if not (_statement and _statement.abandon_if_collected()):
+            method(*arguments, _statement=_statement)
+
+    # The event loop ends a collected asynchronous generator in a task, which may wait.
+    return cast("F", _Exit(method if inspect.iscoroutinefunction(method) else blocking_exit))

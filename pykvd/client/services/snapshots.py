@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import warnings
 from contextlib import suppress
+from copy import copy
 from typing import TYPE_CHECKING
 
 from pykvd.client.core import methods
@@ -12,6 +13,7 @@ from pykvd.client.core.retry import translate
 from pykvd.client.core.steps import REQUIRE_LEADER, Send
 from pykvd.client.errors import DataLoss, EtcdError
 from pykvd.client.inputs.arguments import MAX_SECONDS
+from pykvd.client.runtime.forking import Owner
 from pykvd.client.runtime.log import logger
 from pykvd.client.transport import CallError, decode
 from pykvd.pb import rpc_pb2 as rpc
@@ -114,6 +116,8 @@ class Snapshot:
         self._stream: Stream | AsyncStream | None = None
         self.checksum = Checksum()
         self.closed = False
+        self._owner = Owner()
+        self._failure: EtcdError | None = None
 
     def next(self) -> Plan[bytes | None]:
         """The next chunk; None at the end.
@@ -123,11 +127,15 @@ class Snapshot:
             DeadlineExceeded: no chunk within the timeout.
 
         """
+        self._owner.check("snapshot")
+        if self._failure:
+            raise copy(self._failure)
         if self.closed:
             return None
         try:
             return self._check((yield from self._receive()))
-        except EtcdError:
+        except EtcdError as failure:
+            self._failure = copy(failure)  # its traceback would keep the reader alive
             self.close()
             raise
 
@@ -148,12 +156,14 @@ class Snapshot:
     def close(self) -> None:
         """Cancel the download."""
         self.closed = True
-        if self._stream is not None:
+        if self._stream is not None and not self._owner.inherited:
             self._stream.close()
 
     def _receive(self) -> Plan[bytes | None]:
         if self._stream is None:
             self._stream, data = yield from self._start
+            if self.closed:  # while it had no stream to cancel
+                self.close()
             if warning := self._freshness.warning:
                 logger().warning("%s", warning)
                 with suppress(RuntimeWarning):  # also under `-W error` an old backup beats none

@@ -9,6 +9,7 @@ from __future__ import annotations
 import contextlib
 import sys
 import threading
+from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 from pykvd.client.core.steps import Await, Pause, Receive
@@ -56,7 +57,7 @@ class Acquisition(BaseAcquisition[R]):
     def bind(self, statement: Statement) -> None:
         """End this with the statement, even if an interrupt cuts its `__exit__` short."""
         super().bind(statement)
-        self._guard = statement.at_end(self.abandon)
+        self._guard = statement.at_end(self.abandon_later)
 
     def run(self, plan: Plan[T]) -> T:
         """As `Runner.settle`; an interrupt abandons the acquisition."""
@@ -79,6 +80,10 @@ class Acquisition(BaseAcquisition[R]):
 
         return Job(work, self._watch).run(undo=undo)
 
+    def end(self, plan: Plan[T]) -> T | None:
+        """As `run`, for a plan that gives up what it holds; see `Runner.end`."""
+        return self._runner.end(partial(self.run, plan))
+
     def watch(self, key_watch: KeyWatch[Any]) -> None:
         """Have the running plan's thread watch the holder's key afterwards. Raises ClientClosed."""
         self._runner.check()
@@ -96,6 +101,12 @@ class Acquisition(BaseAcquisition[R]):
             self.abandoned = True
             with contextlib.suppress(TimeoutError):
                 Job(self._undo).run(clocks.monotonic() + GRACE)
+
+    def abandon_later(self) -> None:
+        """As `abandon`, for a finalizer."""
+        if not (self.inherited or sys.is_finalizing()):
+            self.abandoned = True
+            self._runner.end_later(self._undo)
 
     def _undo(self) -> None:
         self._guard = None

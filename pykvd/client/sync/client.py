@@ -177,8 +177,10 @@ class Client:
 
         After `fork` it closes only the connections of the process that calls it.
         """
-        if self._is_view:
-            return
+        if not self._is_view:
+            self._runner.end(self._close_now)
+
+    def _close_now(self) -> None:
         self._runner.close(self._engine.watches.shut)
         self._leases.close()
 

@@ -94,9 +94,13 @@ class Lease:
         """Revoke it, which deletes its keys; raises LeaseNotFound."""
         self._owner.check("lease")
         plan = leases.revoke(self._engine, self.id, timeout)
-        # Mark it lost first: another client may get its lock before the response arrives.
-        self.let_go()
-        self._runner.run(plan)
+
+        def revoke() -> None:
+            # Mark it lost first: another client may get its lock before the response arrives.
+            self.let_go()
+            self._runner.run(plan)
+
+        self._runner.end(revoke)
 
     def __enter__(self) -> Self:
         self._owner.check("lease")
@@ -111,7 +115,7 @@ class Lease:
             self.let_go()
         if not self.inherited:
             block = self._block or Acquisition(self._runner, _Block(self, self._engine))
-            block.run(block.recipe.abandon())
+            block.end(block.recipe.abandon())
             self._block = None
 
 

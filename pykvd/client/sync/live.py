@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Protocol, Self, TypeVar
 from pykvd.client.inputs import arguments
 from pykvd.client.recipes.mirror import MirrorView
 from pykvd.client.recipes.registration import Registrar
+from pykvd.client.runtime.endings import Closer
 from pykvd.client.runtime.statements import Statement, with_statement
 from pykvd.client.sync.acquisition import Acquisition
 
@@ -38,6 +39,8 @@ class Mirror(MirrorView[V]):
     def __init__(self, runner: Runner, replica: Replica[V]) -> None:
         super().__init__(replica)
         self._runner = runner
+        # A callback has an effect without a reference to the mirror.
+        self._closer = Closer(runner, replica, self if replica.on_change is None else None)
 
     def start(self, timeout: Duration | None) -> Self:
         """Read the prefix and start following it; called by the client."""
@@ -58,7 +61,7 @@ class Mirror(MirrorView[V]):
 
     def close(self) -> None:
         """Stop following; the last state stays readable."""
-        self._replica.close()
+        self._closer.close()
 
     def __enter__(self) -> Self:
         return self
@@ -104,7 +107,7 @@ class Registration:
     def close(self) -> None:
         """Delete the key; if no server answers, it expires with its lease."""
         if not (self._acquisition.inherited or self._runner.closed):
-            self._acquisition.run(self._registrar.abandon())
+            self._acquisition.end(self._registrar.abandon())
 
     def __enter__(self) -> Self:
         self._acquisition.bind(Statement.entering(self))

@@ -98,7 +98,7 @@ class Claim:
         use = self._acquisitions.current()
         if not use.recipe.has_item:
             raise RuntimeError("the claim has no item")
-        use.run(use.recipe.give_back())
+        use.end(use.recipe.give_back())
         if use.recipe.was_lost:
             self._block.lost(failed=False)
 
@@ -121,7 +121,7 @@ class Claim:
 
     def _end(self, use: Acquisition[claim.Claim[Lease]], *, failed: bool) -> None:
         try:
-            use.run(use.recipe.end(done=not failed))
+            use.end(use.recipe.end(done=not failed))
         finally:
             if use.recipe.was_lost:
                 self._block.lost(failed=failed)

@@ -17,6 +17,7 @@ from pykvd.client.core.misuse import Warner, quoted
 from pykvd.client.inputs import arguments
 from pykvd.client.recipes import barrier, election, mutex
 from pykvd.client.recipes.acquisitions import ADVICE, Acquisitions, Block
+from pykvd.client.runtime.endings import Closer
 from pykvd.client.runtime.log import logger
 from pykvd.client.runtime.statements import Statement, with_statement
 from pykvd.client.sync.acquisition import Acquisition
@@ -223,7 +224,7 @@ class Lock(_Contest["mutex.Mutex[Lease]"]):
             use = self._acquisitions.ending()
             if use.waiting or not use.recipe.key:
                 raise RuntimeError(f"the {self._kind} is not held{self._acquisitions.hint()}")  # noqa: TRY301
-            use.checked &= use.run(use.recipe.release(check=use.checked))
+            use.checked &= use.end(use.recipe.release(check=use.checked)) is not False
         except BaseException:
             _abandon(use or self._acquisitions.own())
             raise
@@ -354,7 +355,7 @@ class Election(_Contest["election.Candidacy[Lease]"]):
         try:
             use = self._acquisitions.ending()
             self._warn_if_for_another(use)
-            use.checked &= use.run(use.recipe.resign(check=use.checked))
+            use.checked &= use.end(use.recipe.resign(check=use.checked)) is not False
         except BaseException:
             _abandon(use or self._acquisitions.own())
             raise
@@ -385,13 +386,14 @@ class Observer:
     def __init__(self, runner: Runner, observation: election.Observation) -> None:
         self._runner = runner
         self._observation = observation
+        self._closer = Closer(runner, observation, self)
 
     def __repr__(self) -> str:
         return f"<Observer of {self._observation.name!r}>"
 
     def close(self) -> None:
         """Stop observing."""
-        self._observation.close()
+        self._closer.close()
 
     def __iter__(self) -> Self:
         return self
@@ -433,7 +435,7 @@ class Barrier:
     def release(self) -> None:
         """Open the barrier."""
         use = self._new_acquisition()
-        use.run(use.recipe.release())
+        use.end(use.recipe.release())
 
     def wait(self, timeout: Duration | None = None) -> None:
         """Wait until the barrier is open; raises TimeoutError."""
@@ -471,7 +473,7 @@ class DoubleBarrier:
     def leave(self, timeout: Duration | None = None) -> None:
         """Wait until all have left; raises TimeoutError, after which it may be called again."""
         use = self._acquisitions.ending()
-        use.run(use.recipe.leave(arguments.deadline(timeout)))
+        use.end(use.recipe.leave(arguments.deadline(timeout)))
 
     def __enter__(self) -> Self:
         _begin_block(self, self._acquisitions, self.enter)

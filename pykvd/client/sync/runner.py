@@ -21,9 +21,11 @@ from pykvd.client.core.steps import (
     Step,
 )
 from pykvd.client.errors import ClientClosed, EtcdError
+from pykvd.client.runtime.endings import is_reentrant
 from pykvd.client.runtime.forking import Owner, PerProcess
 from pykvd.client.runtime.threads import Job, in_greenlet
 from pykvd.client.services.cancellation import CLOSE_TIMEOUT
+from pykvd.client.sync.deferring import DeferredEndings
 from pykvd.client.transport import CallError, Stream
 from pykvd.common import clocks
 from pykvd.common.platforms import LONGEST_WAIT_S
@@ -68,6 +70,7 @@ class Runner(PerProcess):
         self._helpers = 0
         self._spawned: dict[Job[None], Callable[[], None]] = {}
         """The jobs of plans that run until they are stopped, each with its stop function."""
+        self._deferred = DeferredEndings()
 
     @property
     def closed(self) -> bool:
@@ -145,9 +148,31 @@ class Runner(PerProcess):
             self._spawned.pop(job, None)
             raise
 
+    def cancel(self, close: Callable[[], None], *, defer: bool) -> None:
+        """See `Canceller.cancel`."""
+        self._check_process()
+        if not defer:
+            close()
+        elif not self._closed:
+            self._deferred.cancel(close)
+
+    def end(self, work: Callable[[], T]) -> T | None:
+        """Call a function that ends something at a server; None if it goes on in the background."""
+        self._check_process()
+        if is_reentrant():
+            return self._deferred.run(work)
+        self._deferred.wait(threading.get_ident())
+        return work()
+
+    def end_later(self, work: Callable[[], None]) -> None:
+        """As `end`, for a finalizer."""
+        if not self._closed:
+            self._deferred.start(work)
+
     def close(self, wake: Callable[[], None]) -> None:
         """End all calls; `wake` ends the waits of plans that may have something to undo."""
         self._check_process()
+        self._deferred.wait()
         self._closed = True
         spawned = self._spawned.copy()
         for stop in spawned.values():

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Self
 from pykvd.client import errors
 from pykvd.client.errors import ClientClosed
 from pykvd.client.inputs import arguments
+from pykvd.client.runtime.endings import Closer
 
 if TYPE_CHECKING:
     from pykvd.client.core.watching import Watcher
@@ -30,6 +31,7 @@ class Watch:
         self._runner = runner
         self._watcher = watcher
         self._events: deque[Event] = deque()
+        self._closer = Closer(runner, watcher, self)
 
     def __repr__(self) -> str:
         return f"<Watch {self._watcher.keys}{', closed' * self._watcher.closed}>"
@@ -41,7 +43,7 @@ class Watch:
         try:
             runner.run(watcher.start(deadline))
         except BaseException:
-            watcher.close()
+            watch.close()
             raise
         return watch
 
@@ -74,7 +76,7 @@ class Watch:
 
     def close(self) -> None:
         """Cancel the watch."""
-        self._watcher.close()
+        self._closer.close()
 
     def __iter__(self) -> Self:
         return self

@@ -1,0 +1,88 @@
+"""Ending an object from anywhere: a finalizer, a signal handler, a callback, another thread.
+
+Finalizers and signal handlers run between any two instructions of a thread, which may hold a lock
+of the client, read its socket, or run an embedded server. So each public method that ends something
+goes through its runner, which defers the work of such a *reentrant* call to a thread or the loop.
+"""
+
+from __future__ import annotations
+
+import sys
+import weakref
+from typing import TYPE_CHECKING, Final, Protocol, TypeVar
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+    from types import FrameType
+
+T = TypeVar("T")
+
+#: Modules that call a program's functions and overridden methods, and hold nothing meanwhile.
+_INTERFACES: Final = frozenset(
+    [f"pykvd.client.sync.{name}" for name in ("client", "leading", "live", "recipes", "stm")]
+    + ["pykvd.client.runtime.statements", "pykvd.daemon.sync"]
+)
+#: Functions of `threading` and `logging` that hold a lock which an ending may need too.
+_LOCKING: Final = frozenset({"Event.wait", "Handler.handle"})
+
+
+def call_back(function: Callable[[T], object], argument: T) -> None:
+    """Call a program's function from a plan that holds nothing; its calls are not reentrant."""
+    function(argument)
+
+
+def is_reentrant() -> bool:
+    """Whether the code that is calling pykvd has itself interrupted pykvd in this thread.
+
+    The stack tells that at no cost to other calls, and no exception can leave it wrong.
+    """
+    frame: FrameType | None = sys._getframe(1)
+    has_left = False
+    while frame and frame.f_code is not call_back.__code__:
+        module = str(frame.f_globals.get("__name__"))
+        if not module.startswith("pykvd."):
+            has_left = True
+            if module in {"threading", "logging"} and frame.f_code.co_qualname in _LOCKING:
+                return True
+        elif has_left and module not in _INTERFACES:
+            return True
+        frame = frame.f_back
+    return False
+
+
+class Source(Protocol):
+    """The state behind a watch, an observer, a mirror or a download."""
+
+    closed: bool
+
+    def close(self) -> None:
+        """Cancel its stream and wake its reader; takes locks, but waits for no server."""
+
+
+class Canceller(Protocol):
+    """The runner of either client."""
+
+    def cancel(self, close: Callable[[], None], *, defer: bool) -> None:
+        """Call a `Source.close`: now if that is safe and not deferred, else soon."""
+
+
+class Closer:
+    """Closes a source on request, or when the program can no longer reach its `owner`."""
+
+    def __init__(self, runner: Canceller, source: Source, owner: object | None) -> None:
+        self._runner = runner
+        self._source = source
+        self._finalizer = None
+        if owner is not None:
+            self._finalizer = weakref.finalize(owner, self._close, defer=True)
+            self._finalizer.atexit = False
+
+    def close(self) -> None:
+        """The source counts as closed at once, even if the rest is deferred."""
+        self._close(defer=is_reentrant())
+        if self._finalizer:
+            self._finalizer.detach()
+
+    def _close(self, *, defer: bool) -> None:
+        self._source.closed = True
+        self._runner.cancel(self._source.close, defer=defer)
