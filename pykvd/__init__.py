@@ -9,6 +9,7 @@ It has everything for running a server in a program and for connecting to one:
 - `DataDirLockedError`: raised when another server has the data directory.
 - `ForkedError`: raised when a fork of the process uses its parent's server.
 - `Client`, `AsyncClient`: clients of this or any etcd v3 server; `pykvd.client` has the rest.
+- `EtcdError`: the base class of the errors of their calls.
 
 Importing this package imports nothing else; each name is loaded when it is first used.
 """
@@ -20,7 +21,7 @@ import sys
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
-    from pykvd.client import AsyncClient, Client
+    from pykvd.client import AsyncClient, Client, EtcdError
     from pykvd.config import URL, Config
     from pykvd.daemon.aio import AsyncDatabase, open_async
     from pykvd.daemon.protocol import OpenError
@@ -45,6 +46,7 @@ __all__ = [
     "Config",
     "DataDirLockedError",
     "Database",
+    "EtcdError",
     "ForkedError",
     "OpenError",
     "Server",
@@ -64,6 +66,7 @@ _HOMES = {
     "Config": "pykvd.config",
     "DataDirLockedError": "pykvd.store.wal.errors",
     "Database": "pykvd.daemon.sync",
+    "EtcdError": "pykvd.client",
     "ForkedError": "pykvd.embedded.door",
     "OpenError": "pykvd.daemon.protocol",
     "Server": "pykvd.server.member",

@@ -41,7 +41,9 @@ PASSAGES = {
         "import asyncio": "import threading",
         "asyncio.Event": "threading.Event",
         ", for coroutines of one event loop.": ". Any number of threads may share one.",
-        "import Watcher": "import Watcher\nfrom pykvd.client.wire.proxy import Router",
+        "import IN_PROCESS": "import IN_PROCESS\nfrom pykvd.client.wire.proxy import Router",
+        "-> AwaitableWatch": "-> Watch",
+        "AwaitableWatch(": "AwaitableContext(",
         "times: Times | None = None,": """times: Times | None = None,
         proxy: Literal["auto", "always", "never"] = "auto",""",
         "keepalive timeouts.": """keepalive timeouts.
@@ -50,7 +52,7 @@ PASSAGES = {
         "transport: AsyncTransport |": "transport: Transport | Callable[..., Transport] |",
         "(see `pykvd.client.transport`).": """(see `pykvd.client.transport`); or a
                 class such as `GrpcioTransport`, called with each endpoint, `tls` and `times`.""",
-        """, from when it is awaited or entered.
+        """, from when it is awaited, entered or iterated.
 
         ```python
         async with client.watch("config/", prefix=True) as watch:
@@ -62,6 +64,7 @@ PASSAGES = {
         "on the loop": "in the mirror's thread",
         "Await a function": "Call a function",
     },
+    "watch.py": {"anext(watch)": "next(watch)"},
 }
 """Where the two clients differ. Each must occur once, so that a rewording is noticed."""
 NOTICE = "# Written by `make twins` from pykvd/client/aio/{name}: change that one.\n"

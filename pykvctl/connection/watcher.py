@@ -10,7 +10,7 @@ from pykvctl.errors import RequestError
 from pykvd.client.core.failures import kind_of
 from pykvd.client.core.watch_multiplexer import ALL
 from pykvd.client.core.watching import BaseWatcher, Progress
-from pykvd.client.errors import Compacted, FutureRevision, NoLeader
+from pykvd.client.errors import Compacted, EtcdError, FutureRevision, NoLeader, StoreRolledBack
 from pykvd.client.transport import CallError
 from pykvd.pb import rpc_pb2 as rpc
 
@@ -80,6 +80,13 @@ class Watch(BaseWatcher[WatchUpdate]):
             del response.events[:]
             response.events.extend(fresh)
         return [WatchUpdate(response)]
+
+    def end(self, failure: EtcdError | None) -> None:
+        """Report a rollback like a compaction, with a reason of its own."""
+        if isinstance(failure, StoreRolledBack):
+            response = rpc.WatchResponse(canceled=True, compact_revision=failure.compact_revision)
+            self._end = WatchUpdate(response, failure.message)
+        super().end(failure)
 
     def gives_up(self, failure: CallError, seconds: float) -> bool:
         """End also without a leader, as etcdctl's watches do, if there is no member to go to."""

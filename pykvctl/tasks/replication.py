@@ -21,7 +21,13 @@ from pykvctl.tasks.destinations import (
     PlainDestination,
 )
 from pykvd.client import AsyncClient, Event
-from pykvd.client.errors import Compacted, RoleNotFound, Unimplemented, UserNotFound
+from pykvd.client.errors import (
+    Compacted,
+    RoleNotFound,
+    StoreRolledBack,
+    Unimplemented,
+    UserNotFound,
+)
 from pykvd.client.values import HashResult
 
 if TYPE_CHECKING:
@@ -76,6 +82,8 @@ class Replicator:
                 "", prefix=True, start_revision=self.applied + 1, patience=None
             ) as watch:
                 return await self._follow(watch, stop, until_level=until_level)
+        except StoreRolledBack:
+            raise CommandError(f"the source went back to an earlier revision: {_AGAIN}") from None
         except Compacted:
             raise CommandError(
                 f"the source has compacted revisions that the destination lacks: {_AGAIN}"

@@ -61,6 +61,7 @@ if TYPE_CHECKING:
         QueueEmpty,
         SemaphoreMismatch,
         SessionExpired,
+        StoreRolledBack,
         TooManyClients,
         Unavailable,
     )
@@ -173,6 +174,7 @@ __all__ = [
     "Semaphore",
     "SemaphoreMismatch",
     "SessionExpired",
+    "StoreRolledBack",
     "Term",
     "Times",
     "TooManyClients",
@@ -256,6 +258,7 @@ _HOMES = {
     "NameConflict": "errors",
     "SemaphoreMismatch": "errors",
     "SessionExpired": "errors",
+    "StoreRolledBack": "errors",
     "Term": "sync.leading",
     "Times": "wire.limits",
     "TooManyClients": "errors",

@@ -267,6 +267,15 @@ class Compacted(OutOfRange):
     compact_revision: int = 0
 
 
+class StoreRolledBack(Compacted):
+    """A watch's store went back to an earlier revision: it was restored, or has lost its data.
+
+    `compact_revision` is the revision that the store has now.
+    """
+
+    text = ""
+
+
 class FutureRevision(OutOfRange):
     """The revision is not reached yet."""
 

@@ -6,7 +6,11 @@ RENAMED: dict[str, str] = {}
 
 #: Tests that must fail, each with its reason: `FILE::TEST`, `FILE::TEST[CASE]`, or a `FILE` that
 #: cannot be imported. No program that was right may notice the difference.
-ACCEPTED: dict[str, str] = {}
+ACCEPTED: dict[str, str] = {
+    "tests/integration/client/test_watch.py::test_compaction_while_cut_off": (
+        "a watch that has failed raises its error again, instead of claiming to be closed"
+    ),
+}
 
 #: For a difference in one step of a test whose other steps should run: a file, a text in it, and
 #: what to put behind that text.

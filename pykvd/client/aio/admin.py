@@ -8,6 +8,7 @@ from __future__ import annotations
 from contextlib import closing
 from typing import TYPE_CHECKING, Self
 
+from pykvd.client.core.time_slice import TimeSlice
 from pykvd.client.inputs import arguments, requests
 from pykvd.client.runtime.endings import Closer
 from pykvd.client.services import calls, quotas
@@ -178,6 +179,7 @@ class SnapshotReader:
         self._runner = runner
         self._snapshot = snapshot
         self._closer = Closer(runner, snapshot, self)
+        self._slice = TimeSlice()
         self._unread = Reminder(
             "the result of snapshot() was never read, so nothing was downloaded or saved: "
             "maintenance.save_snapshot(path) writes a file",
@@ -197,7 +199,7 @@ class SnapshotReader:
 
     async def __anext__(self) -> bytes:
         self._unread.text = ""
-        piece = await self._runner.run(self._snapshot.next())
+        piece = await self._runner.run(self._slice.fetching(self._snapshot.next()))
         if piece is None:
             raise StopAsyncIteration
         return piece

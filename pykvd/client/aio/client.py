@@ -11,10 +11,11 @@ from pykvd.client.aio.admin import Auth, Cluster, Maintenance, Quotas
 from pykvd.client.aio.lease import Lease
 from pykvd.client.aio.renewing import Renewer
 from pykvd.client.aio.runner import Runner
-from pykvd.client.aio.starting import AwaitableContext
+from pykvd.client.aio.starting import AwaitableContext, AwaitableWatch
 from pykvd.client.aio.watch import Watch
 from pykvd.client.core.engine import DEFAULT_TIMEOUT
-from pykvd.client.core.watching import Watcher
+from pykvd.client.core.time_slice import TimeSlice
+from pykvd.client.core.watching import ProgramWatcher
 from pykvd.client.errors import LeaseNotFound
 from pykvd.client.inputs import arguments, formats, requests, settings
 from pykvd.client.recipes.session import Session
@@ -319,8 +320,11 @@ class AsyncClient:
         return self._pages(calls.Scan(self._engine, request, page_size, timeout))
 
     async def _pages(self, scan: calls.Scan) -> AsyncIterator[KeyValue]:
+        time_slice = TimeSlice()
         while not scan.done:
             for found in await self._runner.run(scan.page()):
+                if time_slice.is_over():
+                    await self._runner.give_way(time_slice)
                 yield found
 
     async def put(
@@ -619,8 +623,8 @@ class AsyncClient:
         skip: Skip | Iterable[Skip] = (),
         patience: Duration | None = settings.RECONNECT_TIMEOUT_S,
         timeout: Duration | None = None,
-    ) -> AwaitableContext[Watch]:
-        """Changes of a key, a range or a prefix, from when it is awaited or entered.
+    ) -> AwaitableWatch:
+        """Changes of a key, a range or a prefix, from when it is awaited, entered or iterated.
 
         ```python
         async with client.watch("config/", prefix=True) as watch:
@@ -649,9 +653,9 @@ class AsyncClient:
             progress=progress,
             skip=skip,
         )
-        watcher = Watcher(self._engine, request, patience)
+        watcher = ProgramWatcher(self._engine, request, patience)
         deadline = self._engine.deadline(timeout)
-        return AwaitableContext(lambda: Watch.start(self._runner, watcher, deadline))
+        return AwaitableWatch(lambda: Watch.start(self._runner, watcher, deadline))
 
     def lease(
         self,

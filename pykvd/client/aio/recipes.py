@@ -14,6 +14,7 @@ from pykvd.client import errors
 from pykvd.client.aio.acquisition import Acquisition, by_caller
 from pykvd.client.aio.queues import Claim, PriorityQueue, Queue  # noqa: F401 - here up to 0.6.0
 from pykvd.client.core.misuse import Warner, quoted
+from pykvd.client.core.time_slice import TimeSlice
 from pykvd.client.inputs import arguments
 from pykvd.client.recipes import barrier, election, mutex
 from pykvd.client.recipes.acquisitions import ADVICE, Acquisitions, Block
@@ -390,6 +391,7 @@ class Observer:
         self._runner = runner
         self._observation = observation
         self._closer = Closer(runner, observation, self)
+        self._slice = TimeSlice()
 
     def __repr__(self) -> str:
         return f"<Observer of {self._observation.name!r}>"
@@ -402,7 +404,7 @@ class Observer:
         return self
 
     async def __anext__(self) -> KeyValue:
-        found = await self._runner.run(self._observation.next())
+        found = await self._runner.run(self._slice.fetching(self._observation.next()))
         if found is None:
             raise StopAsyncIteration
         return found

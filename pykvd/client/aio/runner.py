@@ -27,6 +27,7 @@ from pykvd.common.tasks import shield
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Coroutine
 
+    from pykvd.client.core.time_slice import TimeSlice
     from pykvd.client.transport import AsyncTransport
 
 T = TypeVar("T")
@@ -88,6 +89,11 @@ class Runner(PerProcess):
         from pykvd.common.threads import off_loop  # noqa: PLC0415 - other programs start sooner
 
         return await off_loop(work, *arguments)
+
+    async def give_way(self, time_slice: TimeSlice) -> None:
+        """Let other tasks run; also after `close`, when an iterator may still have items."""
+        with contextlib.suppress(ClientClosed):
+            await self._drive(time_slice.give_way())
 
     def _as_call(self, plan: Plan[T]) -> Plan[T]:
         """The plan of a call that the application has made; only those are traced."""

@@ -4,10 +4,13 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Generic, Protocol, Self, TypeVar
 
+from pykvd.client.aio.watch import Watch
 from pykvd.common.caller_warnings import Reminder
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Generator
+    from collections.abc import AsyncIterator, Awaitable, Callable, Generator
+
+    from pykvd.client.values import Event
 
 
 class Enterable(Protocol):
@@ -49,3 +52,18 @@ class AwaitableContext(Generic[T]):
     async def __aexit__(self, *error: object) -> None:
         assert self._started is not None
         await self._started.__aexit__(*error)
+
+
+class AwaitableWatch(AwaitableContext[Watch]):
+    """`async for` starts it too, and closes it after the loop."""
+
+    async def __aiter__(self) -> AsyncIterator[Event]:
+        async with self as watch:
+            async for event in watch:
+                yield event
+
+    async def batches(self) -> AsyncIterator[list[Event]]:
+        """As `Watch.batches`."""
+        async with self as watch:
+            async for batch in watch.batches():
+                yield batch

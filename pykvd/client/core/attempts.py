@@ -111,13 +111,18 @@ class Attempts:
     def send(self, endpoint: str, metadata: Metadata, envelope: bytes | None = None) -> Plan[Any]:
         """One attempt at a unary call: the request itself, or the `envelope` that identifies it."""
         path = self._method.path if envelope is None else IDENTIFIED[self._method.path]
+        epoch = self._engine.seen.epoch
         try:
             reply = yield Send(endpoint, path, envelope or self.data, self.until, metadata)
-            return decode(self._method.response, reply)
+            response = decode(self._method.response, reply)
         except BaseException as failure:
             if not isinstance(failure, CallError):  # cancelled or interrupted: it may still arrive
                 self._doubt()
             raise
+        # An endpoint that the caller names may be of another cluster.
+        if not self._only and (header := getattr(response, "header", None)):
+            epoch.note(header.revision)
+        return response
 
     def drop_identity(self) -> None:
         """Go on as a plain write, because the endpoint does not support identities."""

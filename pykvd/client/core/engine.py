@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, Final
 from pykvd.client import errors
 from pykvd.client.core import health, identity, methods, retry
 from pykvd.client.core.attempts import Attempts
+from pykvd.client.core.continuity import SeenRevisions
 from pykvd.client.core.deleted_ranges import DeletedRanges
 from pykvd.client.core.failures import kind_of
 from pykvd.client.core.own_writes import OwnWrites, recorded
@@ -88,6 +89,7 @@ class Engine(PerProcess):
         """None before the first login; empty while the server has auth switched off."""
         self._sync_interval = sync_interval
         self._sync_due = self.clock() if sync_interval is not None else math.inf
+        self.seen = SeenRevisions()
         self.deleted_ranges = DeletedRanges()
         # The keys and names below include their namespace.
         self.warned: Recent[tuple[str, bytes], bool] = Recent(1024)

@@ -23,7 +23,8 @@ from pykvd.client import errors
 from pykvd.client.core import methods
 from pykvd.client.core.failures import needs_login
 from pykvd.client.core.retry import translate
-from pykvd.client.core.steps import REQUIRE_LEADER, Await, Open, Receive
+from pykvd.client.core.steps import REQUIRE_LEADER, Await, Detach, Open, Pause, Receive
+from pykvd.client.core.watch_doubts import Doubts
 from pykvd.client.transport import CallError, decode
 from pykvd.common.hints import WAIT_FOR_SERVER
 from pykvd.common.status import Code
@@ -46,6 +47,8 @@ OPEN_TIMEOUT: Final = 5.0
 """Seconds of silence after which a server that has not confirmed a watch counts as failed."""
 CHECK_PAUSE: Final = 1.0
 """Seconds between checks, while the stream is quiet, whether its member was found to hang."""
+POLL_S: Final = 0.001
+"""Seconds in which a poll reads what has arrived."""
 ALL: Final = -1
 """The id in messages that concern all watches of a stream."""
 
@@ -73,7 +76,9 @@ class Watches:
         """The watches that the server has not confirmed yet; it confirms them in this order."""
         self._silence = 0.0
         """Seconds of waiting for a confirmation since the last message."""
-        self._leader: AnyWatcher | None = None
+        self._doubts = Doubts(engine, self.lock)
+        self._leader: AnyWatcher | Watches | None = None
+        """The watch whose consumer leads; this object while it connects in the background."""
         self._sleepers: dict[AnyWatcher, None] = {}
         self._stream: Stream | AsyncStream | None = None
         self._progress_due = False
@@ -128,12 +133,40 @@ class Watches:
         finally:
             self._leave(watcher)
 
+    def poll(self, watcher: AnyWatcher, ready: Callable[[], bool]) -> Plan[None]:
+        """As `wait`, for what has arrived. It has no time to connect, and only starts that."""
+        now = self._engine.clock()
+        if self._stream is not None or watcher.over or ready():
+            yield from self.wait(watcher, ready, now + POLL_S)
+            return
+        if self._leader is None and now >= self._rests_until:
+            yield Detach(self._connect_for(watcher), expendable=True)
+        yield Pause(POLL_S)
+        raise TimeoutError
+
+    def _connect_for(self, watcher: AnyWatcher) -> Plan[None]:
+        with self.lock:
+            if self._leader or self._stream is not None or watcher.over:
+                return
+            self._attach(watcher)
+            self._leader = self
+        try:
+            yield from self._connect(None)
+        except CallError as failure:
+            with self.lock:
+                self._broken(failure)
+        except errors.EtcdError as refused_login:
+            with self.lock:
+                self._end(watcher, refused_login)
+        finally:
+            with self.lock:
+                self._pass_lead(self)
+
     def close(self, watcher: AnyWatcher) -> None:
         """Remove a watch, and wake the caller that waits for it."""
         with self.lock:
             self._end(watcher, None)
-            if self._leader is watcher and self._stream is not None:
-                self._stream.interrupt()
+            self._wake(watcher)
 
     def add(self, watcher: AnyWatcher) -> None:
         """Start a watch before anything waits for it."""
@@ -160,12 +193,25 @@ class Watches:
         with self.lock:
             watcher.awaited = False
             self._sleepers.pop(watcher, None)
-            if self._leader is watcher:
-                self._leader = None
-            if self._leader is None and self._sleepers:
-                next(iter(self._sleepers)).signal.set()
+            self._pass_lead(watcher)
 
     # Under the lock.
+
+    def _pass_lead(self, leaving: object) -> None:
+        if self._leader is leaving:
+            self._leader = None
+        if self._leader is None and self._sleepers:
+            next(iter(self._sleepers)).signal.set()
+
+    def _wake(self, watcher: AnyWatcher) -> None:
+        watcher.signal.set()
+        if self._leader is watcher and self._stream is not None:
+            self._stream.interrupt()
+
+    def _resolved(self, watcher: AnyWatcher, failure: errors.EtcdError | None) -> None:
+        if failure:
+            self._end(watcher, failure)
+        self._wake(watcher)
 
     def _attach(self, watcher: AnyWatcher) -> None:
         """Create a new or parked watch on the server."""
@@ -222,20 +268,21 @@ class Watches:
         while not (watcher.over or ready() or self._shut):
             stream = self._stream
             try:
-                if stream is None:
-                    yield from self._connect(watcher, deadline)
-                else:
+                if stream is not None:
                     yield from self._receive(stream, deadline)
+                elif self._engine.clock() < self._rests_until:
+                    yield from self._rest(watcher, deadline)
+                else:
+                    yield from self._connect(deadline)
             except CallError as failure:
                 with self.lock:
                     if self._stream is stream:  # or it was closed on purpose
                         self._broken(failure)
+            if self._doubts.watchers and not self._doubts.is_resolving:
+                yield Detach(self._doubts.resolve(self._resolved), expendable=True)
 
-    def _connect(self, watcher: AnyWatcher, deadline: float | None) -> Plan[None]:
+    def _connect(self, deadline: float | None) -> Plan[None]:
         engine = self._engine
-        if engine.clock() < self._rests_until:
-            yield from self._rest(watcher, deadline)
-            return
         until = self._until(deadline)
         self._endpoint, self._metadata = "", ()
         try:
@@ -301,10 +348,17 @@ class Watches:
         self._silence = 0.0
         if data is None:
             raise CallError(Code.UNAVAILABLE, "the server ended the watch's stream")
-        response = decode(rpc.WatchResponse, data)
-        with self.lock:
-            if self._stream is stream:
-                self._dispatch(response, len(data))
+        try:
+            response = decode(rpc.WatchResponse, data)
+            with self.lock:
+                if self._stream is stream:
+                    self._dispatch(response, len(data))
+        except CallError:
+            raise
+        except BaseException:  # from a signal handler; the next stream repeats the lost message
+            with self.lock:
+                self._drop()
+            raise
 
     def _dispatch(self, response: rpc.WatchResponse, size: int) -> None:
         """Deliver a message to its watch; the id -1 addresses all watches."""
@@ -326,6 +380,10 @@ class Watches:
                 raise CallError(Code.UNAUTHENTICATED, ended.message) from None
             self._end(found, ended)
             return
+        if found in self._sleepers:
+            found.signal.set()
+        if found.continuity.in_doubt:
+            self._doubts.watchers[found] = None
         if found.backlog > BACKLOG_BYTES and not found.awaited:
             self._detach(found)
             found.detached()

@@ -9,10 +9,14 @@ notifications, and continues after the last one.
 
 from __future__ import annotations
 
+import contextlib
 import re
+from collections import deque
+from copy import copy
 from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
 
 from pykvd.client import errors
+from pykvd.client.core.continuity import Continuity
 from pykvd.client.inputs import arguments
 from pykvd.client.runtime.forking import Owner
 from pykvd.client.values import Event
@@ -27,6 +31,9 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
+DOUBT_WAIT_S: Final = 1.0
+"""Seconds that the start of a watch waits for a quorum to resolve its doubt."""
+
 _STATUS_TEXT: Final = re.compile(r"rpc error: code = \w+ desc = (.*)", re.DOTALL)
 
 
@@ -39,7 +46,7 @@ class Progress:
 
     def __init__(self, request: rpc.WatchCreateRequest, *, fragments: bool = True) -> None:
         """`fragments` lets the server cut large batches into several messages."""
-        self._request = request
+        self.request = request
         self._fragments = fragments
         self._held: list[kv_pb2.Event] = []
         """The events of the revision that a fragment may have cut."""
@@ -56,13 +63,23 @@ class Progress:
         self.confirmed = False
         self._held = []
 
+    @property
+    def start_revision(self) -> int:
+        """Where it starts or resumes; if negative, for the server to refuse."""
+        if self._after_progress:
+            return max(self.next_revision, self._after_progress)
+        return self.next_revision
+
+    def skip(self, revision: int) -> None:
+        """Hand out no more events up to this revision."""
+        self.next_revision = max(self.next_revision, revision + 1)
+        self._held = [event for event in self._held if event.kv.mod_revision > revision]
+
     def create(self) -> rpc.WatchCreateRequest:
         """The request that starts or resumes it on another stream."""
         create = rpc.WatchCreateRequest()
-        create.CopyFrom(self._request)
-        create.start_revision = self.next_revision  # if negative, for the server to refuse
-        if self._after_progress:
-            create.start_revision = max(self.next_revision, self._after_progress)
+        create.CopyFrom(self.request)
+        create.start_revision = self.start_revision
         create.progress_notify = True
         create.fragment = self._fragments
         return create
@@ -121,7 +138,7 @@ def _cancellation(response: rpc.WatchResponse) -> errors.EtcdError:
 class BaseWatcher(Generic[T]):
     """One watch; `read` converts its messages to the items that its consumer gets.
 
-    One caller at a time uses `start` and `fill`; `close` may come from anywhere.
+    One caller at a time uses `start` and `fill`; `close` may come from any thread.
     """
 
     def __init__(self, engine: Engine, progress: Progress, patience: Duration | None) -> None:
@@ -129,7 +146,10 @@ class BaseWatcher(Generic[T]):
         self._owner = Owner()
         self._progress = progress
         self._events: list[T] = []
-        self._revision = 0
+        self._next_revision = progress.next_revision
+        """That of `_progress`, once the events before it are in `_events`."""
+        self.key = progress.request.key
+        self.continuity = Continuity(engine.seen)
         self._failure: errors.EtcdError | None = None
         self.patience = None if patience is None else arguments.seconds("patience", patience)
         """Seconds that it may go without reaching a server; None for no limit."""
@@ -142,15 +162,9 @@ class BaseWatcher(Generic[T]):
         self.awaited = False
         """Whether its consumer waits."""
         self.closed = False
-        """Whether there will be no more events, as its consumer knows."""
+        """Whether its consumer has closed it."""
 
     # For its consumer.
-
-    @property
-    def revision(self) -> int:
-        """All of the watch's changes up to this revision have been handed out."""
-        with self._watches.lock:
-            return self._revision if self._events else self._progress.next_revision - 1
 
     def start(self, deadline: float) -> Plan[None]:
         """Wait until the server has confirmed the watch or ended it; `fill` raises the reason.
@@ -168,7 +182,7 @@ class BaseWatcher(Generic[T]):
         """Wait for events and return at least one; once closed, always none.
 
         Raises:
-            EtcdError: the watch is over.
+            EtcdError: the watch has failed; each later call raises it too.
             Unavailable: no server was reached for `patience` seconds.
             TimeoutError: no events by the deadline.
 
@@ -176,7 +190,10 @@ class BaseWatcher(Generic[T]):
         self._owner.check("watch")
         yield from self._watches.wait(self, self._has_events, deadline)
         with self._watches.lock:
-            return self._take()
+            if not self._may_take():
+                return []
+            events, self._events, self.backlog = self._events, [], 0
+            return events
 
     def close(self) -> None:
         """Cancel the watch; `fill` returns no more events. A parent's watch stays open."""
@@ -189,16 +206,10 @@ class BaseWatcher(Generic[T]):
     def _has_events(self) -> bool:
         return bool(self._events)
 
-    def _take(self) -> list[T]:
-        if not self._events and self._failure is not None and not self.closed:
-            self.closed = True
-            try:
-                raise self._failure
-            finally:
-                self._failure = None  # its traceback refers to this watcher
-        events, self._events = self._events, []
-        self._revision, self.backlog = self._progress.next_revision - 1, 0
-        return events
+    def _may_take(self) -> bool:
+        if self._failure and not (self._events or self.closed):
+            raise copy(self._failure)
+        return not self.closed
 
     # For `Watches`, under its lock.
 
@@ -207,8 +218,14 @@ class BaseWatcher(Generic[T]):
         """Whether the watch needs no more messages from the server."""
         return self.closed or self._failure is not None
 
+    @property
+    def position(self) -> int:
+        """The revision after which it would resume."""
+        return self._progress.start_revision - 1
+
     def create(self) -> rpc.WatchCreateRequest:
         """See `Progress.create`."""
+        self.continuity.requested(self.position)
         return self._progress.create()
 
     def receive(self, response: rpc.WatchResponse, size: int) -> None:
@@ -217,8 +234,10 @@ class BaseWatcher(Generic[T]):
         if events:
             self._events += events
             self.backlog += size
-        if events or response.created:
-            self.signal.set()
+        self._next_revision = self._progress.next_revision
+        self.continuity.epoch.note(response.header.revision)
+        if not events and response.created:
+            self.continuity.confirmed(response.header.revision)
 
     def read(self, response: rpc.WatchResponse) -> list[T]:
         """Convert a message to items for the consumer; raises like `Progress.receive`."""
@@ -232,14 +251,14 @@ class BaseWatcher(Generic[T]):
         """See `Progress.detached`."""
         self.watch_id = -1
         self._progress.detached()
+        self._progress.next_revision = self._next_revision  # in case `receive` was interrupted
 
     def end(self, failure: errors.EtcdError | None) -> None:
-        """End the watch; without a failure, also drop what its consumer has not taken."""
+        """End the watch; without a failure, its consumer gets no more events."""
         if failure is None:
             self.closed = True
-            self._events = []
         elif not self.over:
-            self._failure = failure
+            self._failure = copy(failure)  # without a traceback, which refers to the consumer
         self.signal.set()
 
 
@@ -263,3 +282,61 @@ class Watcher(BaseWatcher[Event]):
         if self._namespace:
             self._namespace.leave_events(response.events)
         return [Event.of(event) for event in self._progress.receive(response)]
+
+
+class ProgramWatcher(Watcher):
+    """A program's own watch, whose events are handed out one by one from `pending`."""
+
+    def __init__(
+        self, engine: Engine, request: rpc.WatchCreateRequest, patience: Duration | None
+    ) -> None:
+        super().__init__(engine, request, patience)
+        self._engine = engine
+        self._seen_before = 0
+        self.pending: deque[Event] = deque()
+
+    @property
+    def revision(self) -> int:
+        """All of the watch's events up to this revision have been handed out."""
+        # A signal handler may ask, so this takes no lock. It reads in the order in which events
+        # move, and so overlooks none.
+        following = self._next_revision or self._seen_before + 1
+        for event in self._events[:1]:
+            following = event.revision
+        try:
+            return self.pending[0].revision - 1
+        except IndexError:
+            return following - 1
+
+    def start(self, deadline: float) -> Plan[None]:
+        """A watch from now on begins after all that the client has seen, even if its member lags.
+
+        Without a quorum it begins at its member's revision, where it misses nothing.
+        """
+        self._seen_before = self._engine.seen.epoch.revision
+        yield from super().start(deadline)
+        if self._progress.request.start_revision:
+            return
+        continuity = self.continuity
+        if continuity.in_doubt:
+            until = min(deadline, self._engine.clock() + DOUBT_WAIT_S)
+            with contextlib.suppress(TimeoutError):
+                yield from self._watches.wait(self, lambda: not continuity.in_doubt, until)
+        with self._watches.lock:
+            if self._next_revision and not continuity.in_doubt:
+                seen = min(self._seen_before, continuity.expected)
+                self._progress.skip(seen)
+                self._next_revision = self._progress.next_revision
+                self._events = [event for event in self._events if event.revision > seen]
+
+    def load(self, deadline: float | None, *, polls: bool = False) -> Plan[None]:
+        """As `fill`, but into `pending`; for `polls` see `Watches.poll`."""
+        self._owner.check("watch")
+        if polls:
+            yield from self._watches.poll(self, self._has_events)
+        else:
+            yield from self._watches.wait(self, self._has_events, deadline)
+        with self._watches.lock:
+            if self._may_take():
+                self.pending += self._events
+                self._events, self.backlog = [], 0

@@ -74,6 +74,8 @@ class Candidacy(Generic[L]):
             yield from self.abandon(failure, deadline)
             if type(failure) is TimeoutError:
                 return False
+            if isinstance(failure, errors.StoreRolledBack):
+                return (yield from self.campaign(value, deadline))
             raise
         return True
 
@@ -179,7 +181,7 @@ class Observation:
                 yield from self._find_leader()
             else:
                 yield from self._follow(self._watcher)
-        return self._pending.pop(0) if self._pending else None
+        return None if self.closed else self._pending.pop(0)
 
     def _find(self) -> Plan[RangeResult]:
         look = partial(find, self._engine, self.name)

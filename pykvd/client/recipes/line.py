@@ -163,7 +163,7 @@ class Line:
 
         Each waits for the `n` just before it only, so that a release wakes `n` waiters. The
         caller's own key may be gone afterwards, even if none was ahead: the read may be late.
-        Raises TimeoutError or SemaphoreMismatch.
+        Raises TimeoutError, SemaphoreMismatch, or StoreRolledBack if the caller has to enter again.
         """
         find_ahead = partial(self.ahead, revision, deadline)
         while (found := (yield from patiently(self._engine, find_ahead, deadline))) is not None:
@@ -223,7 +223,7 @@ class Line:
         end = max(keys) + b"\0" if len(keys) > 1 else None
         request = watch_request(self._ahead, end, start_revision=seen + 1)
         watcher = Watcher(self._engine, request, None)
-        with contextlib.closing(watcher), contextlib.suppress(errors.Compacted):
+        with contextlib.closing(watcher):
             while True:
                 times = deadline, look, self._check_at, self._log_at
                 until = min([each for each in times if each is not None], default=None)
@@ -231,6 +231,10 @@ class Line:
                     events = yield from watcher.fill(until)
                     if any(event.kv.key in keys and not event.kv.lease for event in events):
                         return  # deleted, or taken off its lease
+                except errors.StoreRolledBack:  # revisions no longer tell who was first
+                    raise
+                except errors.Compacted:
+                    return
                 except errors.EtcdError:
                     raise
                 except TimeoutError:

@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Any, Final, Generic, NamedTuple, TypeVar
 from pykvd.client import errors
 from pykvd.client.core import retry
 from pykvd.client.core.steps import Await
+from pykvd.client.core.time_slice import TimeSlice
 from pykvd.client.core.watching import Watcher
 from pykvd.client.inputs import arguments
 from pykvd.client.inputs.requests import range_request, watch_request
@@ -102,6 +103,7 @@ class Replica(Generic[V]):
         self.closed = False
         self._sizes: dict[str, int] = {}
         self._bytes = 0
+        self._slice = TimeSlice()
         #: Starts `follow` again in a child process, if that is possible.
         self.restart: Callable[[], object] | None = None
         self._begin()
@@ -118,8 +120,10 @@ class Replica(Generic[V]):
         """Follow in a child process too; its parent's watch stays as it is."""
         self._begin()
         if self.restart and not self.closed:
-            with contextlib.suppress(errors.ClientClosed, RuntimeError):
+            try:
                 self.restart()
+            except (errors.ClientClosed, RuntimeError) as error:
+                self.failure = errors.EtcdError(f"the mirror cannot follow after a fork: {error}")
 
     def close(self) -> None:
         """Stop following."""
@@ -153,6 +157,10 @@ class Replica(Generic[V]):
                 except errors.EtcdError as error:
                     failures += 1
                     yield from self._recover(error, failures)
+        except BaseException as error:
+            if not self.closed:
+                self.failure = errors.EtcdError(f"the mirror was ended by {type(error).__name__}")
+            raise
         finally:
             self.close()
 
@@ -178,6 +186,8 @@ class Replica(Generic[V]):
         total = 0
         while not scan.done:
             for found in (yield from scan.page()):
+                if self._slice.is_over():
+                    yield from self._slice.give_way()
                 name = self._name(found)
                 sizes[name] = size = _size(found)
                 total = self._within_limit(total + size)
@@ -207,7 +217,12 @@ class Replica(Generic[V]):
 
     def _apply_events(self) -> Plan[None]:
         assert self._watcher
-        for revision, events in groupby((yield from self._watcher.fill()), _revision_of):
+        received = yield from self._slice.fetching(self._watcher.fill())
+        for revision, events in groupby(received, _revision_of):
+            if self._slice.is_over():
+                yield from self._slice.give_way()
+            if self.closed:
+                return
             self._report(self._apply(revision, list(events)))
 
     def _apply(self, revision: int, events: list[Event]) -> list[Change]:
@@ -273,10 +288,10 @@ class Replica(Generic[V]):
         try:
             while self.revision < wanted:
                 now = self._engine.clock()
+                why = f": {self.failure}" if self.failure else ""
                 if self.closed:
-                    raise errors.ClientClosed("the mirror is closed")
+                    raise errors.ClientClosed(f"the mirror is closed{why}")
                 if now >= deadline:
-                    why = f": {self.failure}" if self.failure else ""
                     raise TimeoutError(f"the mirror is at {self.revision}, not at {wanted}{why}")
                 try:
                     yield Await(signal, min(deadline, now + pause))
@@ -337,8 +352,15 @@ def _differences(before: Mapping[str, Any], after: Mapping[str, Any]) -> list[Ch
             name, None if old is _ABSENT else old, None if new is _ABSENT else new, new is _ABSENT
         )
         for name, old, new in pairs
-        if type(old) is not type(new) or old != new
+        if _differ(old, new)
     ]
+
+
+def _differ(old: object, new: object) -> bool:
+    try:
+        return type(old) is not type(new) or bool(old != new)
+    except Exception:  # noqa: BLE001 - arrays and data frames have no single answer
+        return True
 
 
 _replicas: weakref.WeakSet[Replica[Any]] = weakref.WeakSet()

@@ -94,6 +94,8 @@ class Mutex(Generic[L]):
             yield from self._give_up(entry, failure, deadline)
             if type(failure) is TimeoutError:
                 return False
+            if isinstance(failure, errors.StoreRolledBack):
+                return (yield from self.acquire(deadline, blocking=blocking))
             raise
         self._entry, self.revision = entry, entry.revision
         self.key_watch = KeyWatch(self.session, entry, self.line.caller)

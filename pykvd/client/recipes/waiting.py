@@ -107,8 +107,9 @@ def until_put(
         request = requests.watch_request(key, prefix=prefix, start_revision=revision, skip="delete")
         try:
             return (yield from first_event(engine, request, deadline, missed)).kv
-        except errors.Compacted:
-            # It may have been put in the compacted part of the history.
+        except errors.Compacted as gone:
+            # It may have been put in the compacted history; after a rollback, at any revision.
+            revision = 0 if isinstance(gone, errors.StoreRolledBack) else revision
             look = requests.range_request(key, prefix=prefix, min_mod_revision=revision, limit=1)
             found = yield from patiently(engine, partial(read, engine, look, deadline), deadline)
             if found.kvs:

@@ -9,7 +9,8 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Literal, Self, TypeVar, Unpack, overload
 
 from pykvd.client.core.engine import DEFAULT_TIMEOUT
-from pykvd.client.core.watching import Watcher
+from pykvd.client.core.time_slice import TimeSlice
+from pykvd.client.core.watching import ProgramWatcher
 from pykvd.client.errors import LeaseNotFound
 from pykvd.client.inputs import arguments, formats, requests, settings
 from pykvd.client.recipes.session import Session
@@ -318,8 +319,12 @@ class Client:
         return self._pages(calls.Scan(self._engine, request, page_size, timeout))
 
     def _pages(self, scan: calls.Scan) -> Iterator[KeyValue]:
+        time_slice = TimeSlice()
         while not scan.done:
-            yield from self._runner.run(scan.page())
+            for found in self._runner.run(scan.page()):
+                if time_slice.is_over():
+                    self._runner.give_way(time_slice)
+                yield found
 
     def put(
         self,
@@ -641,7 +646,7 @@ class Client:
             progress=progress,
             skip=skip,
         )
-        watcher = Watcher(self._engine, request, patience)
+        watcher = ProgramWatcher(self._engine, request, patience)
         deadline = self._engine.deadline(timeout)
         return Watch.start(self._runner, watcher, deadline)
 

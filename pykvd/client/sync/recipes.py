@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar
 
 from pykvd.client import errors
 from pykvd.client.core.misuse import Warner, quoted
+from pykvd.client.core.time_slice import TimeSlice
 from pykvd.client.inputs import arguments
 from pykvd.client.recipes import barrier, election, mutex
 from pykvd.client.recipes.acquisitions import ADVICE, Acquisitions, Block
@@ -387,6 +388,7 @@ class Observer:
         self._runner = runner
         self._observation = observation
         self._closer = Closer(runner, observation, self)
+        self._slice = TimeSlice()
 
     def __repr__(self) -> str:
         return f"<Observer of {self._observation.name!r}>"
@@ -399,7 +401,7 @@ class Observer:
         return self
 
     def __next__(self) -> KeyValue:
-        found = self._runner.run(self._observation.next())
+        found = self._runner.run(self._slice.fetching(self._observation.next()))
         if found is None:
             raise StopIteration
         return found

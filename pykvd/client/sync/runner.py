@@ -33,6 +33,7 @@ from pykvd.common.platforms import LONGEST_WAIT_S
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+    from pykvd.client.core.time_slice import TimeSlice
     from pykvd.client.transport import Transport
 
 T = TypeVar("T")
@@ -103,6 +104,11 @@ class Runner(PerProcess):
     def run_blocking(self, work: Callable[..., T], *arguments: object) -> T:
         """Call a function that may wait for a disk; the asyncio runner needs a thread for that."""
         return work(*arguments)
+
+    def give_way(self, time_slice: TimeSlice) -> None:
+        """Let other greenlets run; also after `close`, when an iterator may still have items."""
+        with contextlib.suppress(ClientClosed):
+            self._drive(time_slice.give_way())
 
     def _as_call(self, plan: Plan[T]) -> Plan[T]:
         """The plan of a call that the application has made; only those are traced."""

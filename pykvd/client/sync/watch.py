@@ -4,19 +4,25 @@
 
 from __future__ import annotations
 
-from collections import deque
+from datetime import timedelta
 from typing import TYPE_CHECKING, Self
 
 from pykvd.client import errors
+from pykvd.client.core.time_slice import TimeSlice
 from pykvd.client.errors import ClientClosed
 from pykvd.client.inputs import arguments
 from pykvd.client.runtime.endings import Closer
+from pykvd.common.clocks import in_seconds
 
 if TYPE_CHECKING:
-    from pykvd.client.core.watching import Watcher
+    from collections.abc import Iterator
+
+    from pykvd.client.core.watching import ProgramWatcher
     from pykvd.client.sync.runner import Runner
     from pykvd.client.values import Event
     from pykvd.common.clocks import Duration
+
+_ZERO = 0, timedelta()
 
 
 class Watch:
@@ -25,19 +31,23 @@ class Watch:
     Iterating waits until there is an event and ends when the watch is closed, also by another
     thread. A watch survives lost connections and servers; it raises Compacted if the history from
     which it would continue is compacted, and Unavailable if it finds no server for too long.
+    A watch that has failed raises at each use. One that the program can no longer reach is closed.
     """
 
-    def __init__(self, runner: Runner, watcher: Watcher) -> None:
+    def __init__(self, runner: Runner, watcher: ProgramWatcher) -> None:
         self._runner = runner
         self._watcher = watcher
-        self._events: deque[Event] = deque()
+        self._events = watcher.pending
+        self._current = 0
+        """The revision of the last event that was handed out."""
+        self._slice = TimeSlice()
         self._closer = Closer(runner, watcher, self)
 
     def __repr__(self) -> str:
-        return f"<Watch {self._watcher.keys}{', closed' * self._watcher.closed}>"
+        return f"<Watch {self._watcher.keys}{', closed' * self._watcher.over}>"
 
     @classmethod
-    def start(cls, runner: Runner, watcher: Watcher, deadline: float) -> Self:
+    def start(cls, runner: Runner, watcher: ProgramWatcher, deadline: float) -> Self:
         """Start a watch and wait until the server has confirmed it; called by the client."""
         watch = cls(runner, watcher)
         try:
@@ -49,33 +59,46 @@ class Watch:
 
     @property
     def revision(self) -> int:
-        """Every change up to this revision has been received."""
+        """All events up to this revision have been handed out; resume at `revision + 1`.
+
+        Within the events of one revision it is the revision before. It never decreases.
+        """
         return self._watcher.revision
 
     def get(self, timeout: Duration | None = None) -> Event:
-        """The next event.
+        """The next event; with `timeout=0`, only one that has arrived.
 
         Raises:
             TimeoutError: none within `timeout` seconds; the watch continues.
             ClientClosed: the watch is closed.
 
         """
-        deadline = arguments.deadline(timeout)
-        while not self._events:
-            if self._watcher.closed:
-                raise ClientClosed("the watch is closed")
+        events, watcher = self._events, self._watcher
+        polls = timeout is not None and timeout is not False and timeout in _ZERO
+        deadline = None if polls or timeout is None else arguments.deadline(timeout)
+        if events and self._slice.is_over():
+            self._runner.give_way(self._slice)
+        while not (events or watcher.closed):
             try:
-                self._events += self._runner.run(self._watcher.fill(deadline))
+                self._runner.run(self._slice.fetching(watcher.load(deadline, polls=polls)))
             except errors.EtcdError:
                 raise
             except TimeoutError:
-                raise TimeoutError(
-                    f"no event within {arguments.seconds('timeout', timeout):g} s"
-                ) from None
-        return self._events.popleft()
+                raise TimeoutError(f"no event within {in_seconds(timeout or 0):g} s") from None
+        if watcher.closed and not self._is_within_revision():
+            raise ClientClosed("the watch is closed")
+        self._current = events[0].kv.mod_revision
+        return events.popleft()
+
+    def _is_within_revision(self) -> bool:
+        return bool(self._events) and self._events[0].kv.mod_revision == self._current
+
+    def batches(self) -> Iterator[list[Event]]:
+        """Iterate lists of events: one for each revision, such as a transaction's."""
+        return _Batches(self)
 
     def close(self) -> None:
-        """Cancel the watch."""
+        """Cancel the watch. Iterating ends after the events of the current revision."""
         self._closer.close()
 
     def __iter__(self) -> Self:
@@ -94,3 +117,20 @@ class Watch:
 
     def __exit__(self, *_: object) -> None:
         self.close()
+
+
+class _Batches:
+    """No generator, which would look finished after a failure or a cancellation."""
+
+    def __init__(self, watch: Watch) -> None:
+        self._watch = watch
+
+    def __iter__(self) -> Self:
+        return self
+
+    def __next__(self) -> list[Event]:
+        watch = self._watch
+        batch = [next(watch)]
+        while watch._is_within_revision():
+            batch.append(watch._events.popleft())
+        return batch

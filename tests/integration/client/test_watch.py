@@ -109,7 +109,7 @@ def test_compaction_while_cut_off(make: Making, own_server: Server, name: str) -
     with pytest.raises(Compacted) as gone:
         list(watch)
     assert gone.value.compact_revision == last
-    with pytest.raises(ClientClosed):
+    with pytest.raises(Compacted):
         watch.get()
 
 

@@ -18,7 +18,15 @@ from pykvd.client import TLS, errors, put, version
 
 KIND, URL = sys.argv[1:]
 #: Classes whose methods a program does not call.
-INTERNAL = {"Acquisition", "AwaitableContext", "Renewer", "Runner", "_Block"}
+INTERNAL = {
+    "Acquisition",
+    "AwaitableContext",
+    "AwaitableWatch",
+    "DeferredEndings",
+    "Renewer",
+    "Runner",
+    "_Block",
+}
 
 
 def certificate(name):
@@ -72,6 +80,7 @@ def follow(client):
             mirror.wait()
             assert mirror["a"] == b"up"
         assert watch.get().value == b"starting"
+        assert next(watch.batches())[0].value == b"up"
     lease = client.lease(600)
     lease.keep_alive()
     lease.refresh()

@@ -134,7 +134,7 @@ class Consumer:
     def advance(self) -> bool:
         """Do what can be done; whether that was anything."""
         if self._plan is None:
-            if not self.wants or self.watcher.closed:
+            if not self.wants or self.watcher.closed or self.failure:
                 return False
             self._plan = self.watcher.fill()
             self._resume(None)

@@ -10,7 +10,7 @@ from pykvd.client import errors
 from pykvd.client.core.engine import Engine
 from pykvd.client.core.pool import Pool
 from pykvd.client.core.steps import Open, Receive, Send, Step
-from pykvd.client.core.watching import Progress, Watcher
+from pykvd.client.core.watching import ProgramWatcher, Progress, Watcher
 from pykvd.client.inputs.requests import watch_request
 from pykvd.client.transport import CallError
 from pykvd.common.status import Code
@@ -92,7 +92,7 @@ def make_watcher(
     clock: Clock, start: int = 0, patience: float | None = None, **options: object
 ) -> Watcher:
     engine = Engine(Pool("ab"), clock=clock, **options)  # type: ignore[arg-type]
-    return Watcher(engine, watch_request("k", start_revision=start), patience)
+    return ProgramWatcher(engine, watch_request("k", start_revision=start), patience)
 
 
 def fill_for_ever(watcher: Watcher, server: Server) -> None:
@@ -135,7 +135,9 @@ def test_history_that_is_gone_raises_compacted() -> None:
     with pytest.raises(errors.Compacted) as raised:
         fill_for_ever(watcher, server)
     assert raised.value.compact_revision == 90
-    assert watcher.closed
+    with pytest.raises(errors.Compacted):
+        play(watcher.fill(), server, clock)
+    watcher.close()
     assert play(watcher.fill(), server, clock) == []
 
 

@@ -1,0 +1,83 @@
+"""Whether the store that confirms a watch still has the history that the client has seen. Pure.
+
+A member that confirms a watch below a revision which the client has seen either lags, or its store
+was rolled back. The watch is then *in doubt*, until a linearizable read tells which.
+"""
+
+from __future__ import annotations
+
+from pykvd.client.errors import StoreRolledBack
+
+
+class Epoch:
+    """The time between two rollbacks. A response counts for the epoch of its request."""
+
+    def __init__(self, revision: int = 0) -> None:
+        self.revision = revision
+        """The highest one in a response."""
+
+    def note(self, revision: int) -> None:
+        """Record the revision of a response."""
+        if revision > self.revision:
+            self.revision = revision
+
+
+class SeenRevisions:
+    """What one client has seen."""
+
+    def __init__(self) -> None:
+        self.epoch = Epoch()
+        self.lost = 0
+        """The highest revision of the earlier epochs."""
+
+    def compare(self, epoch: Epoch, before: int, actual: int) -> None:
+        """Take the result of a linearizable read that began when `epoch` was at `before`."""
+        if actual < before and epoch is self.epoch:
+            self.lost = max(self.lost, epoch.revision)
+            self.epoch = Epoch(actual)
+
+
+class Continuity:
+    """The doubt of one watch. Its `position` is the revision after which it continues."""
+
+    def __init__(self, seen: SeenRevisions) -> None:
+        self._seen = seen
+        self.epoch = seen.epoch
+        self._is_established = False
+        """Whether the store of `epoch` is known to have served it."""
+        self.expected = self.epoch.revision
+        """A revision that the store had before the watch was requested."""
+        self.in_doubt = False
+
+    def requested(self, position: int) -> None:
+        """Record a request to start or resume it."""
+        if not self._is_established:
+            self.epoch = self._seen.epoch
+        self.expected = max(self.epoch.revision, position if position <= self._seen.lost else 0)
+
+    def confirmed(self, revision: int) -> None:
+        """Record the revision at which a member has confirmed it."""
+        self.in_doubt |= revision < self.expected or self.epoch is not self._seen.epoch
+        self._is_established |= not self.in_doubt
+
+    def resolve(self, position: int, actual: int) -> StoreRolledBack | None:
+        """End the doubt, after `SeenRevisions.compare`; returns the error that ends the watch.
+
+        A position that no epoch has reached is in the future, and the watch goes on waiting for it.
+        """
+        seen, earlier = self._seen, self.epoch
+        has_outlived_epoch = self._is_established and earlier is not seen.epoch
+        self.epoch, self._is_established, self.in_doubt = seen.epoch, True, False
+        self.expected = min(self.expected, actual)
+        if has_outlived_epoch and position <= earlier.revision:
+            return _rolled_back(earlier.revision, actual)
+        return _rolled_back(seen.lost, actual) if actual < position <= seen.lost else None
+
+
+def _rolled_back(before: int, actual: int) -> StoreRolledBack:
+    error = StoreRolledBack(
+        f"the store went back from revision {before}, and is now at {actual}: it was restored or "
+        "has lost its data; read the keys again, and start a new watch"
+    )
+    error.compact_revision = actual
+    return error

@@ -1,0 +1,41 @@
+"""Lets other tasks or greenlets run while an iterator hands out a backlog without waiting."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final, TypeVar
+
+from pykvd.client.core.steps import Pause
+from pykvd.common import clocks
+
+if TYPE_CHECKING:
+    from pykvd.client.core.steps import Plan
+
+T = TypeVar("T")
+
+SLICE_S: Final = 0.005
+"""As Python's switch interval for threads."""
+
+
+class TimeSlice:
+    """The time that the consumer of one iterator may use before others run."""
+
+    def __init__(self) -> None:
+        self._end = clocks.monotonic() + SLICE_S
+
+    def is_over(self) -> bool:
+        """Whether it is time to `give_way`."""
+        return clocks.monotonic() > self._end
+
+    def give_way(self) -> Plan[None]:
+        """Let others run, and begin the next slice."""
+        yield Pause(0)
+        self._end = clocks.monotonic() + SLICE_S
+
+    def fetching(self, plan: Plan[T]) -> Plan[T]:
+        """Run the plan that waits for the next items; its time does not count."""
+        if self.is_over():
+            yield from self.give_way()
+        began = clocks.monotonic()
+        items = yield from plan
+        self._end += clocks.monotonic() - began
+        return items
