@@ -41,6 +41,7 @@ def test_all_are_short_and_tested():
     assert lines.keys() == {
         "web",
         "shop",
+        "live",
         "reports",
         "job",
         "work_queue",
