@@ -13,6 +13,8 @@ if TYPE_CHECKING:
 
     from pykvd.pb import rpc_pb2 as rpc
 
+_DELETE = kv_pb2.Event.DELETE
+
 
 class KeyValue(NamedTuple):
     """A key as it is, or was at some revision."""
@@ -33,7 +35,7 @@ class KeyValue(NamedTuple):
     @classmethod
     def of(cls, found: kv_pb2.KeyValue) -> KeyValue:
         """Convert the protobuf message."""
-        return cls(
+        fields = (
             found.key,
             found.value,
             found.create_revision,
@@ -41,6 +43,7 @@ class KeyValue(NamedTuple):
             found.version,
             found.lease,
         )
+        return tuple.__new__(cls, fields)  # the constructor of a NamedTuple is slow Python code
 
 
 def previous(message: rpc.PutResponse | kv_pb2.Event) -> KeyValue | None:
@@ -81,7 +84,7 @@ class Event(NamedTuple):
     @classmethod
     def of(cls, event: kv_pb2.Event) -> Event:
         """Convert the protobuf message."""
-        return cls(KeyValue.of(event.kv), event.type == kv_pb2.Event.DELETE, previous(event))
+        return tuple.__new__(cls, (KeyValue.of(event.kv), event.type == _DELETE, previous(event)))
 
 
 @dataclass(frozen=True, slots=True)
