@@ -1,7 +1,7 @@
 """A FastAPI service that streams changes to browsers, as server-sent events.
 
 pip install fastapi uvicorn
-uvicorn --timeout-graceful-shutdown 1 live:app
+uvicorn --timeout-graceful-shutdown 1 live:app  # a stop cancels open streams, and logs that
 curl -N 127.0.0.1:8000/events              # in a browser: new EventSource("/events")
 pykvctl --endpoints app.pykvd put news/today sunny
 """

@@ -64,7 +64,7 @@ PASSAGES = {
         "on the loop": "in the mirror's thread",
         "Await a function": "Call a function",
     },
-    "watch.py": {"anext(watch)": "next(watch)"},
+    "watch.py": {"anext(self)": "next(self)"},
 }
 """Where the two clients differ. Each must occur once, so that a rewording is noticed."""
 NOTICE = "# Written by `make twins` from pykvd/client/aio/{name}: change that one.\n"

@@ -94,7 +94,7 @@ class _Writer:
             yield table(("option", "type", "default", "meaning"), _options(kind, source))
             return
         if issubclass(kind, EtcdError) and kind is not EtcdError:
-            text = f" Text: `{kind.text}`." if "text" in own else ""
+            text = f" Text: `{kind.text}`." if "text" in own and kind.text else ""
             yield f"Code: `{kind.default_code.name}`.{text}"
             own = {name: each for name, each in own.items() if name not in vars(EtcdError)}
         for name, member in own.items():

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Generic, Protocol, Self, TypeVar
 
-from pykvd.client.aio.watch import Watch
+from pykvd.client.aio.watch import Batches, Watch
 from pykvd.common.caller_warnings import Reminder
 
 if TYPE_CHECKING:
@@ -55,15 +55,37 @@ class AwaitableContext(Generic[T]):
 
 
 class AwaitableWatch(AwaitableContext[Watch]):
-    """`async for` starts it too, and closes it after the loop."""
+    """`async for` starts it too; the watch then ends when this is dropped or closed."""
 
-    async def __aiter__(self) -> AsyncIterator[Event]:
-        async with self as watch:
-            async for event in watch:
-                yield event
+    @property
+    def _watch(self) -> Watch:
+        if self._started is None:
+            raise RuntimeError("this watch has not started: use `await` or `async with`")
+        return self._started
 
-    async def batches(self) -> AsyncIterator[list[Event]]:
+    async def _start_once(self) -> Watch:
+        if self._started is None:
+            self._started = await self
+        return self._started
+
+    def __aiter__(self) -> Self:
+        return self
+
+    async def __anext__(self) -> Event:
+        return await anext(self._started or await self._start_once())
+
+    def batches(self) -> AsyncIterator[list[Event]]:
         """As `Watch.batches`."""
-        async with self as watch:
-            async for batch in watch.batches():
-                yield batch
+        return Batches(self._next_batch)
+
+    async def _next_batch(self) -> list[Event]:
+        return await anext((await self._start_once()).batches())
+
+    @property
+    def revision(self) -> int:
+        """As `Watch.revision`, once iterating has started it."""
+        return self._watch.revision
+
+    def close(self) -> None:
+        """As `Watch.close`, once iterating has started it."""
+        self._watch.close()

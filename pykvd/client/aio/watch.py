@@ -13,7 +13,7 @@ from pykvd.client.runtime.endings import Closer
 from pykvd.common.clocks import in_seconds
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator
+    from collections.abc import AsyncIterator, Awaitable, Callable
 
     from pykvd.client.aio.runner import Runner
     from pykvd.client.core.watching import ProgramWatcher
@@ -93,7 +93,13 @@ class Watch:
 
     def batches(self) -> AsyncIterator[list[Event]]:
         """Iterate lists of events: one for each revision, such as a transaction's."""
-        return _Batches(self)
+        return Batches(self._next_batch)
+
+    async def _next_batch(self) -> list[Event]:
+        batch = [await anext(self)]
+        while self._is_within_revision():
+            batch.append(self._events.popleft())
+        return batch
 
     def close(self) -> None:
         """Cancel the watch. Iterating ends after the events of the current revision."""
@@ -117,18 +123,14 @@ class Watch:
         self.close()
 
 
-class _Batches:
-    """No generator, which would look finished after a failure or a cancellation."""
+class Batches:
+    """An iterator; a generator would look finished after a failure or a cancellation."""
 
-    def __init__(self, watch: Watch) -> None:
-        self._watch = watch
+    def __init__(self, next_batch: Callable[[], Awaitable[list[Event]]]) -> None:
+        self._next_batch = next_batch
 
     def __aiter__(self) -> Self:
         return self
 
     async def __anext__(self) -> list[Event]:
-        watch = self._watch
-        batch = [await anext(watch)]
-        while watch._is_within_revision():
-            batch.append(watch._events.popleft())
-        return batch
+        return await self._next_batch()

@@ -15,6 +15,7 @@ from pykvd.common.etcd.errors import FINAL_REFUSALS
 from pykvd.common.etcd.methods import IDENTIFIED
 from pykvd.common.hints import WAIT_FOR_SERVER
 from pykvd.common.status import ANSWER_DROPPED, FORGOTTEN, Code
+from pykvd.pb import rpc_pb2 as rpc
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -112,6 +113,7 @@ class Attempts:
         """One attempt at a unary call: the request itself, or the `envelope` that identifies it."""
         path = self._method.path if envelope is None else IDENTIFIED[self._method.path]
         epoch = self._engine.seen.epoch
+        before = epoch.revision
         try:
             reply = yield Send(endpoint, path, envelope or self.data, self.until, metadata)
             response = decode(self._method.response, reply)
@@ -121,8 +123,14 @@ class Attempts:
             raise
         # An endpoint that the caller names may be of another cluster.
         if not self._only and (header := getattr(response, "header", None)):
-            epoch.note(header.revision)
+            epoch.note(revision := header.revision)
+            if revision < before and self._is_linearizable_read():
+                self._engine.seen.roll_back(epoch, revision)
         return response
+
+    def _is_linearizable_read(self) -> bool:
+        read = self._request
+        return isinstance(read, rpc.RangeRequest) and not (read.serializable or read.revision)
 
     def drop_identity(self) -> None:
         """Go on as a plain write, because the endpoint does not support identities."""

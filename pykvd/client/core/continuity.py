@@ -30,9 +30,9 @@ class SeenRevisions:
         self.lost = 0
         """The highest revision of the earlier epochs."""
 
-    def compare(self, epoch: Epoch, before: int, actual: int) -> None:
-        """Take the result of a linearizable read that began when `epoch` was at `before`."""
-        if actual < before and epoch is self.epoch:
+    def roll_back(self, epoch: Epoch, actual: int) -> None:
+        """Record that a linearizable read has found the store below what `epoch` had reached."""
+        if epoch is self.epoch:
             self.lost = max(self.lost, epoch.revision)
             self.epoch = Epoch(actual)
 
@@ -61,7 +61,7 @@ class Continuity:
         self._is_established |= not self.in_doubt
 
     def resolve(self, position: int, actual: int) -> StoreRolledBack | None:
-        """End the doubt, after `SeenRevisions.compare`; returns the error that ends the watch.
+        """End the doubt by the revision of that read; returns the error that ends the watch.
 
         A position that no epoch has reached is in the future, and the watch goes on waiting for it.
         """

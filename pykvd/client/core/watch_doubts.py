@@ -61,10 +61,6 @@ class Doubts:
             return {each: each.position for each in self.watchers}
 
     def _read(self, key: bytes) -> Plan[int]:
-        seen = self._engine.seen
-        epoch = seen.epoch
-        before = epoch.revision
         request = rpc.RangeRequest(key=key or b"\0", count_only=True)
         response = yield from self._engine.call(methods.RANGE, request, READ_TIMEOUT)
-        seen.compare(epoch, before, response.header.revision)
         return response.header.revision

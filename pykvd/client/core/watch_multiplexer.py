@@ -15,6 +15,7 @@ with the revision after the last one that came for it.
 
 from __future__ import annotations
 
+import contextlib
 import threading
 from collections import deque
 from typing import TYPE_CHECKING, Final
@@ -78,7 +79,7 @@ class Watches:
         """Seconds of waiting for a confirmation since the last message."""
         self._doubts = Doubts(engine, self.lock)
         self._leader: AnyWatcher | Watches | None = None
-        """The watch whose consumer leads; this object while it connects in the background."""
+        """The watch whose consumer leads; this object while `_resume` does."""
         self._sleepers: dict[AnyWatcher, None] = {}
         self._stream: Stream | AsyncStream | None = None
         self._progress_due = False
@@ -91,6 +92,8 @@ class Watches:
         self._pause = PAUSE_MIN
         self._rests_until = 0.0
         self._lost_at: float | None = None
+        self._failed_at: list[float] = []
+        """The times of the last failures since then, as many as there are endpoints."""
 
     @property
     def idle(self) -> bool:
@@ -134,27 +137,26 @@ class Watches:
             self._leave(watcher)
 
     def poll(self, watcher: AnyWatcher, ready: Callable[[], bool]) -> Plan[None]:
-        """As `wait`, for what has arrived. It has no time to connect, and only starts that."""
-        now = self._engine.clock()
-        if self._stream is not None or watcher.over or ready():
-            yield from self.wait(watcher, ready, now + POLL_S)
+        """As `wait`, for what has arrived. It has no time to resume, and only starts that."""
+        deadline = self._engine.clock() + POLL_S
+        with contextlib.suppress(TimeoutError):
+            yield from self.wait(watcher, lambda: ready() or self._stream is None, deadline)
+        if watcher.over or ready():
             return
-        if self._leader is None and now >= self._rests_until:
-            yield Detach(self._connect_for(watcher), expendable=True)
-        yield Pause(POLL_S)
+        if self._leader is None and not watcher.is_confirmed():
+            yield Detach(self._resume(watcher), expendable=True)
+        if self._stream is None:
+            yield Pause(POLL_S)  # or a loop of polls would starve that plan
         raise TimeoutError
 
-    def _connect_for(self, watcher: AnyWatcher) -> Plan[None]:
+    def _resume(self, watcher: AnyWatcher) -> Plan[None]:
         with self.lock:
-            if self._leader or self._stream is not None or watcher.over:
+            if self._leader or watcher.over:
                 return
             self._attach(watcher)
             self._leader = self
         try:
-            yield from self._connect(None)
-        except CallError as failure:
-            with self.lock:
-                self._broken(failure)
+            yield from self._lead(watcher, watcher.is_confirmed, None)
         except errors.EtcdError as refused_login:
             with self.lock:
                 self._end(watcher, refused_login)
@@ -425,9 +427,12 @@ class Watches:
         engine.pool.failed(self._endpoint, now, absent=failure.absent, cause=failure)
         self._logged_in = False  # a server that restarts forgets its tokens
         if self._lost_at is None:
-            self._lost_at = now
+            self._lost_at, self._failed_at = now, []
+        # The outage is known to last only until the start of a round in which all endpoints fail.
+        self._failed_at = [*self._failed_at, now][-len(engine.pool) :]
+        outage = self._failed_at[0] - self._lost_at
         for watcher in list(self._watchers):
-            if engine.pool.absent or watcher.gives_up(failure, now - self._lost_at):
+            if engine.pool.absent or watcher.gives_up(failure, outage):
                 error = errors.Unavailable(failure.message, code=failure.code)
                 if engine.pool.absent:
                     error.add_note(WAIT_FOR_SERVER)

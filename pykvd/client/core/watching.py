@@ -99,12 +99,13 @@ class Progress:
                 self.next_revision = response.header.revision + 1
             return []
         first = self.next_revision
-        events = [event for event in response.events if event.kv.mod_revision >= first]
+        # A slice, because iterating a repeated field ends with a costly IndexError.
+        events = [event for event in response.events[:] if event.kv.mod_revision >= first]
         if self._held or response.fragment:
             return self._whole(events, last=not response.fragment)
-        if response.events:
-            self.next_revision = max(first, response.events[-1].kv.mod_revision + 1)
-        elif response.watch_id != -1:
+        if events:
+            self.next_revision = events[-1].kv.mod_revision + 1
+        elif not response.events and response.watch_id != -1:
             # A progress notification. One for the whole stream (-1) must not advance the watch:
             # servers before 3.4.25 send it even while the watch is still catching up.
             self._after_progress = max(self._after_progress, response.header.revision + 1)
@@ -174,7 +175,7 @@ class BaseWatcher(Generic[T]):
 
         """
         try:
-            yield from self._watches.wait(self, self._is_confirmed, deadline)
+            yield from self._watches.wait(self, self.is_confirmed, deadline)
         except TimeoutError as timeout:
             raise errors.DeadlineExceeded(str(timeout) or "no answer to a watch") from None
 
@@ -200,7 +201,8 @@ class BaseWatcher(Generic[T]):
         if not self._owner.inherited:
             self._watches.close(self)
 
-    def _is_confirmed(self) -> bool:
+    def is_confirmed(self) -> bool:
+        """Whether the present stream has confirmed it."""
         return self._progress.confirmed
 
     def _has_events(self) -> bool:

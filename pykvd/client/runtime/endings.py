@@ -11,6 +11,8 @@ import sys
 import weakref
 from typing import TYPE_CHECKING, Final, Protocol, TypeVar
 
+from pykvd.client.runtime.threads import in_hub
+
 if TYPE_CHECKING:
     from collections.abc import Callable
     from types import FrameType
@@ -32,7 +34,7 @@ def call_back(function: Callable[[T], object], argument: T) -> None:
 
 
 def is_reentrant() -> bool:
-    """Whether the code that is calling pykvd has itself interrupted pykvd in this thread.
+    """Whether the code that is calling pykvd has itself interrupted pykvd, or gevent's hub.
 
     The stack tells that at no cost to other calls, and no exception can leave it wrong.
     """
@@ -47,7 +49,7 @@ def is_reentrant() -> bool:
         elif has_left and module not in _INTERFACES:
             return True
         frame = frame.f_back
-    return False
+    return in_hub()
 
 
 class Source(Protocol):

@@ -41,6 +41,12 @@ def in_greenlet() -> bool:
     return _is_patched() and threading.get_native_id() not in _real_threads
 
 
+def in_hub() -> bool:
+    """Whether the caller runs in gevent's event loop, where nothing may wait."""
+    gevent = sys.modules.get("gevent.hub")
+    return bool(gevent and in_greenlet() and isinstance(gevent.getcurrent(), gevent.Hub))
+
+
 def make_thread(work: Callable[[], None], name: str = "pykvd-client") -> threading.Thread:
     """A daemon thread that is not started yet."""
 

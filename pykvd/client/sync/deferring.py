@@ -8,8 +8,8 @@ from collections import deque
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from pykvd.client.runtime.log import logger
-from pykvd.client.runtime.threads import Job
-from pykvd.client.services.cancellation import CLOSE_TIMEOUT, GRACE
+from pykvd.client.runtime.threads import Job, in_hub
+from pykvd.client.services.cancellation import CLOSE_TIMEOUT
 from pykvd.common import clocks
 
 if TYPE_CHECKING:
@@ -17,6 +17,8 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
+WAIT_S: Final = 0.1
+"""Less than an ending's shortest timeout: the caller may be the thread that reads its response."""
 START_S: Final = 0.005
 """Seconds in which a new thread can send its request."""
 
@@ -52,9 +54,12 @@ class DeferredEndings:
 
     def run(self, work: Callable[[], T]) -> T | None:
         """As `start`, but wait a moment, as a signal handler may exit next; None if it goes on."""
+        if in_hub():
+            self.start(work)
+            return None
         # An unfinished ending of this thread shows that waiting is of no use now.
         callers = [caller for _, caller in self._jobs.copy().values()]
-        deadline = clocks.monotonic() + (START_S if threading.get_ident() in callers else GRACE)
+        deadline = clocks.monotonic() + (START_S if threading.get_ident() in callers else WAIT_S)
         left: list[bool] = []
         try:
             return self._add(work, left).run(deadline, lambda: left.append(True))

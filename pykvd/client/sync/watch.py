@@ -15,7 +15,7 @@ from pykvd.client.runtime.endings import Closer
 from pykvd.common.clocks import in_seconds
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Callable, Iterator
 
     from pykvd.client.core.watching import ProgramWatcher
     from pykvd.client.sync.runner import Runner
@@ -95,7 +95,13 @@ class Watch:
 
     def batches(self) -> Iterator[list[Event]]:
         """Iterate lists of events: one for each revision, such as a transaction's."""
-        return _Batches(self)
+        return Batches(self._next_batch)
+
+    def _next_batch(self) -> list[Event]:
+        batch = [next(self)]
+        while self._is_within_revision():
+            batch.append(self._events.popleft())
+        return batch
 
     def close(self) -> None:
         """Cancel the watch. Iterating ends after the events of the current revision."""
@@ -119,18 +125,14 @@ class Watch:
         self.close()
 
 
-class _Batches:
-    """No generator, which would look finished after a failure or a cancellation."""
+class Batches:
+    """An iterator; a generator would look finished after a failure or a cancellation."""
 
-    def __init__(self, watch: Watch) -> None:
-        self._watch = watch
+    def __init__(self, next_batch: Callable[[], list[Event]]) -> None:
+        self._next_batch = next_batch
 
     def __iter__(self) -> Self:
         return self
 
     def __next__(self) -> list[Event]:
-        watch = self._watch
-        batch = [next(watch)]
-        while watch._is_within_revision():
-            batch.append(watch._events.popleft())
-        return batch
+        return self._next_batch()

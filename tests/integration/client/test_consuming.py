@@ -124,7 +124,9 @@ def test_polling_goes_on_through_a_restart(make, own_server, name, monkeypatch):
     assert poll() is None
     assert writer.put(name, "").revision == polled().revision
     own_server.kill()
+    wait_until(lambda: poll() or watch._watcher.watch_id < 0, "a poll to notice")
     own_server.start()
+    wait_until(lambda: watch._watcher.watch_id >= 0, "a new stream without further polls", 20)
     assert writer.put(name, "").revision == polled().revision
     with pytest.raises(ValueError, match="timeout"):
         watch.get(timeout=-1)
@@ -138,6 +140,19 @@ async def test_a_call_is_iterated_without_await(server, name):
             break
         assert await anext(client.watch(name, start_revision=revision).batches()) == [event]
         await eventually(lambda: client._engine.watches.idle, "the end of both")
+
+
+async def test_an_iterated_call_outlasts_a_timeout(server, name):
+    async with AsyncClient(server.endpoint) as client:
+        watch = client.watch(name, start_revision=(await client.put(name, "")).revision)
+        events = aiter(watch)
+        await anext(events)
+        with pytest.raises(TimeoutError):
+            await asyncio.wait_for(anext(events), 0.01)
+        revision = (await client.put(name, "")).revision
+        assert (await anext(events)).revision == watch.revision == revision
+        watch.close()
+        assert await anext(events, None) is None
 
 
 def test_the_base_of_errors_is_in_the_package():

@@ -265,6 +265,14 @@ async def test_it_ends_and_the_client_goes_on(bench, row, column):
     await done(bench.db.put("other", "", timeout=20))
 
 
+@pytest.mark.parametrize("row", ROWS)
+async def test_a_generator_that_outlives_its_client_ends_in_silence(bench, row):
+    stream = await suspended_generator(bench, ROWS[row])
+    await done(bench.db.close())
+    await done(stream.aclose() if bench.is_async else stream.close())
+    assert await step(stream) is None
+
+
 async def test_a_failed_download_raises_each_time(bench):
     download = await ROWS["download"].start(bench)
     bench.server.kill()
@@ -305,9 +313,20 @@ except pykvd.client.ClientClosed:
 """
 
 
+#: The handlers of an idle program run in gevent's hub, which must not block.
+STOPPED_UNDER_GEVENT = (
+    "from gevent import monkey; monkey.patch_all()"
+    + STOPPED_BY_A_SIGNAL.replace(
+        "sys.setprofile(profile)",
+        "signal.signal(signal.SIGALRM, stop), signal.setitimer(signal.ITIMER_REAL, 0.5)",
+    )
+)
+
+
 @pytest.mark.parametrize("then", ["", "sys.exit()", "db.close()", "db.close(), sys.exit()"])
-def test_a_handler_s_endings_are_finished_before_the_exit(server, then):
-    command = [sys.executable, "-c", STOPPED_BY_A_SIGNAL.format(then=then), server.endpoint]
+@pytest.mark.parametrize("program", [STOPPED_BY_A_SIGNAL, STOPPED_UNDER_GEVENT], ids=["", "gevent"])
+def test_a_handler_s_endings_are_finished_before_the_exit(server, program, then):
+    command = [sys.executable, "-c", program.format(then=then), server.endpoint]
     result = subprocess.run(command, capture_output=True, timeout=60, check=False)
     assert (result.returncode, result.stderr) == (0, b"")
     with Client(server.endpoint) as admin:

@@ -35,6 +35,7 @@ LEFT_OUT = {
     "test_fork.py",
     "test_a_forked_child_does_not_touch_its_parents_connection",
     "test_a_signal_ends_a_wait",
+    "test_a_handler_s_endings_are_finished_before_the_exit",
     "test_a_close_in_a_handler_wakes_the_event_loop",
     "test_one_connection_and_no_thread",
     "test_nothing_is_left_after_a_lost_server",

@@ -126,6 +126,17 @@ def test_a_rollback_is_noticed_once_there_is_a_quorum(world):
         world.events(watcher)
 
 
+def test_a_read_of_the_program_shows_a_rollback_too(world):
+    world.catch_up()
+    watcher = world.watch()
+    world.restart(lost=2)
+    world.run(world.engine.call(methods.RANGE, rpc.RangeRequest()))
+    for _ in range(5):
+        world.member.put(b"k")
+    with pytest.raises(errors.StoreRolledBack):
+        world.events(watcher)
+
+
 def test_a_message_that_an_interrupt_has_lost_comes_again(world, monkeypatch):
     watcher = world.watch(2)
     world.catch_up()

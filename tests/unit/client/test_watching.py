@@ -153,6 +153,18 @@ def test_patience_ends() -> None:
     assert 5.0 <= clock.now - start < 7.0
 
 
+def test_patience_ends_only_after_all_endpoints_were_tried_again() -> None:
+    clock = Clock()
+    server = Server(clock)
+    watcher = make_watcher(clock, patience=5.0)
+    play(watcher.start(clock.now + 10), server, clock)
+    server.failures = [BROKEN] * 2
+    with pytest.raises(TimeoutError):
+        play(watcher.fill(clock.now + 0.01), server, clock)
+    clock.now += 100  # the program does other work
+    assert play(watcher.fill(), server, clock)
+
+
 def test_without_patience_it_goes_on() -> None:
     clock = Clock()
     server = Server(clock)
