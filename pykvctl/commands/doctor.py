@@ -1,5 +1,6 @@
 """doctor: whether the cluster is healthy, and what to do if it is not."""
 
+import re
 from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
@@ -69,17 +70,26 @@ def _rows(verdict: Verdict) -> Iterator[tuple[Severity, tuple[str, str, str, str
 
 
 def _draw(console: "Console", verdict: Verdict) -> None:
-    from rich.table import Table  # noqa: PLC0415
     from rich.text import Text  # noqa: PLC0415
 
-    table = Table.grid(padding=(0, 2))
-    table.add_column(no_wrap=True)
-    table.add_column(overflow="fold")
-    for severity, (word, check, text, advice) in _rows(verdict):
+    rows = [*_rows(verdict)]
+    indent = max(len(cells[0]) for _, cells in rows) + 2
+    for severity, (word, check, text, advice) in rows:
+        head = Text(word.upper().ljust(indent), STYLES[severity])
         style = "bold" if check == "cluster" else ""
-        table.add_row(Text(word.upper(), STYLES[severity]), Text(text, style))
+        line = Text.assemble(head, (_wrapped(text, indent, console.width), style))
         if advice:
-            line = Text(f"-> {advice}")
+            line.append(f"\n{' ' * indent}{_wrapped(f'-> {advice}', indent, console.width)}")
             line.highlight_regex("`[^`]*`", "cyan")
-            table.add_row("", line)
-    console.print(table)
+        console.print(line, soft_wrap=True)
+
+
+def _wrapped(text: str, indent: int, width: int) -> str:
+    """Break lines between words, but not within a command, which may be copied."""
+    lines: list[str] = []
+    for word in re.findall(r"(?:`[^`]*`|\S)+", text):
+        if lines and indent + len(lines[-1]) + len(word) < width:
+            lines[-1] += f" {word}"
+        else:
+            lines.append(word)
+    return ("\n" + " " * indent).join(lines)

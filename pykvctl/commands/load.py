@@ -3,7 +3,6 @@
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from itertools import islice
-from typing import Literal
 
 from pykvctl.errors import BadArgumentsError, CommandError, RequestError
 from pykvctl.options.command import command, flag
@@ -12,6 +11,7 @@ from pykvctl.session import Session
 from pykvctl.tasks.timeline import format_time
 from pykvctl.terminal.fancy import console_on, is_fancy
 from pykvctl.terminal.interrupts import interruptible
+from pykvctl.terminal.tables import whole_table
 from pykvd.client.errors import Unimplemented
 from pykvd.common.etcd import methods
 from pykvd.common.etcd.methods import Method, Req, Resp
@@ -107,8 +107,6 @@ def _usage_value(row: pb.Usage, seconds: float) -> object:
 
 def _refresh(session: Session, titles: Sequence[str], samples: Iterator[pb.TopResponse]) -> None:
     from rich.live import Live  # noqa: PLC0415
-    from rich.table import Table  # noqa: PLC0415
-    from rich.text import Text  # noqa: PLC0415
 
     with (
         interruptible(),
@@ -117,13 +115,10 @@ def _refresh(session: Session, titles: Sequence[str], samples: Iterator[pb.TopRe
         suppress(KeyboardInterrupt),
     ):
         for sample in samples:
-            caption = Text(f"{_silence(sample.silent)}; Ctrl-C ends".removeprefix("; "))
-            table = Table(box=None, header_style="bold", caption=caption, caption_justify="left")
-            for title in titles:
-                justify: Literal["left", "right"] = "right" if title in NUMBERS else "left"
-                table.add_column(title.upper(), justify=justify, overflow="fold")
-            for cells in _usage_cells(sample):
-                table.add_row(*map(Text, cells))
+            rows = [(cells, "") for cells in _usage_cells(sample)]
+            table = whole_table(titles, rows, console.width, right=NUMBERS)
+            caption = f"{_silence(sample.silent)}; Ctrl-C ends".removeprefix("; ")
+            table.append(f"\n{caption}", "table.caption")
             live.update(table, refresh=True)
 
 

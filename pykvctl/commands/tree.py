@@ -19,7 +19,6 @@ from pykvd.pb import kv_pb2 as kvpb
 
 if TYPE_CHECKING:
     from rich.console import Console
-    from rich.tree import Tree
 
 SEPARATOR = b"/"
 
@@ -107,7 +106,6 @@ def _value(node: TreeNode, levels: int) -> object:
 
 def _draw(console: "Console", root: TreeNode, levels: int) -> None:
     from rich.text import Text  # noqa: PLC0415
-    from rich.tree import Tree  # noqa: PLC0415
 
     def label(node: TreeNode, name: bytes) -> Text:
         size = human_bytes(node.size)
@@ -116,12 +114,14 @@ def _draw(console: "Console", root: TreeNode, levels: int) -> None:
         style = "bold blue" if node.children else ""
         return Text.assemble((quote(name)[1:-1], style), (text, "dim"))
 
-    def hang(drawn: "Tree", node: TreeNode, levels: int) -> None:
-        if levels:
-            for child in node.children.values():
-                name = child.path.removeprefix(node.path)
-                hang(drawn.add(label(child, name)), child, levels - 1)
+    # rich's own tree cuts long names.
+    def hang(node: TreeNode, guides: str, levels: int) -> None:
+        children = [*node.children.values()] if levels else []
+        for child in children:
+            branch, below = ("└── ", "    ") if child is children[-1] else ("├── ", "│   ")
+            name = label(child, child.path.removeprefix(node.path))
+            console.print(Text.assemble((guides + branch, "dim"), name), soft_wrap=True)
+            hang(child, guides + below, levels - 1)
 
-    drawn = Tree(label(root, root.path or b"all keys"), guide_style="dim")
-    hang(drawn, root, levels)
-    console.print(drawn, soft_wrap=True)
+    console.print(label(root, root.path or b"all keys"), soft_wrap=True)
+    hang(root, "", levels)

@@ -64,7 +64,7 @@ def draw_table(columns: Sequence[str], rows: Rows) -> str:
 def fitted(columns: Sequence[str], rows: Rows, width: int) -> tuple[list[str], Rows, list[str]]:
     """Columns and rows of a table that fits a width, and the columns that are left out.
 
-    Empty columns go first, then `EXPENDABLE` ones; at last the longest words are broken.
+    Empty columns go first, then `EXPENDABLE` ones; at last each cell gets a row of its own.
     """
     cells = {name: [visible(row[at]) for row in rows] for at, name in enumerate(columns)}
 
@@ -83,12 +83,12 @@ def fitted(columns: Sequence[str], rows: Rows, width: int) -> tuple[list[str], R
             name: [re.sub(",(?=\\S)", ", ", text) for text in texts]
             for name, texts in cells.items()
         }
-    if not fits():
-        cells = {
-            name: [re.sub(r"(\S{30})(?=\S)", r"\1 ", text) for text in texts]
-            for name, texts in cells.items()
-        }
-    return *table(), [name for name in columns if name not in cells and name not in empty]
+    left_out = [name for name in columns if name not in cells and name not in empty]
+    if fits():
+        return *table(), left_out
+    # A broken URL or name could not be copied.
+    fields = [[n.upper(), t] for row in table()[1] for n, t in zip(cells, row, strict=True)]
+    return ["field", "value"], fields, left_out
 
 
 def _line(parts: list[str]) -> str:
