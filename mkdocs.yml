@@ -143,3 +143,4 @@ nav:
           - Dating archives: adr/0019-dating-archives.md
           - Writes with an identity: adr/0020-writes-with-an-identity.md
           - Reads from memory: adr/0021-reads-from-memory.md
+          - Succession of timelines: adr/0022-succession-of-timelines.md

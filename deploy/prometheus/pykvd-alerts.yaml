@@ -457,6 +457,15 @@ groups:
           summary: "The backup key of {{ $labels.instance }} cannot read older backups."
           description: Add the earlier key as a further line of --backup-key-file, and restart the members.
 
+      - alert: PykvdStoreBehindBackup
+        expr: pykvd_backup_store_behind > 0
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          check: backups
+          summary: "{{ $labels.instance }} has started empty or behind its archive, and lacks data of it."
+          description: Restore them with pykvctl backup restore --replace, or accept the loss with pykvctl backup retire. pykvctl doctor prints both commands.
+
       - alert: PykvdBackupNotOnAll
         expr: count by (job) (pykvd_backup_failures_total) < count by (job) (etcd_server_id)
         for: 1h

@@ -9,6 +9,7 @@ from pykvctl.options.command import Group, flag
 from pykvctl.session import Session
 from pykvctl.tasks.timeline import format_time
 from pykvctl.terminal.fancy import present
+from pykvctl.terminal.tables import whole_table
 from pykvd.common.flags.values import BOOL, PATH, STRING
 from pykvd.common.gotext.numbers import human_bytes
 
@@ -45,6 +46,17 @@ def describe(restored: "Restored") -> str:
     """The revision of a restored state, and its label."""
     how = "written at" if restored.time_ns else "labelled"
     return f"revision {restored.revision}, {how} {format_time(restored.label_ns)}"
+
+
+def timeline_of(restored: "Restored") -> str:
+    """The ID of the timeline that a state was restored from."""
+    assert restored.history
+    return restored.history.short
+
+
+def tell_source(session: Session, restored: "Restored") -> None:
+    """Name the timeline and time of a state; on standard error, as scripts read the output."""
+    session.streams.error_line(f"Read {describe(restored)}, from timeline {timeline_of(restored)}")
 
 
 def archive_argument(args: list[str], command: str) -> str:
@@ -104,14 +116,8 @@ def _value(stretch: "Stretch") -> dict[str, object]:
 
 
 def _draw(console: "Console", found: "list[Stretch]") -> None:
-    from rich.table import Table  # noqa: PLC0415
-
-    table = Table(box=None, header_style="bold")
-    for head in _HEADS:
-        table.add_column(head, no_wrap=True)
-    for each in found:
-        table.add_row(*_cells(each), style="yellow" if each.gap else None)
-    console.print(table)
+    rows = [(_cells(each), "yellow" if each.gap else "") for each in found]
+    console.print(whole_table(_HEADS, rows, console.width), soft_wrap=True)
 
 
 @backup.command(
@@ -120,7 +126,7 @@ def _draw(console: "Console", found: "list[Stretch]") -> None:
     short_help="Reads everything back and restores it to a temporary directory",
     help="Checks every object and that none is missing, restores the newest state below TMPDIR\n"
     "and checks each of its records. It names what cannot be restored. The exit status is 1 if\n"
-    "an object is missing or corrupt.",
+    "an object is missing or corrupt, or if a store has started empty or behind its archive.",
 )
 @flag("--key-file", type=PATH, default="", help="Keys that the archive is encrypted with")
 def verify(session: Session, args: list[str], key_file: str) -> None:
@@ -130,6 +136,8 @@ def verify(session: Session, args: list[str], key_file: str) -> None:
 
     with explained(), progress_of_objects(session, "verifying") as progress:
         found = check(url, key_file=key_file, progress=progress)
+    for restored in found.restored:
+        tell_source(session, restored)
     for problem in found.problems:
         session.streams.error_line(f"Error: {problem}")
     for each in found.stretches:
@@ -143,8 +151,36 @@ def verify(session: Session, args: list[str], key_file: str) -> None:
     text = f"{found.objects} objects ({human_bytes(found.size)}) are whole"
     if found.objects:
         text += f", and revision {found.revision} was restored from them"
+    timelines = [
+        {"history": timeline_of(e), "revision": e.revision, "time": format_time(e.label_ns)}
+        for e in found.restored
+    ]
+    value = {"objects": found.objects, "size": found.size, "revision": found.revision}
+    session.printer.report([text], {**value, "timelines": timelines})
+
+
+@backup.command(
+    "retire",
+    usage="retire [options] <url>",
+    short_help="Records that the store of a timeline is gone for good",
+    help="Restores then take that timeline only on request, the loss of its data is accepted, and\n"
+    "the successor's retention applies to it. It removes nothing itself. If the store archives\n"
+    "again, its timeline is no longer retired.",
+)
+@flag("--timeline", type=STRING, default="", help="The timeline whose store is gone")
+@flag("--successor", type=STRING, default="", help="The timeline of the store that is in use")
+def retire(session: Session, args: list[str], timeline: str, successor: str) -> None:
+    """Retire a timeline."""
+    url = archive_argument(args, "retire")
+    if not (timeline and successor):
+        raise BadArgumentsError("backup retire needs --timeline and --successor; see `backup list`")
+    from pykvd.backup import retire as record  # noqa: PLC0415
+
+    with explained():
+        record(url, timeline, successor=successor)
     session.printer.report(
-        [text], {"objects": found.objects, "size": found.size, "revision": found.revision}
+        [f"Timeline {timeline} is retired; its successor is {successor}"],
+        {"history": timeline, "successor": successor},
     )
 
 

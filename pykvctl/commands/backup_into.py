@@ -7,7 +7,7 @@ and would stay for ever without their leases.
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import replace
 
-from pykvctl.commands.backup import describe, explained, progress_of_objects
+from pykvctl.commands.backup import explained, progress_of_objects, tell_source
 from pykvctl.connection.paging import Pages
 from pykvctl.connection.ranges import is_beside, key_range
 from pykvctl.errors import CommandError, RequestError
@@ -79,7 +79,7 @@ class WriteBack:
         ):
             restored, archived = found
             progress(0, 0)
-            session.streams.error_line(f"Read {describe(restored)}")
+            tell_source(session, restored)
             for warning in restored.warnings:
                 self._warn(warning)
             if restored.history and restored.history.cluster_id != cluster_id:

@@ -12,6 +12,7 @@ from pykvctl.commands.backup import (
     describe,
     explained,
     progress_of_objects,
+    tell_source,
 )
 from pykvctl.commands.needed_quota import tell_quota_of_member
 from pykvctl.commands.snapshot_file import hint_at_start
@@ -44,7 +45,8 @@ class _Repeated(ListType):
     "at a revision beyond all in the archive, unless --exact is given.\n"
     "With --into, keys of a running cluster are written back instead: those below a --prefix that\n"
     "fit a --match. The difference is shown as `diff` shows it. Keys attached to leases, and keys\n"
-    "that change meanwhile, are left alone.",
+    "that change meanwhile, are left alone.\n"
+    "--if-missing is for every start of a single server, not for a member of a running cluster.",
 )
 @flag("--at", type=STRING, default="", help="A time; 10m or 2d ago, 2026-01-01T10:00")
 @flag("--revision", type=UINT, default=0, help="A revision")
@@ -63,6 +65,7 @@ class _Repeated(ListType):
 @flag("--later-auth", type=BOOL, default=False, help="Accept later users, roles and leases")
 @flag("--data-dir", type=DATA_DIR, default="", help="Directory to make (default NAME.etcd)")
 @flag("--replace", type=BOOL, default=False, help="Set the stopped member in --data-dir aside")
+@flag("--if-missing", type=BOOL, default=False, help="Do nothing if there is a store, or no backup")
 @flag("--wal-dir", type=PATH, default="", help="Directory of the log (default in --data-dir)")
 @new_member
 def restore(
@@ -87,17 +90,18 @@ def restore(
     data_dir: str,
     wal_dir: str,
     replace: bool,
+    if_missing: bool,
     **member: str,
 ) -> None:
     """Restore a moment."""
     url = archive_argument(args, "restore")
-    time_ns = moment(at, revision, latest=latest)
+    time_ns = moment(at, revision, latest=latest or (if_missing and not (at or revision)))
     from pykvd.backup.restore_point import Moment  # noqa: PLC0415 - slow to import
 
     with explained():
         chosen = Moment(revision or None, time_ns, history)
     if into:
-        if any((data_dir, wal_dir, replace, exact, bump_revision, later_auth)) or not (
+        if any((data_dir, wal_dir, replace, if_missing, exact, bump_revision, later_auth)) or not (
             prefix or match
         ):
             raise BadArgumentsError(
@@ -123,6 +127,7 @@ def restore(
         raise BadArgumentsError("--match, --only-missing and --keys-only need --into")
     from pykvd.backup import Target  # noqa: PLC0415
     from pykvd.backup.operations import restore_moment  # noqa: PLC0415
+    from pykvd.offline.restore import has_store  # noqa: PLC0415
 
     def report(message: str, **fields: Any) -> None:
         session.log("info", message, caller=_CALLER, **fields)
@@ -143,7 +148,13 @@ def restore(
             progress=progress,
             report=report,
             how_to_bump="--bump-revision {}" + (", not --exact" if exact else ""),
+            if_missing=if_missing,
         )
+    if done is None:
+        reason = f"{directory} has a store" if has_store(target) else f"{url} has no backups"
+        session.streams.line(f"Restored nothing: {reason}")
+        return
+    tell_source(session, done)
     tell_quota_of_member(session, directory, is_converted=False)
     for warning in done.warnings:
         session.streams.error_line(f"Warning: {warning}")
@@ -154,7 +165,7 @@ def restore(
             f"The new cluster begins at revision {done.bumped_to}{beyond}; older revisions count "
             "as compacted"
         )
-    hint_at_start(session, member, directory, wal_dir)
+    hint_at_start(session, member, directory, wal_dir, as_usual=replace or if_missing)
 
 
 def moment(at: str, revision: int, *, latest: bool) -> int | None:

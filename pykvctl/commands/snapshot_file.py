@@ -132,25 +132,28 @@ def restore(
             report("a snapshot of etcd has no v2 keys: if it had --enable-v2, use --from-data-dir")
         is_converted = file.is_dir() or is_etcd(file)
     tell_quota_of_member(session, directory, is_converted=is_converted)
-    hint_at_start(session, member, directory, wal_dir)
+    hint_at_start(session, member, directory, wal_dir, as_usual=replace)
 
 
 def _show_share(line: ProgressLine, text: str, done: int, total: int) -> None:
     line.begin(f"{text}, {100 * done // total}%" if done < total else f"{text}, finishing")
 
 
-def hint_at_start(session: Session, member: dict[str, str], directory: Path, wal_dir: str) -> None:
+def hint_at_start(
+    session: Session, member: dict[str, str], directory: Path, wal_dir: str, *, as_usual: bool
+) -> None:
     """On a terminal, say what a restore has written and how to start it."""
     from pykvd.offline.application import is_applications  # noqa: PLC0415 - as above
 
     words = ["pykvd", "--name", member["name"], "--data-dir", str(directory)]
     words += ["--wal-dir", wal_dir] if wal_dir else []
-    how = f"`{shlex.join(words)}` and the member's usual flags"
     if is_applications(directory):
-        how = f"pykvd.open({str(directory)!r})"
-    elif tell_of_lone_member(session, member):
-        how = f"`{shlex.join(words)}`"
-    text = f"wrote {directory}, and changed no running server; start it with {how}"
+        how = f"it with pykvd.open({str(directory)!r})"
+    else:
+        flags = "" if tell_of_lone_member(session, member) else " and the member's usual flags"
+        # A service cannot open the files that the command makes when root runs it.
+        how = "the server as usual" if as_usual else f"it with `{shlex.join(words)}`{flags}"
+    text = f"wrote {directory}, and changed no running server; start {how}"
     hint(session.streams, visible(text))
 
 

@@ -95,6 +95,9 @@ CATALOG: dict[str, CatalogEntry] = {
     "snapshot save": CatalogEntry(MAINTENANCE, "pykvctl snapshot save backup.db"),
     "backup list": CatalogEntry(MAINTENANCE, "pykvctl backup list s3://bucket/cluster"),
     "backup verify": CatalogEntry(MAINTENANCE, "pykvctl backup verify /backups/cluster"),
+    "backup retire": CatalogEntry(
+        MAINTENANCE, "pykvctl backup retire /backups --timeline 5f3a9c1e --successor 80d2b7a4"
+    ),
     "backup prune": CatalogEntry(
         MAINTENANCE, "pykvctl backup prune /backups/cluster --keep=7d --dry-run"
     ),

@@ -13,6 +13,7 @@ SUMMARIES = {
     "backup list": "Shows what can be restored, and the gaps",
     "backup prune": "Removes what a retention does not keep",
     "backup restore": "Restores the cluster as it was at any archived moment",
+    "backup retire": "Records that the store of a timeline is gone for good",
     "backup verify": "Reads everything back and restores it to a temporary directory",
     "check datascale": "Check the memory usage of holding data for different workloads on a given server endpoint.",
     "check perf": "Check the performance of the etcd cluster",

@@ -11,19 +11,21 @@
 timedelta. Errors are ArchiveError, and RestoreError for a target that cannot be made.
 
 Start reading at `operations`. A restore goes through `restore_point`, `time_lookup` and
-`rebuilding`; `selection` chooses the keys of a partial one. `snapshots` restores a snapshot file.
+`rebuilding`; `selection` chooses the keys of a partial one. `snapshots` restores a snapshot file,
+and `verifying` reads everything back.
 """
 
 from pykvd.backup.operations import (
-    Verified,
     list,  # noqa: A004 - the verb
     prune,
     read,
     restore,
+    retire,
     verify,
 )
 from pykvd.backup.restore_point import Restored
 from pykvd.backup.snapshots import restore_snapshot
+from pykvd.backup.verifying import Verified
 from pykvd.common.formats import BUMP_REVISION
 from pykvd.offline.restore import RestoreError, Target
 from pykvd.store.archive import ArchiveError, StoreError
@@ -43,5 +45,6 @@ __all__ = [
     "read",
     "restore",
     "restore_snapshot",
+    "retire",
     "verify",
 ]

@@ -1,4 +1,4 @@
-"""List, verify, restore and prune an archive."""
+"""List, verify, restore and prune an archive, and retire its timelines."""
 
 import builtins
 import os
@@ -6,29 +6,30 @@ import tempfile
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing, contextmanager
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from datetime import datetime, timedelta
 from pathlib import Path
-from typing import Any
+from typing import Any, Literal, overload
 
-from pykvd.backup.rebuilding import Progress, read_through, rebuild
+from pykvd.backup.rebuilding import Progress
 from pykvd.backup.restore_point import INEXACT, Moment, Restored, no_progress, rebuild_moment
 from pykvd.backup.selection import Selection, selected
+from pykvd.backup.verifying import Verified, verify_archive
 from pykvd.client.inputs.requests import span
 from pykvd.common.formats import BUMP_REVISION
 from pykvd.common.gotext.durations import from_timedelta
 from pykvd.config.backup import Keep
 from pykvd.config.urls import parse_members
 from pykvd.config.values import format_timedelta
-from pykvd.offline.restore import Target, make_member, restored_cluster_id
-from pykvd.offline.store_check import check_store
+from pykvd.offline.restore import RestoreError, Target, has_store, make_member, restored_cluster_id
 from pykvd.pb.kv_pb2 import KeyValue
 from pykvd.server.bootstrap import new_cluster
 from pykvd.store.archive import FORMAT, PARENT_KEY, ArchiveError, NewerArchiveError
 from pykvd.store.archive.catalog import Catalog
 from pykvd.store.archive.history import RestorableHistory, Stretch
-from pykvd.store.archive.names import History, Name
-from pykvd.store.archive.objects import Archive, BadObjectError
+from pykvd.store.archive.links import Link, LinkKind
+from pykvd.store.archive.names import History
+from pykvd.store.archive.objects import Archive
 from pykvd.store.archive.retention import to_remove
 from pykvd.store.mvcc.backend.environment import Environment
 from pykvd.store.mvcc.tables import META_TABLE
@@ -36,24 +37,6 @@ from pykvd.store.mvcc.tables import META_TABLE
 
 def _silent(_message: str, **_fields: object) -> None:
     pass
-
-
-@dataclass(frozen=True)
-class Verified:
-    """The result of `verify`: objects and bytes read, and the newest revision restored.
-
-    `stretches` is as `list` returns it, but without what the problems have made unrestorable.
-    """
-
-    objects: int
-    """The number of objects that were read."""
-    size: int
-    """Their bytes."""
-    revision: int
-    """The newest revision that was restored."""
-    problems: tuple[str, ...]
-    """What is wrong; empty for a sound archive."""
-    stretches: tuple[Stretch, ...] = ()
 
 
 def list(place: str | Path, *, past: bool = False) -> builtins.list[Stretch]:  # noqa: A001 - the verb
@@ -84,6 +67,7 @@ def _time_of(at: datetime | timedelta | int | None) -> datetime | int | None:
     return time.time_ns() - from_timedelta(at) if isinstance(at, timedelta) else at
 
 
+@overload
 def restore(
     place: str | Path,
     target: Target,
@@ -97,7 +81,39 @@ def restore(
     key_file: str | Path = "",
     progress: Progress = no_progress,
     report: Callable[..., Any] = _silent,
-) -> Restored:
+    if_missing: Literal[False] = False,
+) -> Restored: ...
+@overload
+def restore(
+    place: str | Path,
+    target: Target,
+    *,
+    revision: int | None = None,
+    at: datetime | timedelta | int | None = None,
+    history: str = "",
+    exact: bool = False,
+    later_auth: bool = False,
+    bump_revision: int = 0,
+    key_file: str | Path = "",
+    progress: Progress = no_progress,
+    report: Callable[..., Any] = _silent,
+    if_missing: bool,
+) -> Restored | None: ...
+def restore(
+    place: str | Path,
+    target: Target,
+    *,
+    revision: int | None = None,
+    at: datetime | timedelta | int | None = None,
+    history: str = "",
+    exact: bool = False,
+    later_auth: bool = False,
+    bump_revision: int = 0,
+    key_file: str | Path = "",
+    progress: Progress = no_progress,
+    report: Callable[..., Any] = _silent,
+    if_missing: bool = False,
+) -> Restored | None:
     """Make the data directory of one member of a new cluster.
 
     Each member is restored in the same way, with the same revision or time. Unless `exact` is set,
@@ -105,6 +121,9 @@ def restore(
     as compacted. With `later_auth` a moment of which only the keys are known gets the users, roles
     and leases of a later one. A `timedelta` for `at` is an age. Raises ArchiveError, RestoreError,
     OSError.
+
+    With `if_missing` it does nothing and returns None if the directory has a store or the archive
+    is empty. Call it before each start, but not for a member of a cluster that still runs.
     """
     return restore_moment(
         os.fspath(place),
@@ -117,6 +136,7 @@ def restore(
         progress=progress,
         report=report,
         how_to_bump="bump_revision={}" + (", not exact=True" if exact else ""),
+        if_missing=if_missing,
     )
 
 
@@ -132,11 +152,18 @@ def restore_moment(
     progress: Progress,
     report: Callable[..., Any],
     how_to_bump: str,
-) -> Restored:
+    if_missing: bool,
+) -> Restored | None:
     """As `restore`; for `how_to_bump` see `make_member`."""
     if exact and bump_revision:
         raise ArchiveError("an exact restore keeps the revision: give no bump")
+    if if_missing and target.replaces:
+        raise ArchiveError("restore only if the store is missing, or replace it: not both")
+    if if_missing and has_store(target):
+        return None
     archive = Archive.open(place, key_file)
+    if if_missing and archive.is_empty():
+        return None
     catalog = _catalog(archive, place, moment.history)
     found: builtins.list[Restored] = []
 
@@ -147,7 +174,7 @@ def restore_moment(
         with closing(Environment(store)) as environment:
             if not (exact or bump_revision):
                 _check_not_started(catalog, target, environment, done.revision)
-            parent = _replaced(catalog, done.history).short.encode()
+            parent = _parent(catalog, done.history).short.encode()
             environment.write([], [], {(META_TABLE, PARENT_KEY): parent})
         bump = 0 if exact else bump_revision or _bump(catalog, done.revision)
         found.append(replace(done, bumped_to=done.revision + bump))
@@ -156,7 +183,20 @@ def restore_moment(
     def warn(text: str) -> None:
         found[0] = replace(found[0], warnings=(*found[0].warnings, text))
 
-    make_member(target, fill, source=place, report=report, warn=warn, how_to_bump=how_to_bump)
+    try:
+        make_member(
+            target,
+            fill,
+            source=place,
+            report=report,
+            warn=warn,
+            how_to_bump=how_to_bump,
+            if_missing=if_missing,
+        )
+    except (RestoreError, OSError):
+        if if_missing and has_store(target):  # another process of the application was faster
+            return None
+        raise
     return found[0]
 
 
@@ -169,10 +209,11 @@ def _bump(catalog: Catalog, revision: int) -> int:
     return BUMP_REVISION * (1 + (max(0, lost) + BUMP_REVISION // 2) // BUMP_REVISION)
 
 
-def _replaced(catalog: Catalog, source: History | None) -> History:
-    """The newest history of the cluster that is restored."""
-    lineages = (each for each in catalog.lineages()[::-1] if any(e.id == source for e in each))
-    return next(lineages)[-1].id
+def _parent(catalog: Catalog, source: History | None) -> History:
+    """The history that the restored cluster follows: the end of its source's only lineage."""
+    assert source
+    heads = [each[-1].id for each in catalog.lineages() if any(e.id == source for e in each)]
+    return heads[0] if len(heads) == 1 else source
 
 
 def _check_not_started(catalog: Catalog, target: Target, store: Environment, revision: int) -> None:
@@ -235,54 +276,36 @@ def verify(
 ) -> Verified:
     """Read every object, and restore the newest state of each history to a temporary directory.
 
-    Raises ArchiveError if the archive cannot be read at all.
+    A store that has started empty or behind its archive is a problem too. Raises ArchiveError if
+    the archive cannot be read at all.
     """
     archive = Archive.open(place, key_file)
-    catalog, problems = survey(archive, _catalog(archive, place), progress)
-    revision = 0
-    for history in dict.fromkeys(each for lineage in catalog.lineages() for each in lineage):
-        revision, found = _try_newest(archive, history)
-        problems += [f"history {history.id.short}: {each}" for each in found]
-    sizes = [each.size for history in catalog.histories for each in history.objects]
-    return Verified(
-        len(sizes), sum(sizes), revision, (*problems,), (*catalog.stretches(past=False),)
-    )
+    return verify_archive(archive, _catalog(archive, place), os.fspath(place), progress)
 
 
-def survey(
-    archive: Archive, catalog: Catalog, progress: Progress = no_progress
-) -> tuple[Catalog, builtins.list[str]]:
-    """Read every object; returns the catalog without the bad ones, and the problems."""
-    names = [each.name for history in catalog.histories for each in history.objects]
-    bad: dict[Name, str] = {}
-    for number, name in enumerate(names, 1):
-        try:
-            read_through(archive, name)
-        except BadObjectError as error:
-            bad[name] = str(error)
-        progress(number, len(names))
-    if bad:
-        # The leader may have pruned them meanwhile.
-        read = set(names)
-        listed = (each for history in archive.catalog().histories for each in history.objects)
-        catalog = Catalog(((str(n), size) for n, size in listed if n in read), catalog.now_ns)
-        bad = {n: bad[n] for history in catalog.histories for n, _ in history.objects if n in bad}
-    holes = (each for history in catalog.histories for each in history.orphans())
-    problems = [*bad.values(), *(f"the object before {each} is missing" for each in holes)]
-    return catalog.without(bad), problems
+def retire(place: str | Path, history: str, *, successor: str) -> None:
+    """Record that the store of the timeline `history` is gone, and `successor` has taken its place.
+
+    Restores then take it only on request, no loss of its data is reported, and the successor's
+    retention applies to it. If its store archives again, it is no longer retired. Raises
+    ArchiveError.
+    """
+    archive = Archive.open(place)
+    catalog = _catalog(archive, place, history)
+    old, new = (_single(catalog, each) for each in (history, successor))
+    if new in catalog.succession.prunable(old):
+        reason = "itself" if new is old else f"{new.id.short}, which it has retired"
+        raise ArchiveError(f"the successor of timeline {old.id.short} cannot be {reason}")
+    link = Link(LinkKind.RETIRED, old.id.number, new.id.number, old.newest.order, time.time_ns())
+    for each in (old, new):
+        archive.write_link(link, each.id)
 
 
-def _try_newest(archive: Archive, history: RestorableHistory) -> tuple[int, Sequence[str]]:
-    """Restore a history's newest state and check its records; returns revision and problems."""
-    plan = history.plan_newest()
-    if plan is None:
-        return 0, [f"its newest state, revision {history.newest.last}, cannot be restored"]
-    with tempfile.TemporaryDirectory(prefix="pykvd-verify-") as scratch:
-        try:
-            revision = rebuild(archive, plan, Path(scratch)).revision
-        except BadObjectError as error:
-            return 0, [str(error)]
-        return revision, [each.text for each in check_store(Path(scratch) / "data.mdb")[1]]
+def _single(catalog: Catalog, history: str) -> RestorableHistory:
+    found = catalog.only(history).histories
+    if len(found) > 1 or not history:
+        raise ArchiveError(f"name one timeline: {' or '.join(map(catalog.describe, found))}")
+    return found[0]
 
 
 def prune(
@@ -304,9 +327,8 @@ def prune(
         raise ArchiveError(str(error)) from None
     archive = Archive.open(place)
     catalog = _catalog(archive, place, history)
-    chosen = (
-        map(catalog.lineage, catalog.only(history).histories) if history else catalog.lineages()
-    )
+    heads = catalog.only(history).histories if history else catalog.succession.heads()
+    chosen = [*map(catalog.lineage, heads), *map(catalog.succession.prunable, heads)]
     old = [*dict.fromkeys(e for each in chosen for e in to_remove(each, rule, time.time_ns()))]
     removed = old if dry_run else archive.remove(old)
     if len(removed) < len(old):

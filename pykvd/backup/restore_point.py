@@ -15,7 +15,7 @@ from pykvd.backup.rebuilding import (
 )
 from pykvd.backup.time_lookup import Locator
 from pykvd.store.archive import ArchiveError, RefusedError
-from pykvd.store.archive.catalog import Catalog, nearest
+from pykvd.store.archive.catalog import Catalog, Includes, has_revision, has_time, nearest
 from pykvd.store.archive.history import RestorePlan
 from pykvd.store.archive.names import History, Name, show_time
 from pykvd.store.archive.objects import Archive, BadObjectError
@@ -81,6 +81,13 @@ class Moment:
     def time_ns(self) -> int | None:
         """`at` in nanoseconds since the epoch."""
         return int(self.at.timestamp() * _NS) if isinstance(self.at, datetime) else self.at
+
+    @property
+    def includes(self) -> Includes | None:
+        """The test for the stretches that have it; None for the newest state."""
+        if self.time_ns is not None:
+            return has_time(self.time_ns)
+        return None if self.revision is None else has_revision(self.revision)
 
     def among(self, catalog: Catalog) -> Catalog:
         """The histories that may be meant. Raises ArchiveError."""
@@ -151,12 +158,19 @@ def _attempt(
     whole: bool,
 ) -> tuple[RestorePlan, Rebuilt]:
     """Rebuild a moment as if all objects of the catalog could be read."""
-    lineage, time_ns = catalog.choose(moment.cluster_id), moment.time_ns
+    lineage, time_ns = catalog.choose(moment.cluster_id, moment.includes), moment.time_ns
     locator = None
     if time_ns is not None:
         times = partial(timeline_of, archive, directory=directory)
         locator = Locator(archive, catalog, lineage, time_ns, times)
     plan = locator.locate() if locator else catalog.plan(moment.revision, moment.cluster_id)
+    # The past in a snapshot of a rolled-back store lacks what was written and then lost.
+    includes = moment.includes
+    if plan.keys_only and includes and (others := catalog.retired_with(lineage, includes)):
+        raise ArchiveError(
+            f"several timelines have that moment: choose with --timeline {others} or "
+            f"{plan.snapshot.history.short} (keys only)"
+        )
     if plan.keys_only and whole:
         raise _inexact(moment, nearest(lineage, plan.revision or 0))
     found = rebuild(archive, plan, directory, progress)

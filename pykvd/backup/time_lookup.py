@@ -10,7 +10,7 @@ from itertools import islice, pairwise
 
 from pykvd.backup.rebuilding import Rebuilt, read_log
 from pykvd.store.archive import ArchiveError
-from pykvd.store.archive.catalog import Catalog, refusal
+from pykvd.store.archive.catalog import Catalog, has_time, refusal
 from pykvd.store.archive.changes import Step
 from pykvd.store.archive.history import Lineage, RestorableHistory, RestorePlan
 from pykvd.store.archive.names import Name, ObjectKind, show_time
@@ -82,10 +82,7 @@ class Locator:
                 if revision := timeline.revision_at(time_ns, base.last, base.until):
                     return RestorePlan(base, (), max(revision, base.first), keys_only=True)
         raise self._catalog.lacks(
-            self._lineage,
-            show_time(time_ns),
-            self._closest(),
-            lambda each: each.dated and each.since <= time_ns <= each.until,
+            self._lineage, show_time(time_ns), self._closest(), has_time(time_ns)
         )
 
     def confirm(self, plan: RestorePlan, found: Rebuilt) -> None:

@@ -15,6 +15,8 @@ SNAPSHOT = 5
 """Also in `meta`, because a snapshot file is a copy of the store followed by a digest."""
 BACKUP = 2
 """In the name and the head of every object of an archive."""
+BACKUP_LINK = 1
+"""In the names `link-*` of an archive, which are ignored if they have another number."""
 BUMP_REVISION = 1_000_000_000
 """A restored cluster starts at the restored revision plus a multiple of this."""
 DAEMON_HOLDINGS = 1

@@ -19,6 +19,7 @@ from pykvd.config.urls import parse_members, parse_urls
 from pykvd.config.values import quote
 from pykvd.offline.application import application_stopped, is_applications
 from pykvd.offline.directory import check_links_in
+from pykvd.offline.replaced import record_replaced
 from pykvd.offline.reporting import Progress, RestoreReport
 from pykvd.offline.snapshot_file import (
     RestoreError,
@@ -37,6 +38,7 @@ from pykvd.pb.rpc_pb2 import CORRUPT
 from pykvd.server.bootstrap import BootstrapError, check_named, new_cluster
 from pykvd.server.peer_urls import look_up, same_listeners
 from pykvd.server.rejoining import move_aside
+from pykvd.store.archive import PARENT_KEY
 from pykvd.store.datadir.directory import ASIDE, Directory, State
 from pykvd.store.datadir.disk_errors import system_errors
 from pykvd.store.datadir.storage import CLUSTER_KEY, Bootstrap, bootstrap_again
@@ -58,6 +60,7 @@ __all__ = [
     "SnapshotStatus",
     "Target",
     "UsageError",
+    "has_store",
     "make_member",
     "opened",
     "restore",
@@ -105,6 +108,11 @@ class Target:
         return self.wal_dir or self.data_dir / "member" / "wal"
 
 
+def has_store(target: Target) -> bool:
+    """Whether the target holds a member's store or log, whole or not."""
+    return Directory.of(target.data_dir, target.wal_dir).examine().state is not State.EMPTY
+
+
 def _silent(message: str, **fields: object) -> None:
     """Ignore progress."""
 
@@ -150,6 +158,9 @@ def restore(
             check_store(store)
         else:
             fill_from_snapshot(snapshot, store, progress, skip_hash_check=skip_hash_check)
+            with opened_after_check(store) as environment:
+                # It tells of the restore that the saved store came from.
+                environment.write([], [], {(META_TABLE, PARENT_KEY): None})
         return bump_revision
 
     return make_member(
@@ -172,12 +183,14 @@ def make_member(
     warn: Warn = _silent,
     how_to_bump: str = "--bump-revision {}",
     fill_checks: bool = False,
+    if_missing: bool = False,
 ) -> Bootstrap:
     """Make the data directory of a member; `fill` makes the store in a given directory.
 
     It returns the `bump_revision` of `restore`. `source` names the data's origin for `report`.
     `how_to_bump` is how the caller's user asks for a bump, with `{}` for the amount.
     `fill_checks` says that `fill` ends with `check_store`, which is then not repeated.
+    With `if_missing` the directory may hold other files than a store, as it may for a start.
     """
 
     def fill_and_check(store: Path) -> int:
@@ -191,7 +204,9 @@ def make_member(
         check_links_in(target.data_dir / "member")
         owners.check_links(target.wal)
         try:
-            return _make(target, fill_and_check, source, report, warn, how_to_bump)
+            return _make(
+                target, fill_and_check, source, report, warn, how_to_bump, if_missing=if_missing
+            )
         except WalFailed as error:  # the system's error says what is lacking
             with naming(target.wal):
                 raise error.__cause__ or error from None
@@ -204,9 +219,14 @@ def _make(
     report: RestoreReport,
     warn: Warn,
     how_to_bump: str,
+    *,
+    if_missing: bool,
 ) -> Bootstrap:
     bootstrap = _bootstrap(target)
-    _check_vacant(target)
+    if if_missing:
+        _clear_leftovers(target, report)
+    else:
+        _check_vacant(target)
     fields = {
         "path": source,
         "wal_dir": str(target.wal),
@@ -221,6 +241,7 @@ def _make(
         with opened_after_check(store) as environment:
             report("Trimming membership information from the backend...")
             _lift_corrupt(environment, report)
+            record_replaced(environment, target.data_dir if target.replaces else None)
             revision = revision_of(environment)
             if bump_revision:
                 _bump(environment, bump_revision, report)
@@ -264,7 +285,7 @@ def _owner_of(data_dir: Path) -> owners.Owner | None:
 
 def _nothing_replaced(target: Target) -> str:
     """A warning if the target has no member, as when its path is mistyped."""
-    if Directory.of(target.data_dir, target.wal_dir).examine().state is not State.EMPTY:
+    if has_store(target):
         return ""
     return (
         f"replaced nothing: {target.data_dir.absolute()} held no member. If you meant to replace "
@@ -343,6 +364,15 @@ def _check_vacant(target: Target) -> None:
         raise RestoreError(f"wal-dir {quote(str(wal_dir))} exists")
 
 
+def _clear_leftovers(target: Target, report: RestoreReport) -> None:
+    """Make room where a killed restore or a failed start has left files, but no store."""
+    if reason := foreign_folder(target.data_dir, "member"):
+        raise RestoreError(f"data-dir {quote(str(target.data_dir))}: {reason}")
+    durable.sweep(target.data_dir)
+    if (target.data_dir / "member").exists() and not has_store(target):
+        _move_old_data(target, report)
+
+
 def _move_old_data(target: Target, report: RestoreReport) -> None:
     directory = Directory.of(target.data_dir, target.wal_dir)
     if directory.member.exists() or directory.examine().state is not State.EMPTY:
@@ -370,7 +400,7 @@ def _appearing(target: Target, owner: owners.Owner | None) -> Iterator[tuple[Pat
             new_wal = new_member / target.wal.relative_to(member_dir)
         yield new_member, new_wal
         # Moving the log would replace that of a restore which has finished first.
-        if Directory.of(target.data_dir, target.wal_dir).examine().state is not State.EMPTY:
+        if has_store(target):
             raise RestoreError(f"{target.data_dir} or its log got other data during the restore")
         durable.make_directory(target.data_dir, 0o700, owner=owner)
         moves = _log_moves(new_wal, target.wal) if apart else {}

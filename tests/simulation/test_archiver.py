@@ -17,6 +17,7 @@ from pykvd.store.archive.catalog import Catalog
 from pykvd.store.archive.history import RestorableHistory
 from pykvd.store.archive.names import Name, ObjectKind
 from pykvd.store.archive.replay import Part, Replay
+from pykvd.store.archive.succession import Succession
 from tests.harness.excuses import assert_few_skip
 from tests.harness.models import new_seeds, seeds
 from tests.simulation.simulator.archive_catching_up import run_slow
@@ -63,7 +64,7 @@ def test_a_deposed_leader_writes_on_at_the_revision_where_its_successor_began() 
 
 
 def test_a_compaction_drops_times_before_a_restarted_leader_has_archived_them() -> None:
-    assert run_archive(9910914).counts["covered time that its writer could not date"]
+    assert run_archive(11120039).counts["covered time that its writer could not date"]
 
 
 def test_a_frozen_leader_joins_the_history_that_its_successor_began() -> None:
@@ -151,14 +152,16 @@ def _the_leader_does_not_check(patch: pytest.MonkeyPatch) -> None:
 
 def _a_cluster_is_guessed(patch: pytest.MonkeyPatch) -> None:
     """The history that ended first is restored without a question."""
-    patch.setattr(Catalog, "choose", lambda self, _=0: self.lineages()[0])
+    patch.setattr(Catalog, "choose", lambda self, *_: self.lineages()[0])
 
 
 def _all_histories_are_pruned(patch: pytest.MonkeyPatch) -> None:
-    def everything(self: Catalog, history: RestorableHistory) -> list[RestorableHistory]:
-        return [*(each for each in self.histories if each is not history), history]
+    def everything(
+        self: Succession, history: RestorableHistory, *_: int
+    ) -> list[RestorableHistory]:
+        return [*(each for each in self._histories if each is not history), history]
 
-    patch.setattr(Catalog, "lineage", everything)
+    patch.setattr(Succession, "prunable", everything)
 
 
 def _the_clock_is_believed(patch: pytest.MonkeyPatch) -> None:

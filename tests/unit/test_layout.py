@@ -44,6 +44,7 @@ PURE = (
     "common/fairqueue",
     "raft",
     "store/apply",
+    "store/archive/succession",
     "store/archive/timestamps",
     "store/lessor",
     "store/membership",

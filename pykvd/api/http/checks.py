@@ -115,6 +115,8 @@ class HealthChecks:
             "restorable_age_seconds": round(state.restorable_age, 3),
             "lag_seconds": round(state.lag, 3),
             "error": state.error,
+            **({"behind": state.behind._asdict()} if state.behind else {}),
+            **({"kept": state.kept._asdict()} if state.kept else {}),
         }
 
     async def read_locally(self) -> None:

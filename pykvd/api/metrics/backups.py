@@ -25,6 +25,11 @@ def families(state: ArchiveState, interval: float) -> Iterator[Family]:
             "Whether the key file cannot read older backups of this cluster.",
             int(state.lacks_key),
         )
+        yield gauge(
+            "pykvd_backup_store_behind",
+            "Whether the store has started empty or behind its archive, and lacks data of it.",
+            int(bool(state.behind)),
+        )
     yield gauge("pykvd_backup_interval_seconds", "What --backup-every asks for.", interval)
     yield gauge(
         "pykvd_backup_allowed_age_seconds",

@@ -4,5 +4,6 @@ Start reading at `archiver` (when to write), `archive_writer` (what) and `archiv
 come from the member (`source`) through `change_feed` (keys) and `change_journal` (the rest).
 They wait for their upload in `backlog`, and on disk (`spilling`) if it is slow.
 `own_history` finds this cluster's history, `archive_tip` its end, `archive_check` reads it back,
-`archive_state` reports.
+`archive_state` reports. `origin` and `relations` link it to other histories, and `sole_writer`
+notices another store in it. `pruner` removes old backups.
 """

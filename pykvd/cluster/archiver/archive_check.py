@@ -7,6 +7,7 @@ It also tries the keys on one older snapshot, because a new snapshot hides that 
 
 from typing import NamedTuple
 
+from pykvd.store.archive.catalog import Catalog
 from pykvd.store.archive.history import RestorableHistory
 from pykvd.store.archive.names import Name
 from pykvd.store.archive.objects import Archive, BadObjectError
@@ -59,9 +60,8 @@ class Inspector:
         del untried[:1]
         return None
 
-    def check(self, base: Name, reached: int) -> Verdict:
+    def check(self, catalog: Catalog, base: Name, reached: int) -> Verdict:
         """Whether a snapshot and the logs after it lead to a position. Raises StoreError."""
-        catalog = self._archive.catalog(since=base)
         if history := catalog.history(base.history):
             self._read_back(history)
         history = catalog.without(self._bad).history(base.history)

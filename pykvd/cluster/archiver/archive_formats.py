@@ -11,7 +11,6 @@ from pykvd.cluster.archiver.change_journal import Journal
 from pykvd.cluster.archiver.source import Source
 from pykvd.cluster.node.local_member import LocalMember
 from pykvd.common.levels import Level
-from pykvd.common.logs import get_logger
 from pykvd.store.archive import ArchiveError
 from pykvd.store.archive.changes import TABLES, TableChange
 from pykvd.store.archive.format_1 import is_keyless
@@ -27,8 +26,6 @@ REPEATED_MAX = 10_000
 REVISIONS_KEPT = 8
 #: The resolution of the labels of format 1.
 _TICK_NS = 10**6
-
-_log = get_logger("backup")
 
 
 class Tip(NamedTuple):
@@ -75,7 +72,6 @@ class Format2:
         """The history to begin; the cluster's `own` one `is_taken` if it cannot be continued."""
         if not is_taken:
             return own
-        _log.warn("the archive has changes that this cluster lacks; beginning a new history")
         return own._replace(number=self._source.local.machine.rng.getrandbits(32))
 
     def ends(self, history: RestorableHistory) -> list[Name]:

@@ -2,9 +2,13 @@
 
 from collections.abc import Callable
 from dataclasses import dataclass, field
+from typing import TYPE_CHECKING
 
 from pykvd.common.etcd.errors import RpcError
 from pykvd.common.logs import get_logger
+
+if TYPE_CHECKING:
+    from pykvd.store.archive.notices import Notice
 
 #: The first pause after a failure, in seconds; it doubles with each further failure.
 PAUSE_S = 1.0
@@ -31,6 +35,10 @@ class ArchiveState:
     """The newest moment that can be restored."""
     lacks_key: bool = False
     """Whether no key fits an older object."""
+    behind: "Notice | None" = None
+    """That the store has started empty or behind its archive."""
+    kept: "Notice | None" = None
+    """That related histories are not pruned."""
     bytes: int = 0
     objects: int = 0
     failures: int = 0
@@ -71,6 +79,7 @@ class ArchiveState:
         if self.archives:
             self.archives = False
             self.last_snapshot = self.archived_until = self.restorable_until = None
+            self.behind = self.kept = None
             self._forget()
 
     def _forget(self) -> None:

@@ -10,6 +10,7 @@ from pykvd.cluster.archiver.parts import Parts
 from pykvd.common.etcd.errors import Code, RpcError
 from pykvd.common.logs import get_logger
 from pykvd.store.archive.catalog import Catalog
+from pykvd.store.archive.links import COPIES
 from pykvd.store.archive.names import Name
 
 UNSHARED = "this member does not see the leader's backups: do all members share --backup-to?"
@@ -40,7 +41,9 @@ class TipFinder:
         own = history_of(self._source.local)
         if base and own.identity and base.history.identity == own.identity:
             end = await self._list(base)
-            if end.histories and end.histories[-1].runs:
+            # Where there are copies, `base` may be of another store's history.
+            has_copies = any(each.kind in COPIES for each in end.links)
+            if end.histories and end.histories[-1].runs and not has_copies:
                 return end
         return await self._list(None)
 

@@ -1,7 +1,8 @@
 """Writes the objects of one history: finds where it ends, and continues it from there.
 
 Only committed entries are archived, and each object says which. So members that write at the same
-time, such as a leader that was frozen and its successor, only repeat each other.
+time, such as a leader that was frozen and its successor, only repeat each other. An object
+counts once a listing after its upload shows no other store in the history.
 """
 
 import asyncio
@@ -15,14 +16,17 @@ import google_crc32c
 from pykvd.cluster.archiver.archive_formats import Tip, format_of, history_of
 from pykvd.cluster.archiver.backlog import Backlog, Log
 from pykvd.cluster.archiver.change_feed import ChangeFeed
-from pykvd.cluster.archiver.own_history import find_parent, is_own, own_histories
+from pykvd.cluster.archiver.origin import Origin
+from pykvd.cluster.archiver.own_history import find_own, own_histories
 from pykvd.cluster.archiver.parts import Parts
+from pykvd.cluster.archiver.relations import write_links
+from pykvd.cluster.archiver.sole_writer import CONFIRM_S, SoleWriter
 from pykvd.common.etcd.errors import RpcError
 from pykvd.store.archive import ArchiveError
 from pykvd.store.archive.catalog import Catalog
 from pykvd.store.archive.changes import STEP, Changes, revision_of
 from pykvd.store.archive.history import RestorableHistory
-from pykvd.store.archive.names import Name, ObjectKind
+from pykvd.store.archive.names import History, Name, ObjectKind
 from pykvd.store.datadir.storage import APPLIED
 from pykvd.store.mvcc.backend.export import PIPE_BYTES, Export
 from pykvd.store.mvcc.backend.export_spill import Receiver
@@ -34,8 +38,6 @@ from pykvd.store.mvcc.timeline import EMPTY, RESOLUTION_NS, TOLERANCE_NS
 #: A log object is written once it has this many bytes of records. If that is before the lag is
 #: over, the load is high and the changes are not compressed.
 LOG_BYTES = 8 << 20
-#: Seconds to wait for a majority to confirm that this member has all committed entries.
-CONFIRM_S = 1.0
 #: In format 1 the object store may also have the histories of other clusters with the same ID.
 HISTORIES_TRIED = 3
 _FORGOTTEN = "the changes since the last backup are no longer known"
@@ -61,8 +63,7 @@ class Writer:
         self._encoding = asyncio.Lock()
         self._spool = Spool(self._source.local.directory, self._store.backend, quota)
         self._parent = 0
-        #: The WRITER with which the parent ended; snapshots repeat it (`store.archive.lineages`).
-        self._inherited: int | None = None
+        self.sole = SoleWriter(parts)
         #: The journal's `jumps` at the last snapshot.
         self._jumps = 0
         self._last_snapshot: Tip | None = None
@@ -81,30 +82,37 @@ class Writer:
 
     # Choosing the history
 
-    async def join(self, catalog: Catalog, *, leads: bool = True) -> RestorableHistory | None:
+    async def join(
+        self, catalog: Catalog, *, leads: bool = True, shared: History | None = None
+    ) -> RestorableHistory | None:
         """Continue the history that leads to this store's state; returns it if there is one.
 
-        Unless this member `leads`, it only adds to a history that is behind it.
+        Unless this member `leads`, it only adds to a history that is behind it. After it has met
+        another store in the history `shared`, it begins a new one.
         """
-        histories = own_histories(catalog, self._source.local)[:HISTORIES_TRIED]
+        histories = own_histories(catalog, self._source.local)
+        histories = histories if self.format.has_entries else histories[:HISTORIES_TRIED]
         if not leads and not (histories and histories[0].newest.end < self._journal.index):
             return None
-        found = None
-        for history in histories:
-            if await is_own(self._parts, self.feed, history):
-                found = history
-                break
+        found = None if shared else await find_own(self._parts, histories)
+        is_taken = bool(histories or shared)
+        self.history = (
+            found.id if found else self.format.new_history(self._begun, is_taken=is_taken)
+        )
+        origin = Origin(self._parts, catalog, self.history)
         if found:
-            self.history, self._parent = found.id, found.parent
-            if found.parent and found.snapshots:
-                self._inherited = found.snapshots[-1].name.writer
+            origin.continues(found)
+            self.sole.begin_after(found)
             for name in self.format.ends(found):
                 if await self._continue_from(name):
                     break
+        elif shared:
+            origin.splits(shared)
         else:
-            self.history = self.format.new_history(self._begun, is_taken=bool(histories))
-            if self.format.has_entries and not histories:
-                self._parent, self._inherited = await find_parent(self._parts, self.feed, catalog)
+            await origin.begins()
+        self._parent = origin.parent
+        if leads:
+            await write_links(self._parts, self.history, origin.links, is_new=not found)
         self.joined = True
         return found
 
@@ -359,8 +367,6 @@ class Writer:
             first = first._replace(time_ns=0)
         end = end._replace(time_ns=until)
         name = self._name(ObjectKind.SNAPSHOT, first, end)
-        if self._inherited is not None:
-            name = name._replace(writer=self._inherited)
         if head is None and self.feed:
             self.format.snapshot_is_head(end, export)
             if self.feed.held is not None:
@@ -386,8 +392,8 @@ class Writer:
         return Name.parse(str(name)) or name
 
     async def _write(self, name: Name, content: Iterator[bytes], *, compress: bool = True) -> int:
-        """Write an object; returns its size."""
-        size: int = await self._run(lambda: self._archive.write(name, content, compress=compress))
+        """Write an object; returns its size. Raises ArchiveError."""
+        size = await self.sole.write(name, content, compress=compress)
         self._state.bytes += size
         self._state.objects += 1
         return size

@@ -8,6 +8,7 @@ leader writes. Blocking work runs in threads and is retried with growing pauses.
 import asyncio
 import math
 from collections.abc import Callable, Coroutine
+from contextlib import suppress
 from enum import Enum, auto
 from functools import partial
 from typing import TYPE_CHECKING
@@ -21,18 +22,20 @@ from pykvd.cluster.archiver.archive_writer import Writer
 from pykvd.cluster.archiver.change_feed import ChangeFeed
 from pykvd.cluster.archiver.change_journal import Journal
 from pykvd.cluster.archiver.parts import Parts, Run
+from pykvd.cluster.archiver.pruner import Pruner
+from pykvd.cluster.archiver.relations import review
 from pykvd.cluster.archiver.source import Source
 from pykvd.cluster.archiver.spilling import Spiller
 from pykvd.common.logs import get_logger
 from pykvd.common.threads import in_thread
-from pykvd.config.backup import Keep
+from pykvd.store.archive.catalog import Catalog
 from pykvd.store.archive.objects import Archive
-from pykvd.store.archive.retention import to_remove
 from pykvd.store.mvcc.timeline import TOLERANCE_NS
 
 if TYPE_CHECKING:
     from pykvd.config import Config
-    from pykvd.store.archive.names import Name
+    from pykvd.store.archive.links import Link
+    from pykvd.store.archive.names import History, Name
 
 #: Seconds that a member may spend on archiving the last changes when it stops, or stops leading.
 FINISH_S = 5.0
@@ -83,10 +86,15 @@ class Archiver:
         self._parts = Parts(source, archive, self._journal, self.state, run)
         self._tip_finder = TipFinder(self._parts, self._check_s)
         self._spiller = Spiller(self._parts)
+        self._pruner = Pruner(self._parts, config, self._check_s)
         self._writer: Writer | None = None
         #: The cluster's newest known snapshot, and the monotonic time at which it was first seen.
         self._base: Name | None = None
         self._base_seen = 0.0
+        #: The history in which another store was met, until this one has a snapshot elsewhere.
+        self._shared: History | None = None
+        #: The links in this history's directory when the archive was last reviewed.
+        self._links: set[Link] | None = None
         self._main: asyncio.Task[None] | None = None
         self._tasks: dict[Job, asyncio.Task[None]] = {}
         self._log_due = self._check_due = self._snapshot_due = self._rest_until = 0.0
@@ -120,6 +128,10 @@ class Archiver:
                 self._main.cancel()
                 await asyncio.wait([self._main])
                 await self._archive_the_rest()
+                if self._writer and self._writer.sole.foreign:
+                    self._leave()
+                    await self._archive_the_rest()  # in a history of its own
+                await self._prune_at_last()
         finally:
             self.stop()
 
@@ -128,13 +140,17 @@ class Archiver:
         while True:
             writer = self._writer
             self._journal.trim(self._clock(), self._needed_entry())
-            if writer and not (self._local.keeps_leases and writer.is_current):
+            if writer and writer.sole.foreign:
+                # Its uploads end first, so that each takes its object back.
+                if not self._tasks.keys() & {Job.LOG, Job.SNAPSHOT}:
+                    self._leave()
+            elif writer and not (self._local.keeps_leases and writer.is_current):
                 self._spawn(Job.LEAVE, self._hand_over)
             elif self._local.keeps_leases and Job.LEAVE not in self._tasks:
                 self._lead()
             elif not writer:
                 self._follow()
-            if writer:
+            if writer and writer is self._writer:
                 self._protect_the_store(writer)
             wait = self._log_due - self._clock()
             await asyncio.sleep(max(wait, _LEAST_S) if 0 < wait < look else look)
@@ -162,6 +178,11 @@ class Archiver:
         self._tasks.clear()
         if self._writer:
             self._writer.drop()
+            if foreign := self._writer.sole.foreign:
+                _log.warn(
+                    "another store writes into this timeline; leaving it", object=str(foreign)
+                )
+                self._shared, self._base = foreign.history, None
         self._writer = None
         self._tip_finder.start_over()
         self.state.follows()
@@ -179,6 +200,7 @@ class Archiver:
             self._leave()
             self._writer = self._make_writer()
             self._log_due = self._rest_until = self._round_s = 0.0
+            self._links = None
             self.state.leads()
             self._inspector.start_over()
         writer, now = self._writer, self._clock()
@@ -192,6 +214,8 @@ class Archiver:
                 self._spawn(Job.LOG, partial(self._archive_changes, writer))
         if self._base and now >= self._check_due:
             self._spawn(Job.CHECK, partial(self._check, writer))
+        if self._base and self._pruner.is_due:
+            self._spawn(Job.PRUNE, partial(self._prune, writer))
 
     async def _answer_archived(self, _request: bytes) -> bytes:
         tip = self._writer.tip if self._writer else None
@@ -213,7 +237,8 @@ class Archiver:
 
     async def _join(self, writer: Writer) -> None:
         catalog = await self._tip_finder.own_catalog(self._base)
-        history = await writer.join(catalog)
+        history = await writer.join(catalog, shared=self._shared)
+        self._pruner.start_over(is_new_history=not history)
         _log.info("archiving this cluster", history=str(writer.history))
         self._base, self._snapshot_due = None, 0.0
         if history and history.snapshots:
@@ -245,7 +270,7 @@ class Archiver:
                 writer.note_quiet()
         except Exception as error:  # noqa: BLE001 - no fault may end all later backups
             self._logs.failed(error)
-            self._spawn(Job.PRUNE, partial(self._prune, writer))
+            self._pruner.want()
         else:
             self._logged(started)
             self._spiller.restart_grace()
@@ -277,7 +302,7 @@ class Archiver:
             )
             self._snapshots.succeeded()
             self._broken.end()
-            self._base = name
+            self._base, self._shared = name, None
             self._base_seen = now
             self.state.last_snapshot = started
             self._archived(started)
@@ -285,7 +310,7 @@ class Archiver:
             self._rest_until = now + (now - started)
             self._round_s = math.inf if now - started > self._config.backup_lag else 0.0
         # Also after a failure: the store may be full.
-        self._spawn(Job.PRUNE, partial(self._prune, writer))
+        self._pruner.want()
 
     async def _upload_snapshot(self, writer: Writer) -> "tuple[Name, int] | None":
         """The name and size of a new snapshot; None if the history needs none."""
@@ -313,7 +338,10 @@ class Archiver:
             reached = max(reached, writer.format.position(tip))
         self._check_due = self._clock() + self._check_s
         try:
-            verdict, unreadable = await self._run(partial(self._inspect, base, reached))
+            end, verdict, unreadable = await self._run(partial(self._inspect, base, reached))
+            await writer.sole.confirm(end.history(writer.history))
+            if (end.links != self._links or self.state.behind) and await self._review(writer):
+                self._links = end.links
         except Exception as error:  # noqa: BLE001 - as above
             self._checks.failed(error)
             return
@@ -329,39 +357,31 @@ class Archiver:
                 self.state.failures += 1
             self.state.restorable_until = self._moment(verdict.until_ns)
 
-    def _inspect(self, base: "Name", reached: int) -> tuple[Verdict, "Name | None"]:
-        return self._inspector.check(base, reached), self._inspector.find_unreadable(base)
+    def _inspect(self, base: "Name", reached: int) -> tuple[Catalog, Verdict, "Name | None"]:
+        end = self._archive.catalog(since=base)
+        return end, self._inspector.check(end, base, reached), self._inspector.find_unreadable(base)
+
+    async def _review(self, writer: Writer) -> Catalog | None:
+        """List the whole archive and report; None unless the history is this store's alone."""
+        catalog: Catalog = await self._run(self._archive.catalog)
+        if not await writer.sole.confirm(catalog.history(writer.history)):
+            return None
+        await review(self._parts, catalog, writer.history, self._config.backup_to)
+        return catalog
 
     async def _prune(self, writer: Writer) -> None:
-        """Remove this cluster's backups that the retention does not keep."""
-        now_ns, keep = self._local.machine.time_ns(), Keep.parse(self._config.backup_keep)
-        every_ns = int(self._config.backup_every * _NS)
-        base, waited_ns = self._base, int((self._clock() - self._base_seen) * _NS)
-
-        def work() -> tuple[int, int]:
-            catalog = self._archive.catalog()
-            history = catalog.history(writer.history)
-            if history is None or not history.snapshots:
-                return 0, 0
-            waited = waited_ns if history.snapshots[-1].name == base else 0
-            old = to_remove(
-                catalog.lineage(history), keep, now_ns, every_ns=every_ns, waited_ns=waited
-            )
-            return len(old), len(self._archive.remove(old))
-
-        try:
-            expired, removed = await self._run(work) if base else (0, 0)
-        except Exception as error:  # noqa: BLE001 - it is tried again after the next snapshot
-            if not any(each.failing for each in self.state.troubles):
-                _log.warn("failed to remove old backups", error=str(error))
-            return
-        if expired:
-            _log.info("removed old backups", objects=removed, locked=expired - removed)
-        if removed:
+        listing, age_s = partial(self._review, writer), self._clock() - self._base_seen
+        if self._base and await self._pruner.prune(listing, self._base, age_s):
             self._logs.hurry()
             self._snapshots.hurry()
 
     # The end of leadership
+
+    async def _prune_at_last(self) -> None:
+        """A server that always runs briefly would otherwise never prune."""
+        if self._writer and self._writer.joined and self.state.archives and self._pruner.is_wanted:
+            with suppress(TimeoutError):
+                await asyncio.wait_for(self._prune(self._writer), FINISH_S)
 
     async def _hand_over(self) -> None:
         await self._archive_the_rest()
@@ -408,6 +428,7 @@ class Archiver:
     # Followers
 
     def _follow(self) -> None:
+        self._shared = None  # the next leader finds it out for itself
         if self._clock() >= self._check_due:
             self._check_due = self._clock() + self._check_s
             self._spawn(Job.LOOK, self._look_for_backups)

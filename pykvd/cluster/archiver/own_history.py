@@ -1,22 +1,20 @@
-"""Finds this cluster's history among those of an archive, and the one that it has replaced."""
+"""Finds this cluster's history among those of an archive."""
 
 from pykvd.cluster.archiver.archive_formats import history_of
 from pykvd.cluster.archiver.change_feed import ChangeFeed
 from pykvd.cluster.archiver.parts import Parts
 from pykvd.cluster.node.local_member import LocalMember
-from pykvd.store.archive import PARENT_KEY
 from pykvd.store.archive.catalog import Catalog
 from pykvd.store.archive.history import RestorableHistory
-from pykvd.store.archive.names import History
-from pykvd.store.mvcc.tables import META_TABLE
+from pykvd.store.archive.names import History, Name
 
 
 def own_histories(catalog: Catalog, local: LocalMember) -> list[RestorableHistory]:
     """The histories that may be this cluster's, the newest first."""
-    return _like(catalog, history_of(local))
+    return histories_like(catalog, history_of(local))
 
 
-def _like(catalog: Catalog, history_id: History) -> list[RestorableHistory]:
+def histories_like(catalog: Catalog, history_id: History) -> list[RestorableHistory]:
     """The histories that differ from one only in their number, the newest first."""
     own = history_id._replace(number=0)
     found = [each for each in catalog.histories[::-1] if each.id._replace(number=0) == own]
@@ -24,35 +22,36 @@ def _like(catalog: Catalog, history_id: History) -> list[RestorableHistory]:
     return sorted(found, key=lambda each: -len(catalog.lineage(each))) if found[1:] else found
 
 
-async def is_own(parts: Parts, feed: ChangeFeed | None, history: RestorableHistory) -> bool:
-    """Whether this store had the history's newest state; without an identity, provably."""
-    newest = history.newest
-    if newest.end > parts.journal.index or newest.last > parts.journal.revision:
+async def find_own(parts: Parts, histories: list[RestorableHistory]) -> RestorableHistory | None:
+    """The history whose newest state this store had; without an identity, provably."""
+    unproven = None
+    # A history that this store has left may end in its past too, but earlier.
+    for history in sorted(histories, key=lambda each: -each.newest.end):
+        proof = await had_state(parts, history.newest)
+        if proof:
+            return None if await _has_left(parts, history, histories) else history
+        if proof is None and history.id.identity:
+            unproven = unproven or history
+    return unproven
+
+
+async def _has_left(
+    parts: Parts, history: RestorableHistory, others: list[RestorableHistory]
+) -> bool:
+    """Whether this store went on in another history, and was then rolled back."""
+    for other in others:
+        later = next((name for name, _ in other.objects if name.end > history.newest.end), None)
+        if later and await had_state(parts, later):
+            return True
+    return False
+
+
+async def had_state(parts: Parts, name: Name) -> bool | None:
+    """Whether this store had the state at an object's end; None if it can no longer tell."""
+    if name.end > parts.journal.index or name.last > parts.journal.revision:
         # A later leader wrote it, unless the data directory is an older copy.
         await parts.source.reads.read_barrier()
-    term = parts.source.raft.term_of(newest.end)
-    if newest.end > parts.journal.index or (term and newest.term and term != newest.term):
+    term = parts.source.raft.term_of(name.end)
+    if name.end > parts.journal.index or (term and name.term and term != name.term):
         return False
-    proof = await (feed or ChangeFeed(parts.source, 0)).leads_on_from(newest.last, newest.crc)
-    return proof or (proof is None and bool(history.id.identity))
-
-
-async def find_parent(
-    parts: Parts, feed: ChangeFeed | None, catalog: Catalog
-) -> tuple[int, int | None]:
-    """The history that --force-new-cluster, a restore or a new feature level replaced.
-
-    Returns its number, and its last writer if the catalog has it.
-    """
-    backend = parts.source.applier.store.backend
-    meta = await backend.read(lambda environment: environment.table(META_TABLE))
-    parent = int(dict(meta).get(PARENT_KEY, b"0"), 16)
-    former = parts.source.applier.cluster.former
-    named = [e for identity in former for e in catalog.histories if e.id.identity == identity]
-    named += [each for each in catalog.histories if each.id.number == parent]
-    of_format_1 = History(parts.source.local.cluster_id, 0, 1)
-    for history in [] if named else _like(catalog, of_format_1):
-        named += [history] if await is_own(parts, feed, history) else []
-    if named:
-        return named[0].id.number, named[0].newest.writer
-    return parent, None
+    return await ChangeFeed(parts.source, 0).leads_on_from(name.last, name.crc)

@@ -219,13 +219,26 @@ def backups(facts: Facts) -> Iterator[Finding]:
             Severity.WARNING,
             f"the backup key of {names(keyless)} cannot read older backups",
             "add the earlier key as a further line of `--backup-key-file` (`none` if there was "
-            "none), and restart the members; `pykvctl hosts` keeps old keys in /etc/pykvd/replaced",
+            "none), and restart the members; `pykvctl hosts` keeps old keys in /etc/pykvd/replaced"
+            "; without the key, `pykvctl backup verify` says what to delete",
         )
+    for each in able:
+        yield from _timelines(each)
     if ages:
         yield _newest_backup(*min(ages, key=lambda pair: pair[0]))
     elif len(able) == len(facts.members):
         text = "no member is writing backups now"
         yield Finding(Severity.WARNING, text, "only a leader writes them; run doctor again")
+
+
+def _timelines(member: MemberFacts) -> Iterator[Finding]:
+    state = member.health.get("backups")
+    for key, severity in (("behind", Severity.WARNING), ("kept", Severity.NOTE)):
+        if isinstance(state, dict) and isinstance(notice := state.get(key), dict):
+            yield Finding(severity, str(notice.get("text")), str(notice.get("advice")))
+        elif key == "behind" and member.metrics.value("pykvd_backup_store_behind"):
+            text = "the store has started empty or behind its archive"
+            yield Finding(severity, text, "`pykvctl backup verify` says how to restore the data")
 
 
 def _newest_backup(age: float, member: MemberFacts) -> Finding:

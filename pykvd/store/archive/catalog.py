@@ -1,23 +1,24 @@
 """Groups the histories of an archive by cluster, and chooses the one to restore.
 
-A restored cluster begins a new history, which names the one that it replaces. Such histories are a
-*lineage*. A restore chooses by itself only within one lineage.
+A restored cluster begins a new history, which follows the old one (`succession`). Such histories
+are a *lineage*. A restore chooses by itself only within one lineage.
 """
 
 from collections.abc import Callable, Container, Iterable, Iterator, Sequence
 from copy import copy
 from itertools import groupby, pairwise
 
-from pykvd.store.archive import FORMAT, ArchiveError, RefusedError, format_1
+from pykvd.store.archive import FORMAT, ArchiveError, RefusedError
 from pykvd.store.archive.format_1 import HistoryOfFormat1
 from pykvd.store.archive.history import Archived, Lineage, RestorableHistory, RestorePlan, Stretch
+from pykvd.store.archive.links import Link
 from pykvd.store.archive.names import History, Name, show_time
 from pykvd.store.archive.stores import UNREADABLE
-from pykvd.store.archive.timestamps import Period, periods_of, trusted
+from pykvd.store.archive.succession import Succession
+from pykvd.store.archive.timestamps import Period, periods_of
 
-#: Histories without a proven link may overlap by this much: members' clocks differ, and a leader
-#: that was replaced may archive for a moment longer.
-OVERLAP_NS = 300 * 10**9
+Includes = Callable[[Stretch], bool]
+"""Tells whether a moment lies in a stretch."""
 
 
 class Catalog:
@@ -31,23 +32,40 @@ class Catalog:
         self.format = FORMAT
         #: Directories of histories that this user may not read.
         self.unreadable: list[str] = []
+        self.links: set[Link] = set()
         for path, size in listing:
             if name := Name.parse(path):
                 objects.setdefault(name.history, []).append(Archived(name, size))
+            elif link := Link.parse(path):
+                self.links.add(link)
             elif history_id := History.parse(path.rpartition("/")[0]):
                 self.format = max(self.format, history_id.format)
                 self.unreadable += [str(history_id)] if size == UNREADABLE else []
         histories = (_history(each) for each in objects.values())
         self.histories = sorted(histories, key=lambda each: (each.newest.until, each.id.number))
+        self.succession = Succession(self.histories, self.links, now_ns)
+        #: Also those that `only` has left out, for refusals.
+        self._all = self.histories
 
     def _with(self, histories: Iterable[RestorableHistory]) -> "Catalog":
         chosen = copy(self)
         chosen.histories = list(histories)
+        chosen.succession = Succession(chosen.histories, self.links, self.now_ns)
         return chosen
 
     def without(self, bad: Container[Name]) -> "Catalog":
         """A catalog of what can be restored if these objects cannot be read."""
-        return self._with(_history(each.objects, bad) for each in self.histories)
+        return self._whole(_history(each.objects, bad) for each in self.histories)
+
+    def within(self, names: Container[Name]) -> "Catalog":
+        """A catalog of only these objects."""
+        kept = ([e for e in each.objects if e.name in names] for each in self.histories)
+        return self._whole(map(_history, filter(None, kept)))
+
+    def _whole(self, histories: Iterable[RestorableHistory]) -> "Catalog":
+        catalog = self._with(histories)
+        catalog._all = catalog.histories
+        return catalog
 
     def history(self, history_id: History) -> RestorableHistory | None:
         """The objects of a history, if it has any."""
@@ -66,25 +84,12 @@ class Catalog:
         return chosen
 
     def lineage(self, history: RestorableHistory) -> list[RestorableHistory]:
-        """A history and those that it has replaced, each after all that it has replaced itself."""
-        found: list[RestorableHistory] = []
-        seen = {history.id}
-
-        def add(later: RestorableHistory) -> None:
-            for each in sorted(self.histories, key=lambda each: each.oldest.last):
-                if each.id not in seen and replaces(later, each, self.now_ns):
-                    seen.add(each.id)
-                    add(each)
-            found.append(later)
-
-        add(history)
-        return found
+        """A history and those that it follows, in order."""
+        return self.succession.lineage(history)
 
     def lineages(self) -> list[list[RestorableHistory]]:
-        """The lineage of each history that no other has replaced."""
-        histories, now_ns = self.histories, self.now_ns
-        heads = [e for e in histories if not any(replaces(other, e, now_ns) for other in histories)]
-        return [self.lineage(each) for each in heads]
+        """The lineage of each history that no other follows."""
+        return [self.lineage(each) for each in self.succession.heads()]
 
     def stretches(self, *, past: bool = True) -> list[Stretch]:
         """What can be restored, with the gaps: a lineage at a time, in order.
@@ -100,35 +105,37 @@ class Catalog:
             found += own[1:] if own[0].keys_only and not past else own
         return found
 
-    def choose(self, cluster_id: int = 0) -> Lineage:
-        """The only lineage, or the only one of a cluster. Raises ArchiveError."""
-        lineages = self.lineages()
-        if not lineages:
+    def choose(self, cluster_id: int = 0, includes: Includes | None = None) -> Lineage:
+        """The only current lineage, or the only one of a cluster. Raises ArchiveError.
+
+        Without `includes` the newest state is wanted.
+        """
+        heads = self.succession.current()
+        if not heads:
             raise ArchiveError("the archive holds no snapshot")
-        own = [each for each in lineages if each[-1].id.cluster_id == cluster_id]
-        if len(own or lineages) > 1:
-            choices = " or ".join(_describe(each[-1]) for each in own or lineages)
+        if own := [each for each in heads if each.id.cluster_id == cluster_id]:
+            lost = [e for each in own for e in self.succession.lost(each) if e not in own]
+            heads = [e for e in lost if not includes or self._holders(includes, self.lineage(e))]
+            heads += own
+        if len(heads) > 1:
+            choices = self._holders(includes, self._all) if includes else ""
             raise ArchiveError(
-                f"the archive has the backups of several clusters: choose with --timeline {choices}"
+                "the archive has the backups of several clusters: choose with --timeline "
+                + (choices or " or ".join(map(self.describe, heads)))
             )
-        return (own or lineages)[0]
+        return self.lineage(heads[0])
 
     def plan(self, revision: int | None = None, cluster_id: int = 0) -> RestorePlan:
         """Plan the restore of a revision, or else of the newest state.
 
         `cluster_id` selects among several clusters. Raises ArchiveError.
         """
-        lineage = self.choose(cluster_id)
+        lineage = self.choose(cluster_id, None if revision is None else has_revision(revision))
         newest = lineage[-1].newest.last
         if plan := lineage[-1].plan_newest() if revision is None else _plan(lineage, revision):
             return plan
         if revision is not None:
-            raise self.lacks(
-                lineage,
-                f"revision {revision}",
-                revision,
-                lambda each: each.first <= revision <= each.last,
-            )
+            raise self.lacks(lineage, f"revision {revision}", revision, has_revision(revision))
         reason = (
             f"the newest state, revision {newest}, cannot be restored: an object that it needs is "
             "missing or corrupt"
@@ -139,29 +146,59 @@ class Catalog:
         """The stretches of a lineage that are no gaps."""
         return [e for e in stretches_of(lineage, periods_of(lineage, self.now_ns)) if not e.gap]
 
-    def lacks(
-        self, lineage: Lineage, what: str, near: int, includes: Callable[[Stretch], bool]
-    ) -> ArchiveError:
-        """The error for a moment that is not in a lineage; it is close to revision `near`.
-
-        `includes` tells whether the moment lies in a stretch.
-        """
-        others = [each for each in self.histories if each not in lineage]
-        holders = [each for each in others if any(map(includes, self._alone(each)))]
-        choices = " or ".join(map(_describe, holders or others))
-        if holders:
+    def lacks(self, lineage: Lineage, what: str, near: int, includes: Includes) -> ArchiveError:
+        """The error for a moment that is not in a lineage; it is close to revision `near`."""
+        others = [each for each in self._all if each not in lineage]
+        if choices := self._holders(includes, others):
             return ArchiveError(f"{what} is in another timeline: add --timeline {choices}")
         there = "; ".join(map(_span, self.restorable(lineage)[-3:]))
         if not there:
             return ArchiveError("the archive holds no snapshot that can be read")
         reason = f"the archive does not hold {what}; it has {there}"
-        if others:
+        if choices := self._holders(includes, lineage[:-1]):
+            reason = f"{what} is in an earlier timeline: add --timeline {choices}"
+        elif others:
+            choices = " or ".join(map(self.describe, others))
             reason += f"; its other moments need --timeline {choices}"
         return refusal(reason, lineage, near)
+
+    def retired_with(self, lineage: Lineage, includes: Includes) -> str:
+        """Describe the histories outside a lineage that it has retired, with all of a moment."""
+        retired = (e for each in lineage for e in self.succession.prunable(each))
+        beside = {e: None for each in retired for e in self.lineage(each) if e not in lineage}
+        return self._holders(lambda each: includes(each) and not each.gap, [*beside])
+
+    def _holders(self, includes: Includes, histories: Lineage) -> str:
+        """Describe those of the histories that hold a moment; empty if there are none."""
+        found = {each: [*filter(includes, self._alone(each))] for each in histories}
+        whole = [each for each in histories if not all(e.keys_only for e in found[each])]
+        rest = [each for each in histories if found[each] and each not in whole]
+        if rest and not whole:
+            return f"{' or '.join(map(self.describe, rest))}, for only the keys"
+        partly = (self.describe(each, "keys only, ") for each in rest)
+        return " or ".join([*map(self.describe, whole), *partly])
+
+    def describe(self, history: RestorableHistory, remark: str = "") -> str:
+        """A history's number, last revision, time span and origin."""
+        since, until = show_time(history.oldest.until), show_time(history.newest.until)
+        return (
+            f"{history.id.short} ({remark}cluster {history.id.cluster_id:x}, revision "
+            f"{history.newest.last} at {until}) [since {since}, {self.succession.origin(history)}]"
+        )
 
     def _alone(self, history: RestorableHistory) -> list[Stretch]:
         """The stretches of which --timeline restores at least the keys."""
         return [e for e in self._with([history]).stretches() if e.keys_only or not e.gap]
+
+
+def has_revision(revision: int) -> Includes:
+    """The test for the stretches with a revision."""
+    return lambda each: each.first <= revision <= each.last
+
+
+def has_time(time_ns: int) -> Includes:
+    """The test for the stretches that are known to have a time."""
+    return lambda each: each.dated and each.since <= time_ns <= each.until
 
 
 def nearest(lineage: Lineage, revision: int) -> int | None:
@@ -203,40 +240,6 @@ def _span(stretch: Stretch) -> str:
     return f"{period if stretch.dated else 'an unknown time'} ({revisions})"
 
 
-def _describe(history: RestorableHistory) -> str:
-    cluster, until = history.id.cluster_id, show_time(history.newest.until)
-    return f"{history.id.short} (cluster {cluster:x}, revision {history.newest.last} at {until})"
-
-
-def replaces(later: RestorableHistory, history: RestorableHistory, now_ns: int) -> bool:
-    """Whether `later` replaced `history`, and `history` has not been written to since.
-
-    A history of format 2 names its parent. Its snapshots also repeat the WRITER of the object with
-    which the parent ended then, so that it shows without a clock whether the parent has gone on:
-    then they are two clusters. Where that proof is missing, labels can only speak against a link,
-    and a restore asks which history is meant.
-    """
-    if later is history:
-        return False
-    if later.id.format > 1 and later.parent == history.id.number:
-        repeated = {each.name.writer for each in later.snapshots}
-        if history.newest.writer in repeated or format_1.is_upgrade(later, history):
-            return True
-        went_on = any(each.name.writer in repeated for each in history.objects)
-        return not (went_on or _overlap(later, history, 0, now_ns))
-    return format_1.follows(later, history) and not _overlap(later, history, OVERLAP_NS, now_ns)
-
-
-def _overlap(
-    later: RestorableHistory, history: RestorableHistory, allowed: int, now_ns: int
-) -> bool:
-    """Whether trusted labels say that `history` was written after `later` began."""
-    if history.newest.until <= later.oldest.until + allowed:
-        return False
-    ends, begins = ([*filter(None, trusted([e], now_ns).values())] for e in (history, later))
-    return bool(ends and begins) and ends[-1] > begins[0] + allowed
-
-
 def stretches_of(histories: Lineage, periods: dict[Name, Period]) -> Iterator[Stretch]:
     """The spans of successive histories, with the gaps between and after them."""
     stretches: list[Stretch] = []
@@ -263,7 +266,8 @@ def stretches_of(histories: Lineage, periods: dict[Name, Period]) -> Iterator[St
     for before, after in pairwise(stretches):
         # Between two histories time passes, in which users may change, even if keys do not.
         is_seam = after.history != before.history and not (before.gap or after.gap)
-        if after.first > before.last or (is_seam and after.since > before.until):
+        is_apart = after.first > before.last or (is_seam and after.since > before.until)
+        if is_apart and _is_one_store(before.history, after.history):
             yield Stretch(
                 after.history,
                 before.last,
@@ -273,6 +277,11 @@ def stretches_of(histories: Lineage, periods: dict[Name, Period]) -> Iterator[St
                 gap=True,
             )
         yield after
+
+
+def _is_one_store(earlier: History, later: History) -> bool:
+    """Whether no restore lies between them: nothing was written in the jump of a restore."""
+    return earlier == later or (earlier.format == 1 and earlier.cluster_id == later.cluster_id)
 
 
 def _of_history(history: RestorableHistory, periods: dict[Name, Period]) -> Iterator[Stretch]:

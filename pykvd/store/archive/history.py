@@ -86,7 +86,7 @@ class RestorableHistory:
 
     @property
     def parent(self) -> int:
-        """The number of the history that this one has replaced, or 0."""
+        """The number of the history that this one follows, or 0."""
         return self.oldest.parent
 
     def is_base(self, name: Name) -> bool:

@@ -5,7 +5,7 @@
 The directory is a *history*: the states of one cluster with one identity, in the order of its Raft
 log. An object leads from the state after entry START, where its predecessor ends, to the state
 after entry INDEX. Times are only labels. WRITER is random, so that two members never write the same
-object; `catalog.replaces` has an exception.
+object.
 
 Names of format 1 end with WRITER, and only revisions and times order them.
 """
@@ -86,7 +86,7 @@ class Name(NamedTuple):
     term: int = 0
     """Its term; 0 if the writer did not know it."""
     parent: int = 0
-    """The number of the history that this one has replaced, or 0."""
+    """The number of the history that this one follows, or 0."""
 
     @property
     def span(self) -> tuple[int, int]:

@@ -8,11 +8,12 @@ from urllib.parse import unquote
 
 from pykvd.common.files.directories import path_meant
 from pykvd.config.backup import check_place
-from pykvd.store.archive import ArchiveError, NewerArchiveError, StoreError, WrongKeyError
+from pykvd.store.archive import FORMAT, ArchiveError, NewerArchiveError, StoreError, WrongKeyError
 from pykvd.store.archive.catalog import Catalog
 from pykvd.store.archive.container import pack, read_keys, unpack
 from pykvd.store.archive.history import Archived
-from pykvd.store.archive.names import Name
+from pykvd.store.archive.links import Link
+from pykvd.store.archive.names import History, Name
 from pykvd.store.archive.object_store import ObjectStore
 from pykvd.store.archive.stores import DirectoryStore, Store
 
@@ -46,6 +47,13 @@ class Archive:
         part = (str(since.history), f"{since.last:020d}") if since else ("", "")
         return Catalog(list(self._store.list(*part)), self._time_ns())
 
+    def is_empty(self) -> bool:
+        """Whether nothing was archived here. Raises StoreError if the place cannot be reached."""
+        if isinstance(self._store, DirectoryStore):
+            self._store.check_parent()
+        catalog = self.catalog()
+        return not (catalog.histories or catalog.unreadable or catalog.format > FORMAT)
+
     def read(self, name: Name) -> Iterator[bytes]:
         """Read an object; it is complete only once the iterator ends.
 
@@ -74,6 +82,10 @@ class Archive:
         path, key = str(name), self._keys[0] if self._keys else None
         packed = pack(content, path, key, compress=compress, version=name.history.format)
         return self._store.write(path, packed)
+
+    def write_link(self, link: Link, history: History) -> None:
+        """Put a link into the directory of a history. Raises StoreError."""
+        self._store.write(link.path_in(history), [b"\n"])
 
     def remove(self, objects: Sequence[Archived]) -> list[Archived]:
         """Remove objects; returns those that are gone, not locked ones. Raises StoreError."""

@@ -12,6 +12,7 @@ from statistics import median_low
 from pykvd.config.backup import Keep
 from pykvd.store.archive.history import Archived, RestorableHistory
 from pykvd.store.archive.names import Name
+from pykvd.store.archive.succession import Succession
 
 _NS = 10**9
 _HOUR_NS = 3600 * _NS
@@ -20,6 +21,29 @@ _DAY_NS = 24 * _HOUR_NS
 _MONDAY_NS = 3 * _DAY_NS
 #: The usual interval, where it is not given, is the median of this many recent ones.
 _INTERVALS = 8
+
+
+def to_remove_by_store(
+    succession: Succession,
+    history: RestorableHistory,
+    keep: Keep,
+    now_ns: int,
+    *,
+    answer_ns: int,
+    every_ns: int,
+    waited_ns: int,
+) -> list[Archived]:
+    """As `to_remove`, for the store of a history: nothing that a running store may have written.
+
+    A retired store gets the kept time, and at least `answer_ns`, to show that it still runs.
+    """
+    shared = succession.shared_until(history)
+    retired_until = now_ns - max(keep.seconds * _NS, answer_ns)
+    histories = succession.prunable(history, retired_until)
+    old = to_remove(histories, keep, now_ns, every_ns=every_ns, waited_ns=waited_ns)
+    if shared:  # then the retired histories are the copy's past too
+        return [e for e in old if e.name.history == history.id and e.name.order > shared]
+    return old
 
 
 def to_remove(

@@ -183,6 +183,7 @@ def test_the_manual_word_for_word(objects: ObjectServer, tmp_path: Path) -> None
             "91377": str(revision),
             "127.0.0.1:2379": server.endpoint,
             "/var/lib/rehearsal": str(tmp_path / "restored"),
+            "/var/lib/pykvd": str(tmp_path / "missing"),
             " URL": f" {place}",
         }
         for line in typed_in_the_manual():
@@ -191,3 +192,4 @@ def test_the_manual_word_for_word(objects: ObjectServer, tmp_path: Path) -> None
             backups(*shlex.split(line)[1:])
         assert backups("get", "app/color") == "app/color\ngreen\n"
     assert (tmp_path / "restored" / "member").is_dir()
+    assert (tmp_path / "missing" / "member").is_dir()

@@ -13,9 +13,10 @@ from tests.integration.docs.samples import ROOT, sample, samples
 #: Runs a script that must succeed on the host, and returns its output.
 Shell = Callable[[str], str]
 
-INSTALL, COMPACT, BACK_UP, VERIFY, RESTORE, LIST = (
+INSTALL, COMPACT, BACK_UP, VERIFY, RESTORE = (
     each.text for each in samples(ROOT / "docs" / "single-server.md")
 )
+LIST = VERIFY.replace("verify", "list")
 CERTIFY, TRUST, RESET = (
     each.text for each in samples(ROOT / "docs" / "recovery.md") if "rescue.key" in each.text
 )
@@ -64,10 +65,15 @@ def restore_after_an_empty_start(run: Shell) -> None:
 
     run(BACK_UP)
     wait_until(timelines, "a backup", 120, pause=0.5)
+    lose = "sudo systemctl stop pykvd; sudo rm -r /var/lib/pykvd/default.etcd"
+    assert run(f"{lose}; sudo systemctl start pykvd; pykvctl get greeting") == "greeting\nhello\n"
+    wait_until(lambda: len(set(timelines())) == 2, "a backup of that store", 120, pause=0.5)
     before = timelines()[-1]
-    run("sudo systemctl stop pykvd; sudo rm -r /var/lib/pykvd/default.etcd")
-    run("sudo systemctl start pykvd")
-    wait_until(lambda: set(timelines()) - {before}, "a backup of the empty store", 120, pause=0.5)
+
+    run("sudo sed -i /ExecStartPre/d /etc/systemd/system/pykvd.service.d/backups.conf")
+    run(f"{lose}; sudo systemctl daemon-reload; sudo systemctl start pykvd")
+    wait_until(lambda: len(set(timelines())) == 3, "a backup of the empty store", 120, pause=0.5)
+    assert f"--timeline {before} --replace" in refusal(run, VERIFY)
     stop, restore, *_ = RESTORE.splitlines()
     assert "--timeline" in refusal(run, f"{stop}; {restore}")
     chosen = RESTORE.replace("--latest", f"--latest --timeline {before}")

@@ -31,19 +31,25 @@ def start(*, wait: bool) -> None:
     user, group = unit["User"], unit["Group"]
     state = ("-m", unit["StateDirectoryMode"], f"/var/lib/{unit['StateDirectory']}")
     subprocess.run(["install", "-d", "-o", user, "-g", group, *state], check=True)
+    settings = {"PATH": os.environ["PATH"]} | variables(Path(unit["EnvironmentFile"]))
+    confined = [
+        *("unshare", "--mount", "sh", "-c", PROTECT, unit["ProtectSystem"]),
+        *("setpriv", "--reuid", user, "--regid", group, "--clear-groups"),
+        *("--inh-caps=-all", "--no-new-privs"),
+    ]
+    if before := unit.get("ExecStartPre"):
+        # The shell expands ${NAME} as systemd does; a "-" before the command ignores its failure.
+        command = [*confined, "sh", "-c", before.removeprefix("-").replace("$$", "$")]
+        home, must_pass = unit["WorkingDirectory"], before[0] != "-"
+        subprocess.run(command, cwd=home, env=settings, stdout=sys.stderr, check=must_pass)
     NOTICES.unlink(missing_ok=True)
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager, LOG.open("ab") as log:
         manager.bind(str(NOTICES))
         NOTICES.chmod(0o666)
         process = subprocess.Popen(
-            [
-                *("unshare", "--mount", "sh", "-c", PROTECT, unit["ProtectSystem"]),
-                *("setpriv", "--reuid", user, "--regid", group, "--clear-groups"),
-                *("--inh-caps=-all", "--no-new-privs", unit["ExecStart"]),
-            ],
+            [*confined, unit["ExecStart"]],
             cwd=unit["WorkingDirectory"],
-            env={"PATH": os.environ["PATH"], "NOTIFY_SOCKET": str(NOTICES)}
-            | variables(Path(unit["EnvironmentFile"])),
+            env=settings | {"NOTIFY_SOCKET": str(NOTICES)},
             stdin=subprocess.DEVNULL,
             stdout=log,
             stderr=log,

@@ -71,6 +71,7 @@ CONSTANT = {
 #: What tests/integration/doctor moves, with other clusters, other members and a busy machine.
 BY_DOCTOR = {
     "pykvd_backup_key_missing",
+    "pykvd_backup_store_behind",
     "pykvd_cluster_info",
     "pykvd_cluster_voters",
     "pykvd_feature_level",

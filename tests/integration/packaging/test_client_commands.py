@@ -129,6 +129,7 @@ NEED_THE_SERVER = """
 backup list .
 backup verify .
 backup prune . --keep=7d
+backup retire . --timeline=a --successor=b
 backup restore . --latest --data-dir new
 backup restore . --latest --into {url} --prefix /a/
 defrag --data-dir .

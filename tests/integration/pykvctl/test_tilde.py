@@ -122,6 +122,7 @@ def test_all_parameters_in_python_are_tried_below():
         *("serve_cluster.data_dir", "BackgroundCluster.data_dir", "Config.from_file.path"),
         *("TLS.ca", "TLS.cert", "TLS.key", "Target.data_dir", "Target.wal_dir"),
         *("Maintenance.save_snapshot.path", "restore_snapshot.path", "list.place", "prune.place"),
+        "retire.place",
         *(
             f"{call}.{name}"
             for call in ("read", "restore", "verify")
@@ -174,6 +175,8 @@ def test_paths_of_backups_in_python_and_as_arguments(home):
     assert backup.verify("~/archive", key_file="~/key").problems == ()
     assert backup.read("~/archive", key_file="~/key")[0].revision
     assert backup.prune("~/archive", "7d", dry_run=True) == []
+    with pytest.raises(backup.ArchiveError, match="no history 'x'; it has: "):
+        backup.retire("~/archive", "x", successor="y")
     backup.restore("~/archive", backup.Target(data_dir=Path("~/one")), key_file="~/key")
     backup.restore_snapshot(
         "~/python.db", backup.Target(data_dir=Path("~/two"), wal_dir=Path("~/w"))

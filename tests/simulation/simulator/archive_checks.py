@@ -16,11 +16,10 @@ import shutil
 from itertools import pairwise
 from typing import TYPE_CHECKING
 
-from pykvd.backup.operations import survey
 from pykvd.backup.rebuilding import read_log
 from pykvd.backup.restore_point import INEXACT, Moment, Restored, rebuild_moment
+from pykvd.backup.verifying import survey
 from pykvd.store.archive import ArchiveError
-from pykvd.store.archive.catalog import Catalog
 from pykvd.store.archive.names import Name, ObjectKind
 from pykvd.store.archive.objects import Archive
 from pykvd.store.mvcc.timeline import TOLERANCE_NS
@@ -33,6 +32,7 @@ from tests.simulation.simulator.raft_checks import Violation
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
 
+    from pykvd.store.archive.catalog import Catalog
     from pykvd.store.archive.history import Lineage, RestorableHistory, Stretch
     from tests.simulation.simulator.archive_world import ArchiveWorld
 
@@ -84,8 +84,11 @@ class Restores:
         """Restore the newest state, some revisions and some times of each lineage."""
         surveyed = survey(self._archive, self._world.catalog(self._now_ns))[0]
         for lineage in surveyed.lineages():
-            listing = [(str(name), size) for history in lineage for name, size in history.objects]
-            catalog, promised = Catalog(listing, self._now_ns), surveyed.restorable(lineage)
+            names = {name for history in lineage for name, _ in history.objects}
+            catalog, promised = (
+                self._world.catalog(self._now_ns).within(names),
+                surveyed.restorable(lineage),
+            )
             if len(catalog.lineages()) > 1:
                 raise Violation("a lineage falls apart without the other histories")
             self._followed.clear()

@@ -27,11 +27,13 @@ from pykvd.config import Config
 from pykvd.server.wiring import source_of
 from pykvd.store.archive import StoreError
 from pykvd.store.archive.catalog import Catalog
+from pykvd.store.archive.links import Link
 from pykvd.store.archive.names import History, Name
 from pykvd.store.archive.objects import Archive
 from pykvd.store.mvcc.backend import export_spill, spool
 from pykvd.store.mvcc.timeline import TOLERANCE_NS
 from tests.simulation.simulator import world as worlds
+from tests.simulation.simulator.archive_accidents import run_accidents
 from tests.simulation.simulator.archive_checks import Restores, revisions
 from tests.simulation.simulator.archive_clocks import SECOND, JumpingClocks
 from tests.simulation.simulator.archive_model import Model
@@ -125,13 +127,16 @@ class WatchedStore(MemoryStore):
 
     @property
     def damaged(self) -> set[str]:
-        return self._flipped & self.objects.keys()
+        return self._flipped & self.objects.keys() & self.written.keys()
 
     def damage(self, path: str) -> None:
         super().damage(path)
         self._flipped ^= {path}
 
     def write(self, path: str, pieces: Iterable[bytes]) -> int:
+        if Link.parse(path):  # its name is its content, so a retry may repeat it
+            self.objects.pop(path, None)
+            return super().write(path, pieces)
         size = super().write(path, pieces)
         name, now_ns = Name.parse(path), self._world.now_ns
         self.written[path] = Written(now_ns, name.last, self.life, name.until - now_ns)
@@ -334,8 +339,9 @@ def run_archive(seed: int, *, old_format: bool = False, right_clocks: bool = Fal
 
 
 def attempt_archive(seed: int) -> Result:
-    """Run a seed, in whichever process."""
+    """Run a seed, in whichever process; one in four also draws a series of accidents."""
     try:
-        return Result(seed, run_archive(seed).counts, "")
+        accidents = run_accidents(seed) if seed % 4 == 0 else Counter()
+        return Result(seed, run_archive(seed).counts + accidents, "")
     except SeedFailed as failure:
         return Result(seed, Counter(), str(failure))

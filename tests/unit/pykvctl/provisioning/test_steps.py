@@ -14,6 +14,7 @@ import pykvd
 from pykvctl.provisioning.disk import packaged
 from pykvctl.provisioning.restoring import Backup, abort, restore
 from pykvd.client import Compacted
+from pykvd.store.archive.objects import Archive
 from tests.harness.server import memory_directory
 from tests.integration.pykvctl.runner import run_cli
 from tests.unit.pykvctl.provisioning.model import Killed, Model
@@ -40,6 +41,7 @@ DATA_STEPS = {
 #: The host has no systemd and no user `pykvd`.
 PROGRAMS = {
     "pykvctl": f'exec "{sys.executable}" -m pykvctl "$@"',
+    "python": f'exec "{sys.executable}" "$@"',
     "systemctl": "",
     "chown": "",
     "install": 'shift 7; mkdir -p "$@"',
@@ -114,6 +116,21 @@ def test_so_does_a_moment_of_an_archive(site):
         assert client.get_text("color") == "green"
         with pytest.raises(Compacted):
             client.get("color", revision=7)  # the archive's last
+
+
+def test_the_timeline_of_the_replaced_cluster_is_named_and_retired(site):
+    place = site.root / "archive"
+    shutil.copy(ARCHIVE / "key", key := site.root / "etc/pykvd/backup.key")
+    config = pykvd.Config(backup_to=str(place), backup_key_file=str(key))
+    with pykvd.serve(config, data_dir=site.data, port=None) as server:
+        server.client().put("k", "old")
+    restore(site.rollout(), Backup("", "", [str(place), "--latest"]), str)
+    with pykvd.serve(config, data_dir=site.data, port=None) as server:
+        server.client().put("k", "new")
+    catalog = Archive.open(place).catalog()
+    old, new = catalog.histories
+    assert catalog.succession.prunable(new) == [old, new]
+    assert any(each.endswith(f"from timeline {old.id.short}") for each in site.said)
 
 
 @pytest.mark.parametrize("old", [["member/old"], []])

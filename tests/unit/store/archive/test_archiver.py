@@ -189,7 +189,7 @@ async def test_without_the_log_only_snapshots_are_archived(tmp_path: Path) -> No
         await eventually(lambda: store.objects)
         await put(member, 5)
         member.skip(HOUR)
-        await eventually(lambda: len(store.objects) == 2)
+        await eventually(lambda: len(store.paths("snapshot")) == 2)
     (history,) = Archive(store).catalog().histories
     assert (len(history.snapshots), history.logs) == (2, [])
 
@@ -251,7 +251,9 @@ async def test_a_damaged_snapshot_of_another_leader_is_noticed(tmp_path: Path) -
     other_path = str(other._replace(term=log.term, until=log.until))
     store.objects[other_path] = b"not a snapshot"
     store.damage(own)
-    verdict = Inspector(Archive(store), 1.0).check(Name.parse(own), log.end)
+    verdict = Inspector(Archive(store), 1.0).check(
+        Archive(store).catalog(), Name.parse(own), log.end
+    )
     assert verdict.problem.startswith(other_path)
 
 

@@ -5,9 +5,9 @@ from unittest import mock
 
 import pytest
 
-from pykvd.backup.operations import survey
 from pykvd.backup.rebuilding import read_log
 from pykvd.backup.restore_point import Moment
+from pykvd.backup.verifying import survey
 from pykvd.cluster.archiver import archive_state
 from pykvd.cluster.archiver.archive_writer import Writer
 from pykvd.cluster.archiver.change_feed import ChangeFeed

@@ -13,6 +13,7 @@ from pykvd.cluster.archiver.archive_check import Inspector, Verdict
 from pykvd.cluster.archiver.archive_tip import LOOKS, UNSHARED, TipFinder
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.store.archive import ArchiveError, StoreError
+from pykvd.store.archive.links import Link
 from pykvd.store.archive.objects import Archive
 from pykvd.store.mvcc.backend import spool
 from tests.harness import eventually
@@ -37,6 +38,8 @@ class SlowStore(MemoryStore):
         self.begun, self.open = threading.Event(), threading.Event()
 
     def write(self, path, pieces):
+        if Link.parse(path):
+            return super().write(path, pieces)
         first = next(pieces)
         self.begun.set()
         self.open.wait()

@@ -1,0 +1,122 @@
+"""Reads an archive back, and says what is wrong with it."""
+
+import shlex
+import tempfile
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from pykvd.backup.rebuilding import Progress, read_through, rebuild
+from pykvd.backup.restore_point import Restored, no_progress
+from pykvd.offline.store_check import check_store
+from pykvd.store.archive import notices
+from pykvd.store.archive.catalog import Catalog
+from pykvd.store.archive.history import RestorableHistory, Stretch
+from pykvd.store.archive.objects import Archive, BadObjectError
+
+if TYPE_CHECKING:
+    from pykvd.store.archive.names import Name
+
+
+@dataclass(frozen=True)
+class Verified:
+    """The result of `verify`: objects and bytes read, and the newest revision restored.
+
+    `stretches` is as `list` returns it, but without what the problems have made unrestorable.
+    """
+
+    objects: int
+    """The number of objects that were read."""
+    size: int
+    """Their bytes."""
+    revision: int
+    """The newest revision that was restored."""
+    problems: tuple[str, ...]
+    """What is wrong; empty for a sound archive."""
+    stretches: tuple[Stretch, ...] = ()
+    restored: tuple[Restored, ...] = ()
+    """The newest state of each timeline; `revision` is that of the last."""
+
+
+def verify_archive(archive: Archive, catalog: Catalog, place: str, progress: Progress) -> Verified:
+    """Do the work of `pykvd.backup.verify`."""
+    catalog, problems = survey(archive, catalog, progress)
+    key_advice = [*_key_advice(archive, catalog, place)] if problems else []
+    restored: list[Restored] = []
+    revision = 0
+    for history in dict.fromkeys(each for lineage in catalog.lineages() for each in lineage):
+        done, found = _try_newest(archive, history)
+        revision = done.revision if done else 0
+        restored += [done] if done else []
+        problems += [f"history {history.id.short}: {each}" for each in found]
+    problems += [*key_advice, *_losses(catalog, place)]
+    sizes = [each.size for history in catalog.histories for each in history.objects]
+    stretches = catalog.stretches(past=False)
+    return Verified(len(sizes), sum(sizes), revision, (*problems,), (*stretches,), (*restored,))
+
+
+def survey(
+    archive: Archive, catalog: Catalog, progress: Progress = no_progress
+) -> tuple[Catalog, list[str]]:
+    """Read every object; returns the catalog without the bad ones, and the problems."""
+    names = [each.name for history in catalog.histories for each in history.objects]
+    bad: dict[Name, str] = {}
+    for number, name in enumerate(names, 1):
+        try:
+            read_through(archive, name)
+        except BadObjectError as error:
+            bad[name] = str(error)
+        progress(number, len(names))
+    if bad:
+        # The leader may have pruned them meanwhile.
+        catalog = archive.catalog().within(set(names))
+        bad = {n: bad[n] for history in catalog.histories for n, _ in history.objects if n in bad}
+    holes = (each for history in catalog.histories for each in history.orphans())
+    problems = [*bad.values(), *(f"the object before {each} is missing" for each in holes)]
+    return catalog.without(bad), problems
+
+
+def _try_newest(
+    archive: Archive, history: RestorableHistory
+) -> tuple[Restored | None, Sequence[str]]:
+    """Restore a history's newest state and check its records; returns it and the problems."""
+    plan = history.plan_newest()
+    if plan is None:
+        return None, [f"its newest state, revision {history.newest.last}, cannot be restored"]
+    with tempfile.TemporaryDirectory(prefix="pykvd-verify-") as scratch:
+        try:
+            found = rebuild(archive, plan, Path(scratch))
+        except BadObjectError as error:
+            return None, [str(error)]
+        done = Restored(
+            found.revision, found.time_ns, found.revision, history.id, (), found.label_ns
+        )
+        return done, [each.text for each in check_store(Path(scratch) / "data.mdb")[1]]
+
+
+def _losses(catalog: Catalog, place: str) -> Iterator[str]:
+    current = catalog.succession.current()
+    for history in current:
+        # A store that was restored from a lost history has taken the place of this one.
+        lost = [each for each in catalog.succession.lost(history) if each in current]
+        if notice := notices.of_loss(catalog, history, lost, place):
+            yield f"{notice.text}: {notice.advice}"
+
+
+def _key_advice(archive: Archive, catalog: Catalog, place: str) -> Iterator[str]:
+    """How to pass again, for each history that needs another key."""
+    has_usable_key = any(each.plan_newest() for each in catalog.succession.current())
+    for history in catalog.histories:
+        if not (archive.lacks_key(history.oldest) or archive.lacks_key(history.newest)):
+            continue
+        short = history.id.short
+        text = f"timeline {short} needs another key: add it as a further line of --key-file"
+        if history.plan_newest():
+            text += (
+                f", or give up its older backups with `pykvctl backup prune {shlex.quote(place)} "
+                f"--timeline {short} --keep AGE`, where AGE is below the age of the new key"
+            )
+        elif has_usable_key:
+            text += f", or delete {place}/{history.id} if you no longer need that timeline"
+        yield text

@@ -1,0 +1,99 @@
+"""Works out the links that a leader records about its store when it begins to archive."""
+
+from pykvd.cluster.archiver.own_history import find_own, histories_like, own_histories
+from pykvd.cluster.archiver.parts import Parts
+from pykvd.store.archive import PARENT_KEY, REPLACED_KEY
+from pykvd.store.archive.catalog import Catalog
+from pykvd.store.archive.history import RestorableHistory
+from pykvd.store.archive.links import Link, LinkKind
+from pykvd.store.archive.names import History
+from pykvd.store.membership import cluster_id
+from pykvd.store.mvcc.tables import META_TABLE
+
+
+class Origin:
+    """Call one of `continues`, `splits` and `begins`; then read `parent` and `links`."""
+
+    def __init__(self, parts: Parts, catalog: Catalog, history: History) -> None:
+        self._parts, self._source = parts, parts.source
+        self._catalog, self._succession, self._history = catalog, catalog.succession, history
+        self._now_ns = self._source.local.machine.time_ns()
+        self._bootstrap_id = cluster_id(self._source.applier.membership.members)
+        #: The number of the history that this one follows, or 0.
+        self.parent = 0
+        #: Each link, with its earlier history.
+        self.links: dict[Link, History | None] = {}
+
+    def _link(self, kind: LinkKind, *earlier: RestorableHistory | None) -> None:
+        for each in earlier:
+            number, end = (each.id.number, each.newest.order) if each else (0, (0, 0))
+            link = Link(kind, number, self._history.number, end, self._now_ns, self._bootstrap_id)
+            self.links[link] = each.id if each else None
+
+    def _link_members(self, known_ids: set[int]) -> None:
+        if self._history.identity and not self.links and self._bootstrap_id not in known_ids:
+            self._link(LinkKind.MEMBERS, None)
+
+    def continues(self, history: RestorableHistory) -> None:
+        """The store goes on in its history, which may have been retired meanwhile."""
+        self.parent = history.parent
+        others = (each for each in self._succession.current() if each is not history)
+        if self._history.identity:
+            self._link(
+                LinkKind.BEHIND, *(e for e in others if history in self._succession.prunable(e))
+            )
+        self._link_members(self._succession.cluster_ids(history))
+
+    def splits(self, shared: History) -> None:
+        """The store leaves a history in which another store writes."""
+        self._link(LinkKind.SPLIT, self._catalog.history(shared))
+
+    async def begins(self) -> None:
+        """No history leads to the store's state."""
+        if not self._history.identity:
+            return
+        if ahead := own_histories(self._catalog, self._source.local):
+            self._link(LinkKind.BEHIND, *self._succession.successors(ahead))
+            return
+        histories = self._catalog.histories
+        backend, former = self._source.applier.store.backend, self._source.applier.cluster.former
+        meta = dict(await backend.read(lambda environment: environment.table(META_TABLE)))
+        of_format_1 = histories_like(self._catalog, History(self._history.cluster_id, 0, 1))
+        forced = [e for identity in former for e in histories[::-1] if e.id.identity == identity]
+        is_restored = PARENT_KEY in meta or REPLACED_KEY in meta
+        if forced:
+            self._follows(LinkKind.FORCED, await find_own(self._parts, forced) or forced[0])
+            self._link(LinkKind.RETIRED, *(e for e in forced if e.id.number == self.parent))
+        elif is_restored:
+            self._restored(meta)
+        if not self.parent and (upgraded := await find_own(self._parts, of_format_1)):
+            self.parent = upgraded.id.number
+        if not (former or is_restored):
+            self._started_empty()
+        self._link_members({self._history.cluster_id})
+
+    def _follows(self, kind: LinkKind, parent: RestorableHistory | None) -> None:
+        self.parent = parent.id.number if parent else 0
+        self._link(kind, parent)
+
+    def _restored(self, meta: dict[bytes, bytes]) -> None:
+        histories = self._catalog.histories
+        identity, _, crc = meta.get(REPLACED_KEY, b"").decode().partition(" ")
+        replaced = [each for each in histories if identity and each.id.identity == identity]
+        if len(replaced) > 1:  # copies share an identity
+            replaced = [each for each in replaced if each.newest.crc == int(crc)]
+        self._link(LinkKind.RETIRED, *replaced)
+        if PARENT_KEY in meta:
+            source = (each for each in histories if each.id.short == meta[PARENT_KEY].decode())
+            self._follows(LinkKind.RESTORED, next(source, None))
+            # The replaced store had started in the place of the one whose data come back now.
+            lost = (e for each in replaced for e in self._succession.lost(each))
+            self._link(LinkKind.RETIRED, *(e for e in lost if e.id.number == self.parent))
+        else:
+            self._follows(LinkKind.FILE, replaced[-1] if replaced else None)
+
+    def _started_empty(self) -> None:
+        succession, ids = self._succession, {self._history.cluster_id, self._bootstrap_id}
+        same = [each for each in self._catalog.histories if ids & succession.cluster_ids(each)]
+        # A history without an identity may be this cluster's own, from before its upgrade.
+        self._link(LinkKind.EMPTY, *(e for e in succession.successors(same) if e.id.identity))

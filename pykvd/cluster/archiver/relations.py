@@ -1,0 +1,50 @@
+"""Writes the links of the leader's history, and reports what those of others mean for it."""
+
+import os
+from functools import partial
+
+from pykvd.cluster.archiver.parts import Parts
+from pykvd.common.files.directories import path_meant
+from pykvd.common.logs import get_logger
+from pykvd.store.archive import StoreError, notices
+from pykvd.store.archive.catalog import Catalog
+from pykvd.store.archive.links import Link
+from pykvd.store.archive.names import History
+
+_log = get_logger("backup")
+
+
+async def write_links(
+    parts: Parts, own: History, links: dict[Link, History | None], *, is_new: bool = False
+) -> None:
+    """Put each link into the directories of `own` and of its other history.
+
+    Raises StoreError only if `own` is new, and would begin without it: the other directory may be
+    another user's, and a full store must still be pruned.
+    """
+    for link, other in links.items():
+        for history in filter(None, (own, other)):
+            try:
+                await parts.run(partial(parts.archive.write_link, link, history))
+            except StoreError as error:
+                if is_new and history == own:
+                    raise
+                _log.warn("failed to link two timelines", timeline=history.short, error=str(error))
+
+
+async def review(parts: Parts, catalog: Catalog, own: History, place: str) -> None:
+    """Answer the links that take this store for gone, and report."""
+    history = catalog.history(own)
+    if history is None:
+        return
+    ids = {each.id.number: each.id for each in catalog.histories}
+    state, succession = parts.state, catalog.succession
+    # The advice is typed in another working directory.
+    place = place if "://" in place else os.path.abspath(path_meant(place))  # noqa: ASYNC240 - no I/O
+    behind = notices.of_loss(catalog, history, succession.lost(history), place)
+    kept = notices.of_kept(catalog, history, place)
+    for old, new in ((state.behind, behind), (state.kept, kept)):
+        if new and not (old and old.advice == new.advice):
+            _log.warn(new.text, advice=new.advice)
+    state.behind, state.kept = behind, kept
+    await write_links(parts, own, {e: ids.get(e.later) for e in succession.answers(history)})

@@ -1,0 +1,82 @@
+"""Notices that another store, such as a clone of this one, writes into this store's history."""
+
+import asyncio
+from collections.abc import Iterator
+from functools import partial
+
+from pykvd.cluster.archiver.own_history import had_state
+from pykvd.cluster.archiver.parts import Parts
+from pykvd.common.etcd.errors import RpcError
+from pykvd.store.archive import ArchiveError
+from pykvd.store.archive.history import Archived, RestorableHistory
+from pykvd.store.archive.names import Name
+
+#: Seconds to wait for a majority to confirm that this member has all committed entries.
+CONFIRM_S = 1.0
+
+
+class SoleWriter:
+    """Compares each object of a history that this writer does not know with the store's past."""
+
+    def __init__(self, parts: Parts) -> None:
+        self._parts, self._source = parts, parts.source
+        self._term = self._source.raft.term
+        self._removed = len(self._source.applier.membership.removed)
+        #: The newest object of the last listing; another store would go on from there or later.
+        self._listed: Name | None = None
+        #: The objects from there on that this writer has found, sent or compared.
+        self._known: set[Name] = set()
+        #: An object of another store, once one is found.
+        self.foreign: Name | None = None
+
+    def begin_after(self, history: RestorableHistory) -> None:
+        """Take the listed objects as this cluster's."""
+        self._listed = history.newest
+        self._known = {name for name, _ in history.objects if not self._is_passed(name)}
+
+    async def write(self, name: Name, content: Iterator[bytes], *, compress: bool) -> int:
+        """Write an object, and take it back if another store has written too; returns its size.
+
+        Raises ArchiveError.
+        """
+        archive, run = self._parts.archive, self._parts.run
+        self._known.add(name)
+        size: int = await run(partial(archive.write, name, content, compress=compress))
+        catalog = await run(partial(archive.catalog, self._listed or name))
+        await self.confirm(catalog.history(name.history))
+        if self.foreign:
+            await run(partial(archive.remove, [Archived(name, size)]))
+            raise ArchiveError(f"another store writes into timeline {name.history.short}")
+        return size
+
+    async def confirm(self, listed: RestorableHistory | None) -> bool:
+        """Whether all listed objects are this cluster's; False also if that cannot be told now."""
+        for name, _ in reversed(listed.objects if listed else ()):
+            if self.foreign or self._is_passed(name):
+                break
+            if name in self._known:
+                continue
+            try:
+                if await self._is_foreign(name):
+                    self.foreign = name
+            except (RpcError, TimeoutError):
+                return False
+            self._known.add(name)
+        if listed and not self._is_passed(listed.newest):
+            self._listed = listed.newest
+            self._known = {each for each in self._known if not self._is_passed(each)}
+        return not self.foreign
+
+    def _is_passed(self, name: Name) -> bool:
+        """Whether it ends before a confirmed object: its writer finds that one, and gives way."""
+        return self._listed is not None and name.order < self._listed.order
+
+    async def _is_foreign(self, name: Name) -> bool:
+        membership = self._source.applier.membership
+        is_alone = len(membership.members) == 1 and len(membership.removed) == self._removed
+        # An idle copy has the same state, but no other member can have an entry of this term.
+        if is_alone and name.term >= self._term:
+            return True
+        async with asyncio.timeout(CONFIRM_S):
+            await self._source.reads.read_barrier()
+        return await had_state(self._parts, name) is False

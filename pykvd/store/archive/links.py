@@ -1,0 +1,75 @@
+"""Links: recorded facts about two histories, from which `succession` decides.
+
+    HISTORY/link-FORMAT-KIND-EARLIER-LATER-POSITION-LABEL-TIME-BOOTSTRAP_ID
+
+The name is the whole content. A link lies in the directories of both histories, and sorts after
+their objects, so that a writer sees it whenever it lists the end of its own.
+"""
+
+import re
+from enum import StrEnum
+from typing import NamedTuple
+
+from pykvd.common.formats import BACKUP_LINK
+from pykvd.store.archive.names import History
+
+
+class LinkKind(StrEnum):
+    """What a link says about the store of the later history."""
+
+    RESTORED = "restored"
+    """It was restored from this archive."""
+    FILE = "file"
+    """It was restored from a snapshot file."""
+    FORCED = "forced"
+    """It was started with --force-new-cluster."""
+    EMPTY = "empty"
+    """It was new, and had the IDs of the earlier store."""
+    BEHIND = "behind"
+    """It was started on an older copy of the earlier store."""
+    SPLIT = "split"
+    """It left the earlier history, because another store wrote there too."""
+    RETIRED = "retired"
+    """The user has put it in the place of the earlier store."""
+    CONTINUED = "continued"
+    """The earlier store still ran after their links of the same time."""
+    MEMBERS = "members"
+    """Only its `bootstrap_id`."""
+
+
+#: The kinds after which two histories have one identity.
+COPIES = (LinkKind.BEHIND, LinkKind.SPLIT)
+_LINK = re.compile(
+    rf"link-{BACKUP_LINK}-({'|'.join(LinkKind)})-([0-9a-f]{{8}})-([0-9a-f]{{8}})"
+    r"-([0-9]{1,20})-([0-9]{1,20})-([0-9]{1,20})-([0-9a-f]{16})"
+)
+
+
+class Link(NamedTuple):
+    """A fact about the histories with the numbers `earlier`, which may be 0, and `later`."""
+
+    kind: LinkKind
+    earlier: int
+    later: int
+    end: tuple[int, int]
+    """The `Name.order` with which the earlier history ended then."""
+    time_ns: int
+    bootstrap_id: int = 0
+    """The cluster ID that follows from the later store's members, as at a start without data."""
+
+    def path_in(self, history: History) -> str:
+        """Its path in the directory of a history."""
+        return (
+            f"{history}/link-{BACKUP_LINK}-{self.kind}-{self.earlier:08x}-{self.later:08x}"
+            f"-{self.end[0]}-{self.end[1]}-{self.time_ns}-{self.bootstrap_id:016x}"
+        )
+
+    @classmethod
+    def parse(cls, path: str) -> "Link | None":
+        """Parse a path in the archive; None if it is not a link of a known format."""
+        directory, _, rest = path.rpartition("/")
+        if not (History.parse(directory) and (found := _LINK.fullmatch(rest))):
+            return None
+        earlier, later, bootstrap_id = (int(each, 16) for each in found.group(2, 3, 7))
+        position, label, time_ns = map(int, found.group(4, 5, 6))
+        return cls(LinkKind(found[1]), earlier, later, (position, label), time_ns, bootstrap_id)

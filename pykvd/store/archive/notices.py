@@ -1,0 +1,54 @@
+"""What the log, the doctor and `backup verify` say about histories that need a decision."""
+
+import shlex
+from collections.abc import Sequence
+from typing import NamedTuple
+
+from pykvd.store.archive.catalog import Catalog
+from pykvd.store.archive.history import RestorableHistory
+
+
+class Notice(NamedTuple):
+    """A finding, and the commands that end it."""
+
+    text: str
+    advice: str
+
+
+def of_loss(
+    catalog: Catalog, history: RestorableHistory, lost: Sequence[RestorableHistory], place: str
+) -> Notice | None:
+    """That the store of a history lacks what the `lost` ones hold; None if there are none."""
+    if not lost:
+        return None
+    restores = " or ".join(
+        f"`pykvctl backup restore {shlex.quote(place)} --latest --timeline {each.id.short} "
+        "--replace --data-dir DIR`"
+        for each in lost
+    )
+    return Notice(
+        f"the store of timeline {history.id.short} {catalog.succession.origin(history)}, and lacks "
+        f"the data of timeline {' and '.join(map(catalog.describe, lost))}",
+        f"to restore them, stop the server and run {restores}; to accept the loss, run "
+        f"{_retire(history, lost, place)}",
+    )
+
+
+def of_kept(catalog: Catalog, history: RestorableHistory, place: str) -> Notice | None:
+    """That the store of a history leaves related ones unpruned; None if there are none."""
+    kept = catalog.succession.kept(history)
+    if not kept:
+        return None
+    return Notice(
+        f"timeline {history.id.short} does not prune those of stores that may still run: "
+        f"{' and '.join(map(catalog.describe, kept))}",
+        f"if such a store is gone for good, run {_retire(history, kept, place)}",
+    )
+
+
+def _retire(successor: RestorableHistory, others: Sequence[RestorableHistory], place: str) -> str:
+    return " and ".join(
+        f"`pykvctl backup retire {shlex.quote(place)} --timeline {each.id.short} "
+        f"--successor {successor.id.short}`"
+        for each in others
+    )

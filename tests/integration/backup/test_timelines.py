@@ -1,0 +1,170 @@
+"""What real servers and commands do and say when stores are lost, replaced or missing."""
+
+import json
+import re
+import shlex
+import shutil
+from concurrent.futures import ThreadPoolExecutor
+from urllib.request import urlopen
+
+import pytest
+
+import pykvd
+import pykvd.backup
+from pykvd.backup import ArchiveError, StoreError, Target
+from tests.harness import wait_until
+from tests.integration.backup.test_restore import Site
+from tests.integration.pykvctl.runner import run_cli
+from tests.integration.pykvctl.test_terminal import on_pty
+
+
+@pytest.fixture
+def site(tmp_path):
+    """The stopped server `one` has archived a key."""
+    site = Site(tmp_path)
+    with site.serving("one") as client:
+        client.put("key", "good")
+    return site
+
+
+def ctl(*words):
+    out, err, status = run_cli([*map(str, words)], {})
+    return status, (out + err).decode()
+
+
+def timelines(site):
+    return [*dict.fromkeys(each.history.short for each in pykvd.backup.list(site.place))]
+
+
+def replace(site, **options):
+    target = Target(data_dir=site.home / "one", replaces=True)
+    pykvd.backup.restore(site.place, target, **options)
+    (site.home / "one" / "served").unlink(missing_ok=True)
+
+
+def is_behind(site):
+    with urlopen(f"http://{site.endpoint}/metrics") as page:
+        return b"pykvd_backup_store_behind 1" in page.read()
+
+
+@pytest.mark.parametrize("choice", ["restore", "retire"])
+def test_an_empty_start_is_reported_until_its_advice_is_followed(site, choice, caplog):
+    replace(site)
+    with site.serving("one") as client:
+        client.put("key", "better")
+    first, lost = timelines(site)
+    # Only the first timeline has the cluster ID of an empty start.
+    shutil.rmtree(*site.home.glob(f"archive/*-{first}"))
+    shutil.rmtree(site.home / "one")
+    with site.serving("one"):
+        wait_until(lambda: is_behind(site), "the metric")
+        assert f"lacks the data of timeline {lost}" in caplog.text
+        status, said = ctl("backup", "verify", site.place)
+        (command,) = re.findall(f"`pykvctl (backup {choice} [^`]*)`", said)
+        assert (status, "started empty" in said) == (1, True)
+        doctor = ctl("doctor", "--endpoints", site.endpoint)[1]
+        assert re.search(f"warning\tbackups.*{re.escape(command)}", doctor)
+        into = ("--latest", "--into", site.endpoint, "--prefix=key")
+        status, said = ctl("backup", "restore", site.place, *into)
+        assert (status, f"--timeline {lost}" in said) == (1, True)
+        if choice == "retire":
+            assert ctl(*shlex.split(command))[0] == 0
+            wait_until(lambda: not is_behind(site), "the end of the report")
+    if choice == "restore":
+        assert ctl(*shlex.split(command.replace("DIR", str(site.home / "one"))))[0] == 0
+        with site.serving("one") as client:
+            client.put("key", client.get("key").value)
+    assert ctl("backup", "verify", site.place)[0] == 0
+    values = [each.value for each in pykvd.backup.read(site.place)[1]]
+    assert values == [b"better"] * (choice == "restore")
+
+
+def test_clusters_that_share_a_place_are_no_loss(site):
+    with site.serving("other", initial_cluster_token="other"):
+        assert not pykvd.backup.verify(site.place).problems
+    with site.serving("one"), site.serving("with the same ID"):
+        wait_until(lambda: not pykvd.backup.verify(site.place).problems, "the answer of the first")
+
+
+def test_restore_and_verify_name_their_timeline_and_see_no_gap_in_a_jump(site):
+    (old,) = timelines(site)
+    words = ["backup", "restore", site.place, "--latest", f"--data-dir={site.home}/one"]
+    shown = on_pty([*words, "--replace"], {"COLUMNS": "500"}).decode()
+    assert re.search(f"written at 20.*, from timeline {old}", shown)
+    assert ("start the server as usual" in shown, "`pykvd " in shown) == (True, False)
+    with site.serving("one") as client:
+        client.put("key", "later")
+    status, said = ctl("backup", "verify", site.place)
+    assert (status, "gap" in said) == (0, False)
+    assert re.findall(r"20.*, from timeline (\w+)", said) == timelines(site)
+    value = json.loads(run_cli(["backup", "verify", site.place, "-w", "json"], {})[0])
+    assert [each["history"] for each in value["timelines"]] == timelines(site)
+
+
+def test_a_replacement_that_is_repeated_still_retires(site):
+    (old,) = timelines(site)
+    replace(site)
+    replace(site)
+    with site.serving("one"):
+        new = timelines(site)[-1]
+    for successor, error in ((old, "which it has retired"), (new, "itself"), ("x", "no history")):
+        with pytest.raises(ArchiveError, match=error):
+            pykvd.backup.retire(site.place, new, successor=successor)
+
+
+def test_verify_says_how_to_pass_after_a_change_of_keys(site):
+    key = site.home / "key"
+    key.touch(0o600)
+    key.write_text("ab" * 32)
+    replace(site)
+    with site.serving("one", backup_key_file=str(key)):
+        pass
+    assert "delete" not in ctl("backup", "verify", site.place)[1]
+    status, said = ctl("backup", "verify", site.place, "--key-file", key)
+    assert status == 1
+    shutil.rmtree(*re.findall(r"or delete (\S+)", said))
+    assert ctl("backup", "verify", site.place, "--key-file", key)[0] == 0
+
+
+def test_an_application_restores_its_store_if_it_is_missing(tmp_path):
+    place, directory = tmp_path / "archive", tmp_path / "app"
+
+    def start():
+        restored = pykvd.backup.restore(place, Target(data_dir=directory), if_missing=True)
+        with pykvd.open(directory, pykvd.Config(backup_to=str(place))) as db:
+            assert pykvd.backup.restore(place, Target(data_dir=directory), if_missing=True) is None
+            starts = (db.get_text("starts") or "") + "x"
+            db.put("starts", starts)
+        db.wait_stopped()
+        return bool(restored), starts
+
+    assert start() == (False, "x")
+    shutil.rmtree(directory)
+    assert start() == (True, "xx")
+    shutil.rmtree(directory / "member")
+    assert start() == (True, "xxx")
+    assert not pykvd.backup.verify(place).problems
+
+
+def test_of_several_workers_one_restores(site):
+    with ThreadPoolExecutor(3) as pool:
+        found = pool.map(lambda _: site.restore("two", if_missing=True), range(3))
+        assert sum(map(bool, found)) == 1
+
+
+@pytest.mark.parametrize("left", ["lost+found", "member"])
+def test_a_store_is_missing_whatever_else_its_directory_holds(site, left):
+    (site.home / "two" / left).mkdir(parents=True)
+    words = ("backup", "restore", site.place, "--if-missing", "--data-dir", site.home / "two")
+    assert "Restored revision 2" in ctl(*words)[1]
+    assert ctl(*words) == (0, f"Restored nothing: {site.home / 'two'} has a store\n")
+    assert "not both" in ctl(*words, "--replace")[1]
+
+
+@pytest.mark.parametrize("place", ["no share/archive", "one/served", "one/served/archive"])
+def test_an_archive_out_of_reach_fails_only_without_a_store(site, place):
+    site.place = site.home / place
+    assert site.restore("one", if_missing=True) is None
+    with pytest.raises(StoreError):
+        site.restore("two", if_missing=True)
+    assert not (site.home / "two").exists()

@@ -1,0 +1,31 @@
+"""An archive survives copies, rehearsals and empty starts."""
+
+import pytest
+
+from tests.harness.models import new_seeds, seeds
+from tests.simulation.simulator.archive_accidents import ACCIDENTS, run_accidents
+
+
+@pytest.mark.parametrize("accident", ACCIDENTS)
+def test_each_accident_of_a_store_that_was_restored_before(accident):
+    assert run_accidents(0, ["replacement", accident])[accident]
+
+
+def test_a_store_that_is_rolled_back_does_not_return_to_a_timeline_that_it_has_left():
+    assert run_accidents(11110004, ["clone", "clone", "rollback"])
+
+
+def test_the_past_of_a_rolled_back_store_does_not_hide_a_retired_timeline():
+    assert run_accidents(11120060, ["snapshot_restore", "rollback"])
+
+
+@pytest.mark.one_in_ci
+@pytest.mark.parametrize("seed", seeds(40, short=1))
+def test_series_of_accidents(seed):
+    assert run_accidents(seed)
+
+
+@pytest.mark.long
+def test_also_in_new_runs():
+    """A failure names its seed."""
+    assert all(map(run_accidents, new_seeds(0, 50)))

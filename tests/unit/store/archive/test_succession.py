@@ -1,0 +1,87 @@
+"""Links decide which history follows which, and what a store may prune."""
+
+import pytest
+
+from pykvd.config.backup import Keep
+from pykvd.store.archive import ArchiveError
+from pykvd.store.archive.catalog import Catalog
+from pykvd.store.archive.links import Link, LinkKind
+from pykvd.store.archive.retention import to_remove_by_store
+from tests.unit.store.archive.test_catalog import DAY, HOUR, NOW, A, B, S, hourly, log, snapshot
+
+OLD, NEW = hourly(3, A), [each._replace(parent=A.number) for each in hourly(4, B, first=3)]
+
+
+def catalog(names, *kinds):
+    links = (Link(each, A.number, B.number, OLD[-1].order, 3 * HOUR * S) for each in kinds)
+    paths = [*map(str, names), *(each.path_in(B) for each in links)]
+    return Catalog(((each, 1) for each in paths), NOW)
+
+
+def pruned(found, by=B, answer_s=60):
+    times = {"answer_ns": answer_s * S, "every_ns": HOUR * S, "waited_ns": 0}
+    old = to_remove_by_store(found.succession, found.history(by), Keep(HOUR), 6 * HOUR * S, **times)
+    return [each.name for each in old if each.name.history == A]
+
+
+def test_the_name_of_a_link_stays_as_it_is():
+    path = f"{A}/link-1-retired-0000000a-0000000b-7-8-9-00000000000000ff"
+    link = Link(LinkKind.RETIRED, 10, 11, (7, 8), 9, 255)
+    assert (Link.parse(path), link.path_in(A)) == (link, path)
+    assert Link.parse(path.replace("link-1", "link-2")) is None
+
+
+@pytest.mark.parametrize("error", [-2 * HOUR, 50 * DAY])
+def test_a_link_holds_whatever_the_clocks(error):
+    child = snapshot(99, 3 * HOUR + error, history=B)
+    assert catalog([*OLD, child], LinkKind.RESTORED).plan().snapshot == child
+
+
+def test_only_a_retired_history_is_pruned_and_only_after_its_store_could_answer():
+    for unretired in (catalog(OLD + NEW), catalog(OLD + NEW, LinkKind.RESTORED)):
+        assert pruned(unretired) == []
+        assert unretired.succession.kept(unretired.history(B)) == [unretired.history(A)]
+    retired = catalog(OLD + NEW, LinkKind.RESTORED, LinkKind.RETIRED)
+    assert (pruned(retired), pruned(retired, answer_s=DAY)) == (OLD[:-1], [])
+
+
+@pytest.mark.parametrize(
+    ("objects", "links"),
+    [
+        ([log(3, 4, 1, 2, A)], []),
+        ([snapshot(3, 4 * HOUR, history=A)], []),
+        ([], [LinkKind.CONTINUED]),
+    ],
+    ids=["a write by a wrong clock", "an idle snapshot", "an answer"],
+)
+def test_a_store_that_goes_on_is_neither_followed_nor_retired(objects, links):
+    found = catalog(OLD + NEW + objects, LinkKind.RESTORED, LinkKind.RETIRED, *links)
+    assert pruned(found) == []
+    with pytest.raises(ArchiveError, match="several clusters"):
+        found.plan()
+
+
+def test_the_past_that_a_copy_shares_is_kept():
+    names = hourly(7, A) + NEW
+    assert pruned(catalog(names), by=A) == names[:5]
+    assert pruned(catalog(names, LinkKind.SPLIT), by=A) == names[3:5]
+
+
+def test_without_links_a_repeated_writer_does_not_prove_that_a_store_has_ended():
+    """Up to 0.9, all snapshots of a restored store had the same writer."""
+    before, after = (snapshot(3, at, history=A)._replace(parent=1) for at in (100, 300))
+    rehearsal = snapshot(99, 200, history=B)._replace(parent=A.number, writer=before.writer)
+    assert catalog([before, rehearsal]).plan().snapshot == rehearsal
+    with pytest.raises(ArchiveError, match="several clusters"):
+        catalog([before, rehearsal, after]).plan()
+
+
+def test_a_refusal_describes_the_histories_that_hold_the_moment():
+    found = catalog(OLD + NEW, LinkKind.EMPTY)
+    for chosen in (found, found.only(A.short)):
+        with pytest.raises(ArchiveError) as error:
+            chosen.plan(5)
+        assert str(error.value).endswith(
+            "--timeline 0000000b (cluster 1, revision 7 at 1970-01-01T06:00:00Z) "
+            "[since 1970-01-01T03:00:00Z, started empty]"
+        )
