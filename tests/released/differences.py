@@ -14,4 +14,7 @@ ACCEPTED: dict[str, str] = {
 
 #: For a difference in one step of a test whose other steps should run: a file, a text in it, and
 #: what to put behind that text.
-INSERTED: list[tuple[str, str, str]] = []
+INSERTED: list[tuple[str, str, str]] = [
+    # Its list of all parameters with a path lacks the new function.
+    ("tests/integration/pykvctl/test_tilde.py", '"prune.place"', ', "retire.place"'),
+]
