@@ -151,7 +151,8 @@ def restore(
             if_missing=if_missing,
         )
     if done is None:
-        reason = f"{directory} has a store" if has_store(target) else f"{url} has no backups"
+        holder = f"{directory} or {wal_dir}" if wal_dir else directory
+        reason = f"{holder} has a store" if has_store(target) else f"{url} has no backups"
         session.streams.line(f"Restored nothing: {reason}")
         return
     tell_source(session, done)

@@ -50,7 +50,7 @@ def verify_archive(archive: Archive, catalog: Catalog, place: str, progress: Pro
         revision = done.revision if done else 0
         restored += [done] if done else []
         problems += [f"history {history.id.short}: {each}" for each in found]
-    problems += [*key_advice, *_losses(catalog, place)]
+    problems += [*key_advice, *_losses(archive, catalog, place)]
     sizes = [each.size for history in catalog.histories for each in history.objects]
     stretches = catalog.stretches(past=False)
     return Verified(len(sizes), sum(sizes), revision, (*problems,), (*stretches,), (*restored,))
@@ -95,12 +95,12 @@ def _try_newest(
         return done, [each.text for each in check_store(Path(scratch) / "data.mdb")[1]]
 
 
-def _losses(catalog: Catalog, place: str) -> Iterator[str]:
+def _losses(archive: Archive, catalog: Catalog, place: str) -> Iterator[str]:
     current = catalog.succession.current()
     for history in current:
         # A store that was restored from a lost history has taken the place of this one.
         lost = [each for each in catalog.succession.lost(history) if each in current]
-        if notice := notices.of_loss(catalog, history, lost, place):
+        if notice := notices.of_loss(catalog, history, lost, place, has_keys=archive.has_keys):
             yield f"{notice.text}: {notice.advice}"
 
 

@@ -86,11 +86,11 @@ class Origin:
         if PARENT_KEY in meta:
             source = (each for each in histories if each.id.short == meta[PARENT_KEY].decode())
             self._follows(LinkKind.RESTORED, next(source, None))
-            # The replaced store had started in the place of the one whose data come back now.
-            lost = (e for each in replaced for e in self._succession.lost(each))
-            self._link(LinkKind.RETIRED, *(e for e in lost if e.id.number == self.parent))
         else:
             self._follows(LinkKind.FILE, replaced[-1] if replaced else None)
+        # The replaced store had started in the place of others. Those not restored are still lost.
+        for lost in (e for each in replaced for e in self._succession.lost(each)):
+            self._link(LinkKind.RETIRED if lost.id.number == self.parent else LinkKind.EMPTY, lost)
 
     def _started_empty(self) -> None:
         succession, ids = self._succession, {self._history.cluster_id, self._bootstrap_id}

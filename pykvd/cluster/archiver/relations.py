@@ -41,7 +41,8 @@ async def review(parts: Parts, catalog: Catalog, own: History, place: str) -> No
     state, succession = parts.state, catalog.succession
     # The advice is typed in another working directory.
     place = place if "://" in place else os.path.abspath(path_meant(place))  # noqa: ASYNC240 - no I/O
-    behind = notices.of_loss(catalog, history, succession.lost(history), place)
+    lost = succession.lost(history)
+    behind = notices.of_loss(catalog, history, lost, place, has_keys=parts.archive.has_keys)
     kept = notices.of_kept(catalog, history, place)
     for old, new in ((state.behind, behind), (state.kept, kept)):
         if new and not (old and old.advice == new.advice):

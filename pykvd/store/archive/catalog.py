@@ -181,9 +181,12 @@ class Catalog:
     def describe(self, history: RestorableHistory, remark: str = "") -> str:
         """A history's number, last revision, time span and origin."""
         since, until = show_time(history.oldest.until), show_time(history.newest.until)
+        origin = self.succession.origin(history)
+        if self.succession.was_shared(history):
+            origin += ", continued by the original or a copy"
         return (
             f"{history.id.short} ({remark}cluster {history.id.cluster_id:x}, revision "
-            f"{history.newest.last} at {until}) [since {since}, {self.succession.origin(history)}]"
+            f"{history.newest.last} at {until}) [since {since}, {origin}]"
         )
 
     def _alone(self, history: RestorableHistory) -> list[Stretch]:

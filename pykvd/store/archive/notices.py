@@ -16,20 +16,27 @@ class Notice(NamedTuple):
 
 
 def of_loss(
-    catalog: Catalog, history: RestorableHistory, lost: Sequence[RestorableHistory], place: str
+    catalog: Catalog,
+    history: RestorableHistory,
+    lost: Sequence[RestorableHistory],
+    place: str,
+    *,
+    has_keys: bool,
 ) -> Notice | None:
     """That the store of a history lacks what the `lost` ones hold; None if there are none."""
     if not lost:
         return None
     restores = " or ".join(
         f"`pykvctl backup restore {shlex.quote(place)} --latest --timeline {each.id.short} "
-        "--replace --data-dir DIR`"
+        f"--replace --data-dir DIR{' --key-file FILE' * has_keys}`"
         for each in lost
     )
     return Notice(
         f"the store of timeline {history.id.short} {catalog.succession.origin(history)}, and lacks "
         f"the data of timeline {' and '.join(map(catalog.describe, lost))}",
-        f"to restore them, stop the server and run {restores}; to accept the loss, run "
+        "to restore them, stop the server and run (in a cluster on all members, each with its "
+        f"--name, --initial-cluster and --initial-advertise-peer-urls) {restores}; "
+        "to accept the loss, run "
         f"{_retire(history, lost, place)}",
     )
 

@@ -42,6 +42,11 @@ class Archive:
         store = open_store(os.fspath(location))
         return cls(store, read_keys(Path(path_meant(key_file))) if key_file else ())
 
+    @property
+    def has_keys(self) -> bool:
+        """Whether it was opened with a key file."""
+        return bool(self._keys)
+
     def catalog(self, since: Name | None = None) -> Catalog:
         """List all objects, or a history's from one object's revision on. Raises StoreError."""
         part = (str(since.history), f"{since.last:020d}") if since else ("", "")

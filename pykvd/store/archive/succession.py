@@ -94,10 +94,14 @@ class Succession:
 
     def origin(self, history: RestorableHistory) -> str:
         """How a history began, in words."""
-        for link in self._links:
+        for link in sorted(self._links, key=lambda each: (each.time_ns, each.kind in _LOSSES)):
             if link.later == history.id.number and link.kind in _ORIGINS:
                 return _ORIGINS[link.kind].format(f"{link.earlier:08x}")
         return f"began after {history.parent:08x}" if history.parent else "began on its own"
+
+    def was_shared(self, history: RestorableHistory) -> bool:
+        """Whether a store has left a history, whose end may therefore be a copy's."""
+        return any(e.kind is LinkKind.SPLIT and e.earlier == history.id.number for e in self._links)
 
     # What a store may prune
 

@@ -4,6 +4,8 @@ import json
 import re
 import shlex
 import shutil
+import subprocess
+import sys
 from concurrent.futures import ThreadPoolExecutor
 from urllib.request import urlopen
 
@@ -13,6 +15,7 @@ import pykvd
 import pykvd.backup
 from pykvd.backup import ArchiveError, StoreError, Target
 from tests.harness import wait_until
+from tests.harness.releases import released
 from tests.integration.backup.test_restore import Site
 from tests.integration.pykvctl.runner import run_cli
 from tests.integration.pykvctl.test_terminal import on_pty
@@ -77,6 +80,48 @@ def test_an_empty_start_is_reported_until_its_advice_is_followed(site, choice, c
     assert ctl("backup", "verify", site.place)[0] == 0
     values = [each.value for each in pykvd.backup.read(site.place)[1]]
     assert values == [b"better"] * (choice == "restore")
+
+
+def test_a_restore_after_two_losses_reports_what_is_still_missing(site):
+    for _ in range(2):
+        shutil.rmtree(site.home / "one")
+        with site.serving("one") as client:
+            client.put("key", "after a loss")
+    good, second, _ = timelines(site)
+    replace(site, history=good)
+    with site.serving("one"):
+        wait_until(lambda: is_behind(site), "the metric", 10)
+    said = ctl("backup", "verify", site.place)[1]
+    assert f"restored from a backup, and lacks the data of timeline {second}" in said
+    (command,) = re.findall("`pykvctl (backup retire [^`]*)`", said)
+    assert ctl(*shlex.split(command))[0] == ctl("backup", "verify", site.place)[0] == 0
+    assert [each.value for each in pykvd.backup.read(site.place)[1]] == [b"good"]
+
+
+def test_the_advice_restores_an_encrypted_archive(tmp_path):
+    site, key = Site(tmp_path), tmp_path / "key"
+    key.touch(0o600)
+    key.write_text("ab" * 32)
+    for name in "one", "empty":
+        with site.serving(name, backup_key_file=str(key)):
+            pass
+    said = ctl("backup", "verify", site.place, "--key-file", key)[1]
+    (command,) = re.findall("`pykvctl (backup restore [^`]*)`", said)
+    filled = {"DIR": site.home / "empty", "FILE": key}
+    assert ctl(*(filled.get(word, word) for word in shlex.split(command)))[0] == 0
+    assert "--initial-cluster" in said
+
+
+def test_a_release_without_links_restores_the_successor(site):
+    replace(site)
+    with site.serving("one") as client:
+        client.put("key", "later")
+    assert [*site.home.glob("archive/*/link-*")]
+    released("0.9.0", site.home / "old")
+    program = f"""import sys; sys.path.insert(0, "old"); import pykvd.backup as backup, pykvd
+assert pykvd.__version__ == "0.9.0" and not backup.verify({site.place!r}).problems
+assert [each.value for each in backup.read({site.place!r})[1]] == [b"later"]"""
+    subprocess.run([sys.executable, "-c", program], cwd=site.home, check=True)
 
 
 def test_clusters_that_share_a_place_are_no_loss(site):

@@ -118,7 +118,7 @@ def test_so_does_a_moment_of_an_archive(site):
             client.get("color", revision=7)  # the archive's last
 
 
-def test_the_timeline_of_the_replaced_cluster_is_named_and_retired(site):
+def test_the_timeline_of_the_replaced_cluster_is_named_and_retired(site, capfd):
     place = site.root / "archive"
     shutil.copy(ARCHIVE / "key", key := site.root / "etc/pykvd/backup.key")
     config = pykvd.Config(backup_to=str(place), backup_key_file=str(key))
@@ -131,6 +131,7 @@ def test_the_timeline_of_the_replaced_cluster_is_named_and_retired(site):
     old, new = catalog.histories
     assert catalog.succession.prunable(new) == [old, new]
     assert any(each.endswith(f"from timeline {old.id.short}") for each in site.said)
+    assert "Read revision" in capfd.readouterr().err  # where the restore's warnings go too
 
 
 @pytest.mark.parametrize("old", [["member/old"], []])
