@@ -96,10 +96,8 @@ def _try_newest(
 
 
 def _losses(archive: Archive, catalog: Catalog, place: str) -> Iterator[str]:
-    current = catalog.succession.current()
-    for history in current:
-        # A store that was restored from a lost history has taken the place of this one.
-        lost = [each for each in catalog.succession.lost(history) if each in current]
+    for history in catalog.succession.current():
+        lost = catalog.succession.lost(history)
         if notice := notices.of_loss(catalog, history, lost, place, has_keys=archive.has_keys):
             yield f"{notice.text}: {notice.advice}"
 

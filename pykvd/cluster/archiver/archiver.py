@@ -23,7 +23,7 @@ from pykvd.cluster.archiver.change_feed import ChangeFeed
 from pykvd.cluster.archiver.change_journal import Journal
 from pykvd.cluster.archiver.parts import Parts, Run
 from pykvd.cluster.archiver.pruner import Pruner
-from pykvd.cluster.archiver.relations import review
+from pykvd.cluster.archiver.relations import answer_links, report
 from pykvd.cluster.archiver.source import Source
 from pykvd.cluster.archiver.spilling import Spiller
 from pykvd.common.logs import get_logger
@@ -238,6 +238,7 @@ class Archiver:
     async def _join(self, writer: Writer) -> None:
         catalog = await self._tip_finder.own_catalog(self._base)
         history = await writer.join(catalog, shared=self._shared)
+        report(self._parts, catalog, writer.history, self._config.backup_to)
         self._pruner.start_over(is_new_history=not history)
         _log.info("archiving this cluster", history=str(writer.history))
         self._base, self._snapshot_due = None, 0.0
@@ -366,7 +367,8 @@ class Archiver:
         catalog: Catalog = await self._run(self._archive.catalog)
         if not await writer.sole.confirm(catalog.history(writer.history)):
             return None
-        await review(self._parts, catalog, writer.history, self._config.backup_to)
+        report(self._parts, catalog, writer.history, self._config.backup_to)
+        await answer_links(self._parts, catalog, writer.history)
         return catalog
 
     async def _prune(self, writer: Writer) -> None:

@@ -1,6 +1,6 @@
 """Works out the links that a leader records about its store when it begins to archive."""
 
-from pykvd.cluster.archiver.own_history import find_own, histories_like, own_histories
+from pykvd.cluster.archiver.own_history import find_own, had_keys, histories_like, own_histories
 from pykvd.cluster.archiver.parts import Parts
 from pykvd.store.archive import PARENT_KEY, REPLACED_KEY
 from pykvd.store.archive.catalog import Catalog
@@ -53,7 +53,9 @@ class Origin:
         if not self._history.identity:
             return
         if ahead := own_histories(self._catalog, self._source.local):
-            self._link(LinkKind.BEHIND, *self._succession.successors(ahead))
+            for each in self._succession.successors(ahead):
+                lacks_nothing = each in ahead and await had_keys(self._parts, each.newest)
+                self._link(LinkKind.SPLIT if lacks_nothing else LinkKind.BEHIND, each)
             return
         histories = self._catalog.histories
         backend, former = self._source.applier.store.backend, self._source.applier.cluster.former
@@ -69,7 +71,9 @@ class Origin:
         if not self.parent and (upgraded := await find_own(self._parts, of_format_1)):
             self.parent = upgraded.id.number
         if not (former or is_restored):
-            self._started_empty()
+            self._link(LinkKind.EMPTY, *self._with_same_ids())
+        elif not self.parent:
+            self._link(LinkKind.MEMBERS, *self._with_same_ids())
         self._link_members({self._history.cluster_id})
 
     def _follows(self, kind: LinkKind, parent: RestorableHistory | None) -> None:
@@ -92,8 +96,8 @@ class Origin:
         for lost in (e for each in replaced for e in self._succession.lost(each)):
             self._link(LinkKind.RETIRED if lost.id.number == self.parent else LinkKind.EMPTY, lost)
 
-    def _started_empty(self) -> None:
+    def _with_same_ids(self) -> list[RestorableHistory]:
         succession, ids = self._succession, {self._history.cluster_id, self._bootstrap_id}
         same = [each for each in self._catalog.histories if ids & succession.cluster_ids(each)]
         # A history without an identity may be this cluster's own, from before its upgrade.
-        self._link(LinkKind.EMPTY, *(e for e in succession.successors(same) if e.id.identity))
+        return [each for each in succession.successors(same) if each.id.identity]

@@ -54,4 +54,14 @@ async def had_state(parts: Parts, name: Name) -> bool | None:
     term = parts.source.raft.term_of(name.end)
     if name.end > parts.journal.index or (term and name.term and term != name.term):
         return False
+    proof = await had_keys(parts, name)
+    # Only this process can have archived an entry of a single member's present term.
+    is_alone = len(parts.source.applier.membership.members) == 1
+    if proof is None and is_alone and name.term >= parts.source.raft.term:
+        return None if parts.state.objects else False
+    return proof
+
+
+async def had_keys(parts: Parts, name: Name) -> bool | None:
+    """As `had_state`, for the keys alone."""
     return await ChangeFeed(parts.source, 0).leads_on_from(name.last, name.crc)

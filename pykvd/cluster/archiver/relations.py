@@ -32,15 +32,22 @@ async def write_links(
                 _log.warn("failed to link two timelines", timeline=history.short, error=str(error))
 
 
-async def review(parts: Parts, catalog: Catalog, own: History, place: str) -> None:
-    """Answer the links that take this store for gone, and report."""
+async def answer_links(parts: Parts, catalog: Catalog, own: History) -> None:
+    """Answer the links that take this store for gone."""
+    if history := catalog.history(own):
+        ids = {each.id.number: each.id for each in catalog.histories}
+        answers = catalog.succession.answers(history)
+        await write_links(parts, own, {each: ids.get(each.later) for each in answers})
+
+
+def report(parts: Parts, catalog: Catalog, own: History, place: str) -> None:
+    """Tell the log, the doctor and the metrics of lost and unpruned histories."""
     history = catalog.history(own)
     if history is None:
         return
-    ids = {each.id.number: each.id for each in catalog.histories}
     state, succession = parts.state, catalog.succession
     # The advice is typed in another working directory.
-    place = place if "://" in place else os.path.abspath(path_meant(place))  # noqa: ASYNC240 - no I/O
+    place = place if "://" in place else os.path.abspath(path_meant(place))
     lost = succession.lost(history)
     behind = notices.of_loss(catalog, history, lost, place, has_keys=parts.archive.has_keys)
     kept = notices.of_kept(catalog, history, place)
@@ -48,4 +55,3 @@ async def review(parts: Parts, catalog: Catalog, own: History, place: str) -> No
         if new and not (old and old.advice == new.advice):
             _log.warn(new.text, advice=new.advice)
     state.behind, state.kept = behind, kept
-    await write_links(parts, own, {e: ids.get(e.later) for e in succession.answers(history)})

@@ -118,6 +118,8 @@ class Catalog:
             heads = [e for e in lost if not includes or self._holders(includes, self.lineage(e))]
             heads += own
         if len(heads) > 1:
+            lost = [e for each in heads for e in self.succession.lost(each)]
+            heads = [*dict.fromkeys(heads + lost)]
             choices = self._holders(includes, self._all) if includes else ""
             raise ArchiveError(
                 "the archive has the backups of several clusters: choose with --timeline "

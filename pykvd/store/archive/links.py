@@ -34,7 +34,7 @@ class LinkKind(StrEnum):
     CONTINUED = "continued"
     """The earlier store still ran after their links of the same time."""
     MEMBERS = "members"
-    """Only its `bootstrap_id`."""
+    """Only its `bootstrap_id`, and that the earlier store had the same IDs."""
 
 
 #: The kinds after which two histories have one identity.

@@ -31,13 +31,19 @@ def of_loss(
         f"--replace --data-dir DIR{' --key-file FILE' * has_keys}`"
         for each in lost
     )
+    # A store that was restored from a lost history may be a rehearsal, or have taken over.
+    restored = (e for e in catalog.succession.successors(lost) if e not in (*lost, history))
+    if_gone = "".join(
+        f"; if the store of {history.id.short} is gone, run {_retire(each, [history], place)}"
+        for each in restored
+    )
     return Notice(
         f"the store of timeline {history.id.short} {catalog.succession.origin(history)}, and lacks "
         f"the data of timeline {' and '.join(map(catalog.describe, lost))}",
         "to restore them, stop the server and run (in a cluster on all members, each with its "
-        f"--name, --initial-cluster and --initial-advertise-peer-urls) {restores}; "
-        "to accept the loss, run "
-        f"{_retire(history, lost, place)}",
+        f"--name, --initial-cluster and --initial-advertise-peer-urls) {restores}, "
+        "which sets the present data aside; to accept the loss, run "
+        f"{_retire(history, lost, place)}{if_gone}",
     )
 
 

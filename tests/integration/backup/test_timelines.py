@@ -7,6 +7,7 @@ import shutil
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
+from unittest.mock import AsyncMock
 from urllib.request import urlopen
 
 import pytest
@@ -14,6 +15,7 @@ import pytest
 import pykvd
 import pykvd.backup
 from pykvd.backup import ArchiveError, StoreError, Target
+from pykvd.cluster.archiver.archiver import Archiver
 from tests.harness import wait_until
 from tests.harness.releases import released
 from tests.integration.backup.test_restore import Site
@@ -65,8 +67,7 @@ def test_an_empty_start_is_reported_until_its_advice_is_followed(site, choice, c
         status, said = ctl("backup", "verify", site.place)
         (command,) = re.findall(f"`pykvctl (backup {choice} [^`]*)`", said)
         assert (status, "started empty" in said) == (1, True)
-        doctor = ctl("doctor", "--endpoints", site.endpoint)[1]
-        assert re.search(f"warning\tbackups.*{re.escape(command)}", doctor)
+        assert re.search(f"warning\tbackups.*{re.escape(command)}", doctor(site))
         into = ("--latest", "--into", site.endpoint, "--prefix=key")
         status, said = ctl("backup", "restore", site.place, *into)
         assert (status, f"--timeline {lost}" in said) == (1, True)
@@ -96,6 +97,62 @@ def test_a_restore_after_two_losses_reports_what_is_still_missing(site):
     (command,) = re.findall("`pykvctl (backup retire [^`]*)`", said)
     assert ctl(*shlex.split(command))[0] == ctl("backup", "verify", site.place)[0] == 0
     assert [each.value for each in pykvd.backup.read(site.place)[1]] == [b"good"]
+
+
+def doctor(site):
+    return ctl("doctor", "--endpoints", site.endpoint)[1]
+
+
+def test_a_copy_that_ran_without_writes_is_no_loss(site):
+    shutil.copytree(site.home / "one", site.home / "copy")
+    for name in "copy", "copy", "one":
+        with site.serving(name):
+            pass
+    assert (len(timelines(site)), pykvd.backup.verify(site.place).problems) == (2, ())
+
+
+def test_a_rollback_is_noticed_after_the_store_has_compacted_its_proof(site):
+    shutil.copytree(site.home / "one", site.home / "image")
+    with site.serving("one") as client:
+        client.put("key", "lost")
+    place = site.home / "archive"
+    place.rename(site.home / "away")
+    place.symlink_to("nowhere")
+    with site.serving("image") as client:
+        client.compact([client.put("key", "other") for _ in range(9)][-1].revision, physical=True)
+        (site.home / "away").rename(site.home / "nowhere")
+        wait_until(lambda: is_behind(site), "the metric", 30)
+
+
+def test_a_known_loss_is_reported_before_the_first_check(site, monkeypatch):
+    with site.serving("empty"):
+        pass
+    monkeypatch.setattr(Archiver, "_check", AsyncMock())
+    with site.serving("empty"):
+        wait_until(lambda: is_behind(site), "the metric", 10)
+
+
+def test_a_rehearsal_does_not_hide_a_loss(site):
+    (lost,) = timelines(site)
+    with site.serving("empty"):
+        pass
+    site.restore("rehearsal", history=lost)
+    with site.serving("rehearsal"):
+        pass
+    with pytest.raises(ArchiveError, match=f"{lost} \\("):
+        pykvd.backup.read(site.place)
+    (problem,) = pykvd.backup.verify(site.place).problems
+    (command,) = re.findall("gone, run `pykvctl ([^`]*)`", problem)
+    assert ctl(*shlex.split(command))[0] == ctl("backup", "verify", site.place)[0] == 0
+
+
+def test_a_snapshot_file_in_a_new_directory_notes_the_earlier_timeline(site):
+    (old,) = timelines(site)
+    with site.serving("one") as client:
+        client.maintenance.save_snapshot(file := site.home / "saved.db")
+    assert ctl("snapshot", "restore", file, "--data-dir", site.home / "two")[0] == 0
+    with site.serving("two"):
+        wait_until(lambda: f"--timeline {old} --successor" in doctor(site), "the note", 10)
 
 
 def test_the_advice_restores_an_encrypted_archive(tmp_path):
