@@ -46,7 +46,7 @@ class KeyValue(NamedTuple):
         return tuple.__new__(cls, fields)  # the constructor of a NamedTuple is slow Python code
 
 
-def previous(message: rpc.PutResponse | kv_pb2.Event) -> KeyValue | None:
+def previous(message: rpc.PutResponse) -> KeyValue | None:
     """The `prev_kv` of a message, if it has one."""
     return KeyValue.of(message.prev_kv) if message.HasField("prev_kv") else None
 
@@ -84,7 +84,8 @@ class Event(NamedTuple):
     @classmethod
     def of(cls, event: kv_pb2.Event) -> Event:
         """Convert the protobuf message."""
-        return tuple.__new__(cls, (KeyValue.of(event.kv), event.type == _DELETE, previous(event)))
+        before = KeyValue.of(event.prev_kv) if event.HasField("prev_kv") else None
+        return tuple.__new__(cls, (KeyValue.of(event.kv), event.type == _DELETE, before))
 
 
 @dataclass(frozen=True, slots=True)

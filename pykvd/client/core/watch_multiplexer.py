@@ -2,7 +2,7 @@
 
 Nothing reads that stream in the background. Of the callers that wait for a watch one *leads*: it
 reads for all, and the others sleep until they have a message or have to lead. While no caller
-waits, nothing is read, and the server stops sending.
+waits, nothing is read, and the server stops sending. Only a poll has its watch resumed for it.
 
 Messages for a watch whose consumer is busy are kept, up to `BACKLOG_BYTES` and one message. Above
 that the watch is *parked*: cancelled at the server, and resumed from its position after its

@@ -283,7 +283,7 @@ class Watcher(BaseWatcher[Event]):
         """The events that are new."""
         if self._namespace:
             self._namespace.leave_events(response.events)
-        return [Event.of(event) for event in self._progress.receive(response)]
+        return [*map(Event.of, self._progress.receive(response))]
 
 
 class ProgramWatcher(Watcher):
