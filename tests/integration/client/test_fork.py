@@ -156,7 +156,9 @@ def test_gevent_patches_a_child_whose_mirrors_follow_already(run, connected):
 def test_a_lock_is_released_while_python_exits(run, client, name):
     run("""
         import atexit
-        lock = Client(endpoint).lock(name)
+        client = Client(endpoint)
+        atexit.register(client.close)
+        lock = client.lock(name)
         lock.acquire()
         atexit.register(lock.release)
     """)
