@@ -263,6 +263,8 @@ async def test_a_full_store_is_pruned_although_nothing_can_be_written(tmp_path: 
         for count in (1, 2, 3):
             await eventually(lambda count=count: len(store.paths("snapshot")) == count)
             await member.archived()
+            # The pruning after that snapshot would make room before any write fails.
+            await eventually(lambda: not (member.archiver._tasks or member.archiver._pruner.is_due))
             store.capacity = store.size if count == 3 else store.capacity
             member.skip(HOUR)
         newest = store.paths("snapshot")[-1]
