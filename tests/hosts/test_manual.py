@@ -74,6 +74,12 @@ def test_a_single_server(site: Site) -> None:
     one_host.change_the_port(second)
 
 
+def test_a_single_server_loses_its_directory(site: Site) -> None:
+    site.run(f"scp -qr pykvd {N1}:")
+    site.run(f"cd pykvd\n{one_host.INSTALL}", N1)
+    one_host.restore_after_an_empty_start(partial(site.run, on=N1))
+
+
 def test_settings_and_hosts_change(site: Site) -> None:
     site.run(START + APPLICATION)
     assert not restarted(site.run(INSTALL + APPLY))
