@@ -127,7 +127,7 @@ def restore(
         raise BadArgumentsError("--match, --only-missing and --keys-only need --into")
     from pykvd.backup import Target  # noqa: PLC0415
     from pykvd.backup.operations import restore_moment  # noqa: PLC0415
-    from pykvd.offline.restore import has_store  # noqa: PLC0415
+    from pykvd.store.datadir.directory import Directory, State  # noqa: PLC0415
 
     def report(message: str, **fields: Any) -> None:
         session.log("info", message, caller=_CALLER, **fields)
@@ -151,8 +151,9 @@ def restore(
             if_missing=if_missing,
         )
     if done is None:
-        holder = f"{directory} or {wal_dir}" if wal_dir else directory
-        reason = f"{holder} has a store" if has_store(target) else f"{url} has no backups"
+        state, damage = Directory.of(target.data_dir, target.wal_dir).examine()
+        kept = damage or f"{directory} has a store"
+        reason = f"{url} has no backups" if state is State.EMPTY else kept
         session.streams.line(f"Restored nothing: {reason}")
         return
     tell_source(session, done)

@@ -13,11 +13,10 @@ from pykvd.offline.snapshot_file import opened
 from pykvd.offline.snapshot_file import revision_of as store_revision
 from pykvd.pb.rpc_pb2 import CORRUPT
 from pykvd.store.archive.changes import Changes, sampled_revision
-from pykvd.store.archive.container import damaged
 from pykvd.store.archive.format_1 import ReplayOfFormat1
 from pykvd.store.archive.history import RestorePlan
 from pykvd.store.archive.names import Name, ObjectKind
-from pykvd.store.archive.objects import Archive, BadObjectError
+from pykvd.store.archive.objects import Archive, BadObjectError, read_log
 from pykvd.store.archive.replay import Entries, Replay
 from pykvd.store.mvcc.backend.environment import Environment
 from pykvd.store.mvcc.integrity.running_crc import Digest
@@ -108,14 +107,6 @@ def rebuild(
                 break
             progress(number, total)
         return builder.finish()
-
-
-def read_log(archive: Archive, name: Name) -> Changes:
-    """Read a log object. Raises BadObjectError, StoreError."""
-    try:
-        return Changes.decode(b"".join(archive.read(name)), name.history.format)
-    except ValueError:
-        raise BadObjectError(name, str(damaged(str(name)))) from None
 
 
 def read_through(archive: Archive, name: Name) -> None:

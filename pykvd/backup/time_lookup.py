@@ -8,13 +8,13 @@ from collections.abc import Callable, Iterator
 from functools import partial
 from itertools import islice, pairwise
 
-from pykvd.backup.rebuilding import Rebuilt, read_log
+from pykvd.backup.rebuilding import Rebuilt
 from pykvd.store.archive import ArchiveError
 from pykvd.store.archive.catalog import Catalog, has_time, refusal
 from pykvd.store.archive.changes import Step
 from pykvd.store.archive.history import Lineage, RestorableHistory, RestorePlan
 from pykvd.store.archive.names import Name, ObjectKind, show_time
-from pykvd.store.archive.objects import Archive
+from pykvd.store.archive.objects import Archive, read_log
 from pykvd.store.archive.timestamps import periods_of, trusted
 from pykvd.store.mvcc.errors import UncertainTimeError
 from pykvd.store.mvcc.timeline import TOLERANCE_NS, Timeline

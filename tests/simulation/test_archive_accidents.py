@@ -3,7 +3,13 @@
 import pytest
 
 from tests.harness.models import new_seeds, seeds
-from tests.simulation.simulator.archive_accidents import ACCIDENTS, run_accidents
+from tests.simulation.simulator.archive_accidents import (
+    ACCIDENTS,
+    EVERY,
+    KEEP,
+    run_accidents,
+    site_of,
+)
 
 
 @pytest.mark.parametrize("accident", ACCIDENTS)
@@ -17,6 +23,18 @@ def test_a_store_that_is_rolled_back_does_not_return_to_a_timeline_that_it_has_l
 
 def test_the_past_of_a_rolled_back_store_does_not_hide_a_retired_timeline():
     assert run_accidents(11120060, ["snapshot_restore", "rollback"])
+
+
+@pytest.mark.parametrize("pause", [0.5, 2 * EVERY])
+def test_a_server_that_always_runs_briefly_prunes(pause):
+    with site_of(0) as site:
+        first = next(iter(site.writers))
+        while first in site.writers:
+            assert site.scheduler.now < 5 * KEEP
+            site.production.stop()
+            site.wait(pause)
+            site.production.start(1.0)
+        assert len([*site.place.glob("*/link-*")]) <= 1
 
 
 @pytest.mark.one_in_ci

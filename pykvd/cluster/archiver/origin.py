@@ -1,7 +1,9 @@
 """Works out the links that a leader records about its store when it begins to archive."""
 
-from pykvd.cluster.archiver.own_history import find_own, had_keys, histories_like, own_histories
+from pykvd.cluster.archiver.losses import lacks_data
+from pykvd.cluster.archiver.own_history import find_own, histories_like, own_histories
 from pykvd.cluster.archiver.parts import Parts
+from pykvd.cluster.archiver.sole_writer import SoleWriter
 from pykvd.store.archive import PARENT_KEY, REPLACED_KEY
 from pykvd.store.archive.catalog import Catalog
 from pykvd.store.archive.history import RestorableHistory
@@ -48,14 +50,14 @@ class Origin:
         """The store leaves a history in which another store writes."""
         self._link(LinkKind.SPLIT, self._catalog.history(shared))
 
-    async def begins(self) -> None:
+    async def begins(self, sole: SoleWriter) -> None:
         """No history leads to the store's state."""
         if not self._history.identity:
             return
         if ahead := own_histories(self._catalog, self._source.local):
             for each in self._succession.successors(ahead):
-                lacks_nothing = each in ahead and await had_keys(self._parts, each.newest)
-                self._link(LinkKind.SPLIT if lacks_nothing else LinkKind.BEHIND, each)
+                has_all = each in ahead and await lacks_data(self._parts, sole, each) is False
+                self._link(LinkKind.SPLIT if has_all else LinkKind.BEHIND, each)
             return
         histories = self._catalog.histories
         backend, former = self._source.applier.store.backend, self._source.applier.cluster.former
@@ -95,6 +97,14 @@ class Origin:
         # The replaced store had started in the place of others. Those not restored are still lost.
         for lost in (e for each in replaced for e in self._succession.lost(each)):
             self._link(LinkKind.RETIRED if lost.id.number == self.parent else LinkKind.EMPTY, lost)
+        self._link(LinkKind.EMPTY, *(each for each in self._twins() if each not in replaced))
+
+    def _twins(self) -> list[RestorableHistory]:
+        """What the same restore has led to before: this is an image from before its first start."""
+        histories, succession = self._catalog.histories, self._succession
+        parents = [each for each in histories if each.id.number == self.parent]
+        same = (each for each in histories if each.id.cluster_id == self._history.cluster_id)
+        return succession.successors([e for e in same for p in parents if succession.follows(e, p)])
 
     def _with_same_ids(self) -> list[RestorableHistory]:
         succession, ids = self._succession, {self._history.cluster_id, self._bootstrap_id}

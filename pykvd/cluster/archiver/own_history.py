@@ -1,5 +1,7 @@
 """Finds this cluster's history among those of an archive."""
 
+from collections.abc import Container
+
 from pykvd.cluster.archiver.archive_formats import history_of
 from pykvd.cluster.archiver.change_feed import ChangeFeed
 from pykvd.cluster.archiver.parts import Parts
@@ -22,12 +24,14 @@ def histories_like(catalog: Catalog, history_id: History) -> list[RestorableHist
     return sorted(found, key=lambda each: -len(catalog.lineage(each))) if found[1:] else found
 
 
-async def find_own(parts: Parts, histories: list[RestorableHistory]) -> RestorableHistory | None:
+async def find_own(
+    parts: Parts, histories: list[RestorableHistory], excluded: Container[RestorableHistory] = ()
+) -> RestorableHistory | None:
     """The history whose newest state this store had; without an identity, provably."""
     unproven = None
     # A history that this store has left may end in its past too, but earlier.
     for history in sorted(histories, key=lambda each: -each.newest.end):
-        proof = await had_state(parts, history.newest)
+        proof = history not in excluded and await had_state(parts, history.newest)
         if proof:
             return None if await _has_left(parts, history, histories) else history
         if proof is None and history.id.identity:
@@ -54,12 +58,7 @@ async def had_state(parts: Parts, name: Name) -> bool | None:
     term = parts.source.raft.term_of(name.end)
     if name.end > parts.journal.index or (term and name.term and term != name.term):
         return False
-    proof = await had_keys(parts, name)
-    # Only this process can have archived an entry of a single member's present term.
-    is_alone = len(parts.source.applier.membership.members) == 1
-    if proof is None and is_alone and name.term >= parts.source.raft.term:
-        return None if parts.state.objects else False
-    return proof
+    return await had_keys(parts, name)
 
 
 async def had_keys(parts: Parts, name: Name) -> bool | None:

@@ -1,14 +1,22 @@
-"""Removes the backups that the leader's retention does not keep."""
+"""Removes the backups that the leader's retention does not keep.
+
+A leader that continues a history may be a clone. So it prunes only once the original has had time
+to notice what it wrote. If it stops before that, a link passes the wait on to the next leader.
+"""
 
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from functools import partial
+from math import inf
 from typing import TYPE_CHECKING
 
 from pykvd.cluster.archiver.parts import Parts
 from pykvd.common.logs import get_logger
 from pykvd.config.backup import Keep
+from pykvd.store.archive import StoreError
 from pykvd.store.archive.catalog import Catalog
-from pykvd.store.archive.names import Name
+from pykvd.store.archive.links import Link, LinkKind
+from pykvd.store.archive.names import History, Name
 from pykvd.store.archive.retention import to_remove_by_store
 
 if TYPE_CHECKING:
@@ -27,25 +35,53 @@ class Pruner:
     def __init__(self, parts: Parts, config: "Config", check_s: float) -> None:
         _, self._archive, _, self._state, self._run = parts
         self._config, self._answer_s = config, ANSWER_CHECKS * check_s
-        self.is_wanted = False
-        #: The monotonic time from which it is allowed; None until it is first wanted.
-        self._allowed_from: float | None = None
+        self.start_over(is_new_history=False)
 
     def start_over(self, *, is_new_history: bool) -> None:
         """Note that a writer has joined a history, or begun one."""
-        self.is_wanted, self._allowed_from = False, 0.0 if is_new_history else None
+        #: Whether any other store in the history can know of this one.
+        self._is_announced = is_new_history
+        #: The monotonic times from which pruning is allowed, and at which it is next due.
+        self._allowed_from, self._due = 0.0 if is_new_history else inf, inf
+        #: The wall-clock time since which this leader or an earlier one has waited to prune.
+        self._waiting_since_ns: int | None = None
 
-    def want(self) -> None:
-        """Note that a snapshot was written, or that a write has failed."""
-        self.is_wanted = True
-        if self._allowed_from is None:
-            # This may be a copy, and the original learns of it only by what it has just written.
+    def want(self, *, has_written: bool) -> None:
+        """Note that a snapshot was written, or that a write has failed: the store may be full."""
+        if self._allowed_from == inf or (has_written and not self._is_announced):
             self._allowed_from = self._state.clock() + self._answer_s
+        self._is_announced |= has_written
+        self._due = self._due if self.is_due else self._allowed_from
+        self._waiting_since_ns = self._waiting_since_ns or self._state.time_ns()
 
     @property
     def is_due(self) -> bool:
         """Whether it is wanted and allowed."""
-        return self.is_wanted and self._state.clock() >= (self._allowed_from or 0)
+        return self._state.clock() >= self._due
+
+    async def postpone(self, history: History) -> bool:
+        """Leave a wait to the next leader; False if the store takes no write and may be full."""
+        if self._waiting_since_ns:
+            link = Link(LinkKind.POSTPONED, 0, history.number, (0, 0), self._waiting_since_ns)
+            try:
+                await self._run(partial(self._archive.write_link, link, history))
+            except StoreError:
+                return self._is_announced
+        return True
+
+    async def resume(self, catalog: Catalog, history: History) -> None:
+        """Take over a postponed wait, so that no clone finds its link while this store runs."""
+        for link in sorted(catalog.links):
+            if link.kind is LinkKind.POSTPONED and link.later == history.number:
+                with suppress(StoreError):  # then no object can be removed either
+                    if await self._run(partial(self._archive.remove_link, link, history)):
+                        self._has_waited_since(link.time_ns)
+
+    def _has_waited_since(self, time_ns: int) -> None:
+        now_ns = self._state.time_ns()
+        self._waiting_since_ns = min(time_ns, self._waiting_since_ns or now_ns)
+        if now_ns - time_ns >= self._answer_s * _NS:
+            self._due = self._state.clock()
 
     async def prune(
         self, listing: Callable[[], Awaitable[Catalog | None]], base: Name, base_age_s: float
@@ -54,7 +90,7 @@ class Pruner:
 
         `base` is the store's newest snapshot.
         """
-        self.is_wanted = False
+        self._due, self._waiting_since_ns = inf, None
         work = partial(self._remove, base, int(base_age_s * _NS), self._state.time_ns())
         try:
             catalog = await listing()

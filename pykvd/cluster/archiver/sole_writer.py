@@ -21,6 +21,7 @@ class SoleWriter:
     def __init__(self, parts: Parts) -> None:
         self._parts, self._source = parts, parts.source
         self._term = self._source.raft.term
+        self._is_first = not parts.state.objects
         self._removed = len(self._source.applier.membership.removed)
         #: The newest object of the last listing; another store would go on from there or later.
         self._listed: Name | None = None
@@ -71,11 +72,18 @@ class SoleWriter:
         """Whether it ends before a confirmed object: its writer finds that one, and gives way."""
         return self._listed is not None and name.order < self._listed.order
 
-    async def _is_foreign(self, name: Name) -> bool:
+    def is_of_a_copy(self, name: Name) -> bool:
+        """Whether an object from before this writer is sure to be another store's."""
+        return self._is_first and self._has_own_term(name)
+
+    def _has_own_term(self, name: Name) -> bool:
+        """An idle copy has the same state, but a single member's term belongs to one process."""
         membership = self._source.applier.membership
         is_alone = len(membership.members) == 1 and len(membership.removed) == self._removed
-        # An idle copy has the same state, but no other member can have an entry of this term.
-        if is_alone and name.term >= self._term:
+        return is_alone and name.term >= self._term
+
+    async def _is_foreign(self, name: Name) -> bool:
+        if self._has_own_term(name):
             return True
         async with asyncio.timeout(CONFIRM_S):
             await self._source.reads.read_barrier()

@@ -94,7 +94,7 @@ class Catalog:
     def stretches(self, *, past: bool = True) -> list[Stretch]:
         """What can be restored, with the gaps: a lineage at a time, in order.
 
-        `past` includes the keys from before a lineage's oldest snapshot.
+        `past` includes the keys from before a store's oldest snapshot.
         """
         found: list[Stretch] = []
         listed: set[History] = set()
@@ -102,7 +102,10 @@ class Catalog:
             histories = [each for each in lineage if each.id not in listed]
             listed.update(each.id for each in histories)
             own = list(stretches_of(histories, periods_of(lineage, self.now_ns)))
-            found += own[1:] if own[0].keys_only and not past else own
+            for before, each in zip([None, *own], own, strict=False):
+                is_first = not (before and _is_one_store(before.history, each.history))
+                if past or not (is_first and each.keys_only):
+                    found.append(each)
         return found
 
     def choose(self, cluster_id: int = 0, includes: Includes | None = None) -> Lineage:

@@ -35,6 +35,8 @@ class LinkKind(StrEnum):
     """The earlier store still ran after their links of the same time."""
     MEMBERS = "members"
     """Only its `bootstrap_id`, and that the earlier store had the same IDs."""
+    POSTPONED = "postponed"
+    """It has waited since `time_ns` to prune, and stopped. The next leader removes this link."""
 
 
 #: The kinds after which two histories have one identity.

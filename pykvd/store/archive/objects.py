@@ -10,7 +10,8 @@ from pykvd.common.files.directories import path_meant
 from pykvd.config.backup import check_place
 from pykvd.store.archive import FORMAT, ArchiveError, NewerArchiveError, StoreError, WrongKeyError
 from pykvd.store.archive.catalog import Catalog
-from pykvd.store.archive.container import pack, read_keys, unpack
+from pykvd.store.archive.changes import Changes
+from pykvd.store.archive.container import damaged, pack, read_keys, unpack
 from pykvd.store.archive.history import Archived
 from pykvd.store.archive.links import Link
 from pykvd.store.archive.names import History, Name
@@ -92,10 +93,22 @@ class Archive:
         """Put a link into the directory of a history. Raises StoreError."""
         self._store.write(link.path_in(history), [b"\n"])
 
+    def remove_link(self, link: Link, history: History) -> bool:
+        """Take a link out of a history's directory; False if it is locked. Raises StoreError."""
+        return not self._store.delete([link.path_in(history)])
+
     def remove(self, objects: Sequence[Archived]) -> list[Archived]:
         """Remove objects; returns those that are gone, not locked ones. Raises StoreError."""
         locked = set(self._store.delete([str(each.name) for each in objects]) if objects else ())
         return [each for each in objects if str(each.name) not in locked]
+
+
+def read_log(archive: Archive, name: Name) -> Changes:
+    """Read a log object. Raises BadObjectError, StoreError."""
+    try:
+        return Changes.decode(b"".join(archive.read(name)), name.history.format)
+    except ValueError:
+        raise BadObjectError(name, str(damaged(str(name)))) from None
 
 
 def open_store(location: str) -> Store:

@@ -111,17 +111,44 @@ def test_a_copy_that_ran_without_writes_is_no_loss(site):
     assert (len(timelines(site)), pykvd.backup.verify(site.place).problems) == (2, ())
 
 
-def test_a_rollback_is_noticed_after_the_store_has_compacted_its_proof(site):
+@pytest.mark.parametrize("lost", ["key", "role", "quota"])
+def test_a_rollback_is_noticed_after_the_store_has_overtaken_its_archive(site, lost):
     shutil.copytree(site.home / "one", site.home / "image")
-    with site.serving("one") as client:
-        client.put("key", "lost")
+    change = {"key": "put key lost", "role": "role add lost", "quota": "quota set a/ --keys 9"}
+    with site.serving("one"):
+        assert ctl(*change[lost].split(), "--endpoints", site.endpoint)[0] == 0
     place = site.home / "archive"
     place.rename(site.home / "away")
     place.symlink_to("nowhere")
     with site.serving("image") as client:
-        client.compact([client.put("key", "other") for _ in range(9)][-1].revision, physical=True)
+        revision = [client.put("key", "other") for _ in range(9)][-1].revision
+        if lost == "key":
+            client.compact(revision, physical=True)  # the keys then prove nothing
         (site.home / "away").rename(site.home / "nowhere")
         wait_until(lambda: is_behind(site), "the metric", 30)
+
+
+def test_a_rollback_that_loses_nothing_keeps_its_timeline(site):
+    with site.serving("one"):
+        assert ctl("role", "add", "kept", "--endpoints", site.endpoint)[0] == 0
+    shutil.copytree(site.home / "one", site.home / "image")
+    for name in "one", "image":
+        with site.serving(name):
+            pass
+    assert (len(timelines(site)), pykvd.backup.verify(site.place).problems) == (1, ())
+
+
+def test_a_store_that_leaves_its_timeline_at_its_stop_reports_no_failure(site, caplog):
+    shutil.copytree(site.home / "one", site.home / "clone")
+    caplog.clear()
+    caplog.set_level("INFO")
+    with site.serving("one", backup_lag=600.0) as client:
+        wait_until(lambda: "archiving this cluster" in caplog.text, "its timeline")
+        with site.serving("clone") as other:
+            for _ in range(3):
+                other.put("key", "clone")
+        client.put("key", "original")
+    assert (len(timelines(site)), "could not archive" in caplog.text) == (2, False)
 
 
 def test_a_known_loss_is_reported_before_the_first_check(site, monkeypatch):
@@ -203,6 +230,16 @@ def test_restore_and_verify_name_their_timeline_and_see_no_gap_in_a_jump(site):
     assert [each["history"] for each in value["timelines"]] == timelines(site)
 
 
+def test_verify_does_not_warn_of_what_retention_has_removed_after_a_restore(site):
+    replace(site)
+    with site.serving("one", backup_every=0.1) as client:
+        revision = client.put("key", "later").revision
+        wait_until(lambda: [*site.home.glob(f"archive/*/*{revision}-snapshot-*")][2:], "snapshots")
+    assert pykvd.backup.prune(site.place, "1ms")
+    status, said = ctl("backup", "verify", site.place)
+    assert (status, "Warning" in said) == (0, False), said
+
+
 def test_a_replacement_that_is_repeated_still_retires(site):
     (old,) = timelines(site)
     replace(site)
@@ -261,6 +298,13 @@ def test_a_store_is_missing_whatever_else_its_directory_holds(site, left):
     assert "Restored revision 2" in ctl(*words)[1]
     assert ctl(*words) == (0, f"Restored nothing: {site.home / 'two'} has a store\n")
     assert "not both" in ctl(*words, "--replace")[1]
+
+
+def test_a_log_without_its_store_is_kept_and_named(site):
+    """It has acknowledged writes, and the store's disk may only be unmounted."""
+    shutil.rmtree(site.home / "one/member/db")
+    said = ctl("backup", "restore", site.place, "--if-missing", "--data-dir", site.home / "one")[1]
+    assert re.fullmatch("Restored nothing: .* holds a log, but .* holds no store\n", said)
 
 
 @pytest.mark.parametrize("place", ["no share/archive", "one/served", "one/served/archive"])

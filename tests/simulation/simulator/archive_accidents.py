@@ -10,6 +10,7 @@ import shutil
 import time
 from collections import Counter
 from contextlib import contextmanager
+from dataclasses import replace
 from functools import partial
 from itertools import count, groupby
 from pathlib import Path
@@ -40,6 +41,7 @@ from tests.unit.cluster.node.running import CONFIG, propose
 ACCIDENTS = (
     *("clone", "rehearsal", "rehearsal_on_a_clone", "empty_start", "rollback"),
     *("snapshot_restore", "replacement", "new_machine"),
+    *("brief_clone", "rollback_of_roles", "rollback_to_a_restore"),
 )
 #: Seconds between snapshots, and of production's retention.
 EVERY, KEEP = 5.0, 40
@@ -78,7 +80,7 @@ class Server:
             backup_to=str(site.place), backup_lag=0.5, backup_every=EVERY, backup_keep=f"{keep}s"
         )
 
-    def start(self):
+    def start(self, seconds=2.0):
         site, target = self.site, backup.Target(data_dir=self.directory)
         members = parse_members(target.initial_cluster)
         new = new_cluster(target.name, members, target.initial_cluster_token)
@@ -86,7 +88,7 @@ class Server:
         self._loop = ProcessLoop(site.scheduler, rate=1.0, offset=0.0, stepped=lambda: None)
         self.is_running = True
         self._do(self._boot)
-        site.wait(2.0)
+        site.wait(seconds)
 
     async def _boot(self):
         loop, disk, rng = self._loop, self._disk, self.site.rng
@@ -118,6 +120,9 @@ class Server:
 
     def put(self, value):
         self._do(partial(propose, self._node, rpc.PutRequest(key=b"key", value=value)))
+
+    def add_role(self, name):
+        self._do(partial(propose, self._node, rpc.AuthRoleAddRequest(name=name)))
 
     def stop(self):
         if self.is_running:
@@ -171,6 +176,19 @@ class Site:
         self.copy(self.staging.directory)
         self._run_beside()
 
+    def brief_clone(self):
+        """Each of its runs ends before production need have noticed it."""
+        self.write()
+        self.copy(self.staging.directory)
+        self.staging.config = replace(self.staging.config, backup_every=2.0, backup_keep="1s")
+        for _ in range(self.rng.randint(1, 4)):
+            self.staging.start(self.rng.uniform(0.0, 0.3))
+            self.staging.put(b"staging")
+            self.staging.stop()
+            self.wait(self.rng.choice((0.0, EVERY)))
+        self.write()
+        self._discard_staging()
+
     def rehearsal(self):
         self.restore(self.staging, replaces=self.rng.random() < 0.5)
         self._run_beside()
@@ -187,6 +205,9 @@ class Site:
                 self.staging.put(b"staging")
             self.rng.choice((self.write, partial(self.wait, EVERY)))()
         assert self.staging.timeline != self.production.timeline, "two stores share a timeline"
+        self._discard_staging()
+
+    def _discard_staging(self):
         self.staging.stop()
         shutil.rmtree(self.staging.directory)
         self.staging = Server(self, "staging", 2)  # the next one is another store
@@ -198,6 +219,20 @@ class Site:
 
     def rollback(self):
         self.copy(self.home / "image")
+        self.write()
+        self._lose(self.home / "image")
+
+    def rollback_of_roles(self):
+        self.copy(self.home / "image")
+        self.production.add_role(f"role {next(self._numbers)}")
+        self._lose(self.home / "image")
+
+    def rollback_to_a_restore(self):
+        """The image is from before the restored store's first start, so it has no identity."""
+        self.production.stop()
+        self.restore(self.production, replaces=True)
+        shutil.copytree(self.production.directory, self.home / "image")
+        self.production.start()
         self.write()
         self._lose(self.home / "image")
 

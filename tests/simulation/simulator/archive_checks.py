@@ -16,12 +16,11 @@ import shutil
 from itertools import pairwise
 from typing import TYPE_CHECKING
 
-from pykvd.backup.rebuilding import read_log
 from pykvd.backup.restore_point import INEXACT, Moment, Restored, rebuild_moment
 from pykvd.backup.verifying import survey
 from pykvd.store.archive import ArchiveError
 from pykvd.store.archive.names import Name, ObjectKind
-from pykvd.store.archive.objects import Archive
+from pykvd.store.archive.objects import Archive, read_log
 from pykvd.store.mvcc.timeline import TOLERANCE_NS
 from tests.harness.excuses import skips
 from tests.simulation.simulator.archive_clocks import SECOND

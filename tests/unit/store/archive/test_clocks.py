@@ -14,7 +14,6 @@ from unittest.mock import AsyncMock
 import pytest
 
 import pykvd.backup
-from pykvd.backup.rebuilding import read_log
 from pykvd.backup.restore_point import Moment, rebuild_moment
 from pykvd.cluster.archiver import archive_state
 from pykvd.cluster.archiver.archive_formats import Format1, Tip
@@ -27,7 +26,7 @@ from pykvd.store.archive import ArchiveError, StoreError
 from pykvd.store.archive.catalog import Catalog
 from pykvd.store.archive.history import RestorePlan
 from pykvd.store.archive.names import History, Name, ObjectKind
-from pykvd.store.archive.objects import Archive
+from pykvd.store.archive.objects import Archive, read_log
 from pykvd.store.mvcc.backend.environment import Environment
 from pykvd.store.mvcc.tables import LEASE_ID
 from tests.harness import eventually

@@ -5,13 +5,13 @@ from pathlib import Path
 
 import pytest
 
-from pykvd.backup.rebuilding import read_log
 from pykvd.backup.restore_point import Moment, rebuild_moment
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.pb.auth_pb2 import Role
 from pykvd.store.archive import ArchiveError
 from pykvd.store.archive.changes import Changes
 from pykvd.store.archive.names import Name
+from pykvd.store.archive.objects import read_log
 from pykvd.store.mvcc.backend.environment import Environment
 from tests.unit.store.archive.cluster import Member, MemoryStore
 

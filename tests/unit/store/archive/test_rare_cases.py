@@ -5,7 +5,6 @@ from unittest import mock
 
 import pytest
 
-from pykvd.backup.rebuilding import read_log
 from pykvd.backup.restore_point import Moment
 from pykvd.backup.verifying import survey
 from pykvd.cluster.archiver import archive_state
@@ -14,6 +13,7 @@ from pykvd.cluster.archiver.change_feed import ChangeFeed
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.store.archive import ArchiveError
 from pykvd.store.archive.names import Name
+from pykvd.store.archive.objects import read_log
 from tests.harness import eventually
 from tests.unit.store.archive.cluster import LAG_S, Member, MemoryStore, no_majority
 from tests.unit.store.archive.test_clocks import DAY, HOUR, SECOND, archive, grant, put, restore
