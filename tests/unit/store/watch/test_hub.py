@@ -232,6 +232,25 @@ def test_a_watcher_that_lags_behind_a_compaction_is_ended(
     assert session.responses == []
 
 
+def test_a_watcher_that_loses_its_hold_behind_a_compaction_is_ended(
+    server: Server, session: RecordingSession
+) -> None:
+    for _ in range(5):
+        server.put(b"k")
+    store, watcher = server.disk.store, server.watch(session, 2)
+    watcher.hold = store.slow_readers.hold(1)
+    session.congested = True
+    store.compact(5)
+    server.turn()
+    assert session.ended == {}
+    server.hub.release(watcher)
+    list(store.sweep(100))
+    session.congested = False
+    server.hub.wake()
+    server.turn()
+    assert (session.ended, session.responses) == ({watcher.id: 5}, [])
+
+
 def test_a_removed_watcher_gets_nothing(server: Server, session: RecordingSession) -> None:
     """Whether it was synced, waited for its start, or lagged."""
     server.put(b"k")
