@@ -11,8 +11,12 @@ from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[1]
 #: What depends most on the version of a package: the store on lmdb's.
-TESTS = ("tests/unit/store/mvcc", "tests/unit/store/datadir")
-TEST_TOOLS = {"hypothesis", "pytest", "pytest-asyncio", "pytest-timeout"}
+TESTS = (
+    "tests/unit/store/mvcc",
+    "tests/unit/store/datadir",
+    "tests/integration/store/test_shortages.py",
+)
+TEST_TOOLS = {"hypothesis", "psutil", "pytest", "pytest-asyncio", "pytest-timeout"}
 SESSION = """
 import json, subprocess, sys, urllib.request
 import pykvd

@@ -46,7 +46,7 @@ def system_errors(file: Path) -> Iterator[None]:
     except lmdb.Error as error:
         if isinstance(error, WRONG_CONTENT):
             raise
-        number: int = getattr(error, "code", 0)
+        number: int = getattr(error, "code", 0) or _number_in(str(error))
         if isinstance(error, lmdb.MemoryError | lmdb.MapFullError):
             number = errno.ENOMEM
         elif number == errno.EIO:
@@ -54,6 +54,11 @@ def system_errors(file: Path) -> Iterator[None]:
         if number <= 0:  # one of LMDB's own limits
             raise OSError(f"{file}: {error}") from error
         raise OSError(number, os.strerror(number), str(file)) from error
+
+
+def _number_in(text: str) -> int:
+    """The system's error with which a text ends, or 0: the errors of lmdb 2 have no `code`."""
+    return next((each for each in errno.errorcode if text.endswith(f": {os.strerror(each)}")), 0)
 
 
 def _limit(member: Path) -> str:

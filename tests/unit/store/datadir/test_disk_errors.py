@@ -4,8 +4,9 @@ import errno
 import os
 
 import lmdb
+import pytest
 
-from pykvd.store.datadir.disk_errors import explained
+from pykvd.store.datadir.disk_errors import explained, system_errors
 
 
 def test_a_file_system_without_fallocate_is_not_the_cause(tmp_path, monkeypatch):
@@ -15,3 +16,16 @@ def test_a_file_system_without_fallocate_is_not_the_cause(tmp_path, monkeypatch)
     monkeypatch.setattr(os, "posix_fallocate", unsupported, raising=False)
     error = lmdb.Error("Input/output error")
     assert explained(error, tmp_path) is error
+
+
+def test_an_error_of_the_system_keeps_its_number(tmp_path):
+    with pytest.raises(FileNotFoundError), system_errors(tmp_path):
+        lmdb.open(str(tmp_path / "a: b"), create=False)
+
+
+@pytest.mark.parametrize("number", [errno.EACCES, errno.ENOSPC, errno.EMFILE, None])
+def test_the_number_is_found_in_an_error_of_lmdb_2(tmp_path, number):
+    text = os.strerror(number) if number else "MDB_READERS_FULL: maxreaders limit reached"
+    with pytest.raises(OSError, match=text) as raised, system_errors(tmp_path):
+        raise lmdb.Error(f"mdb_txn_begin: {text}")
+    assert raised.value.errno == number
