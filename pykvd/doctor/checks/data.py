@@ -5,7 +5,7 @@ from collections.abc import Iterator
 from itertools import product
 from math import inf
 
-from pykvd.common.etcd.quota import FULL, writable_size
+from pykvd.common.etcd.quota import FULL, ROOM, writable_size
 from pykvd.common.gotext.numbers import human_bytes
 from pykvd.doctor.checks.machines import CLOCK_S
 from pykvd.doctor.facts import Facts, MemberFacts
@@ -43,8 +43,12 @@ def alarms(facts: Facts) -> Iterator[Finding]:
         advice = "see `pykvctl alarm list`"
         if name == "NOSPACE":
             worst = _fullest(facts) or facts.answering[0]
-            has_room = worst.size < writable_size(worst.quota)
-            way = "there is room now" if has_room else _way_to_room(worst)
+            left = worst.quota - worst.size
+            # No member reports the size of the refused write, but no stored one exceeds the file.
+            if left > min(ROOM, worst.size):
+                way = f"there is room now for writes below {human_bytes(left)}"
+            else:
+                way = _way_to_room(worst)
             advice = f"{way}; {RETENTION}; {_disarm(facts)}"
         elif name == "CORRUPT":
             advice = f"{REPLACE}; {_disarm(facts)}"
@@ -94,7 +98,9 @@ def _fullest(facts: Facts) -> MemberFacts | None:
 def _way_to_room(member: MemberFacts) -> str:
     """The advice for what fills a member's file: free pages, history or live keys."""
     defragment = "`pykvctl defrag --cluster`"
-    if member.size_in_use < FILLING * member.quota:
+    # A large write can raise the alarm while the file is still well below the quota.
+    limit = member.size if member.size < FILLING * member.quota else member.quota
+    if member.size_in_use < FILLING * limit:
         return f"free the unused space with {defragment}"
     goals = (FULL * member.quota, writable_size(member.quota))
     if any(member.size_in_use < goal <= member.size for goal in goals):

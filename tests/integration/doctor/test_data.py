@@ -18,10 +18,10 @@ SMALL = "--quota-backend-bytes=4194304"
 VALUE = b"v" * 100_000
 
 
-def fill(server, key):
+def fill(server, key, value=VALUE):
     with pykvd.Client(server.endpoint, timeout=60) as client, suppress(EtcdError):
         for number in range(1000):
-            client.put(key(number), VALUE)
+            client.put(key(number), value)
             client.maintenance.hash_kv()  # forces a commit; the quota counts only the file
 
 
@@ -42,6 +42,15 @@ def test_alarms_when_live_keys_fill_the_quota():
         doctor.follow(doctor.finds("alarms", "NOSPACE"), 2)
         doctor.is_content("alarms")
         assert has_room(server)
+
+
+def test_the_refused_write_fits_after_the_advice():
+    flags, value = [f"--quota-backend-bytes={16 << 20}"], bytes(1 << 20)
+    with running(PYKVD, flags) as server, pykvd.Client(server.endpoint, timeout=60) as client:
+        fill(server, lambda _: "key", value)
+        doctor = Doctor(server)
+        doctor.follow(doctor.finds("alarms", "NOSPACE"))
+        assert client.put("key", value)
 
 
 @pytest.mark.etcd

@@ -245,3 +245,22 @@ def test_keys_are_deleted_only_if_nothing_else_ends_nospace(size, in_use, is_com
     assert "--auto-compaction-retention" in given["alarms"]
     assert ("delete" in given["alarms"]) == advice.startswith("live")
     assert size < 2048 or given["quota"].startswith(advice)
+
+
+@pytest.mark.parametrize(
+    ("quota", "size", "in_use", "advice"),
+    [
+        (16, 15.1, 15.1, "drop all history"),
+        (16, 15.1, 1.1, "free the unused space"),
+        (16, 1.1, 1.1, "there is room now for writes below 16 MB"),
+        (4, 3.1, 3.1, "drop all history"),
+        (4, 3.1, 1.1, "free the unused space"),
+        (2, 1.1, 1.1, "drop all history"),
+        (100, 91, 91, "drop all history"),
+    ],
+)
+def test_nospace_after_large_writes_into_a_small_quota(quota, size, in_use, advice):
+    sizes = {"dbSize": size, "dbSizeInUse": in_use, "dbSizeQuota": quota}
+    full = member(1, errors=["alarm:NOSPACE"], **{k: int(v * 2**20) for k, v in sizes.items()})
+    given = {each["check"]: each["advice"] for each in verdict(full)["findings"]}
+    assert given["alarms"].startswith(advice)
