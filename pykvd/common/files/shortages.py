@@ -39,7 +39,7 @@ def _for_rights(path: Path, *, is_server: bool) -> str:
     user = os.geteuid()
     group = os.getegid()
     if owner == user:
-        return f"the mode of {place} may forbid it: chmod -R u+rwX {place}"
+        return _for_mode(path, place)
     found = f"{place} belongs to user {owner}, and this process runs as user {user}"
     if is_server:
         return (
@@ -49,3 +49,13 @@ def _for_rights(path: Path, *, is_server: bool) -> str:
     if owner == 0 and place.parent.stat().st_uid == user:  # left there by an earlier sudo
         return f"{found}: sudo chown -R {user}:{group} {place}"
     return f"{found}: use sudo -u '#{owner}'"
+
+
+def _for_mode(path: Path, place: Path) -> str:
+    """Advice if a mode shuts out the owner; a folder above `path` may hold anything else."""
+    for each in (path, path.parent) if place == path else (place,):
+        status, needed = each.stat(), 0o700 if each.is_dir() else 0o600
+        if status.st_uid == os.geteuid() and needed & ~status.st_mode:
+            command = "chmod -R" if each == path else "chmod"
+            return f"the mode of {each} may forbid it: {command} u+rwX {each}"
+    return ""
