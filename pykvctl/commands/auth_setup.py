@@ -197,7 +197,7 @@ def _password(file: Path) -> str:
         if not os.path.lexists(file):
             # In place: a rename could replace the password that a concurrent run has set.
             with open(file, "x", opener=partial(open_descriptor, mode=0o600)) as new:
-                owners.give_file(new.fileno(), file.parent)
+                owners.give_file(new.fileno(), owners.owner_for(file.parent))
                 print(os.urandom(16).hex(), file=new)
             durable.sync(file)
             durable.sync(file.parent)

@@ -52,7 +52,7 @@ def defragment_directory(session: Session, data_dir: str) -> None:
 
     try:
         with stopped_member(Path(data_dir)) as member, ProgressLine(session, "defragmenting"):
-            done = defragment(member, started)
+            done = defragment(member, started, session.warn)
     except OfflineError as error:
         raise CommandError(f"Failed to defragment etcd data[{data_dir}] ({error})") from None
     session.log(

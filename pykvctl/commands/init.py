@@ -152,7 +152,10 @@ def cluster_folder(session: Session, path: Path, days: int = DAYS) -> Iterator["
     from pykvctl.provisioning.folder import ClusterFolder  # noqa: PLC0415  # slow to import
 
     try:
-        yield ClusterFolder(path, partial(read_password, session.streams), days)
+        folder = ClusterFolder(path, partial(read_password, session.streams), days)
+        yield folder
+        if warning := folder.not_given():
+            session.warn(warning)
     except BrokenPipeError:
         raise
     except OSError as error:

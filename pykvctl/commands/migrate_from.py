@@ -123,7 +123,7 @@ def _restore(session: Session, source: Client, data_dir: Path, member: dict[str,
                 fetch(session, source.only(source.endpoints[0]), file)
             with progress_of_bytes(session, "restoring snapshot") as progress:
                 target = Target(data_dir=data_dir, **member)  # type: ignore[arg-type]  # texts
-                restore_copy(snapshot, target, report, progress)
+                restore_copy(snapshot, target, report, progress, session.warn)
     except RestoreError as error:
         raise CommandError(str(error)) from None
     except OSError as error:

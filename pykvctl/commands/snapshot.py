@@ -123,7 +123,7 @@ def is_stream(session: Session, name: str) -> bool:
 
     if _is_stdout(session, name):
         return True
-    owners.check_links(Path(name))
+    owners.check_output(Path(name))
     return is_special(name)
 
 
@@ -155,7 +155,7 @@ def _worded(text: Callable[[str], str]) -> Iterator[None]:
     """Turn an OSError into a CommandError; `text` words all but a failed rename."""
     try:
         yield
-    except BrokenPipeError:
+    except (BrokenPipeError, owners.LinkError):
         raise
     except OSError as error:
         reason = (error.strerror or str(error)).lower()

@@ -30,7 +30,7 @@ from pykvctl.tasks.timeline import revision_at
 from pykvctl.terminal.interrupts import ending_by_signal, interruptible
 from pykvctl.terminal.progress_line import ProgressLine
 from pykvd.client.services.recipe_keys import queue_of
-from pykvd.common.files import durable
+from pykvd.common.files import durable, owners
 from pykvd.common.files.directories import path_meant
 from pykvd.common.files.oserrors import reason
 from pykvd.common.flags.values import BOOL, INT, STRING
@@ -124,7 +124,8 @@ def _output(session: Session, name: str) -> Iterator[BinaryIO]:
                 yield file
             return
         path = Path(os.path.realpath(name))
-        with durable.atomic_write(path, 0o600, is_secret=True) as new:
+        with durable.atomic_write(path, 0o600) as new:
+            owners.keep_owner(new.fileno(), Path(name))
             yield new
             with suppress(OSError):  # it is new, or the file system has no modes
                 copy_mode(path, new.fileno())

@@ -34,7 +34,7 @@ def update(path: Path, data: bytes) -> None:
 
 def write(path: Path, data: bytes) -> None:
     """Write a file, whole or not at all."""
-    durable.write_file(path, data, _MODES.get(path.suffix, 0o600))
+    durable.write_file(path, data, _MODES.get(path.suffix, 0o600), owners.owner_for(path))
 
 
 def write_folder(path: Path, contents: Mapping[str, bytes]) -> None:

@@ -207,6 +207,13 @@ class ClusterFolder:
                 found.append(f"{place}: {name} is overridden by {'; '.join(others)}")
         return found
 
+    def not_given(self) -> str:
+        """A warning if root has left files of its own in a user's folder."""
+        try:
+            return owners.not_given(self.path.rglob("*"), owners.owner_for(self.path), self.path)
+        except OSError:  # another command is changing it
+            return ""
+
     def old_settings(self, host: str) -> Settings:
         """What 0.4.0 gave a host; for other hosts, the present settings."""
         found = {each.name: each.read_bytes() for each in (self._old / host).glob("*")}

@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from pykvctl.errors import CommandError, RequestError
+from pykvctl.provisioning import disk
 from pykvctl.provisioning.folder import ClusterFolder
 from pykvctl.provisioning.health import Health
 from pykvctl.provisioning.rollout import Rollout
@@ -51,9 +52,7 @@ def restore(rollout: Rollout, backup: Backup, confirm: Callable[[str], None]) ->
         except (CommandError, KeyboardInterrupt):
             rollout.step(first, "discard", label)
             raise
-        durable.write_file(
-            folder.restoring, json.dumps([backup.name, first, label]).encode(), 0o600
-        )
+        disk.write(folder.restoring, json.dumps([backup.name, first, label]).encode())
 
     if rollout.step(first, "is_prepared", label):
         # The leader last: it archives the last changes when it stops.
@@ -64,7 +63,7 @@ def restore(rollout: Rollout, backup: Backup, confirm: Callable[[str], None]) ->
         _raise_revision(rollout, backup, first, label, health.revision)
         for note in map(folder.missed_restore, folder.hosts):
             if not note.exists():
-                durable.write_file(note, label.encode(), 0o600)
+                disk.write(note, label.encode())
     for host in hosts:
         if (note := folder.missed_restore(host)).exists():
             rollout.set_aside(host, note.read_text())
@@ -88,7 +87,7 @@ def abort(rollout: Rollout, confirm: Callable[[str], None]) -> None:
         for host in folder.hosts:
             note, missed = folder.missed_abort(host), folder.missed_restore(host)
             earlier = note.read_text().split() if note.exists() else []
-            durable.write_file(note, " ".join(labels + earlier).encode(), 0o600)
+            disk.write(note, " ".join(labels + earlier).encode())
             if missed.exists() and missed.read_text() in labels:
                 _delete(missed)
         _delete(folder.restoring)

@@ -51,8 +51,8 @@ def application_stopped(data_dir: Path) -> Iterator[Path | None]:
     hello = Hello("application", VERSION)
     attachment = Attachment(str(data_dir), hello)
     files = attachment.files
-    for name in (files.lock, files.settings):
-        owners.check_links(Path(name))
+    owner = owners.owner_for(Path(files.home))
+    owners.check_links(map(Path, (files.lock, files.settings)), Path(files.directory), owner)
     with open(files.lock, "r+b") as lock:
         try:
             if not is_root():
@@ -65,9 +65,8 @@ def application_stopped(data_dir: Path) -> Iterator[Path | None]:
             raise RestoreError(f"{data_dir} is open: stop its application first") from None
         except (OpenError, NewerFormatError) as error:
             raise RestoreError(f"cannot restore into {data_dir}: {error}") from None
-        owner = owners.owner_for(Path(files.home))
         # The user's settings can point anywhere, as a link can.
-        if owner and wal_dir and _user_of(Path(wal_dir)) != owner.user:
+        if owner and wal_dir and owners.user_of(Path(wal_dir)) != owner.user:
             raise RestoreError(
                 f"cannot restore into {data_dir}: its wal_dir {wal_dir} does not belong to user "
                 f"{owner.user}: use sudo -u '#{owner.user}'"
@@ -75,10 +74,6 @@ def application_stopped(data_dir: Path) -> Iterator[Path | None]:
         yield Path(wal_dir) if wal_dir else None
         for name in (files.stopped, files.leases):  # they count for the old store's leases
             Path(name).unlink(missing_ok=True)
-
-
-def _user_of(path: Path) -> int:
-    return owners.nearest_present(path).stat().st_uid
 
 
 def _lock(descriptor: int, deadline: float) -> None:

@@ -69,7 +69,7 @@ def convert_snapshot(
 def appearing(target: Path) -> Iterator[Path]:
     """Yield a temporary file; on success append its digest and rename it to `target`."""
     try:
-        owners.check_links(target)
+        owners.check_output(target)
         with durable.scratch(target) as scratch:
             part = scratch / "data.mdb"
             with system_errors(part):

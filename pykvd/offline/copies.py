@@ -3,14 +3,16 @@
 from pathlib import Path
 
 from pykvd.offline.reporting import Progress, RestoreReport
-from pykvd.offline.restore import Target, make_member
+from pykvd.offline.restore import Target, Warn, make_member
 from pykvd.offline.snapshot_file import opened_after_check, revision_of
 from pykvd.offline.snapshot_import import fill_from_snapshot
 from pykvd.store.apply.migration import MIGRATION_FORMAT, MIGRATION_KEY
 from pykvd.store.mvcc.tables import META_TABLE
 
 
-def restore_copy(snapshot: Path, target: Target, report: RestoreReport, progress: Progress) -> None:
+def restore_copy(
+    snapshot: Path, target: Target, report: RestoreReport, progress: Progress, warn: Warn
+) -> None:
     """As `restore`, for a member whose leases are frozen from its first start on."""
 
     def fill(store: Path) -> int:
@@ -20,4 +22,4 @@ def restore_copy(snapshot: Path, target: Target, report: RestoreReport, progress
             environment.write([], [], {(META_TABLE, MIGRATION_KEY): state})
         return 0
 
-    make_member(target, fill, source=str(snapshot), report=report)
+    make_member(target, fill, source=str(snapshot), report=report, warn=warn)

@@ -61,8 +61,9 @@ def stopped_member(data_dir: Path, wal_dir: Path | None = None) -> Iterator[Memb
             member.stat()  # `is_dir` may hide a lack of rights
         if not member.is_dir():
             raise MissingError(f"stat {member}: no such file or directory")
-        check_links_in(member)
-        lock = DataDirLock(member)
+        owner = owners.owner_for(member)
+        check_links_in(member, owner)
+        lock = DataDirLock(member, owner)
     except DataDirLocked as error:
         raise InUseError(f"{error}; stop the server first") from None
     except OSError as error:
@@ -74,10 +75,10 @@ def stopped_member(data_dir: Path, wal_dir: Path | None = None) -> Iterator[Memb
         )
 
 
-def check_links_in(member: Path) -> None:
+def check_links_in(member: Path, owner: owners.Owner | None) -> None:
     """Raise OSError if a link would lead root out of the files of a member's user."""
-    for path in (member, *member.glob("*"), *member.glob("*/*"), *member.glob("db/*/*")):
-        owners.check_links(path)
+    paths = (member, *member.glob("*"), *member.glob("*/*"), *member.glob("db/*/*"))
+    owners.check_links(paths, member.parent, owner)
 
 
 @contextmanager
@@ -91,10 +92,10 @@ def unused(path: Path) -> Iterator[Path]:
     if member is None:
         yield file
         return
-    owners.check_links(file)
-    owners.check_links(member / LOCK_NAME)
+    owner = owners.owner_for(member)
+    owners.check_links((file, member / LOCK_NAME), member.parent, owner)
     try:
-        lock = DataDirLock(member)
+        lock = DataDirLock(member, owner)
     except DataDirLocked as error:
         raise InUseError(f"{error}; stop the server first") from None
     with lock:
@@ -111,13 +112,15 @@ def data_file(path: Path) -> Path:
 
 
 def defragment(
-    member: MemberDirectory, started: Callable[[Path, int, int], object]
+    member: MemberDirectory,
+    started: Callable[[Path, int, int], object],
+    warn: Callable[[str], object],
 ) -> Defragmented:
     """Rewrite the data file without its free pages.
 
     `started` is called first with the data file, its size and its used part. The old file is
-    removed after the new one has replaced it, so that a crash always leaves a complete one. Raises
-    OfflineError.
+    removed after the new one has replaced it, so that a crash always leaves a complete one. `warn`
+    gets a text if the new file stays root's. Raises OfflineError.
     """
     if member.store is None or not (member.store / DATA_FILE).is_file():
         raise MissingError(f"stat {member.path / 'db'}: no such file or directory")
@@ -128,7 +131,8 @@ def defragment(
             started(file, size_before, used_before)
             began = time.monotonic_ns()
             # The member's owner, because an earlier release may have left a store of root's.
-            give = partial(owners.give_directory, owner=owners.owner_for(member.path))
+            owner = owners.owner_for(member.path)
+            give = partial(owners.give_directory, owner=owner)
             successor = environment.successor(environment.copy_to, finish=give)
             environment.remove()
     except (RestoreError, lmdb.Error, OSError) as error:
@@ -136,4 +140,6 @@ def defragment(
     size, used = successor.sizes()
     successor.close()
     took = time.monotonic_ns() - began
+    if warning := owners.not_given([successor.path], owner, member.path):
+        warn(warning)
     return Defragmented(successor.path / DATA_FILE, size_before, used_before, size, used, took)

@@ -139,8 +139,8 @@ def restore(
     `bump_revision` is added to the newest revision, and everything up to there counts as compacted.
     Clients of the old cluster may have seen revisions that the snapshot does not have; this way
     their watches are cancelled instead of missing events. It requires `mark_compacted`.
-    `warn` gets a text if nothing was replaced, or if revisions of the replaced store will be used
-    again; for `how_to_bump` see `make_member`.
+    `warn` gets a text if nothing was replaced, if revisions of the replaced store will be used
+    again, or if the files stay root's; for `how_to_bump` see `make_member`.
 
     The directory is created atomically. Raises RestoreError, OSError.
     """
@@ -201,8 +201,10 @@ def make_member(
 
     with application_stopped(target.data_dir) as wal_dir, naming(target.data_dir):
         target = replace(target, wal_dir=target.wal_dir or wal_dir)
-        check_links_in(target.data_dir / "member")
-        owners.check_links(target.wal)
+        owner = _owner_of(target.data_dir)
+        check_links_in(target.data_dir / "member", owner)
+        is_inside = target.wal.absolute().is_relative_to(target.data_dir.absolute())
+        owners.check_links([target.wal], target.data_dir if is_inside else target.wal, owner)
         try:
             return _make(
                 target, fill_and_check, source, report, warn, how_to_bump, if_missing=if_missing
@@ -235,6 +237,8 @@ def _make(
     }
     report("restoring snapshot", **fields)
     owner = _owner_of(target.data_dir)
+    member_path = target.data_dir / "member"
+    made = [_first_missing(each) for each in (member_path, target.wal_dir) if each]
     with _appearing(target, owner) as (member_dir, wal_dir), system_errors(member_dir):
         store = member_dir / "db" / "1"
         bump_revision = fill(store)
@@ -271,9 +275,14 @@ def _make(
             )
             _move_old_data(target, report)  # last, so that a bad backup changes nothing
     report("restored snapshot", **fields)
-    if warning:
-        warn(warning)
+    for text in filter(None, (warning, owners.not_given([member_path], owner, *made))):
+        warn(text)
     return bootstrap
+
+
+def _first_missing(path: Path) -> Path:
+    """The topmost directory that must be made for `path`, or else `path`."""
+    return next((each for each in reversed(path.parents) if not os.path.exists(each)), path)
 
 
 def _owner_of(data_dir: Path) -> owners.Owner | None:
@@ -377,7 +386,8 @@ def _move_old_data(target: Target, report: RestoreReport) -> None:
     directory = Directory.of(target.data_dir, target.wal_dir)
     if directory.member.exists() or directory.examine().state is not State.EMPTY:
         try:
-            report("set the old data aside", kept_as=str(move_aside(directory)[0]))
+            kept, _ = move_aside(directory, _owner_of(target.data_dir))
+            report("set the old data aside", kept_as=str(kept))
         except DataDirLocked as error:
             raise RestoreError(f"{error}: stop its server first") from None
 

@@ -48,15 +48,18 @@ async def stay_out(directory: Directory) -> None:
         await asyncio.sleep(LOOK_INTERVAL)
 
 
-def move_aside(directory: Directory) -> tuple[Path, Path]:
-    """Rename the member's directory, and its log if that is elsewhere, to the returned paths."""
+def move_aside(directory: Directory, owner: owners.Owner | None = None) -> tuple[Path, Path]:
+    """Rename the member's directory, and its log if that is elsewhere, to the returned paths.
+
+    A tool names the `owner` of what this creates.
+    """
     pinned_paths.verify(directory.member.parent)
     pinned_paths.verify(directory.wal)
     kept, kept_log = directory.paths_aside()
-    with DataDirLock(directory.member):
+    with DataDirLock(directory.member, owner):
         segments = segment_paths(directory.wal) if directory.has_own_log_directory else ()
         for segment in segments:
-            durable.make_directory(kept_log, 0o700, owner=owners.owner_for(segment))
+            durable.make_directory(kept_log, 0o700, owner=owner)
             pinned_paths.release(segment)
             durable.rename(segment, kept_log / segment.name)
         pinned_paths.release(directory.wal)

@@ -40,14 +40,14 @@ class SnapshotFile:
 
     def open(self) -> BinaryIO:
         """Make the file."""
-        owners.check_links(Path(self._name))
+        owners.check_output(Path(self._name))
         if is_special(self._name):
             self._file = open(self._name, "wb")  # noqa: SIM115 - see `close`
             return self._file
         self.part = durable.part_for(Path(f"{self.target}.part"))
         descriptor = open_descriptor(self.part, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
         self._file = os.fdopen(descriptor, "wb")
-        owners.keep_owner(descriptor, Path(self.target))
+        owners.keep_owner(descriptor, Path(self._name))
         return self._file
 
     def write(self, *chunks: bytes) -> None:

@@ -122,23 +122,20 @@ def scratch(target: Path) -> Iterator[Path]:
 
 
 @contextmanager
-def atomic_write(
-    target: Path, mode: int = 0o666, part: Path | None = None, *, is_secret: bool = False
-) -> Iterator[BinaryIO]:
-    """Yield the new file `part`, by default `part_for(target)`, within `publishing`.
-
-    Root gives it to the owner of the directory, unless it `is_secret` and replaces no file.
-    """
+def atomic_write(target: Path, mode: int = 0o666, part: Path | None = None) -> Iterator[BinaryIO]:
+    """Yield the new file `part`, by default `part_for(target)`, within `publishing`."""
     part = part or part_for(target)
     descriptor = open_descriptor(part, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode)
     with publishing(part, target), open(descriptor, "wb") as file:
-        (owners.keep_owner if is_secret else owners.give_file)(descriptor, target)
         yield file
 
 
-def write_file(target: Path, data: bytes, mode: int = 0o666) -> None:
-    """Write a small file with `atomic_write`."""
+def write_file(
+    target: Path, data: bytes, mode: int = 0o666, owner: owners.Owner | None = None
+) -> None:
+    """Write a small file with `atomic_write`; a tool may name its `owner`."""
     with atomic_write(target, mode) as file:
+        owners.give_file(file.fileno(), owner)
         file.write(data)
 
 

@@ -1,4 +1,4 @@
-"""What root writes in another user's directory must belong to that user.
+"""Gives a user what root's tools write in that user's directory. A server changes no owner.
 
 That user decides what the names in the directory lead to. So owners are changed only through
 descriptors of what this process has made, and links are checked before they are followed. For
@@ -7,12 +7,18 @@ other users than root nothing here has an effect.
 
 import errno
 import os
+import shlex
 import stat
+from collections.abc import Iterable
 from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
 from pykvd.common.platforms import is_root, open_descriptor
+
+
+class LinkError(OSError):
+    """Root does not follow a user's link."""
 
 
 class Owner(NamedTuple):
@@ -39,57 +45,99 @@ def nearest_present(path: Path) -> Path:
     return next(each for each in (path, *path.absolute().parents) if os.path.exists(each))
 
 
-def give_file(descriptor: int, target: Path) -> None:
-    """Give a new file to `owner_for(target)`, unless the file system forbids it, as NFS may."""
-    with suppress(OSError):
-        if owner := owner_for(target):
+def user_of(path: Path) -> int:
+    """The user who owns `nearest_present(path)`."""
+    return nearest_present(path).stat().st_uid
+
+
+def give_file(descriptor: int, owner: Owner | None) -> None:
+    """Give away a new file if root may; NFS or a container may forbid it."""
+    if owner:
+        with suppress(OSError):
             os.fchown(descriptor, *owner)
 
 
-def keep_owner(descriptor: int, target: Path) -> None:
-    """As `give_file`, only if it replaces a file: a new copy of a store is for root's eyes."""
-    if os.path.exists(target):
-        give_file(descriptor, target)
+def keep_owner(descriptor: int, name: Path) -> None:
+    """Give a copy of a store to the owner of the file that it replaces. Raises LinkError."""
+    if os.path.exists(name) and (owner := owner_for(name)):
+        if owner.user != os.fstat(descriptor).st_uid:  # a share may set owners itself
+            check_links([name], name, owner)
+        give_file(descriptor, owner_for(name.resolve()))
 
 
 def give_directory(path: Path, owner: Owner | None) -> None:
-    """Give away a directory that root has just made, and all in it. Raises OSError."""
+    """Give away a directory that root has just made, and all in it, if root may."""
     if not owner:
         return
     top = open_descriptor(path, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW)
     try:
         if os.fstat(top).st_uid:
             return  # the file system sets owners itself, or this is not what root has made
-        # From the bottom up: nobody else can change a directory before it has been given away.
-        for _, _, files, directory in os.fwalk(topdown=False, dir_fd=top):
-            for name in files:
-                os.chown(name, *owner, dir_fd=directory, follow_symlinks=False)
-            os.fchown(directory, *owner)
-    except OSError as error:
-        text = f"cannot give the new files to user {owner.user}: use sudo -u '#{owner.user}'"
-        raise OSError(text) from error
+        with suppress(OSError):
+            # From the bottom up: nobody else can change a directory before it has been given away.
+            for _, _, files, directory in os.fwalk(topdown=False, dir_fd=top):
+                for name in files:
+                    os.chown(name, *owner, dir_fd=directory, follow_symlinks=False)
+                os.fchown(directory, *owner)
     finally:
         os.close(top)
 
 
-def check_links(path: Path) -> None:
-    """Raise OSError if a user's link on the way to `path` leads root to what is not that user's."""
+def not_given(made: Iterable[Path], owner: Owner | None, *folders: Path) -> str:
+    """A warning if any of `made` is still root's, with the command that gives `folders` away."""
+    if not owner or all(each.lstat().st_uid for each in made):
+        return ""
+    names = shlex.join(sorted({str(each.resolve()) for each in folders}))
+    return (
+        f"some files stay root's; if user {owner.user} needs them, run "
+        f"`chown -R {owner.user}:{owner.group} {names}` where root may change owners"
+    )
+
+
+def check_output(name: Path) -> None:
+    """Raise LinkError if `name` itself is a user's link to a file that this user cannot replace."""
     if not is_root():
         return
+    real = _resolved(name)
+    while os.path.islink(name):
+        _check_link(name, real, real.parent)
+        name = name.parent / name.readlink()
+
+
+def check_links(paths: Iterable[Path], named: Path, owner: Owner | None) -> None:
+    """Raise LinkError if a user's link on the way to `paths` leads to what is not that user's.
+
+    They are within what root has `named`, whose folder is followed if no `owner` gets the files.
+    """
+    if not is_root():
+        return
+    for path in paths:
+        real = _resolved(path)
+        followed = [] if owner else _links_to(named.absolute().parent)
+        for link in _links_to(path.absolute()):
+            if link not in followed:
+                _check_link(link, real, _resolved(link))
+
+
+def _check_link(link: Path, *targets: Path) -> None:
+    # Whoever has called sudo has root's rights anyway.
+    trusted = {"0", os.environ.get("SUDO_UID"), *(str(user_of(each)) for each in targets)}
+    if str(user := link.lstat().st_uid) not in trusted:
+        raise LinkError(
+            f"{link.absolute()} is a link of user {user} to {nearest_present(targets[0])}, which "
+            "is not that user's, so root does not follow it: remove the link, or use "
+            f"sudo -u '#{user}'"
+        )
+
+
+def _resolved(path: Path) -> Path:
+    """The path without links. Raises OSError if they form a loop."""
     try:
         os.stat(path)
     except OSError as error:
         if error.errno == errno.ELOOP:
             raise
-    real = nearest_present(Path(os.path.realpath(path)))
-    # Whoever has called sudo has root's rights anyway.
-    trusted = {"0", str(real.stat().st_uid), os.environ.get("SUDO_UID")}
-    for link in _links_to(path.absolute()):
-        if str(user := link.lstat().st_uid) not in trusted:
-            raise OSError(
-                f"{link} is a link of user {user} to {real}, which is not that user's, so root "
-                f"does not follow it: remove the link, or use sudo -u '#{user}'"
-            )
+    return Path(os.path.realpath(path))
 
 
 def _links_to(path: Path) -> list[Path]:

@@ -24,17 +24,20 @@ class DataDirLock:
     The file stays behind on purpose: removing it would let two processes lock two different files.
     """
 
-    def __init__(self, data_dir: Path) -> None:
-        """Create the directory (mode 0700) if need be; raises `DataDirLocked`, `OSError`."""
+    def __init__(self, data_dir: Path, owner: owners.Owner | None = None) -> None:
+        """Create the directory (mode 0700) if need be; raises `DataDirLocked`, `OSError`.
+
+        A tool names the `owner` of a new file.
+        """
         durable.make_directory(data_dir, 0o700)
         self.path = data_dir / LOCK_NAME
-        self._owner = os.getpid()
+        self._pid = os.getpid()
         try:
             self._fd = os.open(self.path, os.O_RDWR | os.O_CREAT | os.O_EXCL, 0o600)
         except FileExistsError:
             self._fd = os.open(self.path, os.O_RDWR | os.O_CREAT, 0o600)
         else:
-            owners.give_file(self._fd, data_dir)
+            owners.give_file(self._fd, owner)
         close_in_forks(self)
         try:
             fcntl.flock(self._fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
@@ -50,7 +53,7 @@ class DataDirLock:
     def release(self) -> None:
         """Unlock the directory; may be repeated."""
         if self._fd >= 0:
-            if os.getpid() == self._owner:
+            if os.getpid() == self._pid:
                 # Closing alone would not unlock it while forks of this process have copies.
                 fcntl.flock(self._fd, fcntl.LOCK_UN)
             descriptor, self._fd = self._fd, -1

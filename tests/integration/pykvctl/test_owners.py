@@ -1,12 +1,17 @@
 """Root runs the offline tools on the files of a service's user."""
 
+import errno
 import os
+import re
 import shutil
+import subprocess
 from pathlib import Path
 
 import pytest
 
 import pykvd
+from pykvd.server.rejoining import set_aside
+from pykvd.store.datadir.directory import Directory
 from tests.harness import wait_until
 from tests.integration.daemon.test_places import has_backup, needs_root
 from tests.integration.pykvctl.runner import run_cli
@@ -151,3 +156,129 @@ def test_nothing_is_saved_through_a_link_to_roots_file(home, command):
         status, err = run(f"--endpoints={server.endpoint} {command} saved")
     assert (status, Path("../roots").read_text()) == (1, "kept")
     assert "root does not follow it" in err
+
+
+@pytest.fixture(scope="module")
+def endpoint():
+    with pykvd.serve() as server:
+        yield server.endpoint
+
+
+@pytest.fixture(params=["snapshot save", "snapshot save --format=etcd", "export k"])
+def save(request, endpoint):
+    return lambda name: run(f"--endpoints={endpoint} {request.param} {name}")
+
+
+@pytest.fixture
+def disk(home):
+    """A folder of root's, to which the user's link `linked` leads."""
+    (disk := home.parent / "disk").mkdir()
+    Path("linked").symlink_to(disk)
+    give(home)
+    return disk
+
+
+@pytest.mark.parametrize("user", [0, USER[0], 12345])
+def test_the_folder_of_a_new_file_is_followed_each_night(disk, save, user):
+    os.chown(disk, user, user)
+    (disk / "monday").mkdir()
+    for name in ("latest", "latest", "monday/saved"):
+        status, err = save(f"linked/{name}")
+        assert (status, owners(disk / name)) == (0, {(0, 0)}), err
+
+
+@pytest.mark.parametrize("command", ["salvage data/member/db/1/data.mdb", "convert ../backup.db"])
+def test_the_folder_of_a_new_copy_is_followed(disk, command):
+    assert (run(f"snapshot {command} linked/copy.db")[0], os.listdir(disk)) == (0, ["copy.db"])
+
+
+def test_a_link_to_a_file_in_the_users_folder_is_followed_each_night(home, save):
+    Path("latest").symlink_to("data/saved")
+    give(home)
+    assert [save("latest")[0] for _ in range(2)] == [0, 0]
+
+
+def test_no_file_is_given_to_a_third_user_through_a_link(disk, save):
+    (disk / "saved").write_text("kept")
+    os.chown(disk / "saved", 12345, 12345)
+    status, err = save("linked/saved")
+    assert (status, "root does not follow it" in err) == (1, True), err
+    assert [each.read_text() for each in disk.iterdir()] == ["kept"]
+
+
+@pytest.mark.parametrize("flags", ["--data-dir=linked/new", "--data-dir=new --wal-dir=linked/wal"])
+def test_no_member_is_given_away_through_a_link_to_a_third_user(disk, flags):
+    os.chown(disk, 12345, 12345)
+    status, err = run(f"snapshot restore ../backup.db {flags}")
+    assert (status, "root does not follow it" in err, os.listdir(disk)) == (1, True, [])
+
+
+def test_a_link_inside_a_data_directory_is_checked_though_the_member_is_roots(disk):
+    os.rename("linked", "data/logs")
+    os.chown("data/member", 0, 0)
+    _, err = run("snapshot restore ../backup.db --data-dir=data --wal-dir=data/logs/wal --replace")
+    assert ("root does not follow it" in err, os.listdir(disk)) == (True, [])
+
+
+def test_the_folder_of_roots_own_data_directory_is_followed(disk):
+    restore = "snapshot restore ../backup.db --data-dir=linked/new --wal-dir=linked/wal"
+    for command in (
+        restore,
+        f"{restore} --replace",
+        "snapshot status linked/new/member/snap/db",
+        "defrag --data-dir=linked/new",
+    ):
+        status, err = run(command)
+        assert (status, owners(disk)) == (0, {(0, 0)}), err
+
+
+def test_a_store_of_roots_in_the_users_linked_directory_is_given_back(home):
+    Path("linked").symlink_to("data")
+    give(home)
+    os.chown("data/member/db/1/data.mdb", 0, 0)
+    assert (run("defrag --data-dir=linked")[0], owners(home)) == (0, {USER})
+
+
+@pytest.fixture
+def chowns(home, monkeypatch):
+    """Refuses each change of an owner, and lists them."""
+
+    def refuse(file, *_, **__):
+        tried.append(file)
+        raise OSError(errno.EPERM, "Operation not permitted", file)
+
+    tried = []
+    for name in ("chown", "fchown"):
+        monkeypatch.setattr(os, name, refuse)
+    return tried
+
+
+@pytest.mark.parametrize(
+    "command",
+    [
+        "defrag --data-dir=data",
+        "snapshot restore ../backup.db --data-dir=data --replace",
+        "snapshot restore ../backup.db --data-dir=new --wal-dir=logs/wal",
+        "backup restore ../archive --latest --data-dir=new/data",
+        "init --dir=empty 127.0.0.1",
+    ],
+)
+def test_root_that_may_not_change_owners_keeps_the_files_and_warns(home, chowns, command):
+    os.mkdir("empty")
+    give(home)
+    status, err = run(command)
+    assert (status, bool(chowns)) == (0, True), err
+    (advice,) = re.findall("Warning: .*`(chown .*)`", err)
+    subprocess.run(["sh", "-c", advice], check=True)
+    assert owners(home) == {USER}
+
+
+def test_a_server_changes_no_owner(home, chowns):
+    os.unlink("data/member/LOCK")
+    os.rename("data/member/wal", "wal")
+    config = pykvd.Config(wal_dir="wal")
+    with pykvd.serve(config, data_dir="data") as server, server.client() as client:
+        client.lease(60)
+    set_aside(Directory.of(home / "data", home / "wal"), OSError("to rejoin"))
+    with pykvd.serve_cluster(1, data_dir=home):
+        assert chowns == []
