@@ -31,8 +31,9 @@ def restore_snapshot(
 ) -> None:
     """Make the data directory of one member of a new cluster, as `pykvctl snapshot restore` does.
 
-    Gives a RuntimeWarning if `target.replaces` replaced nothing, or if revisions of the replaced
-    store will be used again. Raises RestoreError or OSError, and then leaves the old data in place.
+    Gives a RuntimeWarning if `target.replaces` replaced nothing, if revisions of the replaced
+    store will be used again, or if the files stay root's. Raises RestoreError or OSError, and then
+    leaves the old data in place.
 
     Args:
         path: a snapshot of pykvd or etcd, which may be compressed.

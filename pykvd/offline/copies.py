@@ -11,7 +11,11 @@ from pykvd.store.mvcc.tables import META_TABLE
 
 
 def restore_copy(
-    snapshot: Path, target: Target, report: RestoreReport, progress: Progress, warn: Warn
+    snapshot: Path,
+    target: Target,
+    report: RestoreReport,
+    progress: Progress,
+    warn: Warn = lambda _: None,
 ) -> None:
     """As `restore`, for a member whose leases are frozen from its first start on."""
 

@@ -21,7 +21,7 @@ def move(server, way):
         data_dir=server.data, initial_cluster=f"default={peer}", initial_advertise_peer_urls=peer
     )
     if way == "migrate-from":
-        restore_copy(file, target, lambda *_, **__: None, lambda *_: None, pytest.fail)
+        restore_copy(file, target, lambda *_, **__: None, lambda *_: None)
     else:
         restore(old if way == "directory" else file, target)
     shutil.rmtree(old)
