@@ -93,26 +93,8 @@ def make_services(
     auth = AuthService(
         applier, proposals, reads, access, passwords, audit=node.audit, machine=local.machine
     )
-    cluster = ClusterService(
-        local,
-        applier,
-        reads,
-        peers,
-        access,
-        reconfigurer=node.reconfigurer,
-        leadership=node.leader.leadership,
-        raft=node.raft,
-    )
-    overview = OverviewService(
-        local,
-        applier,
-        peers,
-        access,
-        event_log=node.event_log,
-        statistics_history=node.statistics_history,
-        leader=node.leader,
-        status=maintenance.describe,
-    )
+    cluster = make_cluster(node, access)
+    overview = make_overview(node, access, maintenance)
     timeline = TimelineService(applier, reads, local.machine, access)
     tree = TreeService(applier, reads, access)
     load = LoadService(local.member_id, applier, peers, timings, access, watch)
@@ -177,6 +159,34 @@ def make_maintenance(
         leader=node.leader,
         spool=spool,
         snapshot_format=snapshot_format,
+    )
+
+
+def make_cluster(node: Node, access: Access) -> ClusterService:
+    """The Cluster service of `node`."""
+    return ClusterService(
+        node.local,
+        node.applier,
+        node.reads,
+        node.peers,
+        access,
+        reconfigurer=node.reconfigurer,
+        leadership=node.leader.leadership,
+        raft=node.raft,
+    )
+
+
+def make_overview(node: Node, access: Access, maintenance: MaintenanceService) -> OverviewService:
+    """The Overview service of `node`."""
+    return OverviewService(
+        node.local,
+        node.applier,
+        node.peers,
+        access,
+        event_log=node.event_log,
+        statistics_history=node.statistics_history,
+        leader=node.leader,
+        status=maintenance.describe,
     )
 
 

@@ -11,7 +11,14 @@ from pykvd.api.v3.auth import AuthService
 from pykvd.api.v3.guard import Guard
 from pykvd.api.v3.lease import LeaseService
 from pykvd.api.v3.prefix_quotas import QuotaService
-from pykvd.api.v3.services import Services, make_answers, make_kv, make_maintenance
+from pykvd.api.v3.services import (
+    Services,
+    make_answers,
+    make_cluster,
+    make_kv,
+    make_maintenance,
+    make_overview,
+)
 from pykvd.api.v3.timeline import TimelineService
 from pykvd.api.v3.watch import WatchService
 from pykvd.api.v3.writes import WritesService
@@ -73,7 +80,9 @@ class Offered:
             writes,
             kv,
             lease,
-            make_maintenance(node, space, access, answers.spool, "pykvd"),
+            maintenance := make_maintenance(node, space, access, answers.spool, "pykvd"),
+            make_cluster(node, access),
+            make_overview(node, access, maintenance),
             AuthService(
                 applier, proposals, reads, access, logins, audit=node.audit, machine=local.machine
             ),

@@ -95,6 +95,7 @@ class Plan:
     receipts: int = 100
     """Writers whose last write the members remember."""
     pre_vote: bool = True
+    strict_reconfig: bool = False
     priorities: tuple[int, ...] = ()
     """--leader-priority of the first hosts; the others have the default."""
     previous: tuple[int, ...] = ()

@@ -136,7 +136,7 @@ class World:
             snapshot_catchup=plan.snapshot_catchup,
             spare_log_bytes=plan.spare_log_bytes,
             max_learners=plan.max_learners,
-            strict_reconfig=False,
+            strict_reconfig=plan.strict_reconfig,
             batch_interval=0.1,
             batch_limit=50,
             compaction_batch=plan.sweep_keys,
