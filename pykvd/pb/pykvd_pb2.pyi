@@ -151,7 +151,7 @@ class MembersResponse(_message.Message):
     def __init__(self, header: _Optional[_Union[_rpc_pb2.ResponseHeader, _Mapping]] = ..., members: _Optional[_Iterable[_Union[MemberStatus, _Mapping]]] = ...) -> None: ...
 
 class MemberStatus(_message.Message):
-    __slots__ = ("member", "status", "version", "error", "build", "level", "highest_level", "holds_level")
+    __slots__ = ("member", "status", "version", "error", "build", "level", "highest_level", "holds_level", "log_stalled")
     MEMBER_FIELD_NUMBER: _ClassVar[int]
     STATUS_FIELD_NUMBER: _ClassVar[int]
     VERSION_FIELD_NUMBER: _ClassVar[int]
@@ -160,6 +160,7 @@ class MemberStatus(_message.Message):
     LEVEL_FIELD_NUMBER: _ClassVar[int]
     HIGHEST_LEVEL_FIELD_NUMBER: _ClassVar[int]
     HOLDS_LEVEL_FIELD_NUMBER: _ClassVar[int]
+    LOG_STALLED_FIELD_NUMBER: _ClassVar[int]
     member: _rpc_pb2.Member
     status: _rpc_pb2.StatusResponse
     version: str
@@ -168,7 +169,8 @@ class MemberStatus(_message.Message):
     level: int
     highest_level: int
     holds_level: bool
-    def __init__(self, member: _Optional[_Union[_rpc_pb2.Member, _Mapping]] = ..., status: _Optional[_Union[_rpc_pb2.StatusResponse, _Mapping]] = ..., version: _Optional[str] = ..., error: _Optional[str] = ..., build: _Optional[str] = ..., level: _Optional[int] = ..., highest_level: _Optional[int] = ..., holds_level: _Optional[bool] = ...) -> None: ...
+    log_stalled: bool
+    def __init__(self, member: _Optional[_Union[_rpc_pb2.Member, _Mapping]] = ..., status: _Optional[_Union[_rpc_pb2.StatusResponse, _Mapping]] = ..., version: _Optional[str] = ..., error: _Optional[str] = ..., build: _Optional[str] = ..., level: _Optional[int] = ..., highest_level: _Optional[int] = ..., holds_level: _Optional[bool] = ..., log_stalled: _Optional[bool] = ...) -> None: ...
 
 class RecentRequest(_message.Message):
     __slots__ = ()

@@ -28,6 +28,7 @@ MEMBERS: Final = Method(OVERVIEW_MEMBERS, pb.MembersRequest, pb.MembersResponse,
 SURVEY_S: Final = 5.0
 #: The errors that `why_refused` explains.
 REFUSALS: Final = (
+    errors.LearnerNotReady,
     errors.MemberNotFound,
     errors.NotEnoughStartedMembers,
     errors.PeerURLExists,
@@ -76,6 +77,9 @@ def why_refused(
     if kind is errors.TooManyLearners:
         learners = _joined(described(each.member) for each in members if each.member.isLearner)
         return f"first promote or remove {learners}, or raise --max-learners"
+    if kind is errors.LearnerNotReady:
+        faulty = [each for each in _faulty(members) if getattr(change, "ID", 0) == each.member.ID]
+        return _remedy(faulty, "or") if faulty else "the learner has not caught up yet: try again"
     return _why_too_few(kind, change, [each for each in members if not each.member.isLearner])
 
 
@@ -98,28 +102,39 @@ def _why_taken(change: Change, members: Sequence[pb.MemberStatus]) -> str:
 def _why_too_few(
     kind: type[errors.EtcdError], change: Change, voters: Sequence[pb.MemberStatus]
 ) -> str:
-    down = [each.member for each in voters if _is_down(each)]
-    if 2 * len(down) >= len(voters):
-        return f"{_absence(down)}; {NO_MAJORITY}"
+    faulty = _faulty(voters)
+    if 2 * len(faulty) >= len(voters):
+        return f"{_joined(map(_fault, faulty))}; {NO_MAJORITY}"
     if issubclass(kind, errors.RequestTimedOut):
         return "the change may still be made: see `pykvctl member list` before you repeat it"
-    if down:
-        removals = " and ".join(map(_removal, down))
-        return f"{_absence(down)}: start {'it' if len(down) == 1 else 'them'}, or first {removals}"
+    if faulty:
+        return _remedy(faulty, "or first")
     if len(voters) == 1 and isinstance(change, rpc.MemberRemoveRequest):
         return "this is the only voting member of its cluster: stop it instead"
-    return "all members run, but must have been connected for 5 s and have working disks: try again"
+    return (
+        "all members run, but too few keep up with the leader: try again, or run `pykvctl doctor`"
+    )
 
 
 def _is_down(member: pb.MemberStatus) -> bool:
     return not member.version  # 0.1.0 answers without a status
 
 
-def _absence(members: Iterable[rpc.Member]) -> str:
-    return _joined(
-        f"{visible(each.name)} is down" if each.name else f"{described(each)} has not started"
-        for each in members
-    )
+def _faulty(members: Iterable[pb.MemberStatus]) -> list[pb.MemberStatus]:
+    return [each for each in members if _is_down(each) or each.log_stalled]
+
+
+def _fault(faulty: pb.MemberStatus) -> str:
+    if not (name := visible(faulty.member.name)):
+        return f"{described(faulty.member)} has not started"
+    return f"{name} is down" if _is_down(faulty) else f"the disk of {name} hangs"
+
+
+def _remedy(faulty: Sequence[pb.MemberStatus], otherwise: str) -> str:
+    verb = "start" if all(map(_is_down, faulty)) else "repair"
+    whom = "it" if len(faulty) == 1 else "them"
+    removals = " and ".join(_removal(each.member) for each in faulty)
+    return f"{_joined(map(_fault, faulty))}: {verb} {whom}, {otherwise} {removals}"
 
 
 def _removal(member: rpc.Member) -> str:
