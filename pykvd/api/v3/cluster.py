@@ -2,13 +2,13 @@
 
 import asyncio
 import time
-from collections.abc import Iterable, Sequence
+from collections.abc import AsyncIterator, Iterable
+from contextlib import asynccontextmanager, nullcontext
 
 from pykvd.api.v3.access import Access
 from pykvd.api.v3.decode import decode
 from pykvd.api.v3.tasks import CallTasks
-from pykvd.cluster.maintenance.prober import PING
-from pykvd.cluster.node.leader.leadership import Leadership
+from pykvd.cluster.autopilot.changes import NO_MAJORITY
 from pykvd.cluster.node.local_member import LocalMember
 from pykvd.cluster.node.peers import Peers
 from pykvd.cluster.node.read.local_reads import LocalReads
@@ -21,13 +21,9 @@ from pykvd.net.transport import Call, UnaryHandler
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.raft import RawNode
 from pykvd.store.apply.applier import Applier
-from pykvd.store.datadir.directory import record_leaving
+from pykvd.store.datadir.directory import LEFT, record_leaving
 from pykvd.store.membership import Action, Member, member_id
 
-#: Seconds that a member must have been connected to count as started (etcd's figure).
-CONNECTED_FOR = 5.0
-#: Seconds in which the voters must answer before a change that needs them.
-PING_TIMEOUT_S = 2.0
 #: A learner may vote when it has this share of the leader's log (etcd's figure).
 READY_SHARE = 0.9
 #: Most bytes of one member's peer URLs: half of the headers that a peer accepts.
@@ -48,7 +44,6 @@ class ClusterService:
         access: Access,
         *,
         reconfigurer: Reconfigurer,
-        leadership: Leadership,
         raft: RawNode,
     ) -> None:
         self._local = local
@@ -57,7 +52,6 @@ class ClusterService:
         self._peers = peers
         self._access = access
         self._reconfigurer = reconfigurer
-        self._leadership = leadership
         self._raft = raft
         self._membership = local.membership
         self._strict = local.config.strict_reconfig
@@ -75,108 +69,48 @@ class ClusterService:
         }
 
     def member_add(self, call: Call, payload: bytes) -> None:
-        """Add a voter or a learner; refuse it if too few voters have started or are connected."""
+        """Add a voter or a learner, if a majority can write with it."""
         request = decode(rpc.MemberAddRequest, payload)
         urls = _fitting(_checked_urls(request.peerURLs))
         self._access.require_admin(call, "member_add")
         identity = member_id(urls, str(time.time_ns()))
         member = Member(identity, "", urls, is_learner=request.isLearner)
-        if self._strict:
-            if not (request.isLearner or self._membership.can_add_voter()):
-                raise Failure.NOT_ENOUGH_STARTED.error()
-            if not self._enough_connected():
-                raise Failure.UNHEALTHY.error()
 
         async def add() -> None:
-            voters = self._membership.voters
-            if self._strict and not request.isLearner and len(voters) > 1:
-                await self._confirm_majority(voters, of=len(voters) + 1)
-            await self._reconfigurer.change(Action.ADD, member)
+            await self._reconfigurer.change(Action.ADD, member, strict=self._strict)
             response = rpc.MemberAddResponse(member=message_of(member), members=self._messages())
             call.reply(self._applier.header.at(0) + response.SerializeToString())
 
         self._tasks.run_while_wanted(call, add())
 
-    def _enough_connected(self) -> bool:
-        voters = self._membership.voters
-        if len(voters) == 1:
-            return True
-        return self._connected(voters) >= (len(voters) + 1) // 2 + 1
-
-    def _connected(self, members: Iterable[Member]) -> int:
-        working = (each for each in members if not self._leadership.is_stalled(each.id))
-        return sum(self._is_connected(member.id, CONNECTED_FOR) for member in working)
-
-    def _is_connected(self, identity: int, seconds: float) -> bool:
-        if identity == self._local.member_id:
-            return True
-        since = self._peers.connected_since(identity)
-        return since is not None and asyncio.get_running_loop().time() - since >= seconds
-
-    async def _confirm_majority(self, voters: Sequence[Member], *, of: int) -> None:
-        """Raise UNHEALTHY unless enough of the voters answer now for a majority `of` that many.
-
-        A member that hangs, or whose host has lost power, stays connected for many seconds.
-        """
-        missing = of // 2 + 1
-        pings = [asyncio.create_task(self._answers(each.id)) for each in voters]
-        try:
-            for ping in asyncio.as_completed(pings):
-                missing -= await ping
-                if not missing:
-                    return
-        finally:
-            for task in pings:
-                task.cancel()
-        raise Failure.UNHEALTHY.error()
-
-    async def _answers(self, identity: int) -> bool:
-        try:
-            await self._peers.call(identity, PING, b"", PING_TIMEOUT_S)
-        except RpcError as error:
-            return error.code == Code.UNIMPLEMENTED
-        return True
-
     def member_remove(self, call: Call, payload: bytes) -> None:
         """Remove a member, if the others still have a working majority without it."""
         identity = decode(rpc.MemberRemoveRequest, payload).ID
         self._access.require_admin(call, "member_remove")
-        if self._strict:
-            self._check_removal(identity)
         member = Member(identity, "", ())
 
         async def remove() -> None:
-            voters = self._membership.voters
-            others = [each for each in voters if each.id != identity]
-            if self._strict and len(others) < len(voters) and self._is_connected(identity, 0.0):
-                await self._confirm_majority(others, of=len(others))
-            if identity == self._local.member_id:
-                await self._record_leaving()
-            await self._reconfigurer.change(Action.REMOVE, member)
+            async with self._leaving() if identity == self._local.member_id else nullcontext():
+                await self._reconfigurer.change(Action.REMOVE, member, strict=self._strict)
             response = rpc.MemberRemoveResponse(members=self._messages())
             call.reply(self._applier.header.at(0) + response.SerializeToString())
 
         self._tasks.run_while_wanted(call, remove())
 
-    async def _record_leaving(self) -> None:
+    @asynccontextmanager
+    async def _leaving(self) -> AsyncIterator[None]:
         """Record the removal on disk so that it outlasts a restart; first, as removal stops us."""
         try:
             await asyncio.to_thread(record_leaving, self._local.directory)
         except OSError as error:
             text = f"pykvd: {opening(error)}: remove this member through another one"
             raise RpcError(Code.FAILED_PRECONDITION, text) from None
-
-    def _check_removal(self, identity: int) -> None:
-        member = self._membership.members.get(identity)
-        if member is None or member.is_learner:
-            return
-        if not self._membership.can_remove(identity):
-            raise Failure.NOT_ENOUGH_STARTED.error()
-        if not self._is_connected(identity, 0.0):
-            return
-        voters = self._membership.voters
-        if self._connected(voters) - 1 < 1 + (len(voters) - 1) // 2:
-            raise Failure.UNHEALTHY.error()
+        try:
+            yield
+        except RpcError as error:
+            if Failure.of(error) in NO_MAJORITY:
+                await asyncio.to_thread((self._local.directory / LEFT).unlink, missing_ok=True)
+            raise
 
     def member_update(self, call: Call, payload: bytes) -> None:
         """Give a member new peer URLs."""
@@ -230,11 +164,10 @@ class ClusterService:
                 # A new leader has not heard from the learner yet: have the call repeated.
                 led = asyncio.get_running_loop().time() - self._local.term_began
                 is_new = led < self._local.config.election_timeout
-                is_early = is_new and self._is_connected(identity, 0.0)
+                is_early = is_new and self._peers.connected_since(identity) is not None
                 raise (Failure.NO_LEADER if is_early else Failure.LEARNER_NOT_READY).error()
-            if self._strict and not self._membership.can_promote():
-                raise Failure.NOT_ENOUGH_STARTED.error()
-        await self._reconfigurer.change(Action.PROMOTE, Member(identity, "", ()))
+        learner = Member(identity, "", ())
+        await self._reconfigurer.change(Action.PROMOTE, learner, strict=self._strict)
         return b""
 
     def member_list(self, call: Call, payload: bytes) -> bytes | None:

@@ -171,7 +171,6 @@ def make_cluster(node: Node, access: Access) -> ClusterService:
         node.peers,
         access,
         reconfigurer=node.reconfigurer,
-        leadership=node.leader.leadership,
         raft=node.raft,
     )
 

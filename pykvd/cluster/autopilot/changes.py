@@ -1,6 +1,6 @@
-"""Decides which change of the membership comes next, and which members may join.
+"""Decides which changes of the membership are safe, which comes next, and which members may join.
 
-The leader calls it once a second. Changes are made one at a time, and never endanger the majority.
+The leader calls the planner once a second. Changes are made one at a time.
 """
 
 from __future__ import annotations
@@ -8,8 +8,11 @@ from __future__ import annotations
 from enum import Enum
 from typing import TYPE_CHECKING, NamedTuple
 
+from pykvd.common.etcd.errors import Failure
+from pykvd.store.membership import Action, Member
+
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Sequence
+    from collections.abc import Mapping, Sequence
 
     from pykvd.cluster.autopilot.bootstrap import BootstrapMember
 
@@ -21,6 +24,9 @@ PAIRING_WAIT_PERIODS = 6
 
 #: Least seconds that a learner must be gone before it is removed: it may still be starting.
 LEARNER_GRACE = 5.0
+
+#: How `judge` refuses an addition or a removal.
+NO_MAJORITY = (Failure.UNHEALTHY, Failure.NOT_ENOUGH_STARTED)
 
 
 class MemberHealth(NamedTuple):
@@ -36,13 +42,6 @@ class MemberHealth(NamedTuple):
     """Whether it was started with --join and asks to become a voter."""
     behind: int = 0
     """Entries of the leader's log that it has not confirmed."""
-    stalled: bool = False
-    """Whether its log has stopped syncing."""
-
-    @property
-    def working(self) -> bool:
-        """Whether it can acknowledge entries."""
-        return self.connected and not self.stalled
 
 
 class Policy(NamedTuple):
@@ -75,14 +74,39 @@ def majority(count: int) -> int:
     return count // 2 + 1
 
 
-def may_remove(members: Iterable[MemberHealth], gone: int) -> bool:
-    """Whether the cluster keeps its majority, now and afterwards, without the member `gone`."""
-    voters = [member for member in members if member.voter]
-    left = [member for member in voters if member.id != gone]
-    alive = sum(member.working for member in left)
-    if len(left) == len(voters):
-        return alive >= majority(len(voters))
-    return bool(left) and alive >= max(majority(len(left)), majority(len(voters)))
+def judge(
+    action: Action, member: Member, members: Mapping[int, Member], writers: set[int]
+) -> Failure | None:
+    """Refuse an addition, removal or promotion unless the members that write now are a majority.
+
+    The present voters need one to commit the change, and the new voters to go on.
+    """
+    if action is not Action.ADD and member.id not in members:
+        return None  # it changes nothing, and is refused when it is applied
+    before = after = {each.id for each in members.values() if not each.is_learner}
+    if action is Action.REMOVE:
+        after = before - {member.id}
+    # As in etcd, a single voter may always add a second: no member starts before it is added.
+    elif action is Action.PROMOTE or not (member.is_learner or len(before) == 1):
+        after = before | {member.id}
+    can_commit = _is_majority(writers, before)
+    if can_commit and _is_majority(writers, after):
+        return None
+    if can_commit and action is Action.PROMOTE:
+        return Failure.LEARNER_NOT_READY
+    started = {each.id for each in members.values() if each.started}
+    return Failure.UNHEALTHY if _is_majority(started, after) else Failure.NOT_ENOUGH_STARTED
+
+
+def _is_majority(some: set[int], voters: set[int]) -> bool:
+    return len(some & voters) >= majority(len(voters))
+
+
+def is_feasible(members: Sequence[MemberHealth], action: Action, member: int) -> bool:
+    """Whether `judge` allows a change if all connected members turn out to write."""
+    known = {each.id: Member(each.id, each.name, each.urls, (), not each.voter) for each in members}
+    connected = {each.id for each in members if each.connected}
+    return judge(action, known[member], known, connected) is None
 
 
 class MembershipPlanner:
@@ -109,7 +133,7 @@ class MembershipPlanner:
         learners = [each for each in members if not each.voter and each.wants_vote]
         ready = [each for each in learners if self._is_stable(each, now)]
         voters = [member for member in members if member.voter]
-        if not ready or sum(each.working for each in voters) + 1 < majority(len(voters) + 1):
+        if not ready or not is_feasible(members, Action.PROMOTE, min(ready).id):
             return None
         arriving = any(each.connected for each in learners if each not in ready)
         more = arriving or len(voters) + 1 < self._policy.target
@@ -130,7 +154,8 @@ class MembershipPlanner:
         patience = self._policy.remove_dead_after
         spare_voters = sum(member.voter for member in members) > self._policy.min_members
         for member in self._gone_for(patience, members, now) if patience else ():
-            if (spare_voters or not member.voter) and may_remove(members, member.id):
+            is_spare = spare_voters or not member.voter
+            if is_spare and is_feasible(members, Action.REMOVE, member.id):
                 return PlannedChange(ChangeKind.REMOVE, member.id)
         return None
 
@@ -195,7 +220,7 @@ def to_replace(members: Sequence[MemberHealth], newcomer: BootstrapMember) -> li
 
 
 def _check_removal(members: Sequence[MemberHealth], member: MemberHealth) -> None:
-    if not may_remove(members, member.id):
+    if not is_feasible(members, Action.REMOVE, member.id):
         raise Refused(f"no majority would be left without member {member.id:x}")
 
 

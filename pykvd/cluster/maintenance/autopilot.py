@@ -13,12 +13,12 @@ from typing import TYPE_CHECKING
 
 from pykvd.cluster.autopilot.bootstrap import BootstrapMember
 from pykvd.cluster.autopilot.changes import (
+    NO_MAJORITY,
     ChangeKind,
     MemberHealth,
     MembershipPlanner,
     Policy,
     Refused,
-    may_remove,
 )
 from pykvd.cluster.maintenance.periodic import PeriodicTask
 from pykvd.common.etcd.errors import Code, Failure, RpcError
@@ -140,9 +140,9 @@ class Autopilot(PeriodicTask):
                 _log.info("ended the CORRUPT alarm of a removed member", member_id=f"{member:x}")
 
     async def _change(
-        self, action: Action, member: int, reason: str, check: Callable[[], object]
+        self, action: Action, member: int, reason: str, check: Callable[[], object] = lambda: None
     ) -> None:
-        """Change the membership, unless `check` raises RpcError for the members' present health."""
+        """Change the membership, unless that costs the majority or `check` raises RpcError."""
         known = self._local.membership.members.get(member)
 
         def check_here() -> None:
@@ -151,7 +151,13 @@ class Autopilot(PeriodicTask):
                 raise Failure.NO_LEADER.error()
             check()
 
-        await self._reconfigurer.change(action, Member(member, "", ()), check_here)
+        try:
+            await self._reconfigurer.change(action, Member(member, "", ()), check_here, strict=True)
+        except RpcError as error:
+            if action is not Action.REMOVE or Failure.of(error) not in NO_MAJORITY:
+                raise
+            text = f"pykvd: no majority would be left without member {member:x}"
+            raise RpcError(Code.FAILED_PRECONDITION, text) from None
         done = "gave a member its vote" if action is Action.PROMOTE else "removed a member"
         _log.info(done, member_id=f"{member:x}", name=known.name if known else "", reason=reason)
 
@@ -177,7 +183,6 @@ class Autopilot(PeriodicTask):
                     connected=own or connected,
                     wants_vote=now - self._wishes.get(member.id, -WISH_S) < WISH_S,
                     behind=status.last_index - progress.match if progress else 0,
-                    stalled=self._leader.leadership.is_stalled(member.id),
                 )
             )
         return seen
@@ -198,7 +203,7 @@ class Autopilot(PeriodicTask):
             self._leader.stay()
             raise RpcError(Code.FAILED_PRECONDITION, "pykvd: no other member can lead")
         try:
-            await self._peers.ask_leader(LEAVE, self._local.member_id.to_bytes(8, "big"))
+            await self._peers.repeat_at_leader(LEAVE, self._local.member_id.to_bytes(8, "big"))
         except RpcError:
             self._leader.stay()
             raise
@@ -207,15 +212,8 @@ class Autopilot(PeriodicTask):
         """Answer a member that asks to be removed."""
         if not self._local.is_leader:
             raise Failure.NO_LEADER.error()
-        member = int.from_bytes(payload, "big")
-
-        def check() -> None:
-            if not may_remove(self._seen(), member):
-                text = f"pykvd: no majority would be left without member {member:x}"
-                raise RpcError(Code.FAILED_PRECONDITION, text)
-
         async with self._changing:
-            await self._change(Action.REMOVE, member, "it leaves", check)
+            await self._change(Action.REMOVE, int.from_bytes(payload, "big"), "it leaves")
         return b""
 
     # Members without data
@@ -259,7 +257,7 @@ class Autopilot(PeriodicTask):
             await self._change(Action.REMOVE, member, reason, partial(check, member))
         identity = member_id(newcomer.urls, str(time.time_ns()))
         learner = Member(identity, "", newcomer.urls, is_learner=True)
-        await self._reconfigurer.change(Action.ADD, learner)
+        await self._reconfigurer.change(Action.ADD, learner, strict=True)
         _log.info("added a learner", member_id=f"{identity:x}", name=newcomer.name)
         return wire.encode_admission(
             identity, wire.encode_members(self._local.cluster_id, self._local.membership.encoded())

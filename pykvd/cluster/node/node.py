@@ -149,6 +149,7 @@ class Node:
             local,
             driver,
             applier,
+            peers,
             sequence=local.first_number,
             timeout=config.request_timeout,
             retry=config.heartbeat_interval,

@@ -3,14 +3,19 @@
 import asyncio
 import math
 from collections.abc import Callable
+from contextlib import suppress
 
 from pykvd.cluster.node.driver import RaftDriver
 from pykvd.cluster.node.event_log import EventLog
 from pykvd.cluster.node.local_member import LocalMember
 from pykvd.cluster.node.peers import Peers
+from pykvd.cluster.node.quorum_check import QuorumCheck
 from pykvd.cluster.node.responder import FutureResponder
-from pykvd.common.etcd.errors import Failure
+from pykvd.common import memory
+from pykvd.common.cycles import drop_cancellation
+from pykvd.common.etcd.errors import Code, Failure, RpcError
 from pykvd.raft import (
+    NONE,
     ConfChange,
     ConfChangeError,
     ConfChangeKind,
@@ -28,7 +33,9 @@ _KINDS = {
     Action.PROMOTE: ConfChangeKind.ADD_VOTER,
 }
 
-
+#: The peer call that has the leader judge and propose a change. It takes the leader's term and the
+#: change, and returns the name of the `Failure` if the change is refused.
+CHANGE = "change"
 #: The answer to a change that an earlier leader did not get into the log.
 _LOST = b"lost"
 
@@ -53,6 +60,7 @@ class Reconfigurer:
         local: LocalMember,
         driver: RaftDriver,
         applier: Applier,
+        peers: Peers,
         *,
         sequence: int,
         timeout: float,
@@ -62,19 +70,28 @@ class Reconfigurer:
         self._driver = driver
         self._raft = driver.raft
         self._applier = applier
+        self._peers = peers
+        self._quorum = QuorumCheck(local, driver, peers)
         self._member_id = local.member_id
         self._timeout = timeout
         self._retry = retry
         self._sequence = sequence
         self._waiting: dict[int, _Responder] = {}
+        peers.serve(CHANGE, self._answer_change)
 
     async def change(
-        self, action: Action, member: Member, check: Callable[[], object] | None = None
+        self,
+        action: Action,
+        member: Member,
+        check: Callable[[], object] = lambda: None,
+        *,
+        strict: bool = False,
     ) -> None:
         """Change the membership through the log. Raises RpcError.
 
         While an earlier change is not applied yet, this one waits for it. Before each attempt
         `check` may raise RpcError: what was right at first may be wrong after a wait.
+        A `strict` change is refused unless a majority can write before and after it.
         """
         if self._local.stopping:
             raise Failure.STOPPED.error()
@@ -83,21 +100,26 @@ class Reconfigurer:
         change = MemberChange(action, member, self._member_id, self._sequence, limit)
         try:
             async with asyncio.timeout(self._timeout):
-                while await self._attempt(change, check) == _LOST:
+                while await self._attempt(change, check, strict=strict) == _LOST:
                     pass
         except TimeoutError:
             raise Failure.TIMEOUT.error() from None
-        except ConfChangeError:
-            raise Failure.NOT_ENOUGH_STARTED.error() from None
         finally:
             self._waiting.pop(change.sequence, None)
 
-    async def _attempt(self, change: MemberChange, check: Callable[[], object] | None) -> bytes:
+    async def _attempt(
+        self, change: MemberChange, check: Callable[[], object], *, strict: bool
+    ) -> bytes:
         responder = self._waiting[change.sequence] = _Responder(change)
+        # A task, because the next term must end the wait for a leader that never answers.
+        proposing = memory.vital(
+            asyncio.create_task(self._propose(responder, check, strict=strict))
+        )
+        proposing.add_done_callback(drop_cancellation)
         try:
-            await self._propose(as_conf_change(change), responder, check)
             return await responder.wait()
         finally:
+            proposing.cancel()
             responder.future.cancel()  # or asyncio logs an error that came after the caller left
 
     def term_begun(self, term: int) -> None:
@@ -107,19 +129,80 @@ class Reconfigurer:
                 responder.reply(_LOST)
 
     async def _propose(
-        self, change: ConfChange, responder: _Responder, check: Callable[[], object] | None
+        self, responder: _Responder, check: Callable[[], object], *, strict: bool
     ) -> None:
+        """Give a change to a leader, or answer with its refusal."""
         while not responder.done:
-            if check:
-                check()
             try:
-                self._raft.propose_conf_change(change)
+                check()
+                if strict and await self._forward(responder):
+                    return
+                refusal = await self._append(responder.change, strict=strict)
             except ProposalDropped:
                 await asyncio.sleep(self._retry)
-                continue
-            responder.term = self._raft.term
-            self._driver.process()
-            return
+            except RpcError as error:
+                responder.fail(error.code, error.message)
+            else:
+                responder.term = self._raft.term
+                if refusal:
+                    self._answer(responder.change, refusal)
+                return
+
+    async def _forward(self, responder: _Responder) -> bool:
+        """Have another member that leads judge and propose a change; False if none can."""
+        leader, term = self._raft.leader, self._raft.term
+        if leader in (NONE, self._member_id):
+            return False
+        responder.term, is_first = term, True
+        payload = term.to_bytes(8, "big") + responder.change.encode()
+        while True:
+            try:
+                refusal = await self._peers.call(leader, CHANGE, payload, self._timeout)
+            except RpcError as error:
+                if error.code == Code.UNIMPLEMENTED:  # releases up to 0.9
+                    responder.term = math.inf
+                    return False
+                is_first = False
+                await asyncio.sleep(self._retry)
+            else:
+                # After a call without an answer the change may be in the log despite a refusal.
+                if refusal and is_first:
+                    self._answer(responder.change, Failure[refusal.decode()])
+                return True
+
+    async def _answer_change(self, payload: bytes) -> bytes:
+        term, change = int.from_bytes(payload[:8], "big"), MemberChange.decode(payload[8:])
+        with suppress(TimeoutError):
+            async with asyncio.timeout(self._timeout):
+                # In a later term the caller proposes it again.
+                while self._raft.term == term:
+                    with suppress(ProposalDropped):
+                        refusal = await self._append(change, strict=True)
+                        return refusal.name.encode() if refusal else b""
+                    await asyncio.sleep(self._retry)
+        return b""
+
+    async def _append(self, change: MemberChange, *, strict: bool) -> Failure | None:
+        """Give a change to Raft, or return the refusal. Raises ProposalDropped.
+
+        Nothing is awaited after the verdict, and a leader drops a change while another is pending.
+        So it judges each against the very members that it changes.
+        """
+        raft, quorum = self._raft, self._quorum
+        if strict:
+            term, leader = raft.term, raft.leader
+            judged = quorum.by_writing if leader == self._member_id else quorum.by_asking
+            refusal = await judged(change)
+            if raft.term != term or raft.leader not in (leader, NONE):
+                raise ProposalDropped("the next leader judges for itself")
+            if refusal:
+                return refusal
+        try:
+            raft.propose_conf_change(as_conf_change(change))
+        except ConfChangeError:
+            return Failure.NOT_ENOUGH_STARTED
+        self._driver.process()
+        return None
 
     def apply(self, raft_change: ConfChange) -> tuple[ConfState, MemberChange | None]:
         """Apply a committed change; returns the configuration, and the change if it was made.

@@ -77,7 +77,7 @@ def move_leader(through: Member, target: int) -> Failure | None:
 
 
 def when_connected(change: Callable[[], Answer | Failure]) -> Answer | Failure:
-    """Repeat a change while it is refused because members were connected less than 5 s ago."""
+    """Repeat a change while it is refused because members have not caught up yet."""
     answer = change()
 
     def settled() -> bool:
@@ -86,5 +86,5 @@ def when_connected(change: Callable[[], Answer | Failure]) -> Answer | Failure:
             answer = change()
         return answer != UNHEALTHY
 
-    wait_until(settled, "members to be connected for long enough", pause=0.1)
+    wait_until(settled, "members to catch up", pause=0.1)
     return answer

@@ -117,7 +117,7 @@ def follow(advice: str, changes: dict[str, str]) -> str:
 
 
 def _type(script: str) -> str:
-    """What a script prints; typed again while the members have not been connected for 5 s."""
+    """What a script prints; typed again while the members have not caught up."""
     printed = ""
 
     def accepted() -> bool:

@@ -165,10 +165,11 @@ def test_additions_that_are_refused(three: Cluster) -> None:
     assert when_connected(lambda: add(follower, [leader.peer_url], learner=True)) == taken
 
 
-def test_no_learner_is_added_to_an_unhealthy_cluster(three: Cluster) -> None:
+def test_beside_a_dead_member_a_learner_is_added_but_no_voter(three: Cluster) -> None:
     three.followers()[0].kill()
     leader = three.leader()
-    wait_until(lambda: add(leader, [leader.peer_url], learner=True) == UNHEALTHY, "the refusal")
+    assert add(leader, [free_url()]) == UNHEALTHY
+    assert remove(leader, add(leader, [free_url()], learner=True).ID) is None
 
 
 def test_unknown_members_are_not_found(three: Cluster) -> None:

@@ -109,7 +109,7 @@ def make_room(scene):
 
 
 def settle(scene):
-    """Wait until members may be added and removed: they must have been connected for 5 s."""
+    """Wait until members may be added and removed: enough of them must have caught up."""
 
     def is_settled():
         with pytest.raises((errors.Unhealthy, errors.PeerURLExists)) as refusal:

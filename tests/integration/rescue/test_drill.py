@@ -479,8 +479,7 @@ DRILL = {
         scene=THREE,
         accident=[do.lose_n3, do.restart_n3],
         rescue="member remove {n2}",
-        fails="unhealthy cluster\nhint: .*connected for 5 s",
-        advice=[told("try again", do.settle), again],
+        second="member not found\nhint: .*removed already",
         aim=do.members_are("n1", "n3"),
     ),
     "remove a member without a majority": Row(

@@ -167,7 +167,7 @@ def test_transcript_of_a_cluster(subtests: pytest.Subtests) -> None:
                 command = command.replace(there, here)
             again = typed(command, endpoints)
             while "member add" in command and again.status:
-                # It may be done once all have been connected for five seconds.
+                # It may be done once all have caught up.
                 time.sleep(0.1)
                 again = typed(command, endpoints)
             if "member add" in command:

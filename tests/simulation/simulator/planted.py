@@ -16,6 +16,7 @@ import pytest
 
 import pykvd.cluster.autopilot.changes
 import pykvd.cluster.maintenance.autopilot
+import pykvd.cluster.node.quorum_check
 import pykvd.store.mvcc.index
 from pykvd.api.v3 import long_reads
 from pykvd.api.v3.long_reads import LongReads
@@ -250,8 +251,8 @@ def _promote_at_once(patch: pytest.MonkeyPatch) -> None:
 
 @fault("majority ignored", "members are removed though no majority of the others is healthy")
 def _remove_anybody(patch: pytest.MonkeyPatch) -> None:
-    for module in (pykvd.cluster.autopilot.changes, pykvd.cluster.maintenance.autopilot):
-        patch.setattr(module, "may_remove", lambda *_: True)
+    for module in (pykvd.cluster.autopilot.changes, pykvd.cluster.node.quorum_check):
+        patch.setattr(module, "judge", lambda *_: None)
 
 
 @fault("old id given again", "a member that lost its data joins under the id that it had")

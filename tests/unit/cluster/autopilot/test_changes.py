@@ -14,10 +14,13 @@ from pykvd.cluster.autopilot.changes import (
     MembershipPlanner,
     Policy,
     Refused,
+    is_feasible,
+    judge,
     majority,
-    may_remove,
     to_replace,
 )
+from pykvd.common.etcd.errors import Failure
+from pykvd.store.membership import Action, Member
 from tests.harness.models import model_settings
 
 POLICY = Policy(stabilization_time=10, remove_dead_after=60, min_members=3)
@@ -163,10 +166,25 @@ def test_a_member_is_not_replaced_at_the_cost_of_others(text: str, reason: str) 
         to_replace(members(text), BootstrapMember("n3", ("http://n3:1",)))
 
 
-def test_a_member_with_a_hung_log_does_not_count_for_a_majority() -> None:
-    one, two, three = members("1 2 3")
-    assert may_remove([one, two, three], 3)
-    assert not may_remove([one, two._replace(stalled=True), three], 3)
+@pytest.mark.parametrize(
+    ("action", "number", "writers", "refusal"),
+    [
+        (Action.REMOVE, 3, {1, 2}, None),
+        (Action.REMOVE, 3, {1, 3, 4}, Failure.UNHEALTHY),
+        (Action.REMOVE, 4, {1, 4}, Failure.UNHEALTHY),
+        (Action.REMOVE, 2, {1, 2}, Failure.NOT_ENOUGH_STARTED),
+        (Action.ADD, 5, {1, 2, 3}, None),
+        (Action.ADD, 5, {1, 2, 4}, Failure.NOT_ENOUGH_STARTED),
+        (Action.PROMOTE, 4, {1, 2, 4}, None),
+        (Action.PROMOTE, 4, {1, 2}, Failure.LEARNER_NOT_READY),
+        (Action.PROMOTE, 404, {1, 2}, None),
+        (Action.REMOVE, 404, {1}, None),
+    ],
+)
+def test_only_members_that_write_count_for_a_majority(action, number, writers, refusal) -> None:
+    """Voter 3 has not published its name, and 4 is a learner."""
+    known = {n: Member(n, "name" * (n != 3), (), is_learner=n == 4) for n in range(1, 5)}
+    assert judge(action, Member(number, "", ()), known, writers) is refusal
 
 
 def room(text: str, seconds: float, learners: int = 1) -> list[int]:
@@ -198,7 +216,7 @@ def test_every_step_of_a_plan_is_possible(marks: list[str], learners: int) -> No
         return
     seen = members(text)
     for member in plan:
-        assert may_remove(seen, member)
+        assert is_feasible(seen, Action.REMOVE, member)
         assert not next(each for each in seen if each.id == member).connected
         seen = [each for each in seen if each.id != member]
     assert sum(not each.voter for each in seen) < learners

@@ -21,7 +21,7 @@ def make() -> tuple[Reconfigurer, asyncio.Queue[object]]:
     raft = SimpleNamespace(term=1, propose_conf_change=given.put_nowait)
     driver = SimpleNamespace(raft=raft, process=lambda: None)
     local = SimpleNamespace(member_id=OWN.id, stopping=False, config=CONFIG)
-    made = Reconfigurer(local, driver, None, sequence=0, timeout=60.0, retry=60.0)
+    made = Reconfigurer(local, driver, None, Mock(), sequence=0, timeout=60.0, retry=60.0)
     return made, given
 
 
@@ -53,7 +53,7 @@ async def test_a_stop_while_a_change_waits_for_a_leader_logs_no_error() -> None:
     asyncio.get_running_loop().set_exception_handler(logged := Mock())
     driver = SimpleNamespace(raft=Mock(**{"propose_conf_change.side_effect": drop}))
     local = SimpleNamespace(member_id=OWN.id, stopping=False, config=CONFIG)
-    reconfigurer = Reconfigurer(local, driver, None, sequence=0, timeout=60.0, retry=60.0)
+    reconfigurer = Reconfigurer(local, driver, None, Mock(), sequence=0, timeout=60.0, retry=60.0)
     change = asyncio.ensure_future(reconfigurer.change(Action.ADD, OWN))
     await asyncio.sleep(0)
     reconfigurer.stop()
