@@ -3,10 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+from contextlib import closing
+from http.client import HTTPConnection
 from typing import TYPE_CHECKING
 
 import pytest
 
+import pykvd
+from pykvd.client.errors import Unhealthy
 from pykvd.cluster.node import disks
 from tests.harness import eventually
 from tests.integration.cluster.together import NAMES, together
@@ -53,3 +57,27 @@ async def test_probes_log_and_metrics_name_the_file(
 
         await eventually(recovered, "the probes to pass")
         assert await page("/readyz/disk?verbose") == "200 [+]disk ok\nok\n"
+
+
+async def test_changes_through_v2_and_v3_count_only_members_that_write(tmp_path: Path) -> None:
+    async with together(tmp_path, enable_v2=True) as cluster:
+        leader = await cluster.leader()
+        sick, sound = (name for name in NAMES if name != leader)
+        sick_id, sound_id = (cluster.node(name).local.member_id for name in (sick, sound))
+        endpoint = cluster.servers[sound].endpoint
+
+        def remove_through_v2(member: int) -> int:
+            with closing(HTTPConnection(endpoint.removeprefix("http://"), timeout=60)) as link:
+                link.request("DELETE", f"/v2/members/{member:x}")
+                return link.getresponse().status
+
+        async with pykvd.AsyncClient(endpoint, timeout=60) as client:
+            with cluster.node(sick).log._owner:
+                assert await asyncio.to_thread(remove_through_v2, sound_id) == 500
+                assert not (cluster.node(sound).local.directory / "left").exists()
+                hint = f"the disk of {sick} hangs: .* member remove {sick_id:x}"
+                with pytest.raises(Unhealthy, match=hint):
+                    await client.cluster.remove(sound_id)
+                assert await asyncio.to_thread(remove_through_v2, sick_id) == 204
+                await client.put("key", "value")
+        await cluster.servers.pop(sick).kill()
