@@ -297,6 +297,29 @@ def test_two_removals_at_once_that_are_safe_only_alone():
         scene.put(scene.leader, b"k")
 
 
+def test_a_member_that_dies_after_it_has_written_does_not_count():
+    with cluster(3) as scene:
+        leader, (dying, other) = scene.leader, scene.followers
+        leader.disk.hung.add("log")
+        answers = scene.begin(leader, removal(other))
+        scene.run(0.3)
+        dying.kill()
+        leader.disk.hung.clear()
+        scene.until(lambda: answers)
+        assert answers[0] == UNHEALTHY
+
+
+def test_the_autopilot_keeps_a_member_that_returns_during_the_check():
+    with cluster(4, remove_dead_after=1.0, min_members=3) as scene:
+        leader, (dead, slow, _) = scene.leader, scene.followers
+        leader.loop.run(leader.autopilot.start)
+        dead.kill()
+        slow.disk.hung.add("log")
+        scene.until(leader.autopilot._changing.locked)
+        scene.mend()
+        scene.check_writes({1, 2, 3, 4})
+
+
 def test_a_member_that_only_the_leader_cannot_reach():
     with cluster(3) as scene:
         sick, through = scene.followers

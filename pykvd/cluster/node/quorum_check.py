@@ -44,11 +44,10 @@ class QuorumCheck:
             # A leader whose own log hangs would never apply the change, and count the old voters.
             if status.persisted < probe.last_index:
                 return None
-            if (progress := status.progress.get(member)) and progress.match >= probe.last_index:
-                return True
-            # A pending change may yet alter the verdict.
-            is_gone = member != status.id and self._peers.connected_since(member) is None
-            return False if is_gone and not status.changing else None
+            if member != status.id and self._peers.connected_since(member) is None:
+                return None if status.changing else False  # a pending change may alter the verdict
+            progress = status.progress.get(member)
+            return True if progress and progress.match >= probe.last_index else None
 
         return await self._verdict(change, can_write)
 

@@ -137,7 +137,7 @@ class Reconfigurer:
                 check()
                 if strict and await self._forward(responder):
                     return
-                refusal = await self._append(responder.change, strict=strict)
+                refusal = await self._append(responder.change, check, strict=strict)
             except ProposalDropped:
                 await asyncio.sleep(self._retry)
             except RpcError as error:
@@ -182,8 +182,10 @@ class Reconfigurer:
                     await asyncio.sleep(self._retry)
         return b""
 
-    async def _append(self, change: MemberChange, *, strict: bool) -> Failure | None:
-        """Give a change to Raft, or return the refusal. Raises ProposalDropped.
+    async def _append(
+        self, change: MemberChange, check: Callable[[], object] = lambda: None, *, strict: bool
+    ) -> Failure | None:
+        """Give a change to Raft, or return the refusal. Raises ProposalDropped or RpcError.
 
         Nothing is awaited after the verdict, and a leader drops a change while another is pending.
         So it judges each against the very members that it changes.
@@ -197,6 +199,7 @@ class Reconfigurer:
                 raise ProposalDropped("the next leader judges for itself")
             if refusal:
                 return refusal
+            check()
         try:
             raft.propose_conf_change(as_conf_change(change))
         except ConfChangeError:
