@@ -42,6 +42,7 @@ PURE = (
     "daemon/callers",
     "doctor",
     "common/fairqueue",
+    "common/slices",
     "raft",
     "store/apply",
     "store/archive/succession",

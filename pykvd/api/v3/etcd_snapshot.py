@@ -14,6 +14,7 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import BinaryIO
 
+from pykvd.common.pacing import Pacer
 from pykvd.store.datadir.directory import SCRATCH_SUFFIX
 from pykvd.store.etcdfiles.conversion import write_database
 from pykvd.store.mvcc.backend.backend import Backend
@@ -34,9 +35,10 @@ async def etcd_database(
             with tempfile.TemporaryDirectory(SCRATCH_SUFFIX, "snapshot-", scratch) as folder:
                 copy = scratch / Path(folder).name / "data.mdb"
                 with copy.open("wb") as file:
-                    await _copy_store(backend, file.write, scratch)
+                    await _copy_store(backend, Pacer(file.fileno(), file.write).write, scratch)
+                pacer = Pacer(database.fileno(), database.write)
                 # If the call is cancelled, the thread fails at its next write to the closed file.
-                await asyncio.to_thread(write_database, copy, database, lambda _: None)
+                await asyncio.to_thread(write_database, copy, database, lambda _: None, pacer=pacer)
         size = database.seek(0, os.SEEK_END)
         database.seek(0)
         yield database, size

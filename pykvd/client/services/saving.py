@@ -7,11 +7,8 @@ from pathlib import Path
 from typing import BinaryIO
 
 from pykvd.common.files import durable, owners
+from pykvd.common.pacing import Pacer, is_local
 from pykvd.common.platforms import open_descriptor
-from pykvd.common.system import start_writeback
-
-#: Bytes that are handed to the disk together during a download.
-WRITEBACK_BYTES = 4 << 20
 
 
 def is_special(name: str) -> bool:
@@ -35,8 +32,7 @@ class SnapshotFile:
         self.part: Path | None = None
         """The temporary file; None for a FIFO or a device, which is written in place."""
         self._file: BinaryIO | None = None
-        self._size = 0
-        self._handed_over = 0
+        self._pacer: Pacer | None = None
 
     def open(self) -> BinaryIO:
         """Make the file."""
@@ -48,15 +44,14 @@ class SnapshotFile:
         descriptor = open_descriptor(self.part, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
         self._file = os.fdopen(descriptor, "wb")
         owners.keep_owner(descriptor, Path(self._name))
+        self._pacer = Pacer(descriptor, self._file.write, syncs=is_local(descriptor))
         return self._file
 
     def write(self, *chunks: bytes) -> None:
-        """Append bytes. The disk begins on them early, so that little is left for the sync."""
+        """Append bytes, in slices: the disk may also have a member's log."""
         assert self._file
-        self._size += sum(map(self._file.write, chunks))
-        if self.part and self._size - self._handed_over >= WRITEBACK_BYTES:
-            start_writeback(self._file.fileno(), self._handed_over)
-            self._handed_over = self._size
+        for chunk in chunks:
+            (self._pacer or self._file).write(chunk)
 
     def publish(self) -> None:
         """Sync the file, and replace the target with it."""

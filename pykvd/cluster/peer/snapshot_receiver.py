@@ -8,6 +8,7 @@ one.
 from __future__ import annotations
 
 import asyncio
+import functools
 import os
 import shutil
 from collections import Counter
@@ -23,7 +24,8 @@ from pykvd.common.histogram import DISK_BOUNDS, Histogram, exponential, timing
 from pykvd.common.logs import get_logger
 from pykvd.common.logs.progress import Progress
 from pykvd.common.logs.repeats import Repeats
-from pykvd.common.system import start_writeback, sync_data, sync_file
+from pykvd.common.pacing import Pacer
+from pykvd.common.system import sync_file
 from pykvd.common.tasks import shield
 from pykvd.common.threads import off_loop
 from pykvd.raft import MessageKind
@@ -43,8 +45,6 @@ READ_AT_ONCE = 1 << 20
 """Bytes read at a time to hash what an earlier attempt left."""
 WRITTEN_TOGETHER = 8
 """The most chunks that a thread gets at once."""
-SYNC_BYTES = 16 << 20
-"""Bytes after which the file is synced: one sync of gigabytes delays every other on the disk."""
 
 _log = get_logger("peer")
 
@@ -252,7 +252,8 @@ class _Partial:
         self.descriptor = os.open(path, os.O_RDWR | os.O_CREAT, 0o600)
         for offset in range(0, size, READ_AT_ONCE):
             self._digest.update(os.pread(self.descriptor, min(READ_AT_ONCE, size - offset), offset))
-        self.size = size
+        self.size = os.lseek(self.descriptor, size, os.SEEK_SET)
+        self._pacer = Pacer(self.descriptor, functools.partial(os.write, self.descriptor), size)
 
     def close(self) -> None:
         """Close the file if it was opened."""
@@ -261,7 +262,6 @@ class _Partial:
 
     def add(self, chunks: list[wire.Chunk], whole: int, max_bytes: int) -> None:
         """Add verified chunks. Raises RpcError if one does not fit, or the disk is full."""
-        first = self.size
         for chunk in chunks:
             try:
                 data = unpack(chunk.data, max_bytes) if chunk.is_packed else chunk.data
@@ -270,22 +270,14 @@ class _Partial:
             if chunk.offset != self.size or self.size + len(data) > whole:
                 raise RpcError(Code.DATA_LOSS, f"peer: chunk at {chunk.offset} is misplaced")
             self._append(data)
-        # Not after a sync: it would drop the pages before the index is built from them.
-        if first // SYNC_BYTES == self.size // SYNC_BYTES:
-            start_writeback(self.descriptor, first)
 
     def _append(self, data: bytes) -> None:
-        written = 0
         try:
-            while written < len(data):
-                position = self.size + written
-                written += os.pwrite(self.descriptor, memoryview(data)[written:], position)
-            if (self.size + written) // SYNC_BYTES > self.size // SYNC_BYTES:
-                sync_data(self.descriptor)
+            self._pacer.write(data)
         except OSError as error:
             os.ftruncate(self.descriptor, self.size)
             raise RpcError(Code.RESOURCE_EXHAUSTED, f"peer: snapshot: {error}") from error
-        self.size += written
+        self.size += len(data)
         self._digest.update(data)
 
     def verify(self, digest: bytes, size: int) -> None:

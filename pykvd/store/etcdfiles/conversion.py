@@ -9,6 +9,7 @@ from pathlib import Path
 from struct import Struct
 from typing import BinaryIO
 
+from pykvd.common.pacing import Pacer
 from pykvd.pb.auth_pb2 import Role, User
 from pykvd.pb.etcd_files_pb2 import Lease
 from pykvd.pb.rpc_pb2 import AlarmMember
@@ -90,7 +91,11 @@ def fill_store(database: EtcdDatabase, directory: Path, progress: Progress) -> N
 
 
 def write_database(
-    store: Path, file: BinaryIO, progress: Progress, page_size: int = PAGE_BYTES
+    store: Path,
+    file: BinaryIO,
+    progress: Progress,
+    page_size: int = PAGE_BYTES,
+    pacer: Pacer | None = None,
 ) -> None:
     """Write a store, its directory or its data file, to an empty file as etcd's database."""
     environment = Environment(store, readonly=True)
@@ -98,7 +103,7 @@ def write_database(
         tables = {name: dict(environment.table(name)) for name in _TABLES}
     finally:
         environment.close()
-    writer = BoltWriter(file, page_size)
+    writer = BoltWriter(file, page_size, pacer)
     writer.write_bucket(b"key", _records(store, progress))
     for bucket, convert in _BUCKETS.items():
         writer.write_bucket(bucket, sorted(convert(tables)))

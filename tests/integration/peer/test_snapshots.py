@@ -19,6 +19,7 @@ import pytest
 
 from pykvd.cluster.peer import snapshot_compression, snapshot_receiver, snapshot_sender, wire
 from pykvd.cluster.peer.channel import Channel
+from pykvd.common import pacing
 from pykvd.common.optional import import_zstd, warn_once
 from tests.harness import eventually
 from tests.integration.peer.harness import (
@@ -82,10 +83,9 @@ async def test_the_file_is_synced_while_it_arrives(
 ) -> None:
     sizes: list[int] = []
     step = 2 * QUICK.chunk_bytes
-    monkeypatch.setattr(snapshot_receiver, "SYNC_BYTES", step)
-    monkeypatch.setattr(
-        snapshot_receiver, "sync_data", lambda fd: sizes.append(os.fstat(fd).st_size)
-    )
+    monkeypatch.setattr(pacing, "SLICE_BYTES_MIN", step)
+    monkeypatch.setattr(pacing, "SLICE_BYTES_MAX", step)
+    monkeypatch.setattr(pacing, "sync_data", lambda fd: sizes.append(os.fstat(fd).st_size))
     await pair[0].network.send_snapshot(
         snapshot_message(2, 1), make_file(tmp_path, 3 * step + 1)[0]
     )

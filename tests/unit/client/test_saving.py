@@ -8,6 +8,7 @@ import pytest
 
 from pykvd.client.services import saving
 from pykvd.client.services.snapshots import Checksum
+from pykvd.common import pacing
 
 DATA = bytes(range(256)) * 2
 
@@ -31,8 +32,8 @@ def test_the_checksum_does_not_depend_on_the_chunks(sizes):
 
 def test_the_disk_begins_on_the_file_before_its_sync(tmp_path, monkeypatch):
     offsets = []
-    monkeypatch.setattr(saving, "WRITEBACK_BYTES", 4 * len(DATA))
-    monkeypatch.setattr(saving, "start_writeback", lambda _, offset: offsets.append(offset))
+    monkeypatch.setattr(pacing, "WRITEBACK_BYTES", 4 * len(DATA))
+    monkeypatch.setattr(pacing, "start_writeback", lambda _, offset: offsets.append(offset))
     with closing(saving.SnapshotFile(str(tmp_path / "s.db"))) as output:
         output.open()
         for _ in range(5):

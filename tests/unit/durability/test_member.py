@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 import pykvd
-from pykvd.cluster.peer import snapshot_receiver
+from pykvd.common import pacing
 from pykvd.config import Config
 from pykvd.server.bootstrap import directory_of
 from pykvd.server.rejoining import set_aside
@@ -96,7 +96,7 @@ def test_a_defragmentation_replies_after_the_sync_of_its_rename(disk, tmp_path):
 
 
 def test_a_snapshot_is_synced_before_the_log_is_marked(disk, tmp_path, monkeypatch):
-    monkeypatch.setattr(snapshot_receiver, "SYNC_BYTES", 1)
+    monkeypatch.setattr(pacing, "SLICE_BYTES_MAX", 16 << 10)
     suffixes = []
     disk.before_sync = lambda path: suffixes.append(path.suffix)
     (tmp_path / "n3").symlink_to(disk.root)
@@ -111,7 +111,7 @@ def test_a_snapshot_is_synced_before_the_log_is_marked(disk, tmp_path, monkeypat
         cluster[2].start()
         cluster[2].client().put("later", "1")
         cluster[2].stop()
-    assert suffixes.count(".part") >= 3  # after its only chunk, at its end, and for its rename
+    assert suffixes.count(".part") >= 3  # after a slice, at its end, and for its rename
     assert not Path("member/db/1").exists()
     assert disk.unsynced(Path("member/db")) == []
     assert_every_cut_opens(disk, tmp_path, ".", first)

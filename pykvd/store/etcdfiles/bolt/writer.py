@@ -7,6 +7,7 @@ At the end come the bucket of buckets, an empty list of free pages, and the meta
 from collections.abc import Iterable
 from typing import BinaryIO
 
+from pykvd.common.pacing import Pacer
 from pykvd.store.etcdfiles.bolt.pages import (
     BRANCH,
     BRANCH_ELEMENT,
@@ -25,14 +26,17 @@ PAGE_BYTES = 4096
 
 
 class BoltWriter:
-    """Writes buckets to an empty file; `finish` completes it."""
+    """Writes buckets to an empty file; `finish` completes it. A `pacer` writes the pages."""
 
-    def __init__(self, file: BinaryIO, page_size: int = PAGE_BYTES) -> None:
+    def __init__(
+        self, file: BinaryIO, page_size: int = PAGE_BYTES, pacer: Pacer | None = None
+    ) -> None:
         self.page_size = page_size
         self._file = file
+        self._append = (pacer or file).write
         self._buckets: dict[bytes, int] = {}
         self._pages = 2
-        file.write(bytes(2 * page_size))
+        self._append(bytes(2 * page_size))
 
     def write_page(self, flags: int, count: int, body: bytes) -> int:
         """Append a page, with overflow pages if `body` needs them; returns its number."""
@@ -40,7 +44,7 @@ class BoltWriter:
         size = HEADER.size + len(body)
         pages = -(-size // self.page_size)
         head = HEADER.pack(number, flags, count, pages - 1)
-        self._file.write(b"%b%b%b" % (head, body, bytes(pages * self.page_size - size)))
+        self._append(b"%b%b%b" % (head, body, bytes(pages * self.page_size - size)))
         self._pages += pages
         return number
 

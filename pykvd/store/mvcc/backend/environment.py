@@ -22,7 +22,7 @@ import lmdb
 from pykvd.common.files import durable, pinned_paths
 from pykvd.common.system import check_machine
 from pykvd.store.mvcc.backend.contents import BAD_PAGES, Contents, Records, Size
-from pykvd.store.mvcc.backend.export import SYNC_BYTES, Export, corrupt, measure
+from pykvd.store.mvcc.backend.export import PIPE_BYTES, Export, corrupt, measure
 from pykvd.store.mvcc.backend.read_ahead import ReadAhead
 from pykvd.store.mvcc.backend.reader_table import READERS, readers_in_memory
 from pykvd.store.mvcc.errors import StoreDamagedError
@@ -376,7 +376,7 @@ class Environment:
             for ids, records in self.slices(CHECKED_TOGETHER):
                 waiting.ids.extend(ids)
                 waiting.values.extend(records)
-                if (size := size + sum(map(len, records))) >= SYNC_BYTES:
+                if (size := size + sum(map(len, records))) >= PIPE_BYTES:
                     copy.write(waiting, [], {})
                     waiting, size = Records([], []), 0
             copy.write(waiting, [], {})

@@ -17,7 +17,8 @@ from typing import TYPE_CHECKING, BinaryIO, cast
 import lmdb
 
 from pykvd.common.histogram import Histogram, timing
-from pykvd.common.system import start_writeback, sync_data, sync_file
+from pykvd.common.pacing import Pacer
+from pykvd.common.system import sync_file
 from pykvd.store.mvcc.backend.contents import Contents
 from pykvd.store.mvcc.backend.copying import copy_of
 from pykvd.store.mvcc.errors import StoreDamagedError
@@ -28,8 +29,6 @@ if TYPE_CHECKING:
 
 #: Bytes that are read at once for a file.
 PIPE_BYTES = 1 << 20
-#: Bytes of a copy that are synced together: one sync of gigabytes delays the log's.
-SYNC_BYTES = 16 << 20
 #: Growth of the store's file, in bytes, that an export may cause whatever the size of the store.
 GROWTH_BYTES = 256 << 20
 _MISCOUNTED = "its pages are not those that it has counted"
@@ -213,12 +212,9 @@ class Export:
     def save(self, file: Path) -> None:
         """Write the export to a new file, synced. Raises OSError."""
         with self.open() as source, file.open("xb") as target:
+            pacer = Pacer(target.fileno(), target.write)
             while piece := source.read(PIPE_BYTES):
-                target.write(piece)
-                if target.tell() % SYNC_BYTES == 0:
-                    sync_data(target.fileno())
-                else:
-                    start_writeback(target.fileno(), target.tell() - len(piece))
+                pacer.write(piece)
             target.flush()
             sync_file(target.fileno())
 

@@ -10,7 +10,7 @@ from pykvd.common import memory
 from pykvd.common.cycles import drop_cancellation
 from pykvd.common.etcd.quota import SHORT
 from pykvd.common.logs import get_logger
-from pykvd.store.mvcc.backend.export import PIPE_BYTES, SYNC_BYTES
+from pykvd.store.mvcc.backend.export import PIPE_BYTES
 from pykvd.store.mvcc.backend.spool import Chunk, SpoolError
 
 if TYPE_CHECKING:
@@ -24,6 +24,8 @@ if TYPE_CHECKING:
 #: An export is spilled once it has caused this share of the growth that would end it: early enough
 #: for the copy to finish, and late enough that a fast receiver needs none.
 GROWTH_SHARE = 0.125
+#: Bytes that are spilled between two commits.
+STEP_BYTES = 16 << 20
 
 _log = get_logger("snapshot")
 
@@ -110,7 +112,7 @@ class ExportSpill:
     def _spill_some(self, source: Pipe) -> None:
         """Commits wait for this, so heavy writes cannot outrun it."""
         export = self.export
-        for _ in range(SYNC_BYTES // PIPE_BYTES):
+        for _ in range(STEP_BYTES // PIPE_BYTES):
             position = source.position
             if position == export.size:
                 return

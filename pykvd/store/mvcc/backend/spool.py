@@ -10,14 +10,14 @@ import shutil
 import tempfile
 import threading
 import weakref
+from functools import partial
 from typing import TYPE_CHECKING
 
 import google_crc32c
 
 from pykvd.common.files.oserrors import reason
 from pykvd.common.gotext.numbers import human_bytes
-from pykvd.common.system import sync_data
-from pykvd.store.mvcc.backend.export import SYNC_BYTES
+from pykvd.common.pacing import Pacer
 
 if TYPE_CHECKING:
     from io import FileIO
@@ -29,6 +29,8 @@ if TYPE_CHECKING:
 RESERVE_BYTES = 256 << 20
 #: A file's space is freed when all of it is read, so the next one begins at this size.
 FILE_BYTES = 64 << 20
+#: Freeing the blocks of a larger file would block the loop.
+LARGE_BYTES = 16 << 20
 #: A spool with a limit needs at most this many larger files, of the descriptors kept for files.
 LIMITED_FILES = 8
 #: While there are fewer files, each answer begins its own, so that no other keeps its space.
@@ -49,17 +51,17 @@ class _File:
         file = tempfile.TemporaryFile(dir=directory, buffering=0)  # noqa: SIM115 - as above
         weakref.finalize(self, _close, file).atexit = False
         self.descriptor, self.size = file.fileno(), 0
+        self._pacer = Pacer(self.descriptor, partial(os.write, self.descriptor))
 
     def append(self, data: bytes) -> None:
-        start = self.size
-        while (done := self.size - start) < len(data):
-            self.size += os.pwrite(self.descriptor, data[done:], self.size)
-        if start // SYNC_BYTES < self.size // SYNC_BYTES:
-            sync_data(self.descriptor)  # gigabytes of dirty pages would delay the log's syncs
+        try:
+            self._pacer.write(data)
+        finally:
+            self.size = os.fstat(self.descriptor).st_size
 
 
 def _close(file: FileIO) -> None:
-    if os.fstat(file.fileno()).st_size > SYNC_BYTES:  # freeing its blocks would block the loop
+    if os.fstat(file.fileno()).st_size > LARGE_BYTES:
         threading.Thread(target=file.close, name="pykvd-remove", daemon=True).start()
     else:
         file.close()

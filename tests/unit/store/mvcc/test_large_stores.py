@@ -11,6 +11,7 @@ from pathlib import Path
 
 import pytest
 
+from pykvd.common import pacing
 from pykvd.common.files.pinned_paths import Pins
 from pykvd.store.datadir import compaction_hashes, sweeper
 from pykvd.store.datadir.committer import Committer
@@ -179,9 +180,10 @@ def test_a_crash_while_an_unused_copy_is_freed_finds_the_whole_store(disk, slow_
 
 def test_a_defragmentation_syncs_its_copy_in_pieces(disk, monkeypatch):
     sizes = [0]
-    monkeypatch.setattr(export, "SYNC_BYTES", export.PIPE_BYTES)
-    for name in ("sync_data", "sync_file"):
-        monkeypatch.setattr(export, name, lambda file: sizes.append(os.fstat(file).st_size))
+    monkeypatch.setattr(pacing, "SLICE_BYTES_MIN", export.PIPE_BYTES)
+    monkeypatch.setattr(pacing, "SLICE_BYTES_MAX", export.PIPE_BYTES)
+    for module, name in ((pacing, "sync_data"), (export, "sync_file")):
+        monkeypatch.setattr(module, name, lambda file: sizes.append(os.fstat(file).st_size))
     disk.run(disk.backend.defragment())
     assert sizes[-1] == disk.backend.size
     assert max(after - before for before, after in pairwise(sizes)) == export.PIPE_BYTES
@@ -191,8 +193,7 @@ def test_a_copy_that_fails_half_way_leaves_the_old_file_and_no_thread(disk, monk
     def full(_file):
         raise OSError(errno.ENOSPC, "No space left on device")
 
-    monkeypatch.setattr(export, "SYNC_BYTES", export.PIPE_BYTES)
-    monkeypatch.setattr(export, "sync_data", full)
+    monkeypatch.setattr(pacing, "sync_data", full)
     with pytest.raises(OSError, match="No space"):
         disk.run(disk.backend.defragment())
     assert [each.name for each in disk.directory.iterdir()] == ["1"]

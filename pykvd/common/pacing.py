@@ -1,0 +1,75 @@
+"""Writes a large file in synced slices: a log on the same disk waits for all that is queued."""
+
+import os
+from collections.abc import Callable
+from pathlib import Path
+
+from pykvd.common.clocks import perf_counter
+from pykvd.common.slices import Slices
+from pykvd.common.system import start_writeback, sync_data
+
+#: The bounds of a slice, and the seconds that its sync should take.
+SLICE_BYTES_MIN, SLICE_BYTES_MAX = 256 << 10, 16 << 20
+SLICE_S = 0.01
+#: Bytes of a slice that the disk begins on while the next ones are made.
+WRITEBACK_BYTES = 1 << 20
+#: As in proc_pid_mountinfo(5).
+MOUNTS = Path("/proc/self/mountinfo")
+_REMOTE_TYPES = (b"fuse", b"nfs", b"cifs", b"smb", b"9p", b"virtiofs", b"ceph")
+
+
+class Pacer:
+    """Appends to a file of `size` bytes with `write`, which returns how many it has taken.
+
+    Its owner syncs the last slice. Without `syncs` the disk only begins early.
+    """
+
+    #: Slices that this process has synced.
+    synced = 0
+
+    def __init__(
+        self,
+        descriptor: int,
+        write: Callable[[memoryview], int],
+        size: int = 0,
+        *,
+        syncs: bool = True,
+    ) -> None:
+        self._descriptor, self._write, self._syncs = descriptor, write, syncs
+        self._size = self._slice_start = self._handed_over = size
+        self._slices = Slices(SLICE_BYTES_MIN, SLICE_BYTES_MAX, SLICE_S)
+
+    def write(self, data: bytes | memoryview) -> int:
+        """Append all of `data`, and return its length; blocks. Raises OSError."""
+        rest = memoryview(data)
+        while rest:
+            left = self._slice_start + self._slices.size - self._size
+            written = self._write(rest[:left] if self._syncs else rest)
+            rest = rest[written:]
+            self._size += written
+            if self._syncs and written == left:
+                self._sync()
+            elif self._size - self._handed_over >= WRITEBACK_BYTES:
+                start_writeback(self._descriptor, self._handed_over)
+                self._handed_over = self._size
+        return len(data)
+
+    def _sync(self) -> None:
+        # Writeback must begin behind synced pages, or it would drop them from the cache.
+        self._slice_start = self._handed_over = self._size
+        begin = perf_counter()
+        sync_data(self._descriptor)
+        self._slices.took(perf_counter() - begin)
+        Pacer.synced += 1
+
+
+def is_local(descriptor: int) -> bool:
+    """Whether Linux has a file on its own disks. On a mounted bucket, each sync is an upload."""
+    try:
+        mounts = MOUNTS.read_bytes().splitlines()
+    except OSError:
+        return False
+    device = os.fstat(descriptor).st_dev
+    number = b"%d:%d" % (os.major(device), os.minor(device))
+    types = (each.partition(b" - ")[2] for each in mounts if each.split()[2] == number)
+    return not next(types, b"").startswith(_REMOTE_TYPES)
