@@ -6,6 +6,7 @@ import time
 from pykvd.common import clocks, memory
 from pykvd.common.histogram import Histogram, exponential
 from pykvd.common.logs import get_logger
+from pykvd.common.slices import Slices
 from pykvd.store.datadir.committer import Committer
 from pykvd.store.datadir.compaction_hashes import CompactionHashes
 from pykvd.store.mvcc.store import Store
@@ -14,6 +15,12 @@ from pykvd.store.mvcc.store import Store
 #: A commit reads the records that it removes, and new records wait in memory until it is done.
 PENDING_BYTES_MAX = 64 << 20
 PENDING_REMOVALS_MAX = 10_000
+#: Each removal may rewrite a page, which the log waits for. So a commit has only as many as take
+#: these seconds, or the least number.
+COMMIT_S = 0.05
+PENDING_REMOVALS_MIN = 250
+#: It has this many more for each new record, so that writes cannot outrun a sweep.
+REMOVALS_PER_RECORD = 4
 
 _log = get_logger("compaction")
 
@@ -112,15 +119,20 @@ class Sweeper:
     async def _remove(self, revision: int) -> None:
         """Remove the records that only revisions before `revision` need."""
         backend, resumed = self._store.backend, clocks.monotonic()
+        slices = Slices(PENDING_REMOVALS_MIN, PENDING_REMOVALS_MAX, COMMIT_S)
+
+        def limit() -> int:
+            more = REMOVALS_PER_RECORD * backend.pending_records
+            return min(slices.size + more, PENDING_REMOVALS_MAX)
+
         with backend.environment.scanning:
-            for _ in self._store.sweep(self._batch, revision):
+            for _ in self._store.sweep(self._batch, revision, limit):
                 self.batch_milliseconds.observe((clocks.monotonic() - resumed) * 1000)
-                await asyncio.sleep(self._pause)
-                if (
-                    backend.uncommitted_bytes > PENDING_BYTES_MAX
-                    or backend.pending_removals >= PENDING_REMOVALS_MAX
-                ):
+                if backend.pending_removals >= limit():
+                    slices.took(await self._commit_removals())
+                elif backend.uncommitted_bytes > PENDING_BYTES_MAX:
                     await self._committer.flush()
+                await asyncio.sleep(self._pause)
                 resumed = clocks.monotonic()
         self._removed = revision
         if backend.pending_removals:
@@ -134,6 +146,13 @@ class Sweeper:
                 await asyncio.wait([self._task])
         finally:
             self.waiting -= 1
+        await self._commit_removals()
+
+    async def _commit_removals(self) -> float:
+        """Returns the seconds that it took."""
+        clock = asyncio.get_running_loop().time
+        begin = clock()
         await self._committer.flush()
         if self._store.backend.removing:  # that commit had begun before the last removals
             await self._committer.flush()
+        return clock() - begin

@@ -441,8 +441,10 @@ class Store:
         self.compact_revision = revision
         self.backend.set(META_TABLE, COMPACT_KEY, str(revision).encode())
 
-    def sweep(self, batch: int, revision: int | None = None) -> Iterator[None]:
-        """Remove the records of the last compaction; yields after `batch` keys or many records.
+    def sweep(
+        self, batch: int, revision: int | None = None, records: Callable[[], int] | None = None
+    ) -> Iterator[None]:
+        """Remove the records of the last compaction; yields after `batch` keys or `records()`.
 
         With an earlier `revision` it removes only what a compaction at that one would.
         """
@@ -451,20 +453,23 @@ class Store:
         self.swept_revision = max(self.swept_revision, revision)
         past = self.index.past
         removed: list[int] = []
+        together = _swept_together(records)
         for position, key in enumerate(list(past), 1):
             # A sweep may stop at any yield, so each part is a complete compaction at an earlier
             # revision.
-            while (ids := past.get(key)) and len(ids) > SWEPT_TOGETHER:
-                earlier = ids[SWEPT_TOGETHER] >> MAIN_SHIFT
+            while (ids := past.get(key)) and len(ids) > together:
+                earlier = ids[together] >> MAIN_SHIFT
                 if earlier >= revision or not (some := self.index.compact_key(key, earlier)):
                     break
                 removed += some
                 self._remove(removed)
                 yield
+                together = _swept_together(records)
             removed += self.index.compact_key(key, revision)
-            if position % batch == 0 or len(removed) >= SWEPT_TOGETHER:
+            if position % batch == 0 or len(removed) >= together:
                 self._remove(removed)
                 yield
+                together = _swept_together(records)
         self._remove(removed)
 
     def _remove(self, ids: list[int]) -> None:
@@ -472,6 +477,10 @@ class Store:
         self.compacted_records += len(ids)
         self.backend.remove(ids)
         ids.clear()
+
+
+def _swept_together(records: Callable[[], int] | None) -> int:
+    return SWEPT_TOGETHER if records is None else min(records(), SWEPT_TOGETHER)
 
 
 def is_by_key_unfiltered(request: RangeRequest) -> bool:

@@ -54,6 +54,8 @@ LOOP_CHECK_S = 0.05
 EARLIER_FILES = 4
 #: Results of `size_of` that are kept, 8 kB each: many clients list the same keys at once.
 SIZES_KEPT = 500
+#: Behind a long job a batch ends at this many bytes: one commit of all would hold up the log.
+QUEUED_BATCH_BYTES = 1 << 20
 
 
 class Batch:
@@ -117,10 +119,12 @@ class Backend:
         self._recent: dict[int, bytes] = {}
         self._sizes: dict[tuple[int, ...], Size] = {}
         self._pending = Batch()
-        self._committing: Batch | None = None
-        self._commits = 0
+        #: The unfinished commits and their jobs, oldest first.
+        self._committing: deque[tuple[Batch, Callable[[], None]]] = deque()
+        self._committing_bytes = 0
+        #: The number of the oldest unfinished commit, or of the next.
+        self._commits = 1
         self._incoming_bytes = 0
-        self._commit_job: Callable[[], None] | None = None
         self._installing = False
         #: The records of each committed batch that are still in `_recent`, and their cost in bytes.
         self._committed: deque[tuple[list[int], int]] = deque()
@@ -160,12 +164,19 @@ class Backend:
     @property
     def removing(self) -> bool:
         """Whether the file still has records that were removed."""
-        return bool(self._pending.deleted or (self._committing and self._committing.deleted))
+        return bool(self._pending.deleted) or any(each.deleted for each, _ in self._committing)
 
     @property
     def idle(self) -> bool:
-        """Whether a commit may begin: none is in progress, and the file is not being replaced."""
-        return self._committing is None and not self._installing
+        """Whether no commit is in progress, and the file is not being replaced."""
+        return not self._committing and not self._installing
+
+    @property
+    def may_commit(self) -> bool:
+        """Whether it is `idle`, or the pending batch should queue up behind a long job."""
+        is_full = self.uncommitted_bytes - self._committing_bytes >= QUEUED_BATCH_BYTES
+        is_behind = self.reading > 0 or len(self._committing) > 1
+        return self.idle or (is_full and is_behind and not self._installing)
 
     def add(self, record_id: int, framed: bytes) -> None:
         """Add a record; ids ascend."""
@@ -246,8 +257,8 @@ class Backend:
         """The ids of recent records, oldest first, in lists."""
         for records, _ in self._committed:
             yield records
-        if self._committing:
-            yield self._committing.records
+        for batch, _ in self._committing:
+            yield batch.records
         yield self._pending.records
 
     def slice_since(self, first: int, limit: int, size: int) -> tuple[list[int], list[bytes]]:
@@ -284,30 +295,30 @@ class Backend:
     def commit(self, done: Callable[[], None] | None = None) -> None:
         """Hand the pending batch to the writer; `done` runs on the loop after the commit.
 
-        Only one commit runs at a time: the caller waits for `idle`, or uses `flush`.
+        The caller waits for `may_commit`, or uses `flush`.
         """
-        assert self.idle
+        assert self.may_commit
         batch, self._pending = self._pending, Batch()
-        batch.size = self.uncommitted_bytes
+        batch.size = self.uncommitted_bytes - self._committing_bytes
+        self._committing_bytes += batch.size
         self.statistics.record_bytes += batch.size
         self.written_ids.add(batch.records)
         if batch.deleted:
             self.written_ids.forget(max(batch.deleted))
-        self._committing = batch
-        self._commits += 1
-        self._commit_job = job = lambda: self._write(batch, done)
+        job = partial(self._write, batch, done)
+        self._committing.append((batch, job))
         self._jobs.put(job)
 
     def writing(self) -> tuple[int, int]:
-        """Describe the unfinished commit or installation as (id, bytes); id 0 if there is none.
+        """Describe the oldest unfinished commit or installation as (id, bytes); id 0 for none.
 
         `bytes` is the size of the files that must be copied or read before a commit can begin,
         and then stands for the work on its records.
         """
-        job, batch = self._commit_job, self._committing
-        if batch is not None and job is self._jobs.running:
+        if self._committing and self._committing[0][1] is self._jobs.running:
+            batch = self._committing[0][0]
             return self._commits, RECORD_WORK_BYTES * (len(batch.records) + len(batch.deleted))
-        if job is not None or self._installing:
+        if not self.idle:
             return -1 - self._commits, self.size + self._incoming_bytes
         return 0, 0
 
@@ -331,8 +342,9 @@ class Backend:
     def _committed_batch(
         self, batch: Batch, sizes: tuple[int, int], done: Callable[[], None] | None
     ) -> None:
-        self._committing = None
-        self._commit_job = None
+        self._committing.popleft()
+        self._committing_bytes -= batch.size
+        self._commits += 1
         # Together, or the quota would count the batch twice.
         self.size, self.size_in_use = sizes
         self.uncommitted_bytes -= batch.size
