@@ -85,10 +85,18 @@ class WatchedFile:
 
 
 class DiskWatch:
-    """The state of a member's disks. `syncs` times log syncs; `timeout` is the election timeout."""
+    """The state of a member's disks. `syncs` times log syncs; `timeout` is the election timeout.
+
+    `bulk_writes` counts the finished slices of the member's own bulk work.
+    """
 
     def __init__(
-        self, log: WatchedFile, store: WatchedFile, syncs: Histogram, timeout: float
+        self,
+        log: WatchedFile,
+        store: WatchedFile,
+        syncs: Histogram,
+        timeout: float,
+        bulk_writes: Callable[[], int],
     ) -> None:
         self.log = log
         self.store = store
@@ -97,6 +105,8 @@ class DiskWatch:
         self._timeout = timeout
         self._syncs = syncs
         self._counted = (0, 0.0)
+        self._bulk_writes = bulk_writes
+        self._bulk_counted = bulk_writes()
         self._samples: deque[float] = deque(maxlen=SAMPLES_MAX)
 
     def tick(self, elapsed: float) -> None:
@@ -107,8 +117,10 @@ class DiskWatch:
         self.slowest = max(faded, self.log.wait, self.store.wait)
         count, total = sum(self._syncs.counts), self._syncs.sum
         if count > self._counted[0]:
-            self._samples.append((total - self._counted[1]) / (count - self._counted[0]))
-            self._counted = count, total
+            # A sync behind the member's own bulk work says nothing about its disk.
+            if (bulk := self._bulk_writes()) == self._bulk_counted:
+                self._samples.append((total - self._counted[1]) / (count - self._counted[0]))
+            self._counted, self._bulk_counted = (count, total), bulk
 
     @property
     def sync(self) -> float | None:

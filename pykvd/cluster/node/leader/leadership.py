@@ -10,6 +10,7 @@ from pykvd.cluster.autopilot.leadership import PAUSE, Move, Reason, Report, Succ
 from pykvd.cluster.node.disks import DiskWatch, WatchedFile
 from pykvd.common.etcd.errors import Code, RpcError
 from pykvd.common.logs import get_logger
+from pykvd.common.pacing import Pacer
 from pykvd.raft import Role
 
 if TYPE_CHECKING:
@@ -57,6 +58,7 @@ class Leadership:
             WatchedFile("store", lambda: backend.environment.path, backend.writing, timeout),
             log.sync_seconds,
             timeout,
+            lambda: Pacer.synced + backend.statistics.bulk_commits,
         )
         #: Set when this member is about to stop or leave: it must not be made leader.
         self.stopping = False

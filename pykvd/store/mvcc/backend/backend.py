@@ -175,8 +175,7 @@ class Backend:
     def may_commit(self) -> bool:
         """Whether it is `idle`, or the pending batch should queue up behind a long job."""
         is_full = self.uncommitted_bytes - self._committing_bytes >= QUEUED_BATCH_BYTES
-        is_behind = self.reading > 0 or len(self._committing) > 1
-        return self.idle or (is_full and is_behind and not self._installing)
+        return self.idle or (is_full and self.reading > 0 and not self._installing)
 
     def add(self, record_id: int, framed: bytes) -> None:
         """Add a record; ids ascend."""
@@ -345,6 +344,7 @@ class Backend:
         self._committing.popleft()
         self._committing_bytes -= batch.size
         self._commits += 1
+        self.statistics.bulk_commits += bool(batch.deleted or self._committing)
         # Together, or the quota would count the batch twice.
         self.size, self.size_in_use = sizes
         self.uncommitted_bytes -= batch.size

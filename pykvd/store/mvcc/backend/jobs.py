@@ -71,5 +71,7 @@ class BackendStatistics:
         #: Durations of hashing the whole file, and the records up to a revision.
         self.hash_seconds = Histogram(HASH_BOUNDS)
         self.hash_revision_seconds = Histogram(HASH_BOUNDS)
+        #: Commits that removed records, or had queued up behind a long job.
+        self.bulk_commits = 0
         #: Bytes of committed records.
         self.record_bytes = 0
