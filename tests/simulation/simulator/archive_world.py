@@ -303,6 +303,7 @@ def archiving(*, old_format: bool = False) -> Iterator[None]:
         patch.setattr(change_journal, "CROWDED", 15 / change_journal.STEPS_MAX)
         patch.setattr(change_journal, "TABLE_CHANGES_MAX", change_journal.STEPS_MAX)
         patch.setattr(export_spill, "GROWTH_SHARE", 0.0)
+        patch.setattr(export_spill, "READ_SHARE", 2.0)
         patch.setattr(spool, "RESERVE_BYTES", -(1 << 40))  # whatever room this machine has
         for module in (
             (archiver, archive_formats, archive_tip, archive_writer, own_history)

@@ -8,7 +8,6 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from pykvd.common import memory
 from pykvd.common.cycles import drop_cancellation
-from pykvd.common.etcd.quota import SHORT
 from pykvd.common.logs import get_logger
 from pykvd.store.mvcc.backend.export import PIPE_BYTES
 from pykvd.store.mvcc.backend.spool import Chunk, SpoolError
@@ -21,9 +20,10 @@ if TYPE_CHECKING:
     from pykvd.store.mvcc.backend.export import Export, Pipe
     from pykvd.store.mvcc.backend.spool import Spool
 
-#: An export is spilled once it has caused this share of the growth that would end it: early enough
-#: for the copy to finish, and late enough that a fast receiver needs none.
+#: While an export causes GROWTH_SHARE of the growth that would end it, its receiver must read
+#: READ_SHARE of it. Otherwise it is spilled, early enough for the copy to finish.
 GROWTH_SHARE = 0.125
+READ_SHARE = 0.25
 #: Bytes that are spilled between two commits.
 STEP_BYTES = 16 << 20
 
@@ -48,6 +48,8 @@ class ExportSpill:
         self._backend = backend
         self._receiver = receiver
         self._task: asyncio.Task[None] | None = None
+        #: The growth and the receiver's position when it was last found fast enough.
+        self._growth = self._position = 0
         #: By their position in the export.
         self._chunks: dict[int, Chunk] = {}
 
@@ -70,13 +72,16 @@ class ExportSpill:
         size = self._backend.size
         quota = self._receiver.spool.quota
         growth = export.growth(size, self._backend.size_in_use)
-        room = max(0, quota - export.total) / 2 if quota > 0 else export.growth_allowed
+        # At NOSPACE there is no room left to protect, and a snapshot is needed most.
+        room = (quota - export.total) / 2 if quota > export.total else export.growth_allowed
         if self._task is None:
-            share = 0 if 0 < SHORT * quota < size else GROWTH_SHARE
-            if growth > share * min(room, export.growth_allowed):
-                self.start()
-        # At NOSPACE there is nothing left to protect, and a snapshot is needed most.
-        elif not self._is_spilling and 0 < room < growth:
+            if growth - self._growth > GROWTH_SHARE * min(room, export.growth_allowed):
+                position = export.reader.position if export.reader else 0
+                if position - self._position < READ_SHARE * export.size:
+                    self.start()
+                else:
+                    self._growth, self._position = growth, position
+        elif not self._is_spilling and growth > room:
             self._end("the store would grow beyond its quota")
 
     def start(self) -> asyncio.Task[None] | None:

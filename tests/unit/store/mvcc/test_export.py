@@ -117,6 +117,22 @@ def test_a_slow_receiver_gets_the_rest_from_the_spool(disk, tmp_path, begun, reo
     disk.run(read())
 
 
+@pytest.mark.parametrize("full", [0.5, 0.85, 1.1])
+def test_nothing_is_spooled_for_a_receiver_that_keeps_up(disk, tmp_path, full) -> None:
+    async def read() -> None:
+        spool = Spool(tmp_path, disk.backend, quota=int(disk.backend.size / full))
+        async with disk.backend.export(Receiver("member", spool, reopens=True)) as export:
+            file = export.open()
+            while file.read(1 << 20):
+                disk.backend.set("lease", b"k", os.urandom(5000))
+                disk.backend.commit()
+                await disk.backend.read(lambda _: None)
+            assert disk.backend.size > export.total
+            assert export.source is None
+
+    disk.run(read())
+
+
 @pytest.mark.parametrize("iterations", range(3))
 @pytest.mark.parametrize("ended", [0, 1])
 def test_an_export_may_end_before_it_is_spilled(disk, tmp_path, ended, iterations) -> None:
