@@ -19,7 +19,7 @@ _REMOTE_TYPES = (b"fuse", b"nfs", b"cifs", b"smb", b"9p", b"virtiofs", b"ceph")
 
 
 class Pacer:
-    """Appends to a file of `size` bytes with `write`, which returns how many it has taken.
+    """Appends to a file of `size` bytes by its descriptor, or with its object's `write`.
 
     Its owner syncs the last slice. Without `syncs` the disk only begins early.
     """
@@ -30,9 +30,9 @@ class Pacer:
     def __init__(
         self,
         descriptor: int,
-        write: Callable[[memoryview], int],
-        size: int = 0,
+        write: Callable[[memoryview], int] | None = None,
         *,
+        size: int = 0,
         syncs: bool = True,
     ) -> None:
         self._descriptor, self._write, self._syncs = descriptor, write, syncs
@@ -44,7 +44,7 @@ class Pacer:
         rest = memoryview(data)
         while rest:
             left = self._slice_start + self._slices.size - self._size
-            written = self._write(rest[:left] if self._syncs else rest)
+            written = self._append(rest[:left] if self._syncs else rest)
             rest = rest[written:]
             self._size += written
             if self._syncs and written == left:
@@ -53,6 +53,9 @@ class Pacer:
                 start_writeback(self._descriptor, self._handed_over)
                 self._handed_over = self._size
         return len(data)
+
+    def _append(self, data: memoryview) -> int:
+        return self._write(data) if self._write else os.pwrite(self._descriptor, data, self._size)
 
     def _sync(self) -> None:
         # Writeback must begin behind synced pages, or it would drop them from the cache.

@@ -8,7 +8,6 @@ one.
 from __future__ import annotations
 
 import asyncio
-import functools
 import os
 import shutil
 from collections import Counter
@@ -29,6 +28,7 @@ from pykvd.common.system import sync_file
 from pykvd.common.tasks import shield
 from pykvd.common.threads import off_loop
 from pykvd.raft import MessageKind
+from pykvd.store.mvcc.backend.spool import borrowed_bytes, make_room
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -247,13 +247,14 @@ class _Partial:
         if size > whole:
             path.unlink()
             size = 0
-        if whole > max_bytes or whole - size > shutil.disk_usage(directory).free:
+        room = shutil.disk_usage(directory).free + borrowed_bytes(directory)
+        if whole > max_bytes or whole - size > room:
             raise RpcError(Code.RESOURCE_EXHAUSTED, f"peer: no room for {whole} bytes")
         self.descriptor = os.open(path, os.O_RDWR | os.O_CREAT, 0o600)
         for offset in range(0, size, READ_AT_ONCE):
             self._digest.update(os.pread(self.descriptor, min(READ_AT_ONCE, size - offset), offset))
-        self.size = os.lseek(self.descriptor, size, os.SEEK_SET)
-        self._pacer = Pacer(self.descriptor, functools.partial(os.write, self.descriptor), size)
+        self.size = size
+        self._pacer = Pacer(self.descriptor, size=size)
 
     def close(self) -> None:
         """Close the file if it was opened."""
@@ -272,6 +273,7 @@ class _Partial:
             self._append(data)
 
     def _append(self, data: bytes) -> None:
+        make_room(self._path, len(data))
         try:
             self._pacer.write(data)
         except OSError as error:

@@ -18,15 +18,14 @@ from pykvd.common.etcd.errors import Failure
 from pykvd.common.logs import get_logger
 from pykvd.common.logs.repeats import Repeats
 from pykvd.common.threads import ThreadPool
-from pykvd.store.mvcc.backend.backend import Backend
+from pykvd.store.mvcc.backend.backend import PAGE_FACTOR, Backend
+from pykvd.store.mvcc.backend.spool import make_room
 from pykvd.store.wal import Wal
 
 #: Bytes that stay free behind each file.
 SPARE_BYTES = 4 << 20
 #: A compaction copies pages before it frees any: the store gets a quarter more, up to this.
 COPIED_BYTES_MAX = 128 << 20
-#: A record takes at most this many times its size in pages.
-PAGE_FACTOR = 2
 #: Disk space is reserved for this many bytes of writes at a time.
 CREDIT_BYTES = 256 << 10
 _KEEP_SIZE = 1
@@ -93,6 +92,7 @@ class Reserve:
         store = backend.environment.contents.file
 
         def allocate() -> bool:
+            make_room(store, coming + pages)
             # Writes leave some of the disk, for the copy that makes an emptied store smaller.
             if size and not spare and free_bytes(store) < 2 * SPARE_BYTES:
                 return False

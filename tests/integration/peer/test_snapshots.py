@@ -21,6 +21,7 @@ from pykvd.cluster.peer import snapshot_compression, snapshot_receiver, snapshot
 from pykvd.cluster.peer.channel import Channel
 from pykvd.common import pacing
 from pykvd.common.optional import import_zstd, warn_once
+from pykvd.store.mvcc.backend import spool
 from tests.harness import eventually
 from tests.integration.peer.harness import (
     QUICK,
@@ -449,3 +450,13 @@ async def test_both_ends_log_why_a_transfer_failed(
     for text in ("gave up sending a snapshot", "receiving a snapshot failed"):
         assert any(text in line and reason in line for line in caplog.messages)
     assert "Traceback" not in caplog.text
+
+
+async def test_a_snapshot_takes_the_space_of_the_spool(pair, tmp_path, monkeypatch) -> None:
+    spool.Spool(tmp_path, None, quota=0).take(chunk := spool.Chunk(bytes(100)))
+    monkeypatch.setattr(shutil, "disk_usage", lambda _: SimpleNamespace(free=0))
+    path, data = make_file(tmp_path, 100)
+    await pair[0].network.send_snapshot(snapshot_message(2, 1), path)
+    assert [received for _, received in pair[1].handler.snapshots] == [data]
+    with pytest.raises(spool.EvictedError):
+        chunk.read()

@@ -12,8 +12,9 @@ import pytest
 
 from pykvd.pb import rpc_pb2 as rpc
 from tests.harness import Client, Failure, free_port, stray
-from tests.harness.methods import DEFRAGMENT, HASH, PUT
+from tests.harness.methods import COMPACT, DEFRAGMENT, HASH, PUT, RANGE
 from tests.harness.wait import wait_until
+from tests.integration.store.reader import Reader
 
 #: Runs a command with a small disk mounted at a directory, which no other process sees.
 ON_A_SMALL_DISK = 'mount -t tmpfs -o size="$1" none "$2" && shift 2 && exec "$@"'
@@ -28,7 +29,7 @@ class Started:
     """A server that was started by `command`, with its data in `home`."""
 
     def __init__(self, command: list[str], home: Path) -> None:
-        port = free_port()
+        self.port = port = free_port()
         url = f"http://127.0.0.1:{port}"
         flags = [f"--data-dir={home / 'data'}", f"--listen-client-urls={url}"]
         flags += [
@@ -80,14 +81,15 @@ def in_namespace(script: str, *arguments: str) -> list[str]:
 
 
 @pytest.fixture
-def small(tmp_path: Path) -> Iterator[Started]:
-    """A server on a disk of 4 MiB. Its log is elsewhere: it would find out first."""
+def small(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[Started]:
+    """A server on a disk of 4 MiB by default. Its log is elsewhere: it would find out first."""
     home = tmp_path / "disk"
     home.mkdir()
-    on_disk = in_namespace(ON_A_SMALL_DISK, "4m", str(home))
+    on_disk = in_namespace(ON_A_SMALL_DISK, getattr(request, "param", "4m"), str(home))
     if not shutil.which("unshare") or subprocess.run([*on_disk, "true"], check=False).returncode:
         pytest.skip("no disk can be mounted here")
-    with Started([*on_disk, "env", f"ETCD_WAL_DIR={tmp_path / 'wal'}"], home) as server:
+    variables = f"ETCD_WAL_DIR={tmp_path / 'wal'}", f"ETCD_CONNECTION_MEMORY_BYTES={32 << 20}"
+    with Started([*on_disk, "env", *variables], home) as server:
         yield server
 
 
@@ -127,3 +129,27 @@ def test_a_backup_needs_no_room_on_the_disk(small: Started) -> None:
     image = b"".join(part.blob for part in parts)
     assert len(image) > 600 * VALUE_BYTES
     assert trailer.blob == sha256(image).digest()
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("small", ["400m"], indirect=True)
+async def test_lists_borrow_a_small_volume_until_the_store_needs_it(small: Started) -> None:
+    def put_megabytes(count: int, prefix: bytes) -> int:
+        for number in range(count):
+            request = rpc.PutRequest(key=b"%b%d" % (prefix, number), value=bytes(1 << 20))
+            revision = small.client.call(PUT, request).header.revision
+        small.client.call(HASH)
+        return revision
+
+    small.put(1)
+    put_megabytes(40, b"a")
+    call = small.port, RANGE.path, rpc.RangeRequest(key=b"a", range_end=b"b")
+    async with Reader(*call) as early, Reader(*call) as late:
+        await early.take(1)
+        await late.take(1)
+        request = rpc.CompactionRequest(revision=put_megabytes(1, b"b"), physical=True)
+        small.client.call(COMPACT, request)
+        assert await early.take() == (0, "")
+        put_megabytes(345, b"c")  # more than fits beside the other list
+        assert await late.take() != (0, "")
+    wait_until(lambda: "the disk needs the space" in small.log, "the reason in the log")

@@ -224,6 +224,16 @@ async def test_without_room_on_the_disk_it_waits_in_memory(member):
         assert reader.message == expected
 
 
+async def test_an_idle_member_frees_the_files_when_its_disk_fills(member, monkeypatch, caplog):
+    async with member(limit=8 << 20) as (server, client), listing(server) as reader:
+        await reader.take(1)
+        await delete_and_compact(client, physical=True)
+        monkeypatch.setattr(spool, "RESERVE_BYTES", 1 << 60)
+        await eventually(lambda: not spool.borrowed_bytes(server._node.local.directory))
+        assert await reader.take() == ErrorCodes.REFUSED_STREAM
+        assert "the disk needs the space of the temporary files" in caplog.text
+
+
 async def test_the_files_of_all_answers_have_one_limit(member, monkeypatch, caplog):
     monkeypatch.setattr(spool, "CLIENT_BYTES", SIZE)
     monkeypatch.setattr(spool, "CLIENT_QUOTAS", 0)

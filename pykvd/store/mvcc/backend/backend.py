@@ -30,6 +30,7 @@ from pykvd.store.mvcc.backend.environment import Environment
 from pykvd.store.mvcc.backend.export import Export, corrupt, exporting
 from pykvd.store.mvcc.backend.export_spill import Receiver, Spills
 from pykvd.store.mvcc.backend.jobs import BackendStatistics, Jobs, JobThread
+from pykvd.store.mvcc.backend.spool import make_room
 from pykvd.store.mvcc.backend.written_ids import WrittenIds
 from pykvd.store.mvcc.hash import hash_all, hash_kv
 from pykvd.store.mvcc.integrity.running_crc import Digest
@@ -46,6 +47,8 @@ RECORD_OVERHEAD = 150
 BATCH_OVERHEAD = 150
 #: Committing a record takes the processor about as long as a slow disk takes for this many bytes.
 RECORD_WORK_BYTES = 32
+#: A record takes at most this many times its size in pages.
+PAGE_FACTOR = 2
 #: Committed records that are dropped from memory in one loop iteration.
 DROPPED_TOGETHER = 10_000
 #: Seconds between the checks of a waiting writer thread for whether the loop has ended.
@@ -333,6 +336,7 @@ class Backend:
         if dropped:
             kept = [each not in dropped for each in ids]
             ids, written = list(compress(ids, kept)), list(compress(written, kept))
+        make_room(self.environment.path, PAGE_FACTOR * batch.size)
         self.environment.write(Records(ids, written), batch.deleted, batch.meta, self._exclusively)
         sizes = self.environment.sizes()
         self.statistics.commit_seconds.observe(perf_counter() - started)

@@ -25,6 +25,7 @@ from pykvd.store.mvcc.backend.contents import BAD_PAGES, Contents, Records, Size
 from pykvd.store.mvcc.backend.export import PIPE_BYTES, Export, corrupt, measure
 from pykvd.store.mvcc.backend.read_ahead import ReadAhead
 from pykvd.store.mvcc.backend.reader_table import READERS, readers_in_memory
+from pykvd.store.mvcc.backend.spool import make_room
 from pykvd.store.mvcc.errors import StoreDamagedError
 from pykvd.store.mvcc.integrity.scrub import Scrub
 from pykvd.store.mvcc.integrity.verify import (
@@ -377,6 +378,7 @@ class Environment:
                 waiting.ids.extend(ids)
                 waiting.values.extend(records)
                 if (size := size + sum(map(len, records))) >= PIPE_BYTES:
+                    make_room(path, size)
                     copy.write(waiting, [], {})
                     waiting, size = Records([], []), 0
             copy.write(waiting, [], {})

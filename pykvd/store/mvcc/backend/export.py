@@ -21,6 +21,7 @@ from pykvd.common.pacing import Pacer
 from pykvd.common.system import sync_file
 from pykvd.store.mvcc.backend.contents import Contents
 from pykvd.store.mvcc.backend.copying import copy_of
+from pykvd.store.mvcc.backend.spool import EvictedError, make_room
 from pykvd.store.mvcc.errors import StoreDamagedError
 from pykvd.store.mvcc.integrity.page_format import META_PAGES, Meta, current_meta
 
@@ -214,11 +215,14 @@ class Export:
         with self.open() as source, file.open("xb") as target:
             pacer = Pacer(target.fileno(), target.write)
             while piece := source.read(PIPE_BYTES):
+                make_room(file, len(piece))
                 pacer.write(piece)
             target.flush()
             sync_file(target.fileno())
 
     def _failed(self, error: Exception | None) -> ExportEndedError:
+        if isinstance(error, EvictedError):
+            return ExportInTheWayError(f"the receiver is too slow: {error}")
         if error is not None and not isinstance(error, StoreDamagedError):
             return ExportEndedError(f"the store in {self.path} cannot be copied: {error}")
         self._damage = _MISCOUNTED if error is None else error.reason

@@ -20,7 +20,7 @@ def disk(tmp_path, monkeypatch):
 def test_a_chunk_that_cannot_be_written_stays_in_memory(disk, monkeypatch):
     chunk = Chunk(b"data")
     with monkeypatch.context() as patch:
-        patch.setattr(os, "write", Mock(side_effect=OSError(errno.ENOSPC, "full")))
+        patch.setattr(os, "pwrite", Mock(side_effect=OSError(errno.ENOSPC, "full")))
         with pytest.raises(SpoolError, match="write a temporary file"):
             disk.take(chunk)
     assert (chunk.in_memory, chunk.read()) == (True, b"data")
