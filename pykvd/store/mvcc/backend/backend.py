@@ -321,7 +321,8 @@ class Backend:
             batch = self._committing[0][0]
             return self._commits, RECORD_WORK_BYTES * (len(batch.records) + len(batch.deleted))
         if not self.idle:
-            return -1 - self._commits, self.size + self._incoming_bytes
+            # A copy that advances does not hang, however slow it is.
+            return -self._commits - self.environment.copied_bytes, self.size + self._incoming_bytes
         return 0, 0
 
     def _write(self, batch: Batch, done: Callable[[], None] | None) -> None:

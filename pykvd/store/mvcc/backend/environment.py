@@ -165,6 +165,8 @@ class Environment:
         self._scrub: Scrub | None = None
         #: The context for reading the whole file.
         self.scanning = ReadAhead(data_file(path))
+        #: By `copy_to`, so far.
+        self.copied_bytes = 0
         self._exports = 0
         self._removed = False
         self._lock = Lock()  # guards `_exports` and `_removed`
@@ -360,11 +362,15 @@ class Environment:
                 self._rewrite(path)
             else:
                 with closing(self.export()) as export:
-                    export.save(path / "data.mdb")
+                    export.save(path / "data.mdb", self._before_copying)
             check_file(path / "data.mdb")
         except StoreDamagedError as error:
             self.contents.damaged(error.reason)
             raise corrupt(self.path, error.reason) from None
+
+    def _before_copying(self, size: int) -> None:
+        make_room(self.path, size)
+        self.copied_bytes += size
 
     def _rewrite(self, path: Path) -> None:
         """Copy record by record, so that those of older formats get their checksums."""
@@ -378,7 +384,7 @@ class Environment:
                 waiting.ids.extend(ids)
                 waiting.values.extend(records)
                 if (size := size + sum(map(len, records))) >= PIPE_BYTES:
-                    make_room(path, size)
+                    self._before_copying(size)
                     copy.write(waiting, [], {})
                     waiting, size = Records([], []), 0
             copy.write(waiting, [], {})

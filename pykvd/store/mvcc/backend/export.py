@@ -21,7 +21,7 @@ from pykvd.common.pacing import Pacer
 from pykvd.common.system import sync_file
 from pykvd.store.mvcc.backend.contents import Contents
 from pykvd.store.mvcc.backend.copying import copy_of
-from pykvd.store.mvcc.backend.spool import EvictedError, make_room
+from pykvd.store.mvcc.backend.spool import EvictedError
 from pykvd.store.mvcc.errors import StoreDamagedError
 from pykvd.store.mvcc.integrity.page_format import META_PAGES, Meta, current_meta
 
@@ -210,12 +210,12 @@ class Export:
         pieces = copy_of(self._contents.file, descriptor, os.fstat(descriptor).st_size, self._meta)
         return Pipe(pieces, self.size, self._failed)
 
-    def save(self, file: Path) -> None:
-        """Write the export to a new file, synced. Raises OSError."""
+    def save(self, file: Path, before_write: Callable[[int], None]) -> None:
+        """Write it to a new file, synced; `before_write` gets each size. Raises OSError."""
         with self.open() as source, file.open("xb") as target:
             pacer = Pacer(target.fileno(), target.write)
             while piece := source.read(PIPE_BYTES):
-                make_room(file, len(piece))
+                before_write(len(piece))
                 pacer.write(piece)
             target.flush()
             sync_file(target.fileno())
