@@ -1,0 +1,1 @@
+"""A member's bulk work on a disk with little bandwidth."""
