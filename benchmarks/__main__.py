@@ -11,9 +11,9 @@ import click
 from pykvd.server.process import raise_limit
 
 _MODULES = (
-    "account apiserver backup bulk clients command_line commands crowd embedded entry etcd_tool "
-    "failover floor history idle large large_values lists longest_step manual measuring "
-    "neighbours pages"
+    "account apiserver backup bandwidth bulk clients command_line commands crowd embedded entry "
+    "etcd_tool failover floor history idle large large_values lists longest_step manual "
+    "measuring neighbours pages"
 )
 
 

@@ -28,14 +28,22 @@ class Measurement(click.Command):
     """
 
     def __init__(
-        self, *, columns: Sequence[str] = (), side_by_side: bool = False, needs: str = "", **kw: Any
+        self,
+        *,
+        columns: Sequence[str] = (),
+        side_by_side: bool = False,
+        needs: str = "",
+        servers: str = "pykvd,etcd",
+        **kw: Any,
     ) -> None:
         super().__init__(**kw)
         self.columns, self._side_by_side, self.needs = columns, side_by_side, needs
         amount("--rounds", 3, "The figures are medians of so many.")(self)
         if not columns:
-            text = "With commas: pykvd, etcd, or directories with another build or checkout."
-            click.option("--servers", default="pykvd,etcd", help=text)(self)
+            text = (
+                "With commas: pykvd, etcd, releases, or directories with another build or checkout."
+            )
+            click.option("--servers", default=servers, help=text)(self)
 
     def invoke(self, ctx: click.Context) -> None:
         """Measure, and print the tables."""

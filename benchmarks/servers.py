@@ -16,6 +16,7 @@ from pykvd.pb import rpc_pb2
 from tests.harness import PYKVD, Failure, Kind, free_port, newest_etcd, wait_until
 from tests.harness.certificates import CertificateAuthority
 from tests.harness.methods import RANGE
+from tests.harness.releases import RELEASES, released
 from tests.integration.cluster import cluster as harness
 
 REPOSITORY = Path(__file__).parents[1]
@@ -30,8 +31,12 @@ _MODULES = {
 
 
 def python_of(name: str) -> tuple[str, ...]:
-    """The command of an interpreter that imports this checkout, or the directory `name`."""
+    """The command of an interpreter that imports this checkout, a release, or a directory."""
     root = REPOSITORY if name in _MODULES else Path(name).resolve()
+    if name in RELEASES:
+        root = REPOSITORY / "build" / "releases" / name
+        if not root.exists():
+            released(name, root)
     if not (root / "pykvd" / "__main__.py").is_file():
         raise BenchmarkError(f"{name} is not etcd, {', '.join(_MODULES)} or a directory with pykvd")
     return "env", f"PYTHONPATH={root}", sys.executable, "-P"

@@ -55,6 +55,12 @@ def test_servers_take_turns_and_a_failure_ends_only_one(side_by_side, order):
     assert failures == ["m failed on b: gone"]
 
 
+@pytest.mark.long
+def test_bandwidth_compares_with_a_release():
+    result = run("bandwidth", "--rounds=1", "--megabytes=20", "--only=defragment")
+    assert "| median Put, ms | pykvd | 0.8.0 |" in result.output
+
+
 def test_bulk_jobs_cost_cpu_time():
     result = run("bulk", "--servers=pykvd", "--rounds=1", "--keys=300")
     costs = re.findall(r"\| ([\d.,]+) \|", result.stdout)
