@@ -100,11 +100,6 @@ class Leadership:
         if self._looking:
             self._looking.cancel()
 
-    def is_stalled(self, member_id: int) -> bool:
-        """Whether a voter's log has stopped syncing, as far as this leader knows."""
-        voter = self._voters.get(member_id)
-        return voter is not None and voter.report.log_wait >= self._timeout
-
     def best_successor(self) -> int:
         """The active other voter that is best fit to lead; 0 if there is none."""
         status = self._raft.status()
