@@ -16,9 +16,9 @@ import google_crc32c
 from pykvd.cluster.archiver.archive_formats import Tip, format_of, history_of
 from pykvd.cluster.archiver.backlog import Backlog, Log
 from pykvd.cluster.archiver.change_feed import ChangeFeed
-from pykvd.cluster.archiver.losses import lacks_data
+from pykvd.cluster.archiver.losses import Losses
 from pykvd.cluster.archiver.origin import Origin
-from pykvd.cluster.archiver.own_history import find_own, own_histories
+from pykvd.cluster.archiver.own_history import own_histories
 from pykvd.cluster.archiver.parts import Parts
 from pykvd.cluster.archiver.relations import write_links
 from pykvd.cluster.archiver.sole_writer import CONFIRM_S, SoleWriter
@@ -95,7 +95,8 @@ class Writer:
         histories = histories if self.format.has_entries else histories[:HISTORIES_TRIED]
         if not leads and not (histories and histories[0].newest.end < self._journal.index):
             return None
-        found = None if shared else await self._find_own(histories)
+        losses = Losses(self._parts, self.sole)
+        found = None if shared else await losses.find_own(histories, catalog.succession)
         is_taken = bool(histories or shared)
         self.history = (
             found.id if found else self.format.new_history(self._begun, is_taken=is_taken)
@@ -110,17 +111,12 @@ class Writer:
         elif shared:
             origin.splits(shared)
         else:
-            await origin.begins(self.sole)
+            await origin.begins(losses)
         self._parent = origin.parent
         if leads:
             await write_links(self._parts, self.history, origin.links, is_new=not found)
         self.joined = True
         return found
-
-    async def _find_own(self, histories: list[RestorableHistory]) -> RestorableHistory | None:
-        of_copies = (each for each in histories if self.sole.is_of_a_copy(each.newest))
-        ahead = [each for each in of_copies if await lacks_data(self._parts, self.sole, each)]
-        return await find_own(self._parts, histories, ahead)
 
     async def _continue_from(self, name: Name) -> bool:
         """Make an object's end the tip, if all changes since then are still known."""

@@ -37,8 +37,9 @@ def of_loss(
         f"; if the store of {history.id.short} is gone, run {_retire(each, [history], place)}"
         for each in restored
     )
+    origin = catalog.succession.origin(history).replace("restored", "was restored")
     return Notice(
-        f"the store of timeline {history.id.short} {catalog.succession.origin(history)}, and lacks "
+        f"the store of timeline {history.id.short} {origin}, and lacks "
         f"the data of timeline {' and '.join(map(catalog.describe, lost))}",
         "to restore them, stop the server and run (in a cluster on all members, each with its "
         f"--name, --initial-cluster and --initial-advertise-peer-urls) {restores}, "

@@ -113,10 +113,8 @@ def test_a_copy_that_ran_without_writes_is_no_loss(site):
 
 @pytest.mark.parametrize("lost", ["key", "role", "quota"])
 def test_a_rollback_is_noticed_after_the_store_has_overtaken_its_archive(site, lost):
-    shutil.copytree(site.home / "one", site.home / "image")
     change = {"key": "put key lost", "role": "role add lost", "quota": "quota set a/ --keys 9"}
-    with site.serving("one"):
-        assert ctl(*change[lost].split(), "--endpoints", site.endpoint)[0] == 0
+    roll_back(site, change[lost])
     place = site.home / "archive"
     place.rename(site.home / "away")
     place.symlink_to("nowhere")
@@ -126,6 +124,34 @@ def test_a_rollback_is_noticed_after_the_store_has_overtaken_its_archive(site, l
             client.compact(revision, physical=True)  # the keys then prove nothing
         (site.home / "away").rename(site.home / "nowhere")
         wait_until(lambda: is_behind(site), "the metric", 30)
+
+
+def roll_back(site, change):
+    """Make a change that the directory `image` lacks."""
+    shutil.copytree(site.home / "one", site.home / "image")
+    with site.serving("one"):
+        assert ctl(*change.split(), "--endpoints", site.endpoint)[0] == 0
+
+
+@pytest.mark.parametrize("change", ["role add lost", "quota set a/ --keys 9"])
+def test_stores_with_the_same_keys_and_terms_do_not_take_each_other_s_timeline(site, change):
+    roll_back(site, change)
+    for _ in range(2):
+        with site.serving("image"):
+            wait_until(lambda: is_behind(site), "the metric", 20)
+    _, new = timelines(site)
+    with site.serving("one") as client:
+        client.put("key", "original")
+    assert [each.value for each in pykvd.backup.read(site.place, history=new)[1]] == [b"good"]
+
+
+def test_a_lost_role_is_noticed_after_a_run_without_the_archive(site):
+    roll_back(site, "role add lost")
+    with site.serving("image", backup_to="") as client:
+        for _ in range(3):
+            client.put("key", "other")
+    with site.serving("image"):
+        wait_until(lambda: is_behind(site), "the metric", 20)
 
 
 def test_a_rollback_that_loses_nothing_keeps_its_timeline(site):

@@ -243,6 +243,9 @@ class Site:
         if image:
             image.rename(production.directory)
         production.start()
+        if self.rng.random() < 0.5:
+            production.stop()
+            production.start()
         self.check()
         problems = " ".join(backup.verify(self.place).problems)
         assert f"--latest --timeline {lost}" in problems, "verify is silent about a loss"
