@@ -368,7 +368,10 @@ def _check_vacant(target: Target) -> None:
         )
     taken = os.path.lexists(data_dir) and not (data_dir.is_dir() and not any(data_dir.iterdir()))
     if taken and not (free and any(data_dir.glob(f"member.{ASIDE}*"))):
-        raise RestoreError(f"data-dir {quote(str(data_dir))} not empty or could not be read")
+        text = f"data-dir {quote(str(data_dir))} not empty or could not be read"
+        if target.replaces:
+            text += ", and has no member to replace: name a new directory"
+        raise RestoreError(text)
     if wal_dir and os.path.lexists(wal_dir) and not (free and any(wal_dir.glob(f"{ASIDE}*"))):
         raise RestoreError(f"wal-dir {quote(str(wal_dir))} exists")
 

@@ -16,6 +16,9 @@ from typing import NamedTuple
 
 from pykvd.common.platforms import is_root, open_descriptor
 
+#: The user as whom a user namespace shows those that it lacks.
+UNMAPPED = 65534
+
 
 class LinkError(OSError):
     """Root does not follow a user's link."""
@@ -88,10 +91,11 @@ def not_given(made: Iterable[Path], owner: Owner | None, *folders: Path) -> str:
     if not owner or all(each.lstat().st_uid for each in made):
         return ""
     names = shlex.join(sorted({str(each.resolve()) for each in folders}))
+    caveat = f". In a rootless container, {UNMAPPED} stands for any user outside it: name that user"
     return (
         f"some files stay root's; if user {owner.user} needs them, run "
         f"`chown -R {owner.user}:{owner.group} {names}` where root may change owners"
-    )
+    ) + caveat * (owner.user == UNMAPPED)
 
 
 def check_output(name: Path) -> None:

@@ -34,6 +34,8 @@ LIVE_KEYS = (
     "with a higher `--quota-backend-bytes`"
 )
 RETENTION = "`--auto-compaction-retention` keeps history from filling the store"
+#: Bytes of free pages that a file has again a few commits after its defragmentation.
+ALWAYS_FREE = 64 << 10
 REPLACE = "replace the member that `pykvctl alarm list` names (its log has the commands)"
 
 
@@ -103,7 +105,7 @@ def _way_to_room(member: MemberFacts) -> str:
     if member.size_in_use < FILLING * limit:
         return f"free the unused space with {defragment}"
     goals = (FULL * member.quota, writable_size(member.quota))
-    if any(member.size_in_use < goal <= member.size for goal in goals):
+    if any(member.size_in_use + ALWAYS_FREE < goal <= member.size for goal in goals):
         return f"free the unused space with {defragment}, and run doctor again"
     if member.metrics.value("pykvd_store_compacting"):
         return f"a compaction is still freeing space: run {defragment}, then doctor again"

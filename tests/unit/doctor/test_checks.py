@@ -257,6 +257,7 @@ def test_keys_are_deleted_only_if_nothing_else_ends_nospace(size, in_use, is_com
         (4, 3.1, 1.1, "free the unused space"),
         (2, 1.1, 1.1, "drop all history"),
         (100, 91, 91, "drop all history"),
+        (0.4, 0.42, 0.36, "drop all history"),
     ],
 )
 def test_nospace_after_large_writes_into_a_small_quota(quota, size, in_use, advice):

@@ -296,3 +296,9 @@ def test_only_history_that_is_compacted_is_left_out(tmp_path: Path) -> None:
             b"c",
             b"d",
         ]
+
+
+def test_a_replacement_among_other_files_is_not_told_to_replace(tmp_path: Path) -> None:
+    (tmp_path / "notes").touch()
+    with pytest.raises(RestoreError, match="no member to replace: name a new directory"):
+        restore(tmp_path / "notes", Target(data_dir=tmp_path, replaces=True))
