@@ -64,7 +64,7 @@ def test_a_deposed_leader_writes_on_at_the_revision_where_its_successor_began() 
 
 
 def test_a_compaction_drops_times_before_a_restarted_leader_has_archived_them() -> None:
-    assert run_archive(11120039).counts["covered time that its writer could not date"]
+    assert run_archive(7530059).counts["covered time that its writer could not date"]
 
 
 def test_a_frozen_leader_joins_the_history_that_its_successor_began() -> None:
