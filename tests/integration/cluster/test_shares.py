@@ -7,6 +7,7 @@ import hashlib
 import os
 import resource
 import socket
+import sys
 import urllib.request
 from dataclasses import replace
 from typing import TYPE_CHECKING
@@ -207,11 +208,15 @@ def test_long_jobs_take_turns_with_commits_and_those_given_up_are_dropped(method
         assert metric(server, COUNTS[method]) < 250
 
 
+WITHOUT_ROOM = """from pykvd.store.mvcc.backend import spool
+spool.client_spool = lambda *args: spool.Spool(*args, limit=1)
+import pykvd.__main__"""
+
+
 @pytest.mark.parametrize("fits", [True, False], ids=["spilled", "no room"])
 def test_downloads_keep_only_a_few_replaced_files_on_the_disk(fits: bool) -> None:
-    """Temporary files must leave room for the quota."""
-    flags = [] if fits else [f"--quota-backend-bytes={1 << 60}"]
-    with running(PYKVD, flags) as server, Client(server.endpoint) as client:
+    kind = PYKVD if fits else replace(PYKVD, command=(sys.executable, "-c", WITHOUT_ROOM))
+    with running(kind) as server, Client(server.endpoint) as client:
         fill(client, 3)
         with contextlib.ExitStack() as stack:
             outcomes = []
