@@ -369,7 +369,7 @@ class Node:
         self.snapshot_transfer.stop()
         self.reads.queue.fail_all(why)
         self.writes.proposals.stop(why)
-        self.reconfigurer.stop()
+        self.reconfigurer.stop(why)
 
 
 def _make_applier(

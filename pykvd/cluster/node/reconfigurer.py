@@ -235,10 +235,10 @@ class Reconfigurer:
             if change.action is Action.REMOVE and change.member.id == self._member_id:
                 responder.reply(b"")
 
-    def stop(self) -> None:
+    def stop(self, why: Failure = Failure.STOPPED) -> None:
         """Fail all waiting changes."""
         for responder in self._waiting.values():
-            responder.fail(Failure.STOPPED.code, Failure.STOPPED.text)
+            responder.fail(why.code, why.text)
 
 
 class MembershipFollower:
