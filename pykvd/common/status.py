@@ -13,6 +13,8 @@ NO_ANSWER = "no answer"
 
 #: Text of a refusal with UNAVAILABLE that has changed nothing; another member may take the call.
 AUDIT_STALLED = "pykvd: the audit log of this member cannot be written"
+#: A member refuses a change of members, before any effect.
+DISK_STALLED = "pykvd: the disk of this member hangs: ask another member"
 
 #: Begins the text of RESOURCE_EXHAUSTED for a call that was cut, perhaps after its write.
 BUFFERS_FULL = "too many unfinished requests and unread replies"

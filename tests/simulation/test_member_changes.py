@@ -238,14 +238,16 @@ def test_a_member_leaves(size, fault, victim, way):
         before, after = scene.voters, scene.voters - {leaver.id}
         scene.harm(sick, fault)
         refusal = scene.leave(leaver)
-        assert bool(refusal) != (scene.can_write(before) and scene.can_write(after)), refusal
+        is_spare = len(after) > 1
+        is_safe = is_spare and scene.can_write(before) and scene.can_write(after)
+        assert bool(refusal) != is_safe, refusal
         if refusal:
             assert isinstance(refusal, RpcError)
             if scene.can_write(before):
                 scene.check_writes(before)
             scene.mend()
-            assert not after or not scene.leave(leaver)
-        scene.check_writes(after or before)
+            assert bool(scene.leave(leaver)) != is_spare
+        scene.check_writes(after if is_spare else before)
 
 
 @pytest.mark.in_ci("1-*-learner")
@@ -339,6 +341,7 @@ def test_a_member_that_waits_for_a_snapshot_does_not_count():
             scene.put(other, b"k")
         late.start()
         assert scene.change(other, removal(other)) == UNHEALTHY
+        assert f"member remove {late.id}`" in scene.hint(other, removal(other), UNHEALTHY)
         scene.until(lambda: late.serving)
         assert not scene.change(other, removal(other))
 

@@ -9,13 +9,16 @@ from pykvd.api.v3.access import Access
 from pykvd.api.v3.decode import decode
 from pykvd.api.v3.tasks import CallTasks
 from pykvd.cluster.autopilot.changes import NO_MAJORITY
+from pykvd.cluster.node.disks import WatchedFile
 from pykvd.cluster.node.local_member import LocalMember
 from pykvd.cluster.node.peers import Peers
+from pykvd.cluster.node.quorum_check import PROBE_S
 from pykvd.cluster.node.read.local_reads import LocalReads
 from pykvd.cluster.node.reconfigurer import Reconfigurer
 from pykvd.common.etcd import methods
 from pykvd.common.etcd.errors import Code, Failure, RpcError
 from pykvd.common.files.oserrors import opening
+from pykvd.common.status import DISK_STALLED
 from pykvd.config.urls import parse_urls
 from pykvd.net.transport import Call, UnaryHandler
 from pykvd.pb import rpc_pb2 as rpc
@@ -45,6 +48,7 @@ class ClusterService:
         *,
         reconfigurer: Reconfigurer,
         raft: RawNode,
+        log: WatchedFile,
     ) -> None:
         self._local = local
         self._applier = applier
@@ -53,6 +57,7 @@ class ClusterService:
         self._access = access
         self._reconfigurer = reconfigurer
         self._raft = raft
+        self._log = log
         self._membership = local.membership
         self._strict = local.config.strict_reconfig
         self._tasks = CallTasks()
@@ -68,11 +73,17 @@ class ClusterService:
             methods.MEMBER_LIST.path: self.member_list,
         }
 
+    def _admit(self, call: Call, what: str) -> None:
+        self._access.require_admin(call, what)
+        # It would never apply the change, and so could not answer.
+        if self._log.is_stalled and not self._local.alone:
+            raise RpcError(Code.UNAVAILABLE, DISK_STALLED)
+
     def member_add(self, call: Call, payload: bytes) -> None:
         """Add a voter or a learner, if a majority can write with it."""
         request = decode(rpc.MemberAddRequest, payload)
         urls = _fitting(_checked_urls(request.peerURLs))
-        self._access.require_admin(call, "member_add")
+        self._admit(call, "member_add")
         identity = member_id(urls, str(time.time_ns()))
         member = Member(identity, "", urls, is_learner=request.isLearner)
 
@@ -86,7 +97,7 @@ class ClusterService:
     def member_remove(self, call: Call, payload: bytes) -> None:
         """Remove a member, if the others still have a working majority without it."""
         identity = decode(rpc.MemberRemoveRequest, payload).ID
-        self._access.require_admin(call, "member_remove")
+        self._admit(call, "member_remove")
         member = Member(identity, "", ())
 
         async def remove() -> None:
@@ -101,7 +112,10 @@ class ClusterService:
     async def _leaving(self) -> AsyncIterator[None]:
         """Record the removal on disk so that it outlasts a restart; first, as removal stops us."""
         try:
-            await asyncio.to_thread(record_leaving, self._local.directory)
+            async with asyncio.timeout(max(PROBE_S, self._local.config.election_timeout)):
+                await asyncio.to_thread(record_leaving, self._local.directory)
+        except TimeoutError:
+            raise RpcError(Code.UNAVAILABLE, DISK_STALLED) from None
         except OSError as error:
             text = f"pykvd: {opening(error)}: remove this member through another one"
             raise RpcError(Code.FAILED_PRECONDITION, text) from None
@@ -115,7 +129,7 @@ class ClusterService:
     def member_update(self, call: Call, payload: bytes) -> None:
         """Give a member new peer URLs."""
         request = decode(rpc.MemberUpdateRequest, payload)
-        self._access.require_admin(call, "member_update")
+        self._admit(call, "member_update")
         member = Member(request.ID, "", _fitting(tuple(sorted(request.peerURLs))))
 
         async def update() -> None:
@@ -127,7 +141,7 @@ class ClusterService:
 
     def member_promote(self, call: Call, payload: bytes) -> None:
         """Make a learner a voter once it has caught up; the leader knows whether it has."""
-        self._access.require_admin(call, "member_promote")
+        self._admit(call, "member_promote")
 
         async def promote() -> None:
             await self._promote(payload)

@@ -33,8 +33,6 @@ LEAD: Final = "lead"
 EXAMINE: Final = "examine"
 #: Seconds that a member may take to answer.
 MEMBER_TIMEOUT_S: Final = 2.0
-#: Seconds after which a log counts as stalled; less than a change of members waits for it.
-STALLED_S: Final = 1.0
 #: Seconds that a leader may take to hand over.
 TRANSFER_TIMEOUT_S: Final = 15.0
 
@@ -87,7 +85,7 @@ class OverviewService:
             level=self._local.level,
             highest_level=HIGHEST,
             holds_level=self._local.config.hold_level,
-            log_stalled=self._leader.leadership.disks.log.outstanding() >= STALLED_S,
+            log_stalled=self._leader.leadership.disks.log.is_stalled,
         ).SerializeToString()
 
     def members(self, call: Call, _payload: bytes) -> None:

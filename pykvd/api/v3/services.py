@@ -172,6 +172,7 @@ def make_cluster(node: Node, access: Access) -> ClusterService:
         access,
         reconfigurer=node.reconfigurer,
         raft=node.raft,
+        log=node.leader.leadership.disks.log,
     )
 
 

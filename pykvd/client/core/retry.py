@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Final
 from pykvd.client import errors
 from pykvd.client.core.failures import kind_of, needs_login
 from pykvd.common import platforms
-from pykvd.common.status import AUDIT_STALLED, BUFFERS_FULL, Code
+from pykvd.common.status import AUDIT_STALLED, BUFFERS_FULL, DISK_STALLED, Code
 
 if TYPE_CHECKING:
     from pykvd.client.transport import CallError
@@ -68,7 +68,8 @@ def judge(failure: CallError, *, repeatable: bool, has_login: bool, alone: bool)
 
 def _is_local_refusal(failure: CallError) -> bool:
     """Whether one member has refused a call that another member may take."""
-    return kind_of(failure) is errors.NotSupportedForLearner or failure.message == AUDIT_STALLED
+    is_stalled = failure.message in (AUDIT_STALLED, DISK_STALLED)
+    return is_stalled or kind_of(failure) is errors.NotSupportedForLearner
 
 
 def blames_member(failure: CallError) -> bool:

@@ -111,9 +111,13 @@ def _why_too_few(
         return _remedy(faulty, "or first")
     if len(voters) == 1 and isinstance(change, rpc.MemberRemoveRequest):
         return "this is the only voting member of its cluster: stop it instead"
-    return (
-        "all members run, but too few keep up with the leader: try again, or run `pykvctl doctor`"
-    )
+    text = "all members run, but too few keep up with the leader: try again"
+    known = (each for each in voters if each.HasField("status"))
+    ranked = sorted(known, key=lambda each: each.status.raftAppliedIndex)
+    if ranked and ranked[0].status.raftAppliedIndex < ranked[-1].status.raftAppliedIndex:
+        last = ranked[0].member
+        return f"{text} when {visible(last.name)} has caught up, or first {_removal(last)}"
+    return f"{text}, or run `pykvctl doctor`"
 
 
 def _is_down(member: pb.MemberStatus) -> bool:

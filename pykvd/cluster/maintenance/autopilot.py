@@ -156,8 +156,7 @@ class Autopilot(PeriodicTask):
         except RpcError as error:
             if action is not Action.REMOVE or Failure.of(error) not in NO_MAJORITY:
                 raise
-            text = f"pykvd: no majority would be left without member {member:x}"
-            raise RpcError(Code.FAILED_PRECONDITION, text) from None
+            raise _not_spare(member) from None
         done = "gave a member its vote" if action is Action.PROMOTE else "removed a member"
         _log.info(done, member_id=f"{member:x}", name=known.name if known else "", reason=reason)
 
@@ -212,8 +211,16 @@ class Autopilot(PeriodicTask):
         """Answer a member that asks to be removed."""
         if not self._local.is_leader:
             raise Failure.NO_LEADER.error()
+        member = int.from_bytes(payload, "big")
+
+        def check() -> None:
+            # If all members stop, the last two stay: a cluster can be recovered from either.
+            voters = {each.id for each in self._local.membership.voters}
+            if member in voters and len(voters) <= 2:
+                raise _not_spare(member)
+
         async with self._changing:
-            await self._change(Action.REMOVE, int.from_bytes(payload, "big"), "it leaves")
+            await self._change(Action.REMOVE, member, "it leaves", check)
         return b""
 
     # Members without data
@@ -285,3 +292,8 @@ class Autopilot(PeriodicTask):
 
 def _changed(member: int) -> RpcError:
     return RpcError(Code.FAILED_PRECONDITION, f"pykvd: the state of member {member:x} has changed")
+
+
+def _not_spare(member: int) -> RpcError:
+    text = f"pykvd: no majority would be left without member {member:x}"
+    return RpcError(Code.FAILED_PRECONDITION, text)

@@ -20,6 +20,8 @@ HALF_LIFE = 2
 SAMPLES_MAX, SAMPLES_MIN = 15, 5
 #: Longest time, in seconds, between two log lines about one write.
 SILENCE_MAX = 600.0
+#: Seconds after which a log counts as stalled; less than a change of members waits for it.
+STALLED_S = 1.0
 
 _log = get_logger("disk")
 
@@ -64,6 +66,11 @@ class WatchedFile:
     def outstanding(self) -> float:
         """`wait`, or 0 if that write has finished since the last check."""
         return self.wait if self._writing()[0] == self._write else 0.0
+
+    @property
+    def is_stalled(self) -> bool:
+        """Whether a write has been outstanding for STALLED_S."""
+        return self.outstanding() >= STALLED_S
 
     def _waited(self, wait: float) -> None:
         self.stalls += self.wait < self._limit <= wait

@@ -81,3 +81,34 @@ async def test_changes_through_v2_and_v3_count_only_members_that_write(tmp_path:
                 assert await asyncio.to_thread(remove_through_v2, sick_id) == 204
                 await client.put("key", "value")
         await cluster.servers.pop(sick).kill()
+
+
+@pytest.mark.parametrize("is_idle", [False, True])
+async def test_a_member_whose_disk_hangs_passes_its_removal_on(tmp_path, monkeypatch, is_idle):
+    async with together(tmp_path) as cluster:
+        leader = await cluster.leader()
+        sick = next(name for name in NAMES if name != leader)
+        node, endpoints = cluster.node(sick), [cluster.servers[e].endpoint for e in (sick, leader)]
+
+        def record_leaving(_):
+            with node.log._owner:
+                pass
+
+        monkeypatch.setattr("pykvd.api.v3.cluster.record_leaving", record_leaving)
+        async with (
+            pykvd.AsyncClient(endpoints[0], timeout=20) as alone,
+            pykvd.AsyncClient(endpoints[1], timeout=20) as sound,
+            pykvd.AsyncClient(endpoints, timeout=20) as both,
+        ):
+            with node.log._owner:
+                if not is_idle:
+                    await sound.put("key", "value")
+                    await eventually(lambda: node.leader.leadership.disks.log.wait >= 1)
+                    with pytest.raises(pykvd.EtcdError, match="ask another member"):
+                        await alone.cluster.add(["http://127.0.0.1:1"], learner=True)
+                with pytest.raises(pykvd.EtcdError, match="ask another member") as refusal:
+                    await alone.cluster.remove(node.local.member_id)
+                assert not refusal.value.maybe_applied
+                await both.cluster.remove(node.local.member_id)
+                assert len(cluster.node(leader).local.membership.members) == 2
+        await cluster.servers.pop(sick).kill()

@@ -156,9 +156,6 @@ class Fleet:
         host.leaving = True
 
         async def leave() -> None:
-            if process.node.local.alone:  # it has no cluster to leave, and keeps its data
-                host.leaving = False
-                return
             try:
                 await process.autopilot.leave()
             except RpcError as error:
