@@ -25,6 +25,10 @@ def test_the_past_of_a_rolled_back_store_does_not_hide_a_retired_timeline():
     assert run_accidents(11120060, ["snapshot_restore", "rollback"])
 
 
+def test_a_clone_that_stops_during_its_snapshot_takes_it_back():
+    assert run_accidents(7530644, ["rollback_to_a_restore", "brief_clone"])
+
+
 @pytest.mark.parametrize("pause", [0.5, 2 * EVERY])
 def test_a_server_that_always_runs_briefly_prunes(pause):
     with site_of(0) as site:
