@@ -2,7 +2,9 @@
 
 #: Private names that have changed, such as {"pykvd.daemon.users": "pykvd.daemon.callers"}. The
 #: words are replaced in the old tests, which then run as before.
-RENAMED: dict[str, str] = {}
+RENAMED: dict[str, str] = {
+    "client.services.saving import WRITEBACK_BYTES": "common.pacing import WRITEBACK_BYTES",
+}
 
 #: Tests that must fail, each with its reason: `FILE::TEST`, `FILE::TEST[CASE]`, or a `FILE` that
 #: cannot be imported. No program that was right may notice the difference.

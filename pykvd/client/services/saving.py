@@ -44,7 +44,8 @@ class SnapshotFile:
         descriptor = open_descriptor(self.part, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
         self._file = os.fdopen(descriptor, "wb")
         owners.keep_owner(descriptor, Path(self._name))
-        self._pacer = Pacer(descriptor, self._file.write, syncs=is_local(descriptor))
+        syncs = is_local(self._file.fileno())
+        self._pacer = Pacer(descriptor, self._file.write, syncs=syncs)
         return self._file
 
     def write(self, *chunks: bytes) -> None:

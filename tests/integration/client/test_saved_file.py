@@ -3,7 +3,7 @@
 from hashlib import sha256
 
 import pykvd
-from pykvd.client.services.saving import WRITEBACK_BYTES
+from pykvd.common.pacing import WRITEBACK_BYTES
 from tests.harness import PYKVD, running
 
 
