@@ -63,8 +63,12 @@ def make_mirror(session: Session, /, args: list[str], **flags: object) -> None:
     old, new = os.fsencode(prefix), os.fsencode(new_prefix)
     bookmark = os.fsencode(str(flags["bookmark"]))
     mirror = Mirror(source, destination, old, new, ops_max or sys.maxsize, bookmark)
-    _report(session, mirror)
-    mirror.run(revision if revision > 1 else 0)
+    ended = threading.Event()
+    threading.Thread(target=_report, args=(session, mirror, ended), daemon=True).start()
+    try:
+        mirror.run(revision if revision > 1 else 0)
+    finally:
+        ended.set()
 
 
 def other_flags(flags: GlobalFlags, own: dict[str, object], side: str) -> GlobalFlags:
@@ -80,10 +84,9 @@ def other_flags(flags: GlobalFlags, own: dict[str, object], side: str) -> Global
     )
 
 
-def _report(session: Session, mirror: "Mirror") -> None:
+def _report(session: Session, mirror: "Mirror", ended: threading.Event) -> None:
     """Print the number of keys written, every half minute."""
-
-    def report() -> None:
+    while not ended.wait(REPORT_INTERVAL_S):
         try:
             session.streams.line(str(mirror.written))
         except BrokenPipeError:
@@ -91,8 +94,3 @@ def _report(session: Session, mirror: "Mirror") -> None:
             os._exit(NO_READER)
         except OSError:
             pass  # Failing to print the counts (a full disk) must not stop the mirror.
-        _report(session, mirror)
-
-    timer = threading.Timer(REPORT_INTERVAL_S, report)
-    timer.daemon = True
-    timer.start()

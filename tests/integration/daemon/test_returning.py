@@ -132,8 +132,12 @@ def test_closing_during_a_start_leaves_nothing(path, db):
 
 
 def test_a_start_without_a_thread_to_spare(path, monkeypatch):
-    def refuse(_):
-        raise RuntimeError("can't create new thread at interpreter shutdown")
+    start, others = threading.Thread.start, {*threading.enumerate()} - {threading.current_thread()}
+
+    def refuse(thread):
+        if threading.current_thread() not in others:  # those may serve other tests' fixtures
+            raise RuntimeError("can't create new thread at interpreter shutdown")
+        start(thread)
 
     with pykvd.open(path, timeout=60) as db:
         kill(path)

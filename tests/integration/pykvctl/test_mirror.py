@@ -3,12 +3,14 @@
 import signal
 import subprocess
 import sys
+import threading
 from collections.abc import Iterator
 from contextlib import suppress
 from typing import BinaryIO, Self, cast
 
 import pytest
 
+import pykvd
 from tests.harness import PYKVD, Forked, Server, kind_from_environment, running, wait_until
 from tests.integration.pykvctl.conftest import environment
 from tests.integration.pykvctl.normalise import recorded, replayed
@@ -213,6 +215,15 @@ def test_large_stores_are_copied_page_by_page(empty: tuple[Server, Server]) -> N
     with Mirror(source, [destination.endpoint]):
         wait_until(lambda: len(pairs(destination)) == 2603, "all keys", WAIT_S)
     assert pairs(destination) == pairs(source)
+
+
+def test_a_mirror_that_fails_stops_reporting(empty: tuple[Server, Server]) -> None:
+    source, destination = empty
+    with pykvd.Client(source.endpoint) as client:
+        client.compact([client.put("a", "4") for _ in range(3)][-1].revision)
+    before = set(threading.enumerate())
+    assert run_cli(["make-mirror", "--rev=2", destination.endpoint], environment(source))[2]
+    wait_until(lambda: set(threading.enumerate()) <= before, "the end of its threads", 20)
 
 
 def often_reporting(source: Server, destination: Server, out: int) -> "subprocess.Popen[bytes]":
