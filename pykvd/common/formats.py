@@ -17,6 +17,8 @@ BACKUP = 2
 """In the name and the head of every object of an archive."""
 BACKUP_LINK = 1
 """In the names `link-*` of an archive, which are ignored if they have another number."""
+BACKUP_MARK = 1
+"""In `member/archive-mark`, which is replaced if it has another number."""
 BUMP_REVISION = 1_000_000_000
 """A restored cluster starts at the restored revision plus a multiple of this."""
 DAEMON_HOLDINGS = 1

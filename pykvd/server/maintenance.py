@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 
 from pykvd.api.metrics import Metrics
 from pykvd.api.v3.services import Services
+from pykvd.cluster.archiver.marks import MarkKeeper
 from pykvd.cluster.maintenance.autocompaction import AutoCompactor
 from pykvd.cluster.maintenance.prober import Prober
 from pykvd.cluster.maintenance.scrubber import Scrubber
@@ -93,6 +94,8 @@ class MaintenanceTasks:
         self.autopilot = make_autopilot(node, config, tls)
         self._addresses = Addresses(node.local, node.peers, node.reconfigurer, config)
         self.archiver = _make_archiver(node, config, archive) if archive else None
+        if not archive:
+            MarkKeeper(source_of(node), archives=False)  # this run must not hide a rollback
         state = self.archiver.state if self.archiver else None
         self.metrics = Metrics(
             node, config, self._prober, self._monitor, self._scrubber, state, memory=memory_use

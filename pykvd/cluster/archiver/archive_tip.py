@@ -26,7 +26,7 @@ class TipFinder:
     """Lists as little as it can: from `base`, the newest snapshot that the caller knows."""
 
     def __init__(self, parts: Parts, interval_s: float) -> None:
-        self._source, self._archive, _, self._state, self._run = parts
+        self._source, self._archive, _, self._state, self._run, _ = parts
         self._interval_s = interval_s
         self._unseen = Trouble(self._state)
         #: The leader's archived revision at the last checks, the oldest first.

@@ -16,7 +16,7 @@ import google_crc32c
 from pykvd.cluster.archiver.archive_formats import Tip, format_of, history_of
 from pykvd.cluster.archiver.backlog import Backlog, Log
 from pykvd.cluster.archiver.change_feed import ChangeFeed
-from pykvd.cluster.archiver.losses import Losses
+from pykvd.cluster.archiver.losses import find_continuable
 from pykvd.cluster.archiver.origin import Origin
 from pykvd.cluster.archiver.own_history import own_histories
 from pykvd.cluster.archiver.parts import Parts
@@ -48,7 +48,7 @@ class Writer:
     """Call `join` first, and `drop` in the end. `feed` is None if only snapshots are archived."""
 
     def __init__(self, parts: Parts, feed: ChangeFeed | None, quota: int) -> None:
-        self._source, self._archive, self._journal, self._state, self._run = parts
+        self._source, self._archive, self._journal, self._state, self._run, self._marks = parts
         self._parts = parts
         self._store = self._source.applier.store
         self._machine = self._source.local.machine
@@ -95,8 +95,7 @@ class Writer:
         histories = histories if self.format.has_entries else histories[:HISTORIES_TRIED]
         if not leads and not (histories and histories[0].newest.end < self._journal.index):
             return None
-        losses = Losses(self._parts, self.sole)
-        found = None if shared else await losses.find_own(histories, catalog.succession)
+        found = None if shared else await find_continuable(self._parts, histories)
         is_taken = bool(histories or shared)
         self.history = (
             found.id if found else self.format.new_history(self._begun, is_taken=is_taken)
@@ -111,10 +110,12 @@ class Writer:
         elif shared:
             origin.splits(shared)
         else:
-            await origin.begins(losses)
+            await origin.begins()
         self._parent = origin.parent
         if leads:
             await write_links(self._parts, self.history, origin.links, is_new=not found)
+        if self.format.has_entries and (found or leads):
+            await self._marks.open(self.history)
         self.joined = True
         return found
 

@@ -1,6 +1,6 @@
 """Works out the links that a leader records about its store when it begins to archive."""
 
-from pykvd.cluster.archiver.losses import Losses
+from pykvd.cluster.archiver.losses import has_all_of
 from pykvd.cluster.archiver.own_history import find_own, histories_like, own_histories
 from pykvd.cluster.archiver.parts import Parts
 from pykvd.store.archive import PARENT_KEY, REPLACED_KEY
@@ -49,13 +49,13 @@ class Origin:
         """The store leaves a history in which another store writes."""
         self._link(LinkKind.SPLIT, self._catalog.history(shared))
 
-    async def begins(self, losses: Losses) -> None:
+    async def begins(self) -> None:
         """No history leads to the store's state."""
         if not self._history.identity:
             return
         if ahead := own_histories(self._catalog, self._source.local):
             for each in self._succession.successors(ahead):
-                has_all = each in ahead and await losses.lacks(each) is False
+                has_all = each in ahead and await has_all_of(self._parts, each)
                 self._link(LinkKind.SPLIT if has_all else LinkKind.BEHIND, each)
             return
         histories = self._catalog.histories

@@ -1,7 +1,5 @@
 """Finds this cluster's history among those of an archive."""
 
-from collections.abc import Container
-
 from pykvd.cluster.archiver.archive_formats import history_of
 from pykvd.cluster.archiver.change_feed import ChangeFeed
 from pykvd.cluster.archiver.parts import Parts
@@ -24,14 +22,12 @@ def histories_like(catalog: Catalog, history_id: History) -> list[RestorableHist
     return sorted(found, key=lambda each: -len(catalog.lineage(each))) if found[1:] else found
 
 
-async def find_own(
-    parts: Parts, histories: list[RestorableHistory], excluded: Container[RestorableHistory] = ()
-) -> RestorableHistory | None:
+async def find_own(parts: Parts, histories: list[RestorableHistory]) -> RestorableHistory | None:
     """The history whose newest state this store had; without an identity, provably."""
     unproven = None
     # A history that this store has left may end in its past too, but earlier.
     for history in sorted(histories, key=lambda each: -each.newest.end):
-        proof = history not in excluded and await had_state(parts, history.newest)
+        proof = await had_state(parts, history.newest)
         if proof:
             return None if await _has_left(parts, history, histories) else history
         if proof is None and history.id.identity:

@@ -5,6 +5,7 @@ from typing import Any, NamedTuple
 
 from pykvd.cluster.archiver.archive_state import ArchiveState
 from pykvd.cluster.archiver.change_journal import Journal
+from pykvd.cluster.archiver.marks import MarkKeeper
 from pykvd.cluster.archiver.source import Source
 from pykvd.store.archive.objects import Archive
 
@@ -20,3 +21,4 @@ class Parts(NamedTuple):
     journal: Journal
     state: ArchiveState
     run: Run
+    marks: MarkKeeper

@@ -33,7 +33,7 @@ class Pruner:
     """Says when pruning is due, and does it. `check_s` is the time between two checks."""
 
     def __init__(self, parts: Parts, config: "Config", check_s: float) -> None:
-        _, self._archive, _, self._state, self._run = parts
+        _, self._archive, _, self._state, self._run, _ = parts
         self._config, self._answer_s = config, ANSWER_CHECKS * check_s
         self.start_over(is_new_history=False)
 

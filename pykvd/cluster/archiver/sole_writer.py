@@ -21,7 +21,6 @@ class SoleWriter:
     def __init__(self, parts: Parts) -> None:
         self._parts, self._source = parts, parts.source
         self._term = self._source.raft.term
-        self._is_first = not parts.state.objects
         self._removed = len(self._source.applier.membership.removed)
         #: The newest object of the last listing; another store would go on from there or later.
         self._listed: Name | None = None
@@ -71,10 +70,6 @@ class SoleWriter:
     def _is_passed(self, name: Name) -> bool:
         """Whether it ends before a confirmed object: its writer finds that one, and gives way."""
         return self._listed is not None and name.order < self._listed.order
-
-    def is_of_a_copy(self, name: Name) -> bool:
-        """Whether an object from before this writer is sure to be another store's."""
-        return self._is_first and self._has_own_term(name)
 
     def _has_own_term(self, name: Name) -> bool:
         """An idle copy has the same state, but a single member's term belongs to one process."""

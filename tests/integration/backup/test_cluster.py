@@ -1,6 +1,7 @@
 """Three processes that archive."""
 
 import json
+import shutil
 import urllib.request
 from pathlib import Path
 
@@ -9,6 +10,7 @@ import pytest
 import pykvd
 import pykvd.backup
 from pykvd.cluster.archiver.archive_tip import UNSHARED
+from pykvd.store.archive.objects import Archive
 from tests.harness import wait_until
 from tests.integration.cluster.cluster import QUICK, clustered
 
@@ -23,6 +25,60 @@ def test_a_graceful_stop_of_all_members_archives_the_last_writes(tmp_path: Path)
             member.terminate()
         assert [member.wait_exit() for member in cluster] == [0, 0, 0]
     assert pykvd.backup.read(str(tmp_path))[0].revision == revision
+
+
+def stop_all(cluster) -> None:
+    for member in cluster.running:
+        member.terminate()
+    for member in cluster:
+        member.wait_exit()
+
+
+def write(cluster, count: int, *, compacts: bool = False) -> int:
+    with pykvd.Client(cluster.leader().endpoint, timeout=60) as client:
+        revision = [client.put("key", str(count)) for _ in range(count)][-1].revision
+        if compacts:
+            client.compact(revision, physical=True)
+        return revision
+
+
+def wait_archived(place: Path, revision: int) -> None:
+    def ends() -> list[int]:
+        return [each.newest.last for each in Archive.open(str(place)).catalog().histories]
+
+    wait_until(lambda: place.exists() and revision in ends(), "the archive", 60)
+
+
+@pytest.mark.parametrize("is_rolled_back", [True, False])
+def test_a_cluster_knows_after_an_outage_whether_it_was_rolled_back(tmp_path, is_rolled_back):
+    """Neither its keys nor its log reach back to the archive's end, and the last writer is down."""
+    place = tmp_path / "archive"
+    flags = (f"--backup-to={place}", "--backup-lag=100ms")
+    with clustered(
+        flags=(*QUICK, *flags, "--snapshot-count=10", "--snapshot-catchup-entries=5")
+    ) as cluster:
+        cluster.start()
+        wait_archived(place, write(cluster, 1))
+        stop_all(cluster)
+        for member in cluster:
+            shutil.copytree(member.data, tmp_path / member.name)
+        cluster.start()
+        wait_archived(place, write(cluster, 2))
+        writer = cluster.leader()
+        stop_all(cluster)
+        for member in cluster if is_rolled_back else ():
+            shutil.rmtree(member.data)
+            shutil.move(tmp_path / member.name, member.data)
+        place.rename(tmp_path / "away")
+        place.symlink_to("back")
+        cluster.start()
+        write(cluster, 50, compacts=True)
+        writer.kill()
+        revision = write(cluster, 3, compacts=True)
+        (tmp_path / "away").rename(tmp_path / "back")
+        wait_archived(place, revision)
+    problems = pykvd.backup.verify(place).problems
+    assert ["started on an older copy" in each for each in problems] == [True] * is_rolled_back
 
 
 @pytest.mark.long

@@ -145,13 +145,33 @@ def test_stores_with_the_same_keys_and_terms_do_not_take_each_other_s_timeline(s
     assert [each.value for each in pykvd.backup.read(site.place, history=new)[1]] == [b"good"]
 
 
-def test_a_lost_role_is_noticed_after_a_run_without_the_archive(site):
-    roll_back(site, "role add lost")
+@pytest.mark.parametrize("logs", [True, False])
+@pytest.mark.parametrize("change", ["put key lost", "role add lost", "quota set a/ --keys 9"])
+def test_a_rollback_is_noticed_after_a_run_without_the_archive(site, change, logs):
+    shutil.copytree(site.home / "one", site.home / "image")
+    with site.serving("one", backup_log=logs, backup_every=600 if logs else 0.2):
+        assert ctl(*change.split(), "--endpoints", site.endpoint)[0] == 0
+        count = len(site.objects("snapshot"))
+        wait_until(lambda: logs or len(site.objects("snapshot")) > count + 1, "a snapshot")
     with site.serving("image", backup_to="") as client:
-        for _ in range(3):
-            client.put("key", "other")
+        client.auth.add_role("other")
+        revision = [client.put("key", "other") for _ in range(9)][-1].revision
+        if "put" in change:
+            client.compact(revision, physical=True)
     with site.serving("image"):
         wait_until(lambda: is_behind(site), "the metric", 20)
+
+
+@pytest.mark.parametrize("mark", [None, b"", b"\xff", b"[]", b'{"format": 2}', b'{"format": 1}'])
+def test_a_run_without_the_archive_is_no_rollback_whatever_became_of_the_mark(site, mark):
+    with site.serving("one", backup_to="") as client:
+        client.auth.add_role("new")
+        client.compact([client.put("key", "new") for _ in range(9)][-1].revision, physical=True)
+    if mark is not None:
+        (site.home / "one/member/archive-mark").write_bytes(mark)
+    with site.serving("one") as client:
+        site.archived(client.put("key", "newer").revision)
+    assert (len(timelines(site)), pykvd.backup.verify(site.place).problems) == (1, ())
 
 
 def test_a_rollback_that_loses_nothing_keeps_its_timeline(site):

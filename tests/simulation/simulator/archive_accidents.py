@@ -41,7 +41,7 @@ from tests.unit.cluster.node.running import CONFIG, propose
 ACCIDENTS = (
     *("clone", "rehearsal", "rehearsal_on_a_clone", "empty_start", "rollback"),
     *("snapshot_restore", "replacement", "new_machine"),
-    *("brief_clone", "rollback_of_roles", "rollback_to_a_restore"),
+    *("brief_clone", "rollback_of_roles", "rollback_to_a_restore", "rollback_in_an_outage"),
 )
 #: Seconds between snapshots, and of production's retention.
 EVERY, KEEP = 5.0, 40
@@ -58,6 +58,11 @@ class _WatchedArchive(Archive):
     def __init__(self, server):
         super().__init__(DirectoryStore(server.site.place))
         self._server, self._site = server, server.site
+
+    def catalog(self, *arguments, **options):
+        if self._site.is_out:
+            raise backup.StoreError("out of reach")
+        return super().catalog(*arguments, **options)
 
     def write(self, name, content, **options):
         self._site.writers[name] = self._server
@@ -121,6 +126,11 @@ class Server:
     def put(self, value):
         self._do(partial(propose, self._node, rpc.PutRequest(key=b"key", value=value)))
 
+    def compact(self):
+        request = rpc.CompactionRequest(revision=self._node.store.revision)
+        self._do(partial(propose, self._node, request))
+        self.site.wait(2.0)
+
     def add_role(self, name):
         self._do(partial(propose, self._node, rpc.AuthRoleAddRequest(name=name)))
 
@@ -148,6 +158,7 @@ class Site:
         #: The server that wrote each object, in the order of writing.
         self.writers = {}
         self.violations = []
+        self.is_out = False
         #: Times, and production's value at each.
         self._moments = []
         self._numbers = count()
@@ -236,12 +247,26 @@ class Site:
         self.write()
         self._lose(self.home / "image")
 
-    def _lose(self, image):
+    def rollback_in_an_outage(self):
+        """The store overtakes its archive, compacts the proof away and restarts, all unseen."""
+        self.copy(self.home / "image")
+        self.write()
+        self._lose(self.home / "image", unseen_writes=20)
+
+    def _lose(self, image, unseen_writes=0):
         production, lost = self.production, self.production.timeline
         production.stop()
         shutil.rmtree(production.directory)
         if image:
             image.rename(production.directory)
+        if unseen_writes:
+            self.is_out = True
+            production.start()
+            for _ in range(unseen_writes):
+                production.put(b"unseen")
+            production.compact()
+            production.stop()
+            self.is_out = False
         production.start()
         if self.rng.random() < 0.5:
             production.stop()
