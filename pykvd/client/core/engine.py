@@ -171,7 +171,10 @@ class Engine(PerProcess):
         attempts = Attempts(self, deadline, method, request, data, only=endpoint, on_doubt=in_doubt)
         attempts.identified = identified
         plan = self._call(attempts, extension)
-        return recorded(self.claimed, request, plan) if writes and self.claimed else plan
+        # A guarded transaction is a recipe's own, such as the end of a claim, and never a job's.
+        if writes and self.claimed and method is not methods.GUARDED_TXN:
+            return recorded(self.claimed, request, plan)
+        return plan
 
     def _call(self, attempts: Attempts, extension: identity.Extension | None) -> Plan[Any]:
         if self._sync_interval and self.clock() >= self._sync_due:

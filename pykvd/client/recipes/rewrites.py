@@ -16,7 +16,7 @@ from pykvd.client.core.own_writes import OwnWrites
 from pykvd.client.inputs.requests import range_request
 from pykvd.client.recipes.waiting import commit_spare, only, read
 from pykvd.client.services.cancellation import bounded
-from pykvd.client.txn import Condition, Draft, create_revision, put, version
+from pykvd.client.txn import Condition, Draft, create_revision, mod_revision, put, version
 
 if TYPE_CHECKING:
     from pykvd.client.core.engine import Engine
@@ -107,6 +107,8 @@ class ClaimedItem:
 
     def is_at(self, expected: int | None) -> list[Condition]:
         """Conditions that the item exists, with the expected version if there is one."""
+        if expected == self.pair.version:  # the usual case needs only one
+            return [mod_revision(self.key) == self.pair.mod_revision]
         exists = create_revision(self.key) == self.pair.create_revision
         return [exists] if expected is None else [exists, version(self.key) == expected]
 
