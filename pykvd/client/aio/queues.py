@@ -175,7 +175,8 @@ class _Taking:
                 `"warn"`, `"raise"` LeaseLost, or `"ignore"`.
             on_rewrite: what a write to the item during the block is. `"deliver"`: a new job, which
                 is delivered afterwards. `"progress"`: a note of this job, deleted with it.
-                `"auto"`: progress if this client has written it, else a new job.
+                `"auto"`: progress if this client has written it, else a new job; but an item
+                whose key the queue has made is delivered again only once.
 
         """
         return Claim(

@@ -98,8 +98,6 @@ class Engine(PerProcess):
         """The namespace in which each queue was used."""
         self.item_puts: Recent[bytes, ItemPutUse] = Recent(4096)
         """Each `put_operation`, by its key."""
-        self.repeated_jobs: Recent[tuple[bytes, int], int] = Recent(1024)
-        """`ClaimedItem.count_repeats`, by key and create revision."""
         self.touch_leases: Recent[tuple[bytes, int], tuple[int, int]] = Recent(65_536)
         """With etcd's calls, the last two leases of `touch` for a key and a time to live."""
         super().__init__()

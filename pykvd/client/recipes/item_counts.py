@@ -1,12 +1,15 @@
-"""Reads the counts of an item of a queue; `queue` describes their keys."""
+"""The counts of an item of a queue; `queue` describes their keys."""
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from pykvd.client.txn import delete
+from pykvd.client.inputs.requests import range_request
+from pykvd.client.recipes.waiting import only, read
+from pykvd.client.txn import delete, put
 
 if TYPE_CHECKING:
+    from pykvd.client.core.steps import Plan
     from pykvd.client.recipes.queue import BaseQueue
     from pykvd.client.txn import Operation
     from pykvd.client.values import KeyValue
@@ -18,9 +21,11 @@ class ItemCounts:
     def __init__(
         self, queue: BaseQueue, item: KeyValue, attempts: KeyValue | None, returns: KeyValue | None
     ) -> None:
+        self._engine, self._item = queue.engine, item
         name = item.key.removeprefix(queue.prefix)
         self.attempts_key, self.returns_key = queue.attempts + name, queue.returns + name
-        self.found = [each for each in (attempts, returns) if each]
+        self.repeats_key = queue.repeats + name
+        self._found = [each for each in (attempts, returns) if each]
         self.unlimited = _number(returns)
         """Its failures under claims without `attempts`."""
         given_back = max(returns.version - self.unlimited, 0) if returns else 0
@@ -29,11 +34,22 @@ class ItemCounts:
 
     def are_older(self, revision: int) -> bool:
         """Whether they belong to a job that had the item's key before this revision."""
-        return any(each.create_revision < revision for each in self.found)
+        return any(each.create_revision < revision for each in self._found)
 
-    def reset(self) -> list[Operation]:
-        """Operations that give the item new attempts."""
-        return [delete(self.attempts_key), delete(self.returns_key)]
+    def reset(self, repeats: int = 0) -> list[Operation]:
+        """Operations that give the item new attempts, and store its `repeats` if there are any."""
+        operations = [delete(self.attempts_key), delete(self.returns_key)]
+        return [*operations, put(self.repeats_key, b"%d" % repeats)] if repeats else operations
+
+    def removal(self, *, has_counted: bool = True) -> list[Operation]:
+        """Operations that delete the item and its counts; `has_counted`: since they were found."""
+        operations = [delete(self._item.key), *(self.reset() if has_counted or self._found else ())]
+        return [*operations, delete(self.repeats_key)] if self._item.version > 1 else operations
+
+    def repeats(self, deadline: float | None) -> Plan[int]:
+        """How often a write has made the item come again; few claims need this read."""
+        count = only((yield from read(self._engine, range_request(self.repeats_key), deadline)))
+        return _number(count) if count and count.mod_revision > self._item.create_revision else 0
 
 
 def _number(count: KeyValue | None) -> int:

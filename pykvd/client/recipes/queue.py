@@ -10,6 +10,8 @@ moment. `claim.Claim` delivers it at least once. For the item `<queue>/<name>` t
 - `__claims/<queue>/returns/<name>`, whose version counts the attempts that were given back. It is
   subtracted from the other count, because a version cannot be lowered. Failures of claims without
   `attempts` raise both its version and its value;
+- `__claims/<queue>/repeats/<name>`, whose value counts the claims during which another client wrote
+  a new job to the item, under `on_rewrite="auto"`;
 - `__failed/<queue>/<name>/<revision>` in its place, once it is set aside.
 
 A job may write its progress to its item; `rewrites` tells that from a new job under the same key.
@@ -76,6 +78,7 @@ class BaseQueue:
         self.delays = DELAYS + prefix
         self.attempts = self.claims + b"attempts/"
         self.returns = self.claims + b"returns/"
+        self.repeats = self.claims + b"repeats/"
         self.aside = b"__failed/" + prefix
         self._made_at = CallSite.find()
 
@@ -153,7 +156,7 @@ class BaseQueue:
         draft = Draft().then(get(key, keys_only=True), get(self.claims + name))
         draft.then(delete(key + b"/at-", prefix=True))  # its key after `_restore`
         draft.then(nested(Draft().when(version(key) == 0).then(failed)))
-        owned = self.prefix, self.claims, self.delays, self.attempts, self.returns
+        owned = self.prefix, self.claims, self.delays, self.attempts, self.returns, self.repeats
         write = commit(self.engine, draft.then(*(delete(each + name) for each in owned)))
         done = yield from self.explained(write, self.claims, self.delays, self.aside)
         item, claim, restored = done.responses[:3]

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from contextlib import suppress
-from typing import TYPE_CHECKING, Literal
+from typing import TYPE_CHECKING, Final, Literal
 
 from pykvd.client import errors
 from pykvd.client.core.engine import prefix_of
@@ -25,14 +25,15 @@ if TYPE_CHECKING:
 
 OnRewrite = Literal["auto", "deliver", "progress"]
 
-
-class Rewritten(Exception):  # noqa: N818 - no error
-    """The claimed item has a new job, to which the outcome of the old one does not apply."""
-
-    def __init__(self, now: KeyValue, job: KeyValue) -> None:
-        self.now = now
-        self.job = job
-        """An earlier state than `now` if the old job has written its progress over it."""
+# The warnings of "auto", each after the item's key.
+_CHOOSE: Final = '; pass on_rewrite="progress" if the job writes to it, else "deliver"'
+TAKEN_FOR_PROGRESS: Final = "was written in a second claim, which is taken for progress" + _CHOOSE
+KEEPS_COMING: Final = "comes again and again, because another client writes to it" + _CHOOSE
+DISCARDED: Final = "was written by its worker's client, and that value is discarded" + _CHOOSE
+COMPACTED: Final = (
+    "comes again as it is, and its job may have overwritten another client's value, which is "
+    "compacted: keep progress in another key"
+)
 
 
 class ClaimedItem:
@@ -83,24 +84,15 @@ class ClaimedItem:
             pair = yield from self._before(pair, deadline)
         return pair
 
-    def count_repeats(self, job: KeyValue) -> int:
-        """How often in a row "auto" has found a new job with the value of the one before."""
-        repeats, item = self._engine.repeated_jobs, (self._whole_key, job.create_revision)
-        count = (repeats.pop(item) or 0) + 1
-        if self.on_rewrite != "auto" or job.value != self.pair.value:
-            return 0
-        repeats.swap(item, count)
-        return count
-
-    def adopt(self, found: Rewritten, deadline: float | None) -> Plan[None]:
-        """Stand for the new job from now on, and write it again if progress hides it."""
-        self.pair = found.now
+    def adopt(self, now: KeyValue, job: KeyValue, deadline: float | None) -> Plan[None]:
+        """Stand for a new job from now on, and write it again if progress hides it."""
+        self.pair = now
         self.on_rewrite = "progress"  # a further write must not keep the claim from ending
-        if found.job == found.now:
+        if job == now:
             return
-        for lease in (found.job.lease, 0):  # that of a `ttl` may have ended when the key left it
-            draft = Draft().when(*self.is_at(found.now.version))
-            draft.then(put(self.key, found.job.value, lease=lease))
+        for lease in (job.lease, 0):  # that of a `ttl` may have ended when the key left it
+            draft = Draft().when(*self.is_at(now.version))
+            draft.then(put(self.key, job.value, lease=lease))
             with suppress(errors.LeaseNotFound):
                 yield from commit_spare(self._engine, draft, bounded(self._engine, deadline))
                 return

@@ -1,21 +1,42 @@
 """A write to a claimed item is the job's progress, or a new job; on virtual time."""
 
 import asyncio
-from contextlib import suppress
+from contextlib import contextmanager, nullcontext, suppress
+from itertools import count
 
 import pytest
 
 from pykvd.client import QueueEmpty, Unavailable, nested, put, version
 from tests.unit.client.simulated.network import Faults
-from tests.unit.client.test_queues import at_level, work
+from tests.unit.client.test_queues import at_level, fill, work
 from tests.unit.client.test_tasks import running
 
 KEY = "q/doc"
+DISCARDED = 'discarded.*on_rewrite="progress".*"deliver"'
+WRITTEN_AGAIN = 'taken for progress.*on_rewrite="progress".*"deliver"'
 
 
 @pytest.fixture(params=[pytest.param("etcd", marks=pytest.mark.slow), 5])
 def world(request):
     return at_level(request.param)
+
+
+@pytest.fixture(autouse=True)
+def _no_other_warning(recwarn):
+    yield
+    assert [str(each.message) for each in recwarn] == []
+
+
+@contextmanager
+def one_warning(text):
+    with pytest.warns(RuntimeWarning, match=text) as seen:
+        yield
+    assert len(seen) == 1
+
+
+def lose_responses(world):
+    world.network.faults = Faults(answer_lost=1)
+    world.network.after(0.5, lambda: setattr(world.network, "faults", Faults()))
 
 
 def next_job(world, block, **options):
@@ -64,7 +85,8 @@ def test_progress_hides_no_value_of_a_producer(world, writers, value):
         for number, writer in enumerate(writers):
             await (worker if writer == "w" else producer).put(KEY, f"{writer}{number}")
 
-    assert next_job(world, block) == (value, 1)
+    with one_warning(DISCARDED) if writers.endswith("w") else nullcontext():
+        assert next_job(world, block) == (value, 1)
 
 
 def test_progress_hides_no_item_that_was_deleted_and_put_again(world):
@@ -74,7 +96,7 @@ def test_progress_hides_no_item_that_was_deleted_and_put_again(world):
         await producer.put(KEY, "2")
         await worker.put(KEY, "50%")
 
-    with pytest.warns(RuntimeWarning, match="deleted during its claim"):
+    with one_warning(DISCARDED), pytest.warns(RuntimeWarning, match="deleted during its claim"):
         assert next_job(world, block) == (b"2", 1)
 
 
@@ -86,13 +108,13 @@ def test_progress_that_another_client_has_touched_is_no_job(world, job):
         await worker.put(KEY, "50%")
         await producer.touch(KEY, 600)
 
-    assert next_job(world, block) == job
+    with one_warning(DISCARDED):
+        assert next_job(world, block) == job
 
 
 @pytest.mark.parametrize("expiry", ["none", "lease", "ttl"])
 def test_a_new_job_does_not_expire_with_the_progress_over_it(world, expiry):
-    @running(world)
-    async def _(client):
+    async def scenario(client):
         await client.put(KEY, "1")
         async with world.client(2) as producer, client.queue("q").claim():
             lease = await producer.lease(600) if expiry == "lease" else None
@@ -101,6 +123,9 @@ def test_a_new_job_does_not_expire_with_the_progress_over_it(world, expiry):
         assert await client.get_text(KEY) == "2"
         assert await client.ttl(KEY) > 500
         assert not lease or (await client.get(KEY)).lease == lease.id
+
+    with one_warning(DISCARDED):
+        running(world)(scenario)
 
 
 def test_an_overwritten_value_that_was_compacted_is_reported(world):
@@ -122,7 +147,8 @@ def test_every_kind_of_write_of_the_claiming_client_is_progress(world):
         inner = worker.txn().when(version(KEY) == 0).otherwise(put(KEY, "6"))
         await worker.txn().when(claim.held()).then(nested(inner)).commit()
 
-    assert next_job(world, block) is None
+    with one_warning(DISCARDED):
+        assert next_job(world, block) is None
 
 
 def test_a_write_that_did_not_happen_excuses_no_other(world):
@@ -142,7 +168,8 @@ def test_progress_without_an_answer_is_progress(world):
         assert await worker.get_text(KEY) == "50%"
         await worker.put(KEY, "90%")
 
-    assert next_job(world, block) is None
+    with one_warning(DISCARDED):
+        assert next_job(world, block) is None
 
 
 @pytest.mark.parametrize(("on_rewrite", "job"), [("deliver", (b"2", 1)), ("progress", None)])
@@ -151,6 +178,77 @@ def test_the_option_overrules_who_has_written(world, on_rewrite, job):
         await (worker if on_rewrite == "deliver" else producer).put(KEY, "2")
 
     assert next_job(world, block, on_rewrite=on_rewrite) == job
+
+
+async def run_jobs(world, writer, endings, kind="queue", **options):
+    """The value and attempt of each claim, all by new clients, while `writer` writes the item."""
+    jobs = []
+    for number, ending in enumerate(endings, 1):
+        async with world.client(2) as worker:
+            claim = getattr(worker, kind)("q").claim(blocking=False, **options)
+            with suppress(QueueEmpty, ZeroDivisionError):
+                async with claim as value:
+                    jobs.append((int(value), claim.attempt))
+                    await writer.put(claim.key, str(number))
+                    if ending == "gives back":
+                        await claim.give_back()
+                    if ending == "fails":
+                        raise ZeroDivisionError
+    return jobs
+
+
+@pytest.mark.parametrize(("kind", "priority"), [("queue", ()), ("priority_queue", (7,))])
+def test_an_item_with_a_generated_key_is_delivered_again_once(world, kind, priority):
+    @running(world)
+    async def _(client):
+        await getattr(client, kind)("q").put("0", *priority)
+        assert await run_jobs(world, client, ["succeeds"], kind) == [(0, 1)]
+        with one_warning(WRITTEN_AGAIN):
+            assert await run_jobs(world, client, ["succeeds"], kind) == [(1, 1)]
+        assert not world.store.keys(b"")
+
+
+def test_progress_of_another_client_renews_the_attempts_only_once(world):
+    @running(world)
+    async def _(client):
+        await client.queue("q").put("0")
+        with pytest.warns(RuntimeWarning, match=WRITTEN_AGAIN):
+            jobs = await run_jobs(
+                world, client, ["fails", "gives back", *["fails"] * 3], attempts=3
+            )
+        assert jobs == [(0, 1), (1, 1), (2, 1), (3, 2), (4, 3)]
+        (failed,) = await client.queue("q").failed()
+        assert (failed.value, [failed.key]) == (b"5", world.store.keys(b""))
+
+
+def test_a_write_before_the_claim_is_no_repeat_and_own_progress_is_silent(world):
+    @running(world)
+    async def _(client):
+        await client.put(key := await client.queue("q").put("edited"), "0")
+        await run_jobs(world, client, ["succeeds"])
+        async with client.queue("q").claim(blocking=False) as value:
+            await client.put(key, "50%")
+        assert (value, world.store.keys(b"")) == (b"1", [])
+
+
+def test_deliver_has_no_limit_of_repeats(world):
+    @running(world)
+    async def _(client):
+        key = await client.queue("q").put("0")
+        jobs = await run_jobs(world, client, ["succeeds"] * 11, on_rewrite="deliver")
+        assert (len(jobs), world.store.keys(b"")) == (11, [key])
+
+
+@pytest.mark.parametrize("key", [KEY, "q/1541815603606036480"])
+def test_a_named_item_keeps_coming_and_its_tenth_repeat_warns(world, key):
+    @running(world)
+    async def _(client):
+        await client.put(key, "0")
+        assert len(await run_jobs(world, client, ["succeeds"] * 9, attempts=3)) == 9
+        with one_warning('again and again.*on_rewrite="progress"'):
+            await run_jobs(world, client, ["succeeds"], attempts=3)
+        assert await work(client.queue("q")) == (b"1", 1)
+        assert not world.store.keys(b"")
 
 
 def test_a_job_that_renews_itself_through_another_client_is_reported(world):
@@ -165,6 +263,99 @@ def test_a_job_that_renews_itself_through_another_client_is_reported(world):
         async with world.client(2) as other:
             with pytest.warns(RuntimeWarning, match='on_rewrite="progress"'):
                 await run_jobs(["100%"] * 11)
+
+
+@pytest.mark.parametrize("removal", ["cancel", "delete"])
+def test_the_count_of_repeats_stays_as_long_as_its_item(world, removal):
+    @running(world)
+    async def _(client):
+        queue = client.queue("q")
+        key = await queue.put("0")
+        await run_jobs(world, client, ["succeeds"])
+        await work(queue, fails=True, retry_delay=5)
+        assert not await run_jobs(world, client, ["succeeds"])
+        assert world.store.keys(b"__claims/q/repeats/")
+        if removal == "cancel":
+            await queue.cancel(key)
+        else:
+            await client.delete(key)
+            with pytest.raises(QueueEmpty):
+                await work(queue, timeout=10)
+        assert not world.store.keys(b"")
+
+
+def test_an_item_inherits_no_repeats_from_an_earlier_one_with_its_key(world):
+    @running(world)
+    async def _(client):
+        key = await client.queue("q").put("0")
+        await run_jobs(world, client, ["succeeds"])
+        await client.delete(key)
+        await client.put(key, "0")
+        await run_jobs(world, client, ["succeeds"])
+        assert await work(client.queue("q"), blocking=False) == (b"1", 1)
+
+
+@pytest.mark.parametrize("request_number", [1, 2])
+def test_a_new_job_is_freed_although_a_response_is_lost(world, monkeypatch, request_number):
+    async def block(worker, producer, _):
+        await producer.put(KEY, "2")
+        call, numbers = worker._engine.call, count(1)
+
+        def lossy_call(method, *arguments, **options):
+            if method.path.endswith("/Txn") and next(numbers) == request_number:
+                lose_responses(world)
+            return call(method, *arguments, **options)
+
+        monkeypatch.setattr(worker._engine, "call", lossy_call)
+
+    assert next_job(world, block) == (b"2", 1)
+
+
+def test_repeats_are_counted_at_a_full_quota():
+    @running(world := at_level(5))
+    async def _(client):
+        assert await fill(client, lambda _: client.queue("q").put("0"), max_keys=1) == 1
+        with one_warning(WRITTEN_AGAIN):
+            assert len(await run_jobs(world, client, ["succeeds"] * 3)) == 2
+
+
+@pytest.mark.parametrize("value", ["draft", "final"])
+@pytest.mark.parametrize("is_lost", [False, True])
+def test_discarded_writes_to_named_items_warn_once(world, value, is_lost):
+    @running(world)
+    async def _(client):
+        with one_warning(f"'q/a'.*{DISCARDED}"):
+            for key in ("q/a", "q/b"):
+                await client.put(key, "draft")
+                async with client.queue("q").claim(on_lost="ignore"):
+                    await client.put(key, value)
+                    if is_lost:
+                        await client.delete("__claims/", prefix=True)
+        assert not world.store.keys(b"")
+
+
+def test_a_discarded_write_warns_although_the_response_to_the_deletion_is_lost(world):
+    async def block(worker, _, __):
+        await worker.put(KEY, "2")
+        lose_responses(world)
+
+    with one_warning(DISCARDED):
+        assert next_job(world, block) is None
+
+
+@pytest.mark.parametrize(
+    ("on_rewrite", "ending", "job"),
+    [("auto", "fails", (b"2", 2)), ("auto", "deletes", None), ("progress", "succeeds", None)],
+)
+def test_a_write_that_auto_does_not_discard_is_silent(world, on_rewrite, ending, job):
+    async def block(worker, _, __):
+        await worker.put(KEY, "2")
+        if ending == "deletes":
+            await worker.delete(KEY)
+        if ending == "fails":
+            raise ZeroDivisionError
+
+    assert next_job(world, block, on_rewrite=on_rewrite) == job
 
 
 def test_a_lost_claim_deletes_no_new_value(world):
@@ -203,8 +394,7 @@ def test_the_last_value_of_each_key_is_delivered(world, attempts):
                         if world.rng.random() < 0.2:
                             raise ZeroDivisionError
 
-    @running(world)
-    async def _(client):
+    async def scenario(client):
         world.network.faults = Faults(latency=0.05)
         workers = asyncio.gather(*(run_worker(client) for _ in range(3)))
         async with world.client(2) as producer:
@@ -215,4 +405,6 @@ def test_the_last_value_of_each_key_is_delivered(world, attempts):
                 await asyncio.sleep(world.rng.uniform(0, 0.3))
         await workers
 
+    with one_warning(DISCARDED):
+        running(world)(scenario)
     assert delivered >= set(last.values())

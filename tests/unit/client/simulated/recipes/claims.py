@@ -31,6 +31,8 @@ class Claiming(Queueing):
         if any("quota" in each for each in self.plan.faults):
             self.ttl = min(self.ttl, 6)  # it delays an item that cannot be set aside
         self._has_room = False
+        self.with_progress = set()
+        """The keys that jobs have written to."""
         self._told = []
         """The claims that workers were told of."""
         self._given_up = []
@@ -98,9 +100,29 @@ class Claiming(Queueing):
         if "times, and will" in warning:
             items = [kv for value in self.items for kv in self.puts_of(value)]
             return any(len(self.claims_of(kv)) >= 10 for kv in items)
+        if "taken for progress" in warning:
+            return any(map(self.is_rewritten_twice, self._items_in(warning)))
+        if "is discarded" in warning:
+            return any(
+                key in self.with_progress and self.is_named(key) for key in self._items_in(warning)
+            )
         if "may have overwritten" in warning:
             return "compaction" in self.plan.faults and (self.edited or self.plan.has_outages)
         return "deleted during its claim" in warning and bool(self.edited)
+
+    def _items_in(self, warning):
+        keys = {kv.key for value in self.items for kv in self.puts_of(value)}
+        return [key for key in keys if repr(key.removeprefix(self.base).decode()) in warning]
+
+    def is_named(self, key):
+        """Whether `_put_as_before` has chosen the key."""
+        return len(key.rpartition(b"/")[2]) == 16
+
+    def is_rewritten_twice(self, key):
+        """Whether the operator has put a key of the queue's making during two of its claims."""
+        hiding, revisions = self.hiding + key.removeprefix(self.prefix), self.rewrites[key]
+        claims = {kv.lease for at in revisions if at for kv in self.history.at(at, hiding)}
+        return len(claims) + revisions.count(None) > 1 and not self.is_named(key)
 
     def is_disturbed(self, actor):
         interrupts = self.plan.way != "with" or "interrupts" in self.plan.faults
@@ -239,6 +261,7 @@ class _Job:
         """A transaction under `held()`, in which some jobs note their progress in their item."""
         txn, key = self._actor.client.txn().when(self._claim.held()), self._claim.key
         if self._rng.random() < 0.2:
+            self._scenario.with_progress.add(self._kv.key)
             txn.then(
                 nested(Draft().when(value_of(key) == self._kv.value).then(put(key, self._kv.value)))
             )
@@ -273,7 +296,9 @@ class _Job:
         if any(self._mine.mod_revision < each < ended for each in rewrites if each):
             is_deleted = self._history.end_of(self._kv) == ended
             require(
-                not is_deleted or self._scenario.may_be_removed(self._kv),
+                not is_deleted
+                or self._scenario.may_be_removed(self._kv)
+                or self._scenario.is_rewritten_twice(self._kv.key),
                 f"{value} is put again, and deleted undelivered",
             )
         elif None not in rewrites:
