@@ -85,6 +85,17 @@ def test_a_claim_without_a_lease_hides_its_item(monkeypatch):
     finds("does not finish", recipe="queue claim", level=ETCD, workers=1, faults=("meddling",))
 
 
+@pytest.mark.parametrize("is_generated", [False, True])
+def test_rewrites_do_not_depend_on_who_has_named_the_item(monkeypatch, is_generated):
+    monkeypatch.setattr(claim, "is_generated", lambda _: is_generated)
+    finds("instead of|lacks", recipe="rewritten job")
+
+
+def test_a_write_is_discarded_in_silence(monkeypatch):
+    monkeypatch.setattr(claim.Claim, "_warn_if_discarded", lambda *_: None)
+    finds("lacks.*discarded", recipe="rewritten job")
+
+
 def test_a_wait_ends_with_its_first_unanswered_read(monkeypatch):
     monkeypatch.setattr(items, "patiently", lambda _, request, *__: request())
     plan = {"faults": ("long outage",), "workers": 3}

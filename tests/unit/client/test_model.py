@@ -61,9 +61,20 @@ def test_elections_that_once_failed(seed):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", [10118, 21254, 21537, 21899, 310255, 310949, 7300571])
-def test_runs_that_the_model_once_misjudged(seed):
-    Run(seed).check()
+@pytest.mark.parametrize(
+    ("seed", "recipe"),
+    [
+        (10118, "queue claim"),
+        (21254, "priority get"),
+        (21537, "undo"),
+        (21899, "queue claim"),
+        (310255, "priority claim"),
+        (310949, "queue get"),
+        (7300571, "barrier"),
+    ],
+)
+def test_runs_that_the_model_once_misjudged(seed, recipe):
+    Run(seed, recipe=recipe).check()
 
 
 @pytest.mark.slow
@@ -86,6 +97,7 @@ def test_few_runs_skip_a_check():
         counts.append(run.counts)
     shares = {"lost items": 0.2, "delays": 0.1, "attempts": 0.1, "the limit of attempts": 0.35}
     shares["refusals of a barrier"] = 0.2
+    shares["rewrites"] = 0.35  # at a full quota
     shares["ends of waits"] = 0.5  # only failed waits count, and many of those began in a fault
     # The manual promises these only with a sound connection, and six plans in ten may break it.
     timely = (

@@ -28,4 +28,5 @@ SCENARIOS = {
     "batch": writes.Batching,
     "undo": writes.Undoing,
     "semaphore": locks.Limiting,
+    "rewritten job": writes.Rewriting,
 }

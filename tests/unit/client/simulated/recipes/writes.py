@@ -1,4 +1,4 @@
-"""Conditional writes, batches and undo: each is applied once, and says truly what it has done."""
+"""Conditional writes, batches, writes to claimed items, undo: each says truly what it has done."""
 
 import asyncio
 from contextlib import suppress
@@ -6,7 +6,8 @@ from functools import partial
 from itertools import count, pairwise
 
 from pykvd.client import errors
-from tests.unit.client.simulated.plan import BARE
+from tests.unit.client.simulated.plan import BARE, BLOCKS
+from tests.unit.client.simulated.recipes.claims import WorkFailed
 from tests.unit.client.simulated.recipes.scenario import Scenario, require
 
 TTL = 3
@@ -109,6 +110,108 @@ class Batching(Writing):
             seen = {kv.value for kv in found.values()}
             states = [{kv.value for kv in state} for state in self.history.since(since, self.base)]
             require(seen in states, f"{actor.name} has read keys of several revisions")
+
+
+class Rewriting(Writing):
+    """A write to a claimed item is delivered, or is progress, with exactly the manual's warnings.
+
+    Each round has a queue with one item, which two clients take turns to claim and to write.
+    """
+
+    method = "queue"
+    ways = BLOCKS
+    pause = 4.0
+    needs_namespace = True
+
+    def __init__(self, run):
+        super().__init__(run)
+        self._second_clients = {}
+        self._causes = {}
+        """By an item's quoted key, a phrase of each warning that its claims may have given."""
+
+    async def prepare(self, actor):
+        program, world = actor.program, self.run.world
+        make = world.blocking_client if program.is_blocking else world.client
+        options = {"wait_for_server": True, **self.run.login("app")}
+        self._second_clients[program] = make(program.number, **options)
+
+    async def round(self, actor):
+        clients = actor.client, self.run.view_of(self._second_clients[actor.program])
+        mode = self.rng.choice(["auto", "auto", "auto", "deliver", "progress"])
+        item = _Item(self.new_value(), mode, is_named=self.rng.random() < 0.5)
+        if item.is_named:
+            await actor.do(partial(actor.client.put, item.key, item.value))
+        else:
+            item.key = await actor.do(partial(self.make(actor, item.queue).put, item.value))
+        self._causes[name := repr(item.key.decode())] = item.warnings
+        while item.value:
+            began = self.run.now
+            await self._claim(actor, item, *self.rng.sample(clients, 2))
+            # A block that fails hides the errors of its end.
+            is_unknown = item.has_failed and self.run.troubled(actor, began)
+            is_compacted = item.is_hidden and any(at >= began for at, _ in self.run.compactions)
+            if self.skips(
+                "rewrites", excused=is_unknown or is_compacted or self.run.storm.was_full
+            ):
+                return
+            stored = [kv.value for kv in self.history.now(self.base + item.key)] or [None]
+            require(stored == [item.value], f"{name} has {stored} instead of {item.value}")
+            given = str([each.message for each in self.run.warnings if name in str(each.message)])
+            require(all(each in given for each in item.warnings), f"{name} lacks {item.warnings}")
+
+    async def _claim(self, actor, item, worker, other):
+        async def job(value):
+            require(value == item.value, f"{actor.name} gets {value} instead of {item.value}")
+            writers = self.rng.choices([worker, other], k=self.rng.choice([0, 1, 1, 2, 3]))
+            writes, fails = [], self.rng.random() < 0.3
+            try:
+                for writer in writers:
+                    writes.append((writer is worker, self.new_value()))
+                    await actor.do(partial(writer.put, item.key, writes[-1][1]))
+            finally:
+                item.end_claim(writes, fails=fails)
+            if fails:
+                raise WorkFailed
+
+        options = {"ttl": self.ttl, "on_lost": "raise", "on_rewrite": item.mode}
+        with suppress(WorkFailed):
+            await actor.within(worker.queue(item.queue).claim(timeout=20, **options), job)
+
+    def has_cause(self, warning):
+        if "may have overwritten" in warning:
+            return "compaction" in self.plan.faults
+        causes = [each for name, texts in self._causes.items() if name in warning for each in texts]
+        return any(each in warning for each in causes)
+
+    async def conclude(self):
+        for program, client in self._second_clients.items():
+            await (actor := program.actor()).start(actor.do(client.close))
+
+
+class _Item:
+    """What the manual says of an item after each claim; `value` is None once it is finished."""
+
+    def __init__(self, value, mode, *, is_named):
+        self.value, self.mode, self.is_named = value, mode, is_named
+        self.queue, self.key = b"q" + value, b"q%b/doc" % value
+        self.repeats, self.warnings = 0, set()
+
+    def end_claim(self, writes, *, fails):
+        """`writes`: whether the claiming client has made each, and its value."""
+        values = [value for _, value in writes]
+        others = [value for is_own, value in writes if not is_own]
+        jobs = {"deliver": values, "progress": [], "auto": others}[self.mode]
+        self.has_failed, self.is_hidden = fails, bool(jobs) and jobs[-1] != values[-1]
+        if self.mode == "auto" and jobs:
+            self.repeats += 1
+            if self.repeats > 1 and not self.is_named:
+                jobs = []
+                self.warnings.add("taken for progress")
+            elif self.repeats >= 10:
+                self.warnings.add("again and again")
+        self.value = jobs[-1] if jobs else [self.value, *values][-1] if fails else None
+        if self.mode == "auto" and self.is_named and values and self.value != values[-1]:
+            self.warnings.add("discarded")
 
 
 class Undoing(Writing):
