@@ -19,7 +19,9 @@ def work(name: str, dies_at: bytes | None) -> None:
     with pykvd.open("app.pykvd") as db:
         while db.count("queues/mails/", prefix=True):
             # With a timeout: the last item may be set aside, or done by another worker.
-            claim = db.queue("queues/mails").claim(timeout=2, ttl=5, attempts=3, retry_delay=10)
+            claim = db.queue("queues/mails").claim(
+                timeout=2, ttl=5, attempts=3, retry_delay=10, on_rewrite="deliver"
+            )
             with suppress(TimeoutError), claim as item:
                 if item == dies_at:
                     os.kill(os.getpid(), signal.SIGKILL)
