@@ -71,6 +71,7 @@ def test_elections_that_once_failed(seed):
         (310255, "priority claim"),
         (310949, "queue get"),
         (7300571, "barrier"),
+        (8110067, "priority claim"),
     ],
 )
 def test_runs_that_the_model_once_misjudged(seed, recipe):

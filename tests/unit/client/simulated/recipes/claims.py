@@ -115,8 +115,8 @@ class Claiming(Queueing):
         return [key for key in keys if repr(key.removeprefix(self.base).decode()) in warning]
 
     def is_named(self, key):
-        """Whether `_put_as_before` has chosen the key."""
-        return len(key.rpartition(b"/")[2]) == 16
+        """Whether `_put_as_before` has chosen the key: a priority and a number, without an ID."""
+        return key.removeprefix(self.prefix).count(b"/") == 1
 
     def is_rewritten_twice(self, key):
         """Whether the operator has put a key of the queue's making during two of its claims."""
