@@ -105,7 +105,7 @@ def _win(
     tell: Callable[[str], None],
 ) -> Held:
     candidacy = Candidacy(name, session)
-    candidacy.line.tell = session.warner.show = tell
+    candidacy.line.tell = candidacy.line.warn = tell
 
     def campaign() -> Plan[bool]:
         try:
@@ -138,7 +138,7 @@ def leaders(
 ) -> Iterator[rpc.RangeResponse]:
     """Each announcement of an election's leaders, in the form that etcdctl prints."""
     observation = Observation(client.engine, name)
-    observation.warner.show = tell
+    observation.warn = tell
     leader, found = b"", rpc.RangeResponse()
     while (pair := client.run(observation.next())) is not None:
         if pair.key == leader:

@@ -12,19 +12,16 @@ arguments are those of the client's methods of the same name, and are checked li
 from __future__ import annotations
 
 import copy
-import warnings
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, Self, overload
 
 from pykvd.client import errors
 from pykvd.client.core import methods
 from pykvd.client.core.engine import prefix_of
-from pykvd.client.core.misuse import Warner, quoted
 from pykvd.client.core.steps import mapped
 from pykvd.client.inputs import arguments, requests
 from pykvd.client.services import expiring
-from pykvd.client.services.recipe_keys import queue_of
 from pykvd.client.values import TxnResult
-from pykvd.common.caller_warnings import Reminder
+from pykvd.common.caller_warnings import warn_caller
 from pykvd.pb import rpc_pb2 as rpc
 
 if TYPE_CHECKING:
@@ -54,11 +51,9 @@ _RESPONSES: Final[dict[str | None, str]] = {
 
 def _always_true(_: Condition) -> bool:
     # Still true, because `if guard: txn.when(guard)` must not drop a guard.
-    warnings.warn(
+    warn_caller(
         "a condition is always true in Python: give it to txn().when(); for what the client "
-        "knows, test lock.locked or election.leading",
-        RuntimeWarning,
-        stacklevel=2,
+        "knows, test lock.locked or election.leading"
     )
     return True
 
@@ -230,44 +225,32 @@ class Draft:
     _engine: Engine | None = None
 
     def __init__(self) -> None:
-        self._request = rpc.TxnRequest()
-        self._unsent = Reminder()
-
-    @property
-    def request(self) -> rpc.TxnRequest:
+        self.request = rpc.TxnRequest()
         """The protobuf message that a commit sends."""
-        self._unsent.text = ""  # whoever has the message can send it
-        return self._request
-
-    @request.setter
-    def request(self, request: rpc.TxnRequest) -> None:
-        self._request = request
 
     def __repr__(self) -> str:
-        request = self._request
+        request = self.request
         branches = f"then {len(request.success)}, otherwise {len(request.failure)}"
         return f"<{type(self).__name__} when {len(request.compare)}, {branches}>"
 
     def __bool__(self) -> bool:
         text = "a transaction is always true, and does nothing until commit(): test its result"
-        self._unsent.text = ""  # one warning is enough
-        warnings.warn(text, RuntimeWarning, stacklevel=2)
+        warn_caller(text)
         return True
 
     def when(self, *conditions: Condition) -> Self:
         """Add conditions, which all have to hold."""
-        self._request.compare.extend(_checked("when", conditions, rpc.Compare))
-        self._unsent.note_call()
+        self.request.compare.extend(_checked("when", conditions, rpc.Compare))
         return self
 
     def then(self, *operations: Operation | ItemPut) -> Self:
         """Add operations for the case that the conditions hold."""
-        self._request.success.extend(self._operations("then", operations))
+        self.request.success.extend(self._operations("then", operations))
         return self
 
     def otherwise(self, *operations: Operation | ItemPut) -> Self:
         """Add operations for the case that they do not hold."""
-        self._request.failure.extend(self._operations("otherwise", operations))
+        self.request.failure.extend(self._operations("otherwise", operations))
         return self
 
     def _operations(self, field: str, given: tuple[Operation | ItemPut, ...]) -> list[Operation]:
@@ -277,13 +260,7 @@ class Draft:
                 if self._engine and item.namespace != prefix_of(self._engine):
                     raise ValueError(f"{field}: the queue of {item.key!r} is in another namespace")
                 found[at] = item.operation
-        checked = _checked(field, found, rpc.RequestOp)
-        self._unsent.note_call()
-        if self._engine and checked:
-            self._unsent.text = (
-                "a transaction was never sent, so it has done nothing: call commit()"
-            )
-        return checked
+        return _checked(field, found, rpc.RequestOp)
 
 
 @overload
@@ -311,30 +288,7 @@ def commit(engine: Engine, request: rpc.TxnRequest, timeout: Duration | None) ->
         plan = expiring.write(engine, method, copy.deepcopy(request), timeout)
     else:
         plan = engine.call(method, request, timeout)
-
-    def result(answer: rpc.TxnResponse) -> TxnResult:
-        if engine.item_puts and method is methods.TXN:
-            _note_items(engine, request, answer)
-        return txn_result(request, answer)
-
-    return mapped(plan, result)
-
-
-def _note_items(engine: Engine, request: rpc.TxnRequest, answer: rpc.TxnResponse) -> None:
-    """Warn if a commit has applied a `put_operation` for the second time."""
-    for each in requests.applied_puts(request, answer):
-        key = prefix_of(engine) + each.key
-        made = engine.item_puts.get(key)
-        # Another value, or the write of its own job, is an update of the item.
-        if made is None or made.value_hash != hash(each.value) or key in engine.claimed:
-            continue
-        if made.is_applied:
-            text = (
-                f"a put_operation was applied twice, and has only the one key {quoted(each.key)}: "
-                "call put_operation() anew for each item"
-            )
-            Warner(engine, made.site).once("put twice", queue_of(each.key), text)
-        made.is_applied = True
+    return mapped(plan, lambda answer: txn_result(request, answer))
 
 
 def txn_result(request: rpc.TxnRequest, answer: rpc.TxnResponse) -> TxnResult:

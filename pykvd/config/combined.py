@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-import warnings
 from dataclasses import fields
 
+from pykvd.common.caller_warnings import warn_caller
 from pykvd.common.logs import get_logger
 from pykvd.config.backup import BackupOptions
 from pykvd.config.catalog import OPTIONS
@@ -102,7 +102,7 @@ class AllOptions(
     @property
     def is_plain(self) -> bool:
         """Deprecated: the name of `needs_no_tls` in 0.1.0."""
-        warnings.warn("is_plain is deprecated: use needs_no_tls", DeprecationWarning, stacklevel=2)
+        warn_caller("is_plain is deprecated: use needs_no_tls", DeprecationWarning)
         return self.needs_no_tls
 
     @property

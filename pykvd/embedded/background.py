@@ -7,12 +7,11 @@ import contextlib
 import os
 import signal
 import threading
-import warnings
 from functools import partial
 from typing import TYPE_CHECKING, Self, TypeAlias
 
 from pykvd.api.v3.in_process import ForkedError
-from pykvd.common.caller_warnings import Reminder
+from pykvd.common.caller_warnings import warn_caller
 from pykvd.common.clocks import Duration, in_seconds
 from pykvd.common.logs import get_logger
 from pykvd.common.logs.unhandled import new_event_loop
@@ -56,9 +55,6 @@ class BackgroundServer:
         self._life: _Life | None = None
         # Reentrant, because a signal handler may call `close`.
         self._lock = threading.RLock()
-        self._unstarted = Reminder(
-            "a server of pykvd was never started: use `with`, or call start()"
-        )
 
     def __enter__(self) -> Self:
         try:
@@ -106,7 +102,7 @@ class BackgroundServer:
     @property
     def door(self) -> InProcessServices | None:
         """Deprecated: the name of `in_process` in 0.1.0."""
-        warnings.warn("door is deprecated: use in_process", DeprecationWarning, stacklevel=2)
+        warn_caller("door is deprecated: use in_process", DeprecationWarning)
         return self.in_process
 
     @property
@@ -175,7 +171,6 @@ class BackgroundServer:
         self._begin()
 
     def _begin(self) -> _Life:
-        self._unstarted.text = ""
         self._check_process()
         with self._lock:
             if self._life and (self._life.ending or self._life.failure):
@@ -203,7 +198,6 @@ class BackgroundServer:
 
     def close(self) -> None:
         """Stop, and remove the directory if it was a temporary one."""
-        self._unstarted.text = ""
         self.stop()
         self._server.vacate()
 

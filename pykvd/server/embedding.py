@@ -45,11 +45,6 @@ def warn_of_options(config: Config) -> None:
             )
     for flag in without_effect(config):
         warn_caller(f"{OPTIONS[flag].field_name} is accepted but has no effect")
-    for url in config.listen_urls:
-        if url.is_unix and url.host:
-            warn_caller(
-                f"{url} works only while the working directory stays: give an absolute path"
-            )
 
 
 def add_advice(error: BaseException) -> None:

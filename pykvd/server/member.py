@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
-import warnings
 from dataclasses import replace
 from typing import TYPE_CHECKING, Self
 
@@ -160,7 +159,7 @@ class Server:
     @property
     def door(self) -> InProcessServices | None:
         """Deprecated: the name of `in_process` in 0.1.0."""
-        warnings.warn("door is deprecated: use in_process", DeprecationWarning, stacklevel=2)
+        warn_caller("door is deprecated: use in_process", DeprecationWarning)
         return self.in_process
 
     @property

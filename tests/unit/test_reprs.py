@@ -36,6 +36,7 @@ def test_a_client_and_its_parts(kind):
     assert "secret" not in repr(TLS(cert="c.pem", key="k.pem", password="secret"))
 
 
+@pytest.mark.filterwarnings("ignore:the result of snapshot")
 def test_servers_watches_and_proxies(tmp_path):
     assert repr(pykvd.Server(data_dir=tmp_path)) == f"<pykvd.Server 'default' stopped, {tmp_path}>"
     with pykvd.serve(port=None) as server, server.client() as client:

@@ -6,22 +6,18 @@ Several tasks may share an object: each use competes separately (see `recipes.ac
 from __future__ import annotations
 
 import contextlib
-import warnings
 from abc import abstractmethod
 from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar
 
 from pykvd.client import errors
 from pykvd.client.aio.acquisition import Acquisition, by_caller
 from pykvd.client.aio.queues import Claim, PriorityQueue, Queue  # noqa: F401 - here up to 0.6.0
-from pykvd.client.core.misuse import Warner, quoted
 from pykvd.client.core.time_slice import TimeSlice
 from pykvd.client.inputs import arguments
 from pykvd.client.recipes import barrier, election, mutex
 from pykvd.client.recipes.acquisitions import ADVICE, Acquisitions, Block
 from pykvd.client.runtime.endings import Closer
-from pykvd.client.runtime.log import logger
 from pykvd.client.runtime.statements import Statement, with_statement
-from pykvd.common.caller_warnings import CallSite
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
@@ -88,11 +84,6 @@ class _Contest(Generic[C]):
     def _holds(self) -> bool:
         # A list, not `any` of a generator: closing that could swallow an interrupt.
         return True in [u.recipe.holds for u in self._acquisitions.possible() if not u.abandoned]
-
-    def _new_acquisition(self) -> Acquisition[C]:
-        use = self._acquisitions.new()
-        use.recipe.line.caller = self._acquisitions.flow(use)
-        return use
 
     def _winning(self, use: Acquisition[C], plan: Plan[bool]) -> Plan[bool]:
         """Once the plan has won, watch the contender's key."""
@@ -207,7 +198,7 @@ class Lock(_Contest["mutex.Mutex[Lease]"]):
         orphans = self._acquisitions.orphans() if blocking and deadline is None else []
         if [use.delegated for use in orphans].count(False) >= self._n:
             raise RuntimeError(f"{text}, by a caller that has ended; {ADVICE}")
-        use = self._new_acquisition()
+        use = self._acquisitions.new()
         winning = self._winning(use, use.recipe.acquire(deadline, blocking=blocking))
         return await use.run(self._acquisitions.entering(use, winning))
 
@@ -242,11 +233,6 @@ class Semaphore(Lock):
 
     def __repr__(self) -> str:
         return f"<Semaphore {self._name!r}, n={self._n}>"
-
-
-def _has_not_resigned(use: Acquisition[election.Candidacy[Lease]]) -> bool:
-    """Whether it has won outside a block, so that a `resign` for it may still come."""
-    return (use.recipe.acquired or use.recipe.deposed) and not (use.in_block or use.abandoned)
 
 
 class Election(_Contest["election.Candidacy[Lease]"]):
@@ -310,7 +296,7 @@ class Election(_Contest["election.Candidacy[Lease]"]):
                 await self._runner.run(leader.recipe.proclaim(data))
                 return True
             await leader.abandon()
-        use = self._new_acquisition()
+        use = self._acquisitions.new()
         return await use.run(self._acquisitions.entering(use, self._campaign(use, data, deadline)))
 
     def _present_lead(self) -> Acquisition[election.Candidacy[Lease]] | None:
@@ -318,23 +304,16 @@ class Election(_Contest["election.Candidacy[Lease]"]):
         if own := self._acquisitions.own():
             return own if own.was_held_at_call() else None
         orphan = next(iter(self._acquisitions.orphans()), None)
-        if orphan and orphan.recipe.holds:
+        if orphan and orphan.recipe.holds and self._acquisitions.competed:
             text = f"the thread or task that won {self._name!r} has ended"
-            if self._acquisitions.competed:
-                raise RuntimeError(f"{text}, and several compete; {ADVICE}")
-            try:
-                warnings.warn(f"{text}, so this one leads; {ADVICE}", RuntimeWarning, stacklevel=3)
-            except RuntimeWarning as warning:  # under `-W error` the campaign must still work
-                logger().warning("%s", warning)
+            raise RuntimeError(f"{text}, and several compete; {ADVICE}")
         return orphan
 
     def _campaign(
         self, use: Acquisition[election.Candidacy[Lease]], value: bytes, deadline: float | None
     ) -> Plan[bool]:
-        others = [each for each in self._acquisitions.active() if each is not use]
-        rivals = [each for each in others if each.waiting or each.recipe.holds]
         if won := (yield from self._winning(use, use.recipe.campaign(value, deadline))):
-            self._acquisitions.replace_lost(use, rivals, _has_not_resigned)
+            self._acquisitions.replace_lost()
         return won
 
     async def _win_for_block(self) -> bool:
@@ -358,21 +337,10 @@ class Election(_Contest["election.Candidacy[Lease]"]):
         use = None
         try:
             use = self._acquisitions.ending()
-            self._warn_if_for_another(use)
             use.checked &= await use.end(use.recipe.resign(check=use.checked)) is not False
         except BaseException:
             await _abandon(use or self._acquisitions.own())
             raise
-
-    def _warn_if_for_another(self, use: Acquisition[election.Candidacy[Lease]]) -> None:
-        lease = use.recipe.session.lease
-        may_lead = use.recipe.holds or use.waiting  # its win may be on its way
-        if lease and may_lead and self._acquisitions.may_mean_another(use, _has_not_resigned):
-            Warner(self._session.engine, self._session.warner.site).show(
-                f"an earlier lead of {quoted(self._name)} was lost and not resigned; if this "
-                "resign() is for that one, it ends the lead of another caller, with the key "
-                f"{quoted(use.recipe.key_under(lease))}: use `with`, or an election object for each"
-            )
 
     async def leader(self) -> KeyValue:
         """The leader and its value; raises ElectionNoLeader."""
@@ -423,14 +391,12 @@ class Barrier:
         self._runner = runner
         self._engine = engine
         self._name = arguments.key("name", name)
-        self._made_at = CallSite.find()
 
     def __repr__(self) -> str:
         return f"<Barrier {self._name!r}>"
 
     def _new_acquisition(self) -> Acquisition[barrier.Barrier]:
-        warner = Warner(self._engine, self._made_at)
-        return Acquisition(self._runner, barrier.Barrier(self._engine, self._name, warner))
+        return Acquisition(self._runner, barrier.Barrier(self._engine, self._name))
 
     async def hold(self) -> None:
         """Close the barrier; raises KeyExists."""

@@ -5,7 +5,6 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Generic, Protocol, Self, TypeVar
 
 from pykvd.client.aio.watch import Batches, Watch
-from pykvd.common.caller_warnings import Reminder
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Awaitable, Callable, Generator
@@ -29,10 +28,6 @@ class AwaitableContext(Generic[T]):
     def __init__(self, start: Callable[[], Awaitable[T]]) -> None:
         self._start = start
         self._used = False
-        self._unused = Reminder(
-            "the result of a call of pykvd was never awaited or entered, so it has done nothing: "
-            "use `await` or `async with`"
-        )
         self._started: T | None = None
 
     def __await__(self) -> Generator[object, None, T]:
@@ -42,7 +37,7 @@ class AwaitableContext(Generic[T]):
         """Start once; raises RuntimeError the second time."""
         if self._used:
             raise RuntimeError("can be awaited or entered only once: keep the result of that")
-        self._used, self._unused.text = True, ""
+        self._used = True
         return self._start()
 
     async def __aenter__(self) -> T:

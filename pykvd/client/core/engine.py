@@ -35,7 +35,6 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from pykvd.client.core.methods import Method, Req, Resp
-    from pykvd.client.core.misuse import ItemPutUse
     from pykvd.client.core.namespace import Namespace
     from pykvd.client.core.pool import Pool
     from pykvd.client.core.steps import Plan, Signal
@@ -94,10 +93,6 @@ class Engine(PerProcess):
         # The keys and names below include their namespace.
         self.warned: Recent[tuple[str, bytes], bool] = Recent(1024)
         """The kind of each misuse that was reported, and the recipe's name."""
-        self.queue_namespaces: Recent[bytes, bytes] = Recent(1024)
-        """The namespace in which each queue was used."""
-        self.item_puts: Recent[bytes, ItemPutUse] = Recent(4096)
-        """Each `put_operation`, by its key."""
         self.touch_leases: Recent[tuple[bytes, int], tuple[int, int]] = Recent(65_536)
         """With etcd's calls, the last two leases of `touch` for a key and a time to live."""
         super().__init__()
@@ -109,8 +104,6 @@ class Engine(PerProcess):
         self._writers = identity.Writers()
         self.claimed: dict[bytes, OwnWrites] = {}
         """The items that this process works on."""
-        self.holders: dict[bytes, Callable[[], object]] = {}
-        """The keys of the locks and leads that this process holds, each with its `Line.caller`."""
 
     @property
     def writers(self) -> identity.Writers:

@@ -2,15 +2,13 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from functools import partial
 from typing import TYPE_CHECKING
 
 from pykvd.client.core.engine import prefix_of
-from pykvd.common.caller_warnings import CallSite
+from pykvd.common.caller_warnings import warn_caller
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
-
     from pykvd.client.core.engine import Engine
 
 
@@ -19,26 +17,15 @@ def quoted(key: bytes) -> str:
     return repr(key.decode(errors="backslashreplace"))
 
 
-@dataclass(slots=True)
-class ItemPutUse:
-    """What has become of a `put_operation`."""
-
-    site: CallSite | None
-    value_hash: int
-    is_applied: bool = False
+def warn_once(engine: Engine, kind: str, name: bytes, text: str) -> None:
+    """Warn, unless this client has given that kind of warning for the recipe's name."""
+    if not engine.warned.swap((kind, prefix_of(engine) + name), value=True):
+        warn_caller(text, may_raise=False)  # the call may hold a job or a lock by now
 
 
 class Warner:
-    """Made during the program's call, and warns at that line from any thread or task."""
+    """The warnings of a claim."""
 
-    def __init__(self, engine: Engine, made_at: CallSite | None = None) -> None:
-        """`made_at`: where the object was made, for a call that a pool or a task runs."""
-        self._engine = engine
-        self.site = CallSite.find() or made_at or CallSite()
-        self.show: Callable[[str], None] = self.site.warn
-        """Gives a warning."""
-
-    def once(self, kind: str, name: bytes, text: str) -> None:
-        """Warn, unless this client has given that kind of warning for the recipe's name."""
-        if not self._engine.warned.swap((kind, prefix_of(self._engine) + name), value=True):
-            self.show(text)
+    def __init__(self, engine: Engine) -> None:
+        self.once = partial(warn_once, engine)
+        self.show = partial(warn_caller, may_raise=False)

@@ -21,7 +21,7 @@ from pykvd.client import errors
 from pykvd.client.inputs import arguments
 from pykvd.client.runtime.forking import Owner
 from pykvd.client.runtime.statements import Statement
-from pykvd.common.caller_warnings import CallSite, warn_caller
+from pykvd.common.caller_warnings import warn_caller
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -33,15 +33,7 @@ if TYPE_CHECKING:
 ADVICE: Final = "use `with`, or thread_local=False if any thread or task may act for the holder"
 
 _within: ContextVar[dict[object, Statement] | None] = ContextVar("pykvd_within", default=None)
-_flow: ContextVar[_Flow | None] = ContextVar("pykvd_flow", default=None)
 OnLost = Literal["warn", "raise", "ignore"]
-
-
-class _Flow:
-    """A thread or task in one context: a pool's thread serves each request in another context."""
-
-    def __init__(self, owner: weakref.ref[object]) -> None:
-        self.owner = owner
 
 
 class Recipe(Protocol):
@@ -125,8 +117,6 @@ class Acquisitions(Generic[U]):
         """All active acquisitions; the holders among them are in the order in which they won."""
         self.competed = False
         """Whether two acquisitions have ever overlapped. Until then the callers count as one."""
-        self._has_replaced = False
-        """Whether a win has ever replaced an acquisition whose caller may still end it."""
 
     def new(self, manager: object = None) -> U:
         """An acquisition for the caller, or for the `with` statement that is entering `manager`."""
@@ -162,47 +152,11 @@ class Acquisitions(Generic[U]):
             self._entered[use] = self._entered.pop(use, None)
             use.waiting = False
 
-    def flow(self, use: U) -> Callable[[], object] | None:
-        """The `Line.caller` of the caller's new acquisition; None if another caller may release."""
-        if not self._thread_local or use.delegated or CallSite.find() is None:
-            return None
-        flow = _flow.get()
-        if flow is None or flow.owner() is not use.owner():
-            _flow.set(flow := _Flow(use.owner))
-        known = weakref.ref(use)
-        # After an interrupt, the release may still be running in the background.
-        return lambda: None if (each := known()) and each.abandoned else flow
-
-    def active(self) -> list[U]:
-        """The acquisitions that wait or hold."""
-        return [use for use in self._entered.copy() if use.active]
-
-    def may_mean_another(self, use: U, is_unended: Callable[[U], bool]) -> bool:
-        """Whether the caller, who ends `use`, may act for an acquisition that it has replaced."""
-        if self._statement():
-            return False
-        if self._thread_local:
-            if use.owner() is self._caller():
-                return False
-            self._note_unended(use, [], is_unended)
-            return self._has_replaced
-        last = self._last.get(self._caller(), use)
-        return self._has_replaced or (last is not use and is_unended(last))
-
-    def replace_lost(self, winner: U, rivals: list[U], is_unended: Callable[[U], bool]) -> None:
+    def replace_lost(self) -> None:
         """Forget earlier holders after a new win; only their owners and blocks still see them."""
-        self._note_unended(winner, rivals, is_unended)
         for other in self._holding():
             if not other.in_block:
                 self._entered.pop(other, None)
-
-    def _note_unended(self, use: U, rivals: list[U], is_unended: Callable[[U], bool]) -> None:
-        """Without owners, only the `rivals` that `use` has waited for are surely other callers'."""
-        others: list[U | None] = [*rivals]
-        if self._thread_local:
-            others += [self._last.get(caller) for ref in self._last.keyrefs() if (caller := ref())]
-        if [each for each in others if each and each is not use and is_unended(each)]:
-            self._has_replaced = True
 
     def own(self) -> U | None:
         """The caller's own acquisition, if that holds the lock, lead or item."""
@@ -233,7 +187,7 @@ class Acquisitions(Generic[U]):
         """Like `current`, for a release: two releases at once get different acquisitions."""
         meant = self._meant()
         if meant[0].waiting and meant[0].owner() is not self._caller():
-            self._require_one(self.active())
+            self._require_one([use for use in self._entered.copy() if use.active])
         for use in meant:
             if not next(use.endings):
                 return use

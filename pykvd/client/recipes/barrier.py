@@ -7,7 +7,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Generic
 
 from pykvd.client import errors
-from pykvd.client.core.misuse import Warner, quoted
+from pykvd.client.core.misuse import quoted, warn_once
 from pykvd.client.inputs.arguments import INT64_MAX
 from pykvd.client.inputs.requests import range_request, watch_request
 from pykvd.client.recipes.contender import ContenderKey, new_token
@@ -39,9 +39,8 @@ _APART = "give the barrier a name of its own, such as 'barriers/start'"
 class Barrier:
     """Closed while its key exists."""
 
-    def __init__(self, engine: Engine, name: bytes, warner: Warner) -> None:
+    def __init__(self, engine: Engine, name: bytes) -> None:
         self._engine = engine
-        self._warner = warner
         self._name = name
         self._made = 0
         """The revision at which `hold` closed it."""
@@ -77,7 +76,6 @@ class Barrier:
         """Open the barrier."""
         found = only((yield from read(self._engine, range_request(self._name))))
         if found is not None:
-            self._warn_of_data(found, "release() deletes it")
             # A delayed copy of this request must not open a barrier that was closed again.
             same = create_revision(self._name) == found.create_revision
             draft = Draft().when(same).then(delete(self._name))
@@ -87,7 +85,6 @@ class Barrier:
         """Wait until it is open; raises TimeoutError."""
         found = yield from read(self._engine, range_request(self._name), deadline)
         if found.kvs:
-            self._warn_of_data(found[0], "wait() lasts until it is deleted")
             revision = found.revision + 1
             yield from until_deleted(
                 self._engine,
@@ -96,14 +93,6 @@ class Barrier:
                 deadline,
                 f"the barrier was not opened in time: {blocks(self._name)}",
             )
-
-    def _warn_of_data(self, pair: KeyValue, effect: str) -> None:
-        if pair.value:
-            text = (
-                f"the key {quoted(pair.key)} has a value, so it may be data and no barrier, and "
-                f"{effect}; {_APART}"
-            )
-            self._warner.once(effect, self._name, text)
 
 
 class DoubleBarrier(Generic[L]):
@@ -204,7 +193,7 @@ class DoubleBarrier(Generic[L]):
             raise errors.LeaseLost
         if (before := pair_of(done.responses[0])) and before.value:
             text = f"a double barrier has overwritten the value of {quoted(self._ready)}; {_APART}"
-            self.session.warner.once("ready", self._name, text)
+            warn_once(self._engine, "ready", self._name, text)
         return done.revision
 
     def _until_ready(self, entry: ContenderKey, deadline: float | None) -> Plan[int]:

@@ -6,7 +6,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Generic
 
 from pykvd.client import errors
-from pykvd.client.core.misuse import Warner
+from pykvd.client.core.misuse import warn_once
 from pykvd.client.core.watching import Watcher
 from pykvd.client.inputs.requests import watch_request
 from pykvd.client.recipes import line
@@ -19,6 +19,8 @@ from pykvd.client.services.cancellation import finished, undo
 from pykvd.client.txn import never
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from pykvd.client.core.engine import Engine
     from pykvd.client.core.steps import Plan
     from pykvd.client.recipes.session import Session
@@ -34,7 +36,7 @@ class Candidacy(Generic[L]):
         self.name = name
         self._prefix = name + b"/"
         self.session = session
-        self.line = Line(self._engine, name, session.warner, warns=False)
+        self.line = Line(self._engine, name, warns=False)
         self._entry: ContenderKey | None = None
         """The key of this candidate, once there is one."""
         self.key_watch: KeyWatch[L] | None = None
@@ -59,15 +61,11 @@ class Candidacy(Generic[L]):
         """The candidate's key; empty if it is not a candidate."""
         return self._entry.key if self._entry else b""
 
-    def key_under(self, lease: L) -> bytes:
-        """The key that it has or gets with this lease."""
-        return self._prefix + b"%x" % lease.id
-
     def campaign(self, value: bytes, deadline: float | None) -> Plan[bool]:
         """Be a candidate until elected; withdraws and returns False at the deadline."""
         try:
             entry = yield from self._stand(value, deadline)
-            self.key_watch = KeyWatch(self.session, entry, self.line.caller)
+            self.key_watch = KeyWatch(self.session, entry)
         except GeneratorExit:
             raise
         except BaseException as failure:
@@ -123,7 +121,7 @@ class Candidacy(Generic[L]):
         found = only((yield from find(self._engine, self.name)))
         if found is None:
             raise errors.ElectionNoLeader
-        _check_leader(self.session.warner, self.name, found)
+        _check_leader(self.line.warn, self.name, found)
         return found
 
     def _step_down(self) -> None:
@@ -136,7 +134,7 @@ class Candidacy(Generic[L]):
 
     def _stand(self, value: bytes, deadline: float | None) -> Plan[ContenderKey]:
         lease = yield from self.session.begin(deadline)
-        key = self.key_under(lease)
+        key = self._prefix + b"%x" % lease.id
         entry = ContenderKey(
             self._engine, self.name, key, value, lease.id, shared=self.session.given, unique=False
         )
@@ -147,9 +145,9 @@ class Candidacy(Generic[L]):
         return entry
 
 
-def _check_leader(warner: Warner, name: bytes, leader: KeyValue) -> None:
+def _check_leader(warn: Callable[[str], None], name: bytes, leader: KeyValue) -> None:
     if not line.is_contender(name, leader):
-        line.warn_of_stranger(warner, name, leader.key)
+        warn(line.stranger_warning(name, leader.key))
 
 
 class Observation:
@@ -159,7 +157,8 @@ class Observation:
         self._engine = engine
         self.name = name
         self._prefix = name + b"/"
-        self.warner = Warner(engine)
+        self.warn: Callable[[str], None] = partial(warn_once, engine, "stranger", name)
+        """Reports a leader that is no contender."""
         self._watcher: Watcher | None = None
         self._leader = b""
         """The key that is watched; empty while the watch is for the first candidate."""
@@ -201,7 +200,7 @@ class Observation:
 
     def _watch_leader(self, leader: KeyValue, revision: int) -> None:
         """Announce a leader and watch it."""
-        _check_leader(self.warner, self.name, leader)
+        _check_leader(self.warn, self.name, leader)
         self._pending.append(leader)
         self._leader, self._leased = leader.key, bool(leader.lease)
         request = watch_request(leader.key, start_revision=revision + 1)

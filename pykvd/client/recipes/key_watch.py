@@ -7,7 +7,6 @@ from typing import TYPE_CHECKING, Final, Generic
 
 from pykvd.client import errors
 from pykvd.client.core import retry
-from pykvd.client.core.engine import prefix_of
 from pykvd.client.core.steps import Await
 from pykvd.client.core.watching import Watcher
 from pykvd.client.inputs.requests import range_request, watch_request
@@ -16,8 +15,6 @@ from pykvd.client.recipes.waiting import read
 from pykvd.client.runtime.log import logger
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
-
     from pykvd.client.core.steps import Plan
     from pykvd.client.recipes.contender import ContenderKey
     from pykvd.client.recipes.session import Session
@@ -29,10 +26,7 @@ SHORT_HOLD: Final = 0.1
 class KeyWatch(Generic[L]):
     """The time from winning to releasing. A deletion ends the recipe's own lease too."""
 
-    def __init__(
-        self, session: Session[L], entry: ContenderKey, caller: Callable[[], object] | None = None
-    ) -> None:
-        """For `caller` see `Line.caller`."""
+    def __init__(self, session: Session[L], entry: ContenderKey) -> None:
         self._session = session
         self._engine = session.engine
         self._lease = session.lease
@@ -40,10 +34,6 @@ class KeyWatch(Generic[L]):
         self._deleted = self._stopped = False
         self._stopping = self._engine.watches.signal()
         self._watcher: Watcher | None = None
-        self._caller = caller
-        self._whole_key = prefix_of(self._engine) + entry.key
-        if caller:
-            self._engine.holders[self._whole_key] = caller
 
     @property
     def lasts(self) -> bool:
@@ -71,7 +61,6 @@ class KeyWatch(Generic[L]):
             except errors.EtcdError:  # such as Compacted; each round reads the key again
                 failures += 1
                 pause = retry.pause(failures, 1)
-        self._forget_caller()
         if self.lasts and not self._stopped:
             logger().warning("no longer holding %r: %s", self._key, reason)
             if self._lease and not self._session.given:
@@ -81,16 +70,10 @@ class KeyWatch(Generic[L]):
     def stop(self) -> None:
         """End `watch`; the key stays."""
         self._stopped = True
-        self._forget_caller()
         if not self._session.inherited:
             self._stopping.set()
             if watcher := self._watcher:
                 watcher.close()
-
-    def _forget_caller(self) -> None:
-        if self._caller:
-            self._caller = None
-            self._engine.holders.pop(self._whole_key, None)
 
     def revoke(self) -> Plan[bool]:
         """Revoke the recipe's own lease; False if the key was gone, which `watch` may not know."""

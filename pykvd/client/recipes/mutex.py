@@ -46,7 +46,7 @@ class Mutex(Generic[L]):
         self._name = name
         self._prefix = name + b"/"
         self.session = session
-        self.line = Line(self._engine, name, session.warner, warns=True, places=places)
+        self.line = Line(self._engine, name, warns=True, places=places)
         self._entry: ContenderKey | None = None
         """The key of this contender while it has the lock."""
         self.key_watch: KeyWatch[L] | None = None
@@ -98,7 +98,7 @@ class Mutex(Generic[L]):
                 return (yield from self.acquire(deadline, blocking=blocking))
             raise
         self._entry, self.revision = entry, entry.revision
-        self.key_watch = KeyWatch(self.session, entry, self.line.caller)
+        self.key_watch = KeyWatch(self.session, entry)
         return True
 
     def release(self, *, check: bool = False) -> Plan[bool]:

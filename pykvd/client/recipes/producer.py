@@ -8,13 +8,11 @@ from typing import TYPE_CHECKING
 from pykvd.client import errors
 from pykvd.client.core import methods
 from pykvd.client.core.engine import prefix_of
-from pykvd.client.core.misuse import ItemPutUse
 from pykvd.client.inputs import arguments, requests
 from pykvd.client.recipes.keys import new_keys
 from pykvd.client.recipes.queue import whole_seconds
 from pykvd.client.services import batches, expiring
 from pykvd.client.txn import ItemPut, Operation, txn_result
-from pykvd.common.caller_warnings import CallSite
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -38,8 +36,6 @@ class Producer:
         """A delay hides its item from `get`, and as a claim from any release's `claim`."""
         self._width = 1 + len(self._hiding)
         """Keys for each item."""
-        if self._delay:
-            queue.begin_call()
 
     def put(self, value: Data) -> Plan[bytes]:
         """Add an item, and return its key."""
@@ -85,9 +81,7 @@ class Producer:
         data = arguments.data("value", value)
         request = self._request(self._pairs([key], [data]))
         operation = Operation(request_txn=request) if self._hiding else request.success[0]
-        namespace = prefix_of(self._engine)
-        self._engine.item_puts.swap(namespace + key, ItemPutUse(CallSite.find(), hash(data)))
-        return ItemPut(key, operation, namespace)
+        return ItemPut(key, operation, prefix_of(self._engine))
 
     def _pairs(self, keys: list[bytes], values: list[bytes]) -> list[tuple[bytes, bytes]]:
         """Each item, followed by the keys that hide it."""

@@ -40,7 +40,6 @@ from pykvd.client.services.cancellation import GRACE, UNDO_TIMEOUT, finished
 from pykvd.client.services.recipe_keys import CLAIMS, DELAYED, DELAYS
 from pykvd.client.txn import Draft, delete, get, lease_of, nested, put, version
 from pykvd.client.values import DeleteResult, KeyValue, QueueCounts
-from pykvd.common.caller_warnings import CallSite
 from pykvd.common.clocks import in_seconds
 from pykvd.common.etcd.holders import may_be_holder
 from pykvd.common.hints import with_hint
@@ -80,14 +79,11 @@ class BaseQueue:
         self.returns = self.claims + b"returns/"
         self.repeats = self.claims + b"repeats/"
         self.aside = b"__failed/" + prefix
-        self._made_at = CallSite.find()
+        self.checks = NameChecks(engine, prefix)
 
-    def begin_call(self, warner: Warner | None = None) -> NameChecks:
-        """The checks of a call that uses claims, delays or failed items."""
-        warner = warner or Warner(self.engine, self._made_at)
-        checks = NameChecks(self.engine, self.prefix, warner, is_by_key=self.is_by_key)
-        checks.note_namespace()
-        return checks
+    def begin_call(self, _: Warner) -> NameChecks:
+        """The checks of a claim."""
+        return self.checks
 
     def explained(self, plan: Plan[T], *prefixes: bytes) -> Plan[T]:
         """Run a plan that uses the items and these prefixes, and name them all in a refusal."""
@@ -121,15 +117,15 @@ class BaseQueue:
             NameConflict: the first key is that of a lock or a similar recipe.
 
         """
-        checks = self.begin_call()
-        items = Items(self.engine, self.prefix, self.order, self.delays, checks, are_delays=True)
+        items = Items(
+            self.engine, self.prefix, self.order, self.delays, self.checks, are_delays=True
+        )
         attempt = partial(self._take, items, deadline)
         return self.explained(items.first(attempt, deadline, blocking=blocking))
 
     def failed(self, limit: int) -> Plan[list[KeyValue]]:
         """The items that were set aside."""
         request = range_request(self.aside, prefix=True, limit=limit)
-        self.begin_call()
         return (yield from self.explained(read(self.engine, request), self.aside)).kvs
 
     def put_back(self, item: object) -> Plan[bool]:
@@ -150,7 +146,7 @@ class BaseQueue:
         """Delete an item with all that belongs to it; whether it was there and not claimed."""
         if not key.startswith(self.prefix) or key == self.prefix:
             raise ValueError(f"key: {key!r} is not an item of this queue")
-        yield from self.explained(self.begin_call().refuse_holder_at(key, None))
+        yield from self.explained(self.checks.refuse_holder_at(key, None))
         name = key.removeprefix(self.prefix)
         failed = delete(self.aside + name + b"/0", self.aside + name + b"/:")
         draft = Draft().then(get(key, keys_only=True), get(self.claims + name))
@@ -167,27 +163,16 @@ class BaseQueue:
 
     def clear(self) -> Plan[int]:
         """Delete all keys of the queue; returns the number of its items, with the failed ones."""
-        return self.explained(self._clear(self.begin_call()), self.aside, self.claims, self.delays)
+        return self.explained(self._clear(), self.aside, self.claims, self.delays)
 
-    def _clear(self, checks: NameChecks) -> Plan[int]:
-        # The names of folders sort before or behind the times in the names of items.
-        ends = [
-            get(each, prefix=True, limit=1, keys_only=True, descending=descending)
-            for each in (self.prefix, self.aside)
-            for descending in (False, True)
-        ]
+    def _clear(self) -> Plan[int]:
         prefixes = self.prefix, self.aside, self.claims, self.delays
-        operations = ends + [delete(each, prefix=True) for each in prefixes]
+        operations = [delete(each, prefix=True) for each in prefixes]
         has_no_lease = lease_of(self.prefix, prefix=True) == 0
         done = yield from commit(self.engine, Draft().when(has_no_lease).then(*operations))
         if not done:
-            yield from checks.refuse_any_holder()
+            yield from self.checks.refuse_any_holder()
             done = yield from commit(self.engine, Draft().then(*operations))
-        for pair in filter(None, map(pair_of, done.responses[: len(ends)])):
-            key = pair.key
-            if key.startswith(self.aside):
-                key = self.prefix + key.removeprefix(self.aside).rpartition(b"/")[0]
-            checks.warn_if_deeper(key)
         items, failed, *_ = (each for each in done.responses if isinstance(each, DeleteResult))
         return items.deleted + failed.deleted
 
@@ -206,7 +191,7 @@ class BaseQueue:
             *(get(each, prefix=True, count_only=True) for each in (self.prefix, self.aside))
         )
         draft.then(get(self.claims, prefix=True))
-        revision, (items, failed, marks) = yield from self.begin_call().read(draft, None)
+        revision, (items, failed, marks) = yield from self.checks.read(draft, None)
         # A claim may outlive its item.
         claims = [each for each in marks if each.lease]
         keys = [self.prefix + each.key.removeprefix(self.claims) for each in claims]
@@ -224,8 +209,7 @@ class BaseQueue:
         # A member cannot see a key that is still in the log, and one of 0.8.0 does not look.
         if is_no_item(item):
             items.note_holder()
-            items.checks.refuse_holder(item, is_deleted=True)
-        items.checks.warn_if_deeper(item.key)
+            self.checks.refuse_holder(item, is_deleted=True)
         if own := self.engine.claimed.get(prefix_of(self.engine) + item.key):
             own.may_remove = False  # it was not the job that deleted its item
         return item.value
@@ -244,7 +228,7 @@ class BaseQueue:
                     raise
         if not (free := (yield from items.candidates(deadline))):
             return None
-        yield from items.checks.refuse_holder_at(free[0].key, deadline)
+        yield from self.checks.refuse_holder_at(free[0].key, deadline)
         free[1:] = takewhile(lambda each: not may_be_holder(each.key), free[1:])
         return (yield from self._remove(items.try_each(free, self._deleting, None), deadline))
 

@@ -1,4 +1,4 @@
-"""Notices what else has a queue's name: a lock, data, or the same queue in another namespace."""
+"""Notices what else has a queue's name: a lock, or the same queue in another namespace."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Final
 
 from pykvd.client import errors
 from pykvd.client.core.engine import prefix_of
-from pykvd.client.core.misuse import quoted
+from pykvd.client.core.misuse import quoted, warn_once
 from pykvd.client.inputs.requests import range_request
 from pykvd.client.recipes.waiting import only, read
 from pykvd.client.services import batches, paging
@@ -18,7 +18,6 @@ from pykvd.common.etcd.holders import is_holder, may_be_holder
 
 if TYPE_CHECKING:
     from pykvd.client.core.engine import Engine
-    from pykvd.client.core.misuse import Warner
     from pykvd.client.core.steps import Plan
     from pykvd.client.values import KeyValue
 
@@ -26,9 +25,6 @@ NAMESPACES_MAX: Final = 4
 """Beginnings of a name that are tried as a namespace."""
 SCAN_PAGE: Final = 1000
 _APART: Final = "give each recipe a name of its own, such as 'queues/mail' and 'locks/mail'"
-# An item that `get` has put back ends with `/at-<revision>/<number>`.
-_PLAIN_NAME: Final = re.compile(rb"[^/]*(/at-\d+/[^/]*)?")
-_PRIORITY_NAME: Final = re.compile(rb"(\d{5}/(\d{34}/)?)?" + _PLAIN_NAME.pattern)
 _SEPARATOR: Final = re.compile(rb"[/:._-]")
 
 
@@ -38,14 +34,12 @@ def is_no_item(pair: KeyValue) -> bool:
 
 
 class NameChecks:
-    """The checks of one call of a queue."""
+    """The checks of one queue."""
 
-    def __init__(self, engine: Engine, prefix: bytes, warner: Warner, *, is_by_key: bool) -> None:
+    def __init__(self, engine: Engine, prefix: bytes) -> None:
         self._engine = engine
         self._prefix = prefix
         self._name = prefix[:-1]
-        self._warner = warner
-        self._item_name = _PRIORITY_NAME if is_by_key else _PLAIN_NAME
 
     def refuse_holder(self, pair: KeyValue, *, is_deleted: bool = False) -> None:
         """Raise NameConflict if the key is that of another recipe."""
@@ -75,22 +69,6 @@ class NameChecks:
             if not page.more:
                 return
             paging.advance_page(request, page.kvs, SCAN_PAGE)
-
-    def warn_if_deeper(self, key: bytes) -> None:
-        """Warn if an item may be data, or belong to another queue."""
-        if not self._item_name.fullmatch(key, len(self._prefix)):
-            text = (
-                f"the queue {quoted(self._name)} takes {quoted(key)} for an item, although it lies "
-                f"in a deeper folder; if it is data or another queue's, {_APART}"
-            )
-            self._warner.once("deeper", self._name, text)
-
-    def note_namespace(self) -> None:
-        """Warn if this client has used the queue's claims or delays in another namespace."""
-        namespace = prefix_of(self._engine)
-        before = self._engine.queue_namespaces.swap(namespace + self._prefix, namespace)
-        if before is not None and before != namespace:
-            self._warn_of_namespace(max(before, namespace, key=len))
 
     def read(self, draft: Draft, timeout: float | None) -> Plan[tuple[int, list[RangeResult]]]:
         """The revision and results of a draft's reads; it also looks for claims in namespaces."""
@@ -127,4 +105,4 @@ class NameChecks:
             f"namespace {quoted(namespace)} and by a longer name; the two share items, but not "
             "claims, delays or failed items: make the queue from the same namespace everywhere"
         )
-        self._warner.once("namespace", self._name, text)
+        warn_once(self._engine, "namespace", self._name, text)

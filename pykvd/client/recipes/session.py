@@ -17,7 +17,6 @@ if TYPE_CHECKING:
 
     from pykvd.client.core.engine import Engine
     from pykvd.client.core.steps import Plan, Signal
-    from pykvd.common.caller_warnings import CallSite
     from pykvd.common.clocks import Duration
     from pykvd.pb import rpc_pb2 as rpc
     from pykvd.pb.writes_pb2 import WriteRequest
@@ -60,16 +59,11 @@ class Session(Generic[L]):
     """Grants, renews and revokes the lease of one contender."""
 
     def __init__(
-        self,
-        engine: Engine,
-        ttl: Duration,
-        given: L | None,
-        make: Callable[[int, int, float], L],
-        made_at: CallSite | None = None,
+        self, engine: Engine, ttl: Duration, given: L | None, make: Callable[[int, int, float], L]
     ) -> None:
         """`make` turns the id, the time to live and `granted_at` of a lease into an object."""
         self.engine = engine
-        self.warner = Warner(engine, made_at)
+        self.warner = Warner(engine)
         self.given = given is not None
         """Whether the lease is the caller's, and stays when the recipe is over."""
         self.lease = given
@@ -88,7 +82,7 @@ class Session(Generic[L]):
     def another(self) -> Session[L]:
         """A session with the same options, for another contender."""
         given = self.lease if self.given else None
-        return Session(self.engine, self.ttl, given, self._make, self.warner.site)
+        return Session(self.engine, self.ttl, given, self._make)
 
     def begin(self, deadline: float | None) -> Plan[L]:
         """Return the lease; without one from the caller, grant one and keep it alive."""

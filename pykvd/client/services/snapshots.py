@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import warnings
-from contextlib import suppress
 from copy import copy
 from typing import TYPE_CHECKING
 
@@ -16,6 +14,7 @@ from pykvd.client.inputs.arguments import MAX_SECONDS
 from pykvd.client.runtime.forking import Owner
 from pykvd.client.runtime.log import logger
 from pykvd.client.transport import CallError, decode
+from pykvd.common.caller_warnings import warn_caller
 from pykvd.pb import rpc_pb2 as rpc
 
 if TYPE_CHECKING:
@@ -166,8 +165,7 @@ class Snapshot:
                 self.close()
             if warning := self._freshness.warning:
                 logger().warning("%s", warning)
-                with suppress(RuntimeWarning):  # also under `-W error` an old backup beats none
-                    warnings.warn(warning, RuntimeWarning, stacklevel=1)
+                warn_caller(warning, may_raise=False)  # an old backup beats none
             return data
         return (yield from later_message(self._stream, self._engine.deadline(self._timeout)))
 

@@ -19,6 +19,7 @@ from pykvd.client.runtime.threads import Job
 from pykvd.client.services.cancellation import GRACE
 from pykvd.client.sync.runner import POLL
 from pykvd.common import clocks
+from pykvd.common.caller_warnings import waiting_caller
 
 if TYPE_CHECKING:
     from pykvd.client.core.steps import Plan, Step
@@ -62,20 +63,24 @@ class Acquisition(BaseAcquisition[R]):
     def run(self, plan: Plan[T]) -> T:
         """As `Runner.settle`; an interrupt abandons the acquisition."""
         left: list[bool] = []
+        caller = [sys._getframe()]
 
         def work() -> T:
+            waiting_caller.set(caller)
             self._steps[plan] = None
             try:
                 if left:  # the caller has left, and its undo may have run before this
                     raise _Abandoned
                 return self._runner.settle(self._while_wanted(plan, left))
             finally:
+                caller.clear()
                 if not self.recipe.acquired:
                     self._guard = None
                 del self._steps[plan]
 
         def undo() -> None:
             left.append(True)
+            caller.clear()
             self.abandon()
 
         return Job(work, self._watch).run(undo=undo)

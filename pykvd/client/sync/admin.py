@@ -7,6 +7,7 @@
 
 from __future__ import annotations
 
+import weakref
 from contextlib import closing
 from typing import TYPE_CHECKING, Self
 
@@ -15,7 +16,7 @@ from pykvd.client.inputs import arguments, requests
 from pykvd.client.runtime.endings import Closer
 from pykvd.client.services import calls, quotas
 from pykvd.client.services.snapshots import Snapshot
-from pykvd.common.caller_warnings import Reminder
+from pykvd.common.caller_warnings import warn_caller
 
 if TYPE_CHECKING:
     import os
@@ -172,25 +173,25 @@ class SnapshotReader:
         self._snapshot = snapshot
         self._closer = Closer(runner, snapshot, self)
         self._slice = TimeSlice()
-        self._unread = Reminder(
+        text = (
             "the result of snapshot() was never read, so nothing was downloaded or saved: "
-            "maintenance.save_snapshot(path) writes a file",
-            even_if_kept=True,  # a backup that is missing is worse than a needless warning
+            "maintenance.save_snapshot(path) writes a file"
         )
+        self._unread = weakref.finalize(self, warn_caller, text, may_raise=False)
 
     def __repr__(self) -> str:
         return f"<SnapshotReader of {self._snapshot.source}>"
 
     def close(self) -> None:
         """Cancel the download."""
-        self._unread.text = ""
+        self._unread.detach()
         self._closer.close()
 
     def __iter__(self) -> Self:
         return self
 
     def __next__(self) -> bytes:
-        self._unread.text = ""
+        self._unread.detach()
         piece = self._runner.run(self._slice.fetching(self._snapshot.next()))
         if piece is None:
             raise StopIteration
@@ -200,10 +201,9 @@ class SnapshotReader:
         return self
 
     def __exit__(self, *error: object) -> None:
-        unread = self._unread.text
-        self.close()
-        if not any(error):
-            self._unread.text = unread
+        if any(error):
+            self._unread.detach()
+        self._closer.close()
 
 
 class Quotas(_Service):

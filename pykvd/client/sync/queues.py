@@ -16,7 +16,6 @@ from pykvd.client.recipes.acquisitions import Acquisitions, Block
 from pykvd.client.recipes.producer import Producer
 from pykvd.client.runtime.statements import Statement, with_statement
 from pykvd.client.sync.acquisition import Acquisition
-from pykvd.common.caller_warnings import Reminder
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
@@ -64,10 +63,6 @@ class Claim:
         self._blocking = arguments.flag("blocking", blocking)
         self._name = items.name
         self._block = Block(f"the claim of an item of {quoted(items.name)}", None, on_lost)
-        self._unused = Reminder(
-            "the result of claim() was never entered, so no item was claimed: use it as a context "
-            "manager"
-        )
 
     def __repr__(self) -> str:
         return f"<Claim of {self._name!r}>"
@@ -103,7 +98,6 @@ class Claim:
             self._block.lost(failed=False)
 
     def __enter__(self) -> bytes:
-        self._unused.text = ""
         deadline = arguments.deadline(self._timeout)
         use = self._acquisitions.new(self)
         claiming = use.recipe.begin(deadline, blocking=self._blocking)

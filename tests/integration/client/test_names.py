@@ -6,6 +6,7 @@ from contextlib import ExitStack, suppress
 import pytest
 
 from pykvd.client import Client, QueueEmpty, errors
+from pykvd.client.recipes import line
 
 HOLDERS = {"lock", "semaphore", "election", "double"}
 KEYS = {"data", "ttl", "register"}
@@ -71,8 +72,7 @@ def expected(what, use, place):
             return "NameConflict"
         if what not in QUEUES:  # directly below the name, it is an item that was put by hand
             return "intended" if place == "below" else "independent"
-        is_deeper = place == "below" or (what == "pqueue" and use.startswith("queue"))
-        return "warning" if is_deeper else "intended"
+        return "intended"
     if place == "below":
         waits = use in {"lock", "election", "leader"} and what in HOLDERS | {"ttl", "register"}
         return "warning" if waits else "independent"
@@ -83,7 +83,7 @@ def expected(what, use, place):
         ({"semaphore"}, {"leader"}, "warning"),
         ({"double"}, {"lock", "election", "leader"}, "warning"),
         ({"double"}, {"double"}, "TooManyClients"),
-        (KEYS, {"barrier"}, "warning"),
+        (KEYS, {"barrier"}, "intended"),
         (KEYS, {"register"}, "intended"),
         ({"barrier"}, {"barrier", "register"}, "intended"),
     ]:
@@ -94,7 +94,8 @@ def expected(what, use, place):
 
 @pytest.mark.parametrize("place", PLACES)
 @pytest.mark.parametrize("what", KINDS)
-def test_a_pair_of_names(server, name, what, place):
+def test_a_pair_of_names(server, name, what, place, monkeypatch):
+    monkeypatch.setattr(line, "LONG_WAIT_S", 0)
     first, second = PLACES[place]
 
     def outcome(use):

@@ -116,6 +116,7 @@ def test_a_restore_forgets_writes_in_doubt_and_takes_new_ones(served, lossy, db,
         restored.close()
 
 
+@pytest.mark.filterwarnings("ignore:hold_level")
 def test_an_endpoint_that_loses_the_service_gets_no_repeat_without_identity(lossy, db, tmp_path):
     with pykvd.serve(private(tmp_path / "held", hold_level=True)) as held:
         lossy.meanwhile = lambda: setattr(lossy, "inner", held.transport())

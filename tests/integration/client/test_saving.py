@@ -111,42 +111,23 @@ def execute(statement, **names):
 
 
 @pytest.mark.parametrize(
-    ("statement", "advice"),
+    "statement",
     [
-        ("client.maintenance.snapshot('backup.db')", "save_snapshot(path)"),
-        ("kept = client.maintenance.snapshot('backup.db')", "save_snapshot(path)"),
-        ("entered(client.maintenance.snapshot())", "save_snapshot(path)"),
-        ("client.txn().then(txn.put('k', 'x'))", "call commit()"),
-        ("client.txn().then(txn.put('k', 'x')).otherwise().when()", "call commit()"),
-        ("client.queue('q').claim()", "context manager"),
+        "client.maintenance.snapshot('backup.db')",
+        "kept = client.maintenance.snapshot('backup.db')",
+        "entered(client.maintenance.snapshot())",
     ],
 )
-def test_an_unused_result_warns_at_the_callers_line(client, statement, advice):
-    with pytest.warns(RuntimeWarning, match=re.escape(advice)) as caught:
+def test_an_unread_snapshot_warns_at_the_callers_line(client, statement):
+    with pytest.warns(RuntimeWarning, match=re.escape("save_snapshot(path)")) as caught:
         execute(statement, client=client)
     assert [each.filename for each in caught] == [__file__]
 
 
-@pytest.mark.parametrize(
-    ("statement", "advice"),
-    [
-        ("client.maintenance.snapshot('backup.db')", "save_snapshot"),
-        ("client.txn().then(txn.put('k', 'x'))", "commit"),
-        ("client.queue('q').claim()", "context manager"),
-        ("client.lease(5)", "await"),
-        ("client.watch('k')", "await"),
-        ("client.mirror('k')", "await"),
-        ("client.register('k', 'v')", "await"),
-        ("pykvd.open_async('never-made')", "await"),
-    ],
-)
-def test_an_unused_result_of_asyncio_warns(server, statement, advice):
-    async def main():
-        async with pykvd.AsyncClient(server.endpoint) as client:
-            with pytest.warns(RuntimeWarning, match=advice):
-                execute(statement, client=client)
-
-    asyncio.run(main())
+async def test_an_unread_snapshot_of_asyncio_warns(server):
+    async with pykvd.AsyncClient(server.endpoint) as client:
+        with pytest.warns(RuntimeWarning, match="save_snapshot"):
+            client.maintenance.snapshot("backup.db")
 
 
 @pytest.mark.filterwarnings("ignore::ResourceWarning")
@@ -157,6 +138,7 @@ def test_an_unused_result_of_asyncio_warns(server, statement, advice):
         "client.txn().then(txn.put('k', '1')).otherwise('no operation')",
         "draft = client.txn(); draft.then(txn.put('k', '1')); int('bad')",
         "drafts = [client.txn().then(txn.put('k', '1'))]; drafts.pop(); int('bad')",
+        "client.txn().then(txn.put('k', 'only to check its arguments')); int('bad')",
         "claim = client.queue('q').claim(); int('bad')",
         "print(other.lease(5), int('bad'))",
         "server = pykvd.serve(); int('bad')",
@@ -177,15 +159,6 @@ def test_a_result_that_is_given_up_is_quiet(server, client, statement):
     assert [str(each.message) for each in caught] == []
 
 
-@pytest.mark.filterwarnings("ignore::ResourceWarning")
-@pytest.mark.parametrize("make", [pykvd.serve, pykvd.serve_cluster])
-def test_a_server_that_is_never_started_warns(make):
-    with warnings.catch_warnings(record=True) as caught:
-        warnings.simplefilter("always", RuntimeWarning)
-        make()
-    assert "never started" in str(caught[0].message)
-
-
 def test_used_results_are_quiet(client):
     with warnings.catch_warnings(record=True) as caught:
         warnings.simplefilter("always")
@@ -199,11 +172,10 @@ def test_used_results_are_quiet(client):
     assert caught == []
 
 
-def test_where_warnings_are_errors_it_is_logged(client, caplog):
-    with warnings.catch_warnings():
-        warnings.simplefilter("error")
+def test_where_warnings_are_errors_it_is_shown(client):
+    with warnings.catch_warnings(record=True, action="error") as caught:
         client.maintenance.snapshot()
-    assert "save_snapshot" in caplog.text
+    assert "save_snapshot" in str(caught[0].message)
 
 
 def test_a_path_is_no_endpoint(client):

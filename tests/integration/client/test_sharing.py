@@ -223,14 +223,13 @@ def in_a_thread(call, *args, **kwargs):
         return pool.submit(call, *args, **kwargs).result()
 
 
-def test_the_acquisition_of_a_thread_that_has_ended_is_not_taken_in_silence(client, name):
+def test_the_acquisition_of_a_thread_that_has_ended(client, name):
     lock, election = client.lock(f"{name}lock"), client.election(f"{name}election")
     in_a_thread(lock.acquire)
     with pytest.raises(RuntimeError, match=r"held already.*thread_local=False"):
         lock.acquire()
     in_a_thread(election.campaign, "first")
-    with pytest.warns(RuntimeWarning, match="thread_local=False"):
-        assert election.campaign("second")
+    assert election.campaign("second")
     assert election.leader().value == b"second"
     election.resign()
 
@@ -245,7 +244,6 @@ def test_the_acquisition_of_a_thread_that_has_ended_is_not_taken_in_silence(clie
 
 
 @pytest.mark.parametrize("thread_local", [True, False])
-@pytest.mark.filterwarnings("ignore:an earlier lead")  # the `resign` could be for either
 def test_an_election_that_is_won_again_in_a_pool_leads(client, name, thread_local):
     election = client.election(name, thread_local=thread_local)
     with ThreadPoolExecutor(1) as one, ThreadPoolExecutor(1) as two:

@@ -466,6 +466,7 @@ def test_an_import_is_seen(path):
 
 
 @pytest.mark.interop
+@pytest.mark.filterwarnings("ignore:hold_level")
 def test_with_0_6_on_either_side(path, tmp_path):
     released("0.6.0", tmp_path / "old")
     old = {"cwd": tmp_path, "env": os.environ | {"PYTHONPATH": str(tmp_path / "old")}}

@@ -189,8 +189,6 @@ def test_timeouts_and_leases_keep_real_time(freeze, at_first):
     program = f"""
         import freezegun, time_machine
         frozen = {freeze}
-        import warnings
-        warnings.filterwarnings("ignore", "this thread or task waits")
         if {at_first}:
             frozen.start()
         with pykvd.serve_cluster(1) as cluster, cluster.client() as remote:

@@ -172,10 +172,9 @@ def test_a_locked_directory_points_to_open(tmp_path):
         ("enable_log_rotation", True),
         ("log_rotation_config_json", "{}"),
         ("max_wals", 1),
-        ("listen_peer_urls", "unix://relative"),
     ],
 )
 def test_an_option_that_cannot_work_warns(name, value):
-    with pytest.warns(RuntimeWarning, match=f"^({name}|unix://relative) ") as seen:
+    with pytest.warns(RuntimeWarning, match=f"^{name} ") as seen:
         pykvd.serve(pykvd.Config(**{name: value})).close()
     assert [each.filename for each in seen] == [__file__]

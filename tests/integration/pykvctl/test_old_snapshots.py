@@ -74,11 +74,12 @@ def test_a_member_that_is_cut_off(tmp_path, caplog):
         with lonely.client() as client:
             wait_until(lambda: not client.maintenance.status().leader, "no leader")
         assert warned(lonely.endpoint, tmp_path) == set(WAYS)
-        with warnings.catch_warnings():
+        with warnings.catch_warnings(record=True) as shown:
             warnings.simplefilter("error")
             caplog.clear()
             assert blocking(lonely.endpoint)
         assert OLD in caplog.text
+        assert OLD in str(shown[0].message)
 
 
 def test_a_leader_that_has_just_been_cut_off(tmp_path, monkeypatch):
@@ -90,6 +91,7 @@ def test_a_leader_that_has_just_been_cut_off(tmp_path, monkeypatch):
 
 
 @pytest.mark.skipif(not ETCD.installed(), reason="needs etcd")
+@pytest.mark.filterwarnings("ignore:the cluster has no majority")
 def test_an_etcd_without_a_majority(tmp_path, monkeypatch):
     with running(ETCD) as server:
         assert warned(server.endpoint, tmp_path) == set()

@@ -74,6 +74,7 @@ def cases() -> Iterator[Any]:
 
 
 @pytest.mark.parametrize(("method", "argument"), list(cases()))
+@pytest.mark.filterwarnings("ignore:the result of snapshot")
 def test_wrong_values_are_named_and_not_sent(method: Callable[..., Any], argument: str) -> None:
     given = {
         name: KINDS.get(method.__name__, "read") if name == "kind" else VALID[name]

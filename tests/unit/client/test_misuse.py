@@ -1,4 +1,4 @@
-"""A misuse of a recipe warns once, at the program's line; on virtual time."""
+"""A recipe warns only of real harm, once and at the program's line; on virtual time."""
 
 import asyncio
 import linecache
@@ -9,9 +9,9 @@ from contextlib import contextmanager, suppress
 import pytest
 
 import pykvd
-from pykvd.client import QueueEmpty, errors, nested, version
+from pykvd.client import errors, nested, version
 from pykvd.client.core.identity import Extension
-from pykvd.client.recipes import items
+from pykvd.client.recipes import items, line
 from pykvd.pb.writes_pb2 import WriteRequest
 from tests.harness import wait_until
 from tests.unit.client.simulated.network import Faults
@@ -94,14 +94,13 @@ def test_get_deletes_nothing_unread_once_it_has_met_a_lock(monkeypatch):
                     await queue.get()
 
 
-def test_clear_warns_of_the_failed_items_of_a_queue_below(world):
+def test_clear_removes_the_failed_items_of_a_queue_below(world):
     @running(world)
     async def _(client):
         for name in ("q", "r/high"):
             await client.queue(name).put("a")
             await work(client.queue(name), fails=True, attempts=1)
-        with one_warning("'r/high/.*deeper folder", at=".clear()"):
-            assert [await client.queue(name).clear() for name in "qr"] == [1, 1]
+        assert [await client.queue(name).clear() for name in "qr"] == [1, 1]
 
 
 def test_items_by_hand_may_expire_and_have_any_name(world):
@@ -113,21 +112,20 @@ def test_items_by_hand_may_expire_and_have_any_name(world):
         assert (await queue.cancel("q/3"), await queue.clear()) == (True, 1)
 
 
-def test_keys_in_a_deeper_folder(world):
+def test_jobs_that_are_named_by_url(world):
     @running(world)
     async def _(client):
-        await client.put_many({"q/1/status": "a", "q/2/status": "b"})
+        await client.put_many({"q/https://example.org/a": "a", "q/https://example.org/b": "b"})
         queue = client.queue("q")
-        with one_warning("'q/1/status'.*deeper folder", at="queue.get()"):
-            assert [await queue.get(), await queue.get()] == [b"a", b"b"]
+        assert [await take(queue, call) for call in ("get", "claim")] == [b"a", b"b"]
 
 
 def test_a_warning_is_shown_instead_of_losing_the_item_to_an_error(world):
     @running(world)
     async def _(client):
-        await client.put("q/1/status", "a")
+        await client.namespace("shop/").queue("q").put("a", delay=600)
         with warnings.catch_warnings(record=True, action="error") as seen:
-            assert await asyncio.create_task(client.queue("q").get()) == b"a"
+            assert await client.queue("shop/q").get() == b"a"
         assert [each.filename for each in seen] == [__file__]
 
 
@@ -143,7 +141,9 @@ def test_a_semaphore_counts_only_its_own_contenders(world, n):
         assert not await client.semaphore("api", n).acquire(blocking=False)
 
 
-def test_a_blocking_call_warns_while_it_waits():
+def test_a_blocking_call_warns_while_it_waits(monkeypatch):
+    monkeypatch.setattr(line, "LONG_WAIT_S", 0.01)
+
     def wait_for_lock():
         return lock.acquire(timeout=60)
 
@@ -157,13 +157,12 @@ def test_a_blocking_call_warns_while_it_waits():
             assert waiting.result()
 
 
-def test_a_lock_that_does_not_wait_names_the_data_too(world):
+def test_a_short_wait_for_a_lock_with_a_longer_name(world):
     @running(world)
     async def _(client):
-        await client.put("x/session", "token", ttl=600)
-        with one_warning("'x/session'", at="blocking=False"):
-            for _ in range(2):
-                assert not await client.lock("x").acquire(blocking=False)
+        async with client.lock("table/row"):
+            assert not await client.lock("table").acquire(blocking=False)
+            assert not await client.lock("table").acquire(timeout=9)
 
 
 def test_a_waiter_behind_another_learns_of_the_data_too(world):
@@ -172,8 +171,9 @@ def test_a_waiter_behind_another_learns_of_the_data_too(world):
         await client.put("x/session", "token", ttl=600)
         lease = await client.lease(600)
         await client.put(b"x/%x" % lease.id, "", lease=lease)
-        with one_warning("'x/session'", at="timeout=2"):
-            assert not await client.lock("x").acquire(timeout=2)
+        with one_warning("'x/session'", at="timeout=11"):
+            for _ in range(2):
+                assert not await client.lock("x").acquire(timeout=11)
 
 
 def test_a_double_barrier_beside_data(world):
@@ -185,7 +185,7 @@ def test_a_double_barrier_beside_data(world):
                 pass
 
 
-def test_a_caller_that_waits_for_itself(world):
+def test_a_caller_may_check_that_its_lock_excludes(world):
     @running(world)
     async def _(client):
         async def other_task():
@@ -196,18 +196,19 @@ def test_a_caller_that_waits_for_itself(world):
             between = asyncio.create_task(other_task())
             await asyncio.sleep(1)
             assert not await client.lock("x").acquire(blocking=False)
-            with one_warning("not reentrant", at="timeout=1"):
-                assert not await client.lock("x").acquire(timeout=1)
+            assert not await client.lock("x").acquire(timeout=1)
         async with client.lock("x"):
             await between
 
 
-def test_a_barrier_on_data(world):
+def test_a_barrier_that_is_closed_by_hand_with_a_reason(world):
     @running(world)
     async def _(client):
-        await client.put("config", "data")
-        with one_warning("'config' has a value", at=".wait("), pytest.raises(TimeoutError):
-            await client.barrier("config").wait(1)
+        await client.put("pause", "maintenance until noon")
+        with pytest.raises(TimeoutError, match="'pause' blocks"):
+            await client.barrier("pause").wait(1)
+        await client.barrier("pause").release()
+        assert not world.store.keys(b"")
 
 
 def test_get_beside_claim(world):
@@ -241,9 +242,9 @@ def test_a_put_operation_that_is_applied_twice(world, delay):
         job = client.queue("q").put_operation("job", delay=delay)
         await client.txn().when(version("absent") > 0).then(job).commit()
         await client.txn().then(job).otherwise(job).commit()
-        with one_warning("put_operation.*for each item", at="nested("):
-            for _ in range(2):
-                await client.txn().then(nested(client.txn().then(job))).commit()
+        for _ in range(2):
+            await client.txn().then(nested(client.txn().then(job))).commit()
+        assert world.store.keys(b"q/") == [job.key]
 
 
 @pytest.mark.parametrize("call", ["get", "claim", "counts"])
@@ -262,13 +263,13 @@ def test_a_queue_by_its_full_name_sees_the_claims_of_a_namespace(world, call):
 def test_one_client_with_both_names_of_a_queue(world):
     @running(world)
     async def _(client):
-        await client.queue("/shop/q").put("tomorrow", delay=600)
-        with one_warning("same namespace", at=".get("), suppress(QueueEmpty):
-            await client.namespace("/shop/").queue("q").get(blocking=False)
+        await client.queue("/shop/q").put_many(["a", "b"])
+        assert await client.queue("/shop/q").get() == b"a"
+        assert await client.namespace("/shop/").queue("q").get() == b"b"
 
 
 @pytest.mark.parametrize("thread_local", [True, False])
-def test_a_resign_that_may_mean_a_lost_lead(world, thread_local):
+def test_a_resign_of_a_third_caller_ends_the_new_lead(world, thread_local):
     @running(world)
     async def _(client):
         election, done = client.election("x", thread_local=thread_local), asyncio.Event()
@@ -281,8 +282,8 @@ def test_a_resign_that_may_mean_a_lost_lead(world, thread_local):
         await asyncio.sleep(1)
         await client.delete((await election.leader()).key)
         await asyncio.sleep(1)
-        with one_warning("ends the lead of another", at="election.resign()"):
-            await election.resign()
+        await election.resign()
+        assert not world.store.keys(b"")
         done.set()
         await candidates
 
@@ -311,8 +312,8 @@ def test_a_lost_leader_that_resigns_after_another_has_won(world):
         await client.delete(election.key)
         await asyncio.sleep(1)
         await asyncio.create_task(other_task())
-        with one_warning("ends the lead of another", at="election.resign()"):
-            await election.resign()
+        await election.resign()
+        assert not world.store.keys(b"")
 
 
 def test_a_lost_claim_warns_at_its_block(world):

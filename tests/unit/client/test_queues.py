@@ -221,8 +221,7 @@ def test_a_queue_takes_the_items_of_those_below_it(world, call):
     async def _(client):
         await client.queue("jobs/high").put("later", delay=600)
         await client.queue("jobs/high").put("now")
-        with pytest.warns(RuntimeWarning, match="deeper folder"):
-            assert await take(client.queue("jobs"), call, blocking=False) == b"now"
+        assert await take(client.queue("jobs"), call, blocking=False) == b"now"
 
 
 @pytest.mark.parametrize(
