@@ -5,9 +5,10 @@ import pytest
 from pykvd.client import errors
 from pykvd.client.aio import acquisition
 from pykvd.client.core.watching import Progress
-from pykvd.client.recipes import acquisitions, barrier, claim, items, line, queue
+from pykvd.client.recipes import acquisitions, barrier, claim, election, items, line, queue
 from pykvd.client.recipes.waiting import commit
 from pykvd.client.txn import Draft, put, version
+from pykvd.common.caller_warnings import warn_caller
 from tests.unit.client.simulated.member import ETCD
 from tests.unit.client.simulated.model import Run
 from tests.unit.client.simulated.recipes.queues import Queueing
@@ -35,6 +36,15 @@ def test_a_call_belongs_to_the_task_that_wait_for_makes(monkeypatch):
     monkeypatch.setattr(acquisition.Acquisition, "caller", staticmethod(acquisition._running))
     plan = {"recipe": "election", "way": "wait_for", "shared": True, "workers": 3}
     finds("second holder|is told it holds|several compete", (Violation, RuntimeError), **plan)
+
+
+def test_a_warning_that_names_the_key_excuses_no_resign_that_does_nothing(monkeypatch):
+    def resign(self, **_):
+        warn_caller(f"it ends the lead of another: {self.key.decode()!r}", may_raise=False)
+        yield from ()
+
+    monkeypatch.setattr(election.Candidacy, "resign", resign)
+    finds("has released, and .* still holds", recipe="election", way="pool releases")
 
 
 SEMAPHORE = {"recipe": "semaphore", "way": "with", "workers": 3, "clients": ("asyncio",) * 2}

@@ -79,14 +79,14 @@ def test_runs_that_the_model_once_misjudged(seed, recipe):
 
 
 @pytest.mark.slow
-def test_a_pool_that_resigns_for_lost_leaders_ends_no_lead_in_silence():
+def test_the_checks_that_a_late_resign_excuses_are_counted():
     plan = {"way": "pool releases", "shared": True, "faults": ("meddling",), "workers": 3}
     runs = [
         Run(seed, recipe="election", burst=0, seconds=8, **plan) for seed in (80032, 80110, 80258)
     ]
     for run in runs:
         run.check()
-    assert any(run.warnings for run in runs)
+    assert any(run.counts["not checked: leads beside a late resign"] for run in runs)
 
 
 @pytest.mark.slow
@@ -99,6 +99,7 @@ def test_few_runs_skip_a_check():
     shares = {"lost items": 0.2, "delays": 0.1, "attempts": 0.1, "the limit of attempts": 0.35}
     shares["refusals of a barrier"] = 0.2
     shares["rewrites"] = 0.35  # at a full quota
+    shares["leads beside a late resign"] = 0.1
     shares["ends of waits"] = 0.5  # only failed waits count, and many of those began in a fault
     # The manual promises these only with a sound connection, and six plans in ten may break it.
     timely = (

@@ -1,8 +1,9 @@
 """Locks, semaphores, elections and `lead`: no holder too many, and each that is told so holds."""
 
+import math
 import re
-import warnings
 from contextlib import suppress
+from dataclasses import dataclass
 from functools import partial
 from itertools import takewhile
 
@@ -109,11 +110,6 @@ class Contest(Line):
                 self._revoked.add(lease.id)
                 await (await operator.existing_lease(lease.id)).revoke()
 
-    def has_cause(self, warning):
-        # A helper thread that has acquired for one worker may then wait for another.
-        is_pooled = self.plan.way == "pool takes" and "blocking" in self.plan.clients
-        return "holds itself" in warning and is_pooled
-
     def keeps(self, kv):
         return kv.key.startswith(self.base + b"x\0")  # the marker under a program's lease
 
@@ -178,13 +174,19 @@ class Contest(Line):
     async def _release(self, actor, contender, key):
         release = partial(self.release, contender)
         try:
-            await actor.call(release, elsewhere=self.plan.way in {"pool", "pool releases"})
+            if self.plan.way in {"pool", "pool releases"}:
+                await self._release_elsewhere(actor, contender, key)
+            else:
+                await actor.call(release)
         except RuntimeError:
             is_ambiguous = self.plan.way == "pool releases" and self.plan.shared
             if not (is_ambiguous and (self.plan.has_outages or self._taken_away)):
                 raise
             await actor.call(release)
         self._check_gone(actor, key)
+
+    async def _release_elsewhere(self, actor, contender, key):
+        await actor.call(partial(self.release, contender), elsewhere=True)
 
     def _check_gone(self, actor, key):
         is_gone = self.skips("keys that stay", excused=self.run.troubled(actor)) or self.has_left(
@@ -269,13 +271,24 @@ class Limiting(Locking):
             require(has_cause, f"{actor.name} is refused, and agrees with the holders")
 
 
+@dataclass
+class LateResign:
+    """A helper's `resign` for a lead that is lost. By the manual it ends the object's next lead."""
+
+    program: object
+    key: object
+    since: int = 0
+    until: float = math.inf
+
+
 class Electing(Contest):
     method = "election"
 
-    def has_cause(self, warning):
-        if "ends the lead of another" in warning:
-            return self.plan.way.startswith("pool") and self.plan.has_losses
-        return super().has_cause(warning)
+    def __init__(self, run):
+        super().__init__(run)
+        self._late_resigns = []
+        self._programs = {}
+        """The program of each leader, by the creation of its key."""
 
     def take(self, election, timeout):
         return election.campaign("elected", timeout=timeout)
@@ -286,31 +299,51 @@ class Electing(Contest):
     def release(self, election):
         return election.resign()
 
-    def _is_warned_of(self, key):
-        """A helper that resigns for a lost leader may end the new lead, but has to name it."""
-        name = repr(key.key.removeprefix(self.base).decode())
-        return any(name in str(each.message) for each in self.run.warnings)
+    async def _release_elsewhere(self, actor, election, key):
+        late = LateResign(actor.program, key)
+
+        def resign():
+            if self.plan.shared and (Contest.has_left(self, key) or self._is_exposed(key)):
+                late.since = self.history.revision
+                self._late_resigns.append(late)
+            return election.resign()
+
+        try:
+            await actor.call(resign, elsewhere=True)
+        finally:
+            late.until = self.history.revision
+
+    def won(self, actor, revision, since):
+        self._programs[revision] = actor.program
+        return super().won(actor, revision, since)
+
+    def _is_exposed(self, key):
+        """Whether a late `resign` of the same object may have ended this lead."""
+        return any(
+            late.program == self._programs[key.create_revision]
+            and late.key != key
+            and (
+                self.history.has(key, late.since) or late.since < key.create_revision <= late.until
+            )
+            for late in self._late_resigns
+        )
+
+    def _skips_for(self, key):
+        return self.skips("leads beside a late resign", excused=self._is_exposed(key))
 
     def is_lost(self, actor, key):
-        if self._is_warned_of(key):
-            self._taken_away.add(key.create_revision)
-        return super().is_lost(actor, key)
+        return not self.history.has(key) if self._skips_for(key) else super().is_lost(actor, key)
 
     def check_belief(self, actor, key, *, holds):
-        if holds or not self._is_warned_of(key):  # else that resign may be on its way
+        if holds or not self._skips_for(key):  # else that resign may be on its way
             super().check_belief(actor, key, holds=holds)
 
     async def check_condition(self, actor, key, condition):
-        if not self._is_warned_of(key):
+        if not self._skips_for(key):
             await super().check_condition(actor, key, condition)
 
     def has_left(self, key):
-        return self._is_warned_of(key) or super().has_left(key)
-
-    async def prepare(self, actor):
-        if self.plan.way == "pool takes":  # a helper task has won and ended
-            warnings.filterwarnings("ignore", "the thread or task that won", RuntimeWarning)
-        await super().prepare(actor)
+        return self._skips_for(key) or super().has_left(key)
 
     async def _hold(self, actor, election, key):
         await super()._hold(actor, election, key)
