@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from functools import partial
 from typing import TYPE_CHECKING
 
 from pykvd.client.core.engine import prefix_of
@@ -21,11 +20,3 @@ def warn_once(engine: Engine, kind: str, name: bytes, text: str) -> None:
     """Warn, unless this client has given that kind of warning for the recipe's name."""
     if not engine.warned.swap((kind, prefix_of(engine) + name), value=True):
         warn_caller(text, may_raise=False)  # the call may hold a job or a lock by now
-
-
-class Warner:
-    """The warnings of a claim."""
-
-    def __init__(self, engine: Engine) -> None:
-        self.once = partial(warn_once, engine)
-        self.show = partial(warn_caller, may_raise=False)

@@ -27,7 +27,7 @@ from typing import TYPE_CHECKING, Final, TypeVar
 
 from pykvd.client import errors
 from pykvd.client.core.engine import prefix_of
-from pykvd.client.core.misuse import Warner, quoted
+from pykvd.client.core.misuse import quoted
 from pykvd.client.inputs import arguments
 from pykvd.client.inputs.requests import range_request
 from pykvd.client.recipes.items import Items
@@ -80,10 +80,6 @@ class BaseQueue:
         self.repeats = self.claims + b"repeats/"
         self.aside = b"__failed/" + prefix
         self.checks = NameChecks(engine, prefix)
-
-    def begin_call(self, _: Warner) -> NameChecks:
-        """The checks of a claim."""
-        return self.checks
 
     def explained(self, plan: Plan[T], *prefixes: bytes) -> Plan[T]:
         """Run a plan that uses the items and these prefixes, and name them all in a refusal."""
@@ -210,8 +206,6 @@ class BaseQueue:
         if is_no_item(item):
             items.note_holder()
             self.checks.refuse_holder(item, is_deleted=True)
-        if own := self.engine.claimed.get(prefix_of(self.engine) + item.key):
-            own.may_remove = False  # it was not the job that deleted its item
         return item.value
 
     def _remove_first(self, items: Items, deadline: float | None) -> Plan[KeyValue | None]:

@@ -44,7 +44,7 @@ class ClaimedItem:
         self.pair = pair
         self.key = pair.key
         self.on_rewrite = on_rewrite
-        self.own = OwnWrites(may_remove=bool(pair.lease))
+        self.own = OwnWrites()
         self._whole_key = prefix_of(engine) + pair.key
 
     def record(self) -> None:

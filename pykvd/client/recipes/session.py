@@ -7,7 +7,6 @@ from functools import partial
 from typing import TYPE_CHECKING, Generic, Protocol, TypeVar
 
 from pykvd.client import errors
-from pykvd.client.core.misuse import Warner
 from pykvd.client.inputs import arguments
 from pykvd.client.services import expiring, leases
 from pykvd.client.services.cancellation import bounded, undo
@@ -63,7 +62,6 @@ class Session(Generic[L]):
     ) -> None:
         """`make` turns the id, the time to live and `granted_at` of a lease into an object."""
         self.engine = engine
-        self.warner = Warner(engine)
         self.given = given is not None
         """Whether the lease is the caller's, and stays when the recipe is over."""
         self.lease = given

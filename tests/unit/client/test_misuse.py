@@ -218,10 +218,28 @@ def test_get_beside_claim(world):
         await queue.put_many(["deleted", "a", "b"])
         async with (claim := queue.claim()):
             await client.delete(claim.key)
-        with one_warning(r"only one of get\(\) and claim\(\)", at="as job"):
-            for _ in range(2):
-                async with queue.claim() as job:
-                    assert await queue.get() == job
+        for _ in range(2):
+            async with queue.claim() as job:
+                assert await queue.get() == job
+
+
+def test_a_job_may_delete_its_item_through_another_client(world):
+    @running(world)
+    async def _(client):
+        key = await client.queue("q").put("a")
+        async with world.client(2) as other, client.queue("q").claim():
+            await other.delete(key)
+        assert not world.store.keys(b"")
+
+
+@pytest.mark.parametrize("delay", [1, lambda _: 1], ids=["seconds", "function"])
+def test_a_job_may_be_retried_for_ever_with_a_delay(world, delay):
+    @running(world)
+    async def _(client):
+        await client.queue("q").put("patient")
+        for _ in range(10):
+            await work(client.queue("q"), fails=True, retry_delay=delay)
+        assert await take(client.queue("q"), "claim", retry_delay=delay) == b"patient"
 
 
 def test_a_job_that_comes_for_the_tenth_time(world):

@@ -96,7 +96,7 @@ def test_progress_hides_no_item_that_was_deleted_and_put_again(world):
         await producer.put(KEY, "2")
         await worker.put(KEY, "50%")
 
-    with one_warning(DISCARDED), pytest.warns(RuntimeWarning, match="deleted during its claim"):
+    with one_warning(DISCARDED):
         assert next_job(world, block) == (b"2", 1)
 
 

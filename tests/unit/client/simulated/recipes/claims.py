@@ -108,7 +108,7 @@ class Claiming(Queueing):
             )
         if "may have overwritten" in warning:
             return "compaction" in self.plan.faults and (self.edited or self.plan.has_outages)
-        return "deleted during its claim" in warning and bool(self.edited)
+        return False
 
     def _items_in(self, warning):
         keys = {kv.key for value in self.items for kv in self.puts_of(value)}
