@@ -5,16 +5,16 @@ A child that outlives the server would otherwise hold them, and no new server co
 
 import os
 from typing import Any
-from weakref import WeakSet
 
 from pykvd.common.platforms import after_fork
+from pykvd.common.weak import WeakValues
 
-_holders: WeakSet[Any] = WeakSet()
+_holders: WeakValues[int, Any] = WeakValues()
 
 
 def close_in_forks(holder: object) -> None:
     """Register a loop's listener or transport, or an object whose `fileno` is -1 once closed."""
-    _holders.add(holder)
+    _holders[id(holder)] = holder
 
 
 def _files(holder: Any) -> list[Any]:
@@ -24,7 +24,8 @@ def _files(holder: Any) -> list[Any]:
 
 
 def _close_inherited() -> None:
-    numbers = {file.fileno() for holder in _holders for file in _files(holder) if file} - {-1}
+    holders = _holders.values()
+    numbers = {file.fileno() for holder in holders for file in _files(holder) if file} - {-1}
     _holders.clear()
     if numbers:
         # The numbers stay taken, because their owners may still close them.

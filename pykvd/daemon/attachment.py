@@ -103,10 +103,11 @@ class Attachment:
         #: How many attempts in a row have found the store lost.
         self._losses = 0
         self._supervisor_pid = 0
-        weakref.finalize(self, _close_all, self._connections).atexit = False
         self._pins, self._store = Pins(), Pins()
-        for pins in (self._pins, self._store):
-            weakref.finalize(self, pins.close).atexit = False
+        self._finalizer = weakref.finalize(
+            self, _release, self._connections, self._pins, self._store
+        )
+        self._finalizer.atexit = False
         self.owned_locks = OwnedLocks(self._pins.path(self.files.home))
         self.cache = ReadCache()
 
@@ -210,9 +211,8 @@ class Attachment:
         self._closed = True
         self.owned_locks.close()
         self.cache.follow(None)
-        _close_all(self._connections)
-        self._pins.close()
-        self._store.close()
+        _release(self._connections, self._pins, self._store)
+        self._finalizer.detach()
 
     def wait_stopped(self, timeout: Duration) -> None:
         """Wait until no daemon runs; raises TimeoutError."""
@@ -333,7 +333,9 @@ class Attachment:
                     case Launched(pid):
                         spawning.reap(child, exiting=True)
                         child = pid  # as a container's first process, we have to reap the daemon
-                    case Ready():
+                    case Ready(table=table):
+                        if table:
+                            table.close()
                         # Connect anew: a fork during the spawn may have both ends of this
                         # connection, so that it would not close when the daemon dies.
                         return self._connect(self._hello, deadline) or Retry()
@@ -419,6 +421,12 @@ def _is_open(connection: socket.socket) -> bool:
     except ValueError:  # another thread has closed it
         return False
     return not poll.poll(0)
+
+
+def _release(connections: list[socket.socket], *pins: Pins) -> None:
+    _close_all(connections)
+    for each in pins:
+        each.close()
 
 
 def _close_all(connections: list[socket.socket]) -> None:

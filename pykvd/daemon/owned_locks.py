@@ -59,7 +59,8 @@ class OwnedLocks(PerProcess):
                     with suppress(BlockingIOError):
                         # The daemon removed the file before we locked it.
                         self._file = _File(self._home)
-                        weakref.finalize(self, self._file.close).atexit = False
+                        self._finalizer = weakref.finalize(self, self._file.close)
+                        self._finalizer.atexit = False
                 self._file.write(RECORD.pack(lease_id, revision), has_ended)
         except OSError as error:
             if not self._has_warned:
@@ -73,6 +74,8 @@ class OwnedLocks(PerProcess):
             file, self._file = self._file, None
             if file:
                 file.close()
+                if file.fileno() < 0:
+                    self._finalizer.detach()
 
 
 class _File:

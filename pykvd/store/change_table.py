@@ -40,7 +40,7 @@ _inherited: list[mmap.mmap] = []
 
 
 class ChangeTable:
-    """Any thread or fork may use it, so only the end of its last reference closes it."""
+    """Any thread or fork may use it, so its memory stays until its last reference ends."""
 
     def __init__(self, descriptor: int, access: int = mmap.ACCESS_READ) -> None:
         """Takes the descriptor over. Raises OSError, or ValueError for another format."""
@@ -52,7 +52,8 @@ class ChangeTable:
         except (OSError, ValueError):
             os.close(descriptor)
             raise
-        weakref.finalize(self, _release, descriptor, memory, os.getpid()).atexit = False
+        self._finalizer = weakref.finalize(self, _release, descriptor, memory, os.getpid())
+        self._finalizer.atexit = False
         self.slots = memoryview(memory).cast("q")[1:]
 
     def slot_of(self, key: bytes) -> int:
@@ -62,9 +63,15 @@ class ChangeTable:
     def has_writer(self) -> bool:
         """Whether the daemon that writes it still lives; for other processes than that."""
         try:
-            return fcntl.fcntl(self.descriptor, fcntl.F_GETLK, _WHOLE_FILE).startswith(_LOCKED)
+            lock = fcntl.fcntl(self.descriptor, fcntl.F_GETLK, _WHOLE_FILE)
         except OSError:
             return False
+        # Asked last: after another thread's `close`, the number may be that of a newer table.
+        return lock.startswith(_LOCKED) and self._finalizer.alive
+
+    def close(self) -> None:
+        """Close the descriptor; `has_writer` is false from now on."""
+        self._finalizer()
 
 
 class TableWriter(ChangeTable):

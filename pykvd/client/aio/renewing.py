@@ -5,11 +5,11 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from typing import TYPE_CHECKING
-from weakref import WeakValueDictionary
 
 from pykvd.client.errors import ClientClosed
 from pykvd.client.runtime.forking import PerProcess
 from pykvd.client.services.leases import RENEWAL_MIN
+from pykvd.common.weak import WeakValues
 
 if TYPE_CHECKING:
     from pykvd.client.aio.lease import Lease
@@ -28,15 +28,15 @@ class Renewer(PerProcess):
 
     def _begin(self) -> None:
         self._keeper.clear()
-        self._lost: WeakValueDictionary[int, asyncio.Event] = WeakValueDictionary()
+        self._lost: WeakValues[int, asyncio.Event] = WeakValues()
         self._changed = asyncio.Event()
         self._task: asyncio.Task[None] | None = None
 
     def lost_event(self, lease_id: int) -> asyncio.Event:
         """The `lost` event, which all `Lease` objects with this id share."""
         self._check_process()
-        event = self._lost.setdefault(lease_id, asyncio.Event())
-        if event.is_set():  # this is a new lease with the same id
+        event = self._lost.get(lease_id)
+        if event is None or event.is_set():  # a new lease may have the id of a lost one
             event = self._lost[lease_id] = asyncio.Event()
         return event
 

@@ -18,6 +18,7 @@ from pykvd.client.core.steps import (
     Step,
 )
 from pykvd.client.errors import ClientClosed, EtcdError
+from pykvd.client.runtime.finalizers import Finalizers
 from pykvd.client.runtime.forking import Owner, PerProcess
 from pykvd.client.services.cancellation import CLOSE_TIMEOUT
 from pykvd.client.transport import AsyncStream, CallError
@@ -51,6 +52,7 @@ class Runner(PerProcess):
         self._redials = redials
         self._tracing = tracing
         self._maker = Owner()
+        self.finalizers = Finalizers()
         self.closed = False
         """Whether it refuses new plans."""
         super().__init__()
@@ -155,6 +157,7 @@ class Runner(PerProcess):
         """End all calls; `wake` ends the waits of plans that may have something to undo."""
         self._check_process()
         self.closed = True
+        self.finalizers.clear()
         for stop in list(self._spawned.values()):
             stop()
         wake()

@@ -22,6 +22,7 @@ from pykvd.client.inputs import arguments
 from pykvd.client.runtime.forking import Owner
 from pykvd.client.runtime.statements import Statement
 from pykvd.common.caller_warnings import warn_caller
+from pykvd.common.weak import WeakKeys
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -112,7 +113,7 @@ class Acquisitions(Generic[U]):
         self._advice = advice
         self._latest = make()
         self._caller = self._latest.caller
-        self._last: weakref.WeakKeyDictionary[object, U] = weakref.WeakKeyDictionary()
+        self._last: WeakKeys[object, U] = WeakKeys()
         self._entered: dict[U, None] = {}
         """All active acquisitions; the holders among them are in the order in which they won."""
         self.competed = False

@@ -9,7 +9,6 @@ from __future__ import annotations
 import contextlib
 import inspect
 import threading
-import weakref
 from collections.abc import Callable, Mapping
 from itertools import groupby
 from typing import TYPE_CHECKING, Any, Final, Generic, NamedTuple, TypeVar
@@ -29,6 +28,7 @@ from pykvd.client.services.paging import FIRST_PAGE
 from pykvd.client.txn import Draft, get
 from pykvd.client.values import RangeResult
 from pykvd.common.platforms import after_fork
+from pykvd.common.weak import WeakValues
 
 if TYPE_CHECKING:
     from collections.abc import ItemsView, Iterator, ValuesView
@@ -107,7 +107,7 @@ class Replica(Generic[V]):
         #: Starts `follow` again in a child process, if that is possible.
         self.restart: Callable[[], object] | None = None
         self._begin()
-        _replicas.add(self)
+        _replicas[id(self)] = self
 
     def _begin(self) -> None:
         self.stale = True
@@ -363,12 +363,12 @@ def _differ(old: object, new: object) -> bool:
         return True
 
 
-_replicas: weakref.WeakSet[Replica[Any]] = weakref.WeakSet()
+_replicas: WeakValues[int, Replica[Any]] = WeakValues()
 
 
 def _follow_in_child() -> None:
     # At once: a worker's first read may come hours after the fork.
-    for replica in list(_replicas):
+    for replica in _replicas.values():
         replica.forked()
 
 

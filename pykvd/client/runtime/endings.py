@@ -8,7 +8,6 @@ goes through its runner, which defers the work of such a *reentrant* call to a t
 from __future__ import annotations
 
 import sys
-import weakref
 from typing import TYPE_CHECKING, Final, Protocol, TypeVar
 
 from pykvd.client.runtime.threads import in_hub
@@ -16,6 +15,8 @@ from pykvd.client.runtime.threads import in_hub
 if TYPE_CHECKING:
     from collections.abc import Callable
     from types import FrameType
+
+    from pykvd.client.runtime.finalizers import Finalizers
 
 T = TypeVar("T")
 
@@ -64,6 +65,8 @@ class Source(Protocol):
 class Canceller(Protocol):
     """The runner of either client."""
 
+    finalizers: Finalizers
+
     def cancel(self, close: Callable[[], None], *, defer: bool) -> None:
         """Call a `Source.close`: now if that is safe and not deferred, else soon."""
 
@@ -74,17 +77,11 @@ class Closer:
     def __init__(self, runner: Canceller, source: Source, owner: object | None) -> None:
         self._runner = runner
         self._source = source
-        self._finalizer = None
         if owner is not None:
-            self._finalizer = weakref.finalize(owner, self._close, defer=True)
-            self._finalizer.atexit = False
+            runner.finalizers.add(owner, self.close)
 
     def close(self) -> None:
         """The source counts as closed at once, even if the rest is deferred."""
-        self._close(defer=is_reentrant())
-        if self._finalizer:
-            self._finalizer.detach()
-
-    def _close(self, *, defer: bool) -> None:
         self._source.closed = True
-        self._runner.cancel(self._source.close, defer=defer)
+        self._runner.cancel(self._source.close, defer=is_reentrant())
+        self._runner.finalizers.discard(self.close)

@@ -5,12 +5,12 @@ from __future__ import annotations
 import contextlib
 import threading
 from typing import TYPE_CHECKING, Final
-from weakref import WeakValueDictionary
 
 from pykvd.client.errors import ClientClosed
 from pykvd.client.runtime.forking import PerProcess
 from pykvd.client.runtime.threads import make_thread
 from pykvd.client.services.cancellation import CLOSE_TIMEOUT
+from pykvd.common.weak import WeakValues
 
 if TYPE_CHECKING:
     from pykvd.client.services.leases import Keeper
@@ -35,7 +35,7 @@ class Renewer(PerProcess):
 
     def _begin(self) -> None:
         self._keeper.clear()
-        self._lost: WeakValueDictionary[int, threading.Event] = WeakValueDictionary()
+        self._lost: WeakValues[int, threading.Event] = WeakValues()
         self._changed = threading.Lock()
         """Released to wake the thread."""
         self._closing = threading.Lock()
@@ -48,8 +48,8 @@ class Renewer(PerProcess):
     def lost_event(self, lease_id: int) -> threading.Event:
         """The `lost` event, which all `Lease` objects with this id share."""
         self._check_process()
-        event = self._lost.setdefault(lease_id, threading.Event())
-        if event.is_set():  # this is a new lease with the same id
+        event = self._lost.get(lease_id)
+        if event is None or event.is_set():  # a new lease may have the id of a lost one
             event = self._lost[lease_id] = threading.Event()
         return event
 

@@ -22,6 +22,7 @@ from pykvd.client.core.steps import (
 )
 from pykvd.client.errors import ClientClosed, EtcdError
 from pykvd.client.runtime.endings import is_reentrant
+from pykvd.client.runtime.finalizers import Finalizers
 from pykvd.client.runtime.forking import Owner, PerProcess
 from pykvd.client.runtime.threads import Job, in_greenlet
 from pykvd.client.services.cancellation import CLOSE_TIMEOUT
@@ -55,6 +56,7 @@ class Runner(PerProcess):
         self._redials = redials
         self._tracing = tracing
         self._maker = Owner()
+        self.finalizers = Finalizers()
         self._closed = False
         super().__init__()
 
@@ -180,6 +182,7 @@ class Runner(PerProcess):
         self._check_process()
         self._deferred.wait()
         self._closed = True
+        self.finalizers.clear()
         spawned = self._spawned.copy()
         for stop in spawned.values():
             stop()

@@ -11,7 +11,7 @@ import pytest
 import pykvd
 from pykvd.client.services.read_cache import ALIVE_S
 from pykvd.daemon import protocol
-from pykvd.store.change_table import CLOSED, TableWriter, receive
+from pykvd.store.change_table import _LOCKED, CLOSED, TableWriter, receive
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="the change table needs Linux")
 
@@ -35,6 +35,14 @@ def test_the_layout_of_format_1(monkeypatch, has_memfd):
     assert memoryview(os.pread(table.descriptor, 1 << 20, 0)).cast("q").tolist() == expected
     assert (table.slot_of(b"123456789"), table.slots[0x3926]) == (0x3926, 7)
     assert not any(map(os.get_inheritable, (writer.descriptor, table.descriptor)))
+
+
+def test_a_table_that_is_closed_during_the_check_has_no_writer(monkeypatch):
+    _, table = passed(TableWriter())
+    monkeypatch.setattr(fcntl, "fcntl", lambda *_: _LOCKED)
+    assert table.has_writer()
+    monkeypatch.setattr(fcntl, "fcntl", lambda *_: table.close() or _LOCKED)
+    assert (table.has_writer(), table.slots[0]) == (False, CLOSED)
 
 
 def test_ready_arrives_even_if_its_table_cannot(monkeypatch):
