@@ -3,23 +3,25 @@
 from __future__ import annotations
 
 import re
+from functools import lru_cache
 from typing import TYPE_CHECKING, Final
 
 from pykvd.client import errors
+from pykvd.client.core import methods
 from pykvd.client.core.engine import prefix_of
 from pykvd.client.core.misuse import quoted, warn_once
 from pykvd.client.inputs.requests import range_request
 from pykvd.client.recipes.waiting import only, read
 from pykvd.client.services import batches, paging
 from pykvd.client.services.recipe_keys import CLAIMS
-from pykvd.client.txn import Draft, commit, get
+from pykvd.client.txn import Draft, Operation, get, txn_result
 from pykvd.client.values import RangeResult
 from pykvd.common.etcd.holders import is_holder, may_be_holder
 
 if TYPE_CHECKING:
     from pykvd.client.core.engine import Engine
     from pykvd.client.core.steps import Plan
-    from pykvd.client.values import KeyValue
+    from pykvd.client.values import KeyValue, TxnResult
 
 NAMESPACES_MAX: Final = 4
 """Beginnings of a name that are tried as a namespace."""
@@ -33,6 +35,16 @@ def is_no_item(pair: KeyValue) -> bool:
     return is_holder(pair.key, pair.lease) and not (pair.value and pair.key.endswith(b"/ready"))
 
 
+@lru_cache(maxsize=1024)
+def _claims_by_namespace(name: bytes) -> dict[bytes, Operation]:
+    """Each namespace at which others may have split the name, with a count of the claims there."""
+    ends = [each.end() for each in _SEPARATOR.finditer(name)][:NAMESPACES_MAX]
+    return {
+        name[:end]: get(name[:end] + CLAIMS + name[end:] + b"/", prefix=True, count_only=True)
+        for end in ends
+    }
+
+
 class NameChecks:
     """The checks of one queue."""
 
@@ -40,6 +52,7 @@ class NameChecks:
         self._engine = engine
         self._prefix = prefix
         self._name = prefix[:-1]
+        self._user: str | None = None
 
     def refuse_holder(self, pair: KeyValue, *, is_deleted: bool = False) -> None:
         """Raise NameConflict if the key is that of another recipe."""
@@ -72,17 +85,14 @@ class NameChecks:
 
     def read(self, draft: Draft, timeout: float | None) -> Plan[tuple[int, list[RangeResult]]]:
         """The revision and results of a draft's reads; it also looks for claims in namespaces."""
-        inner = self._inner_namespaces()
-        both = Draft().then(*draft.request.success)
-        for each in inner:
-            claims = each + CLAIMS + self._prefix.removeprefix(each)
-            both.then(get(claims, prefix=True, count_only=True))
+        inner = self._inner_claims()
+        both = Draft().then(*draft.request.success[:], *inner.values()) if inner else draft
         try:
-            done = yield from commit(self._engine, both.request, timeout)
+            done = yield from self._read(both, timeout)
         except (errors.PermissionDenied, errors.TooManyOps):
             if not inner:
                 raise
-            done = yield from commit(self._engine, draft.request, timeout)
+            done = yield from self._read(draft, timeout)
         if not done:
             raise errors.DataLoss("the server has refused a read without a condition")
         results = [each for each in done.responses if isinstance(each, RangeResult)]
@@ -92,12 +102,15 @@ class NameChecks:
                 self._warn_of_namespace(prefix_of(self._engine) + each)
         return done.revision, results[:asked]
 
-    def _inner_namespaces(self) -> list[bytes]:
-        """Where others may have split the name; none if a read there could be denied."""
-        ends = [each.end() for each in _SEPARATOR.finditer(self._name)][:NAMESPACES_MAX]
-        if ends and self._engine.user() in ("", "root"):
-            return [self._name[:end] for end in ends]
-        return []
+    def _inner_claims(self) -> dict[bytes, Operation]:
+        """Empty if a read in another namespace could be denied."""
+        if (reads := _claims_by_namespace(self._name)) and self._user is None:
+            self._user = self._engine.user()  # once: it may read a certificate
+        return reads if self._user in ("", "root") else {}
+
+    def _read(self, draft: Draft, timeout: float | None) -> Plan[TxnResult]:
+        response = yield from self._engine.call(methods.REPEATABLE_TXN, draft.request, timeout)
+        return txn_result(draft.request, response)
 
     def _warn_of_namespace(self, namespace: bytes) -> None:
         text = (
