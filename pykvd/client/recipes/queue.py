@@ -80,6 +80,8 @@ class BaseQueue:
         self.repeats = self.claims + b"repeats/"
         self.aside = b"__failed/" + prefix
         self.checks = NameChecks(engine, prefix)
+        self.claim_templates: dict[bool, bytes] = {}
+        """The serialized Txn of a claim, by whether it counts the attempt."""
 
     def explained(self, plan: Plan[T], *prefixes: bytes) -> Plan[T]:
         """Run a plan that uses the items and these prefixes, and name them all in a refusal."""
