@@ -12,6 +12,7 @@ arguments are those of the client's methods of the same name, and are checked li
 from __future__ import annotations
 
 import copy
+from operator import methodcaller
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, Self, overload
 
 from pykvd.client import errors
@@ -277,8 +278,8 @@ def _checked(field: str, given: Sequence[object], kind: type[Any]) -> list[Any]:
 
 def reads_only(request: rpc.TxnRequest) -> bool:
     """Whether neither branch can change anything, so that it may be repeated."""
-    operations = [*request.success, *request.failure]
-    return all(operation.HasField("request_range") for operation in operations)
+    operations = request.success[:] + request.failure[:]
+    return all(map(methodcaller("HasField", "request_range"), operations))
 
 
 def commit(engine: Engine, request: rpc.TxnRequest, timeout: Duration | None) -> Plan[TxnResult]:
