@@ -93,9 +93,12 @@ class BlockingTransport:
         if connection is not None and connection.usable:
             return connection
         left = min(max(0.0, deadline - clocks.monotonic()), threading.TIMEOUT_MAX)
-        if not self._dialling.acquire(timeout=left):
-            raise CallError(Code.DEADLINE_EXCEEDED, DEADLINE, sent=False)
+        taken: list[bool] = []
         try:
+            # In one call, so that no interrupt comes between taking the lock and noting that.
+            taken.extend(filter(None, map(self._dialling.acquire, [True], [left])))
+            if not taken:
+                raise CallError(Code.DEADLINE_EXCEEDED, DEADLINE, sent=False)
             if self._closed:
                 raise CallError(Code.CANCELLED, CLOSED, sent=False)
             connection = self._connection
@@ -111,7 +114,8 @@ class BlockingTransport:
             secure = self._tls is not None
             raise dial_failure(error, self._endpoint, deadline, secure=secure) from None
         finally:
-            self._dialling.release()
+            if taken:
+                self._dialling.release()
 
     def _connect(self, deadline: float) -> Connection:
         return dial(self._endpoint, self._tls, self._times, deadline)

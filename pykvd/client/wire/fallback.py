@@ -70,9 +70,12 @@ class FallbackTransport:
 
     def _choose(self, deadline: float) -> Transport:
         left = min(max(0.0, deadline - clocks.monotonic()), threading.TIMEOUT_MAX)
-        if not self._choosing.acquire(timeout=left):
-            raise CallError(Code.DEADLINE_EXCEEDED, DEADLINE, sent=False)
+        taken: list[bool] = []
         try:
+            # In one call, so that no interrupt comes between taking the lock and noting that.
+            taken.extend(filter(None, map(self._choosing.acquire, [True], [left])))
+            if not taken:
+                raise CallError(Code.DEADLINE_EXCEEDED, DEADLINE, sent=False)
             route = self._chosen = self._find(deadline)
             if route is not self._direct:
                 self._objection, self._proxy_has_worked = "", True
@@ -81,7 +84,8 @@ class FallbackTransport:
                 self._proxied = None
             objection = self._objection
         finally:
-            self._choosing.release()
+            if taken:
+                self._choosing.release()
         if objection:
             self._warn(objection)
         return route

@@ -110,6 +110,21 @@ def test_a_block_leaves_nothing(client, name, recipe):
     assert_renews(client)
 
 
+def test_a_client_connects_after_an_interrupt_as_it_takes_the_lock_for_dialling(client):
+    def profile(frame, event, _):
+        is_there = event == "c_return" and frame.f_code.co_qualname == "BlockingTransport._ready"
+        if is_there and frame.f_locals["self"]._dialling.locked():
+            raise TimeLimitError
+
+    sys.setprofile(profile)
+    try:
+        with pytest.raises(TimeLimitError):
+            client.get("absent")
+    finally:
+        sys.setprofile(None)
+    assert client.get("absent", timeout=10) is None
+
+
 def test_acquire_and_release(client, name):
     lock = client.lock(name, ttl=600)
     for error in everywhere(lambda: lock.acquire(timeout=10) and lock.release()):
