@@ -11,13 +11,14 @@ from pykvctl.commands.backup import explained, progress_of_objects, tell_source
 from pykvctl.connection.paging import Pages
 from pykvctl.connection.ranges import is_beside, key_range
 from pykvctl.errors import CommandError, RequestError
-from pykvctl.output.differences import Difference, differences, show_differences
+from pykvctl.output.differences import show_differences
 from pykvctl.session import Session
 from pykvctl.tasks.delayed_jobs import warn_of_freed
 from pykvctl.tasks.guarded_writer import GuardedWriter, how_to_finish
 from pykvd.backup.operations import reading
 from pykvd.backup.restore_point import Moment
 from pykvd.backup.selection import Selection
+from pykvd.client.services.differences import Difference, differences
 from pykvd.client.services.recipe_keys import delayed_item, is_mark, queue_of
 from pykvd.common.etcd.methods import RANGE
 from pykvd.common.gotext.quoting import quote

@@ -8,9 +8,10 @@ from pykvctl.connection.paging import Pages
 from pykvctl.connection.ranges import key_range
 from pykvctl.errors import BadArgumentsError
 from pykvctl.options.command import command, flag
-from pykvctl.output.differences import differences, show_differences
+from pykvctl.output.differences import show_differences
 from pykvctl.session import Session
 from pykvctl.tasks.timeline import parse_time, revision_at
+from pykvd.client.services.differences import differences
 from pykvd.common.flags.values import BOOL
 from pykvd.common.gotext.numbers import parse_int
 

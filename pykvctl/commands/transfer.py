@@ -18,7 +18,7 @@ from pykvctl.connection.paging import Pages
 from pykvctl.connection.ranges import key_range
 from pykvctl.errors import BadArgumentsError, CommandError, ExitCode, RequestError
 from pykvctl.options.command import Command, command, flag
-from pykvctl.output.differences import Difference, show_differences
+from pykvctl.output.differences import show_differences
 from pykvctl.session import Session
 from pykvctl.tasks.delayed_jobs import delayed_at, warn_of_freed
 from pykvctl.tasks.dumps import Dump
@@ -29,6 +29,7 @@ from pykvctl.tasks.keyfiles import FORMATS, READ_FORMATS, read_pairs, write_pair
 from pykvctl.tasks.timeline import revision_at
 from pykvctl.terminal.interrupts import ending_by_signal, interruptible
 from pykvctl.terminal.progress_line import ProgressLine
+from pykvd.client.services.differences import Difference
 from pykvd.client.services.recipe_keys import queue_of
 from pykvd.common.files import durable, owners
 from pykvd.common.files.directories import path_meant

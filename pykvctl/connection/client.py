@@ -273,10 +273,10 @@ class Client:
         """The result of a plan of `pykvd.client`; raises RequestError."""
         return self._run(plan, Attempts(self._waiting, deadline))
 
-    def run_logged(self, plan: Plan[T], path: str) -> T:
-        """Like `run`, and log a failure under the method `path`."""
+    def run_logged(self, plan: Plan[T], path: str, *, may_refuse: bool = False) -> T:
+        """Like `run`, and log a failure under the method `path`; see `unary` for `may_refuse`."""
         attempts = Attempts(self._waiting)
-        with self._reported(path, attempts):
+        with self._reported(path, attempts, may_refuse=may_refuse):
             return self._run(plan, attempts)
 
     def _run(self, plan: Plan[T], attempts: Attempts) -> T:

@@ -1,12 +1,13 @@
 """Prints how keys differ: for diff, import and the restore of keys from a backup."""
 
-from collections.abc import Callable, Iterable, Iterator, Mapping
-from typing import TYPE_CHECKING, NamedTuple
+from collections.abc import Iterable, Mapping
+from typing import TYPE_CHECKING
 
 from pykvctl.output.json import dumps, encode_pair
 from pykvctl.output.values import described
 from pykvctl.session import Session
 from pykvctl.terminal.fancy import present
+from pykvd.client.services.differences import Difference
 from pykvd.common.gotext.quoting import quote
 from pykvd.pb import kv_pb2 as kvpb
 
@@ -18,63 +19,20 @@ _NAMES = {"+": "added", "-": "removed", "~": "changed"}
 INDENT = "    "
 
 
-class Difference(NamedTuple):
-    """A key that is not the same at both revisions; None where it does not exist."""
-
-    before: kvpb.KeyValue | None
-    after: kvpb.KeyValue | None
-
-    @property
-    def sign(self) -> str:
-        """`+` added, `-` removed, `~` changed."""
-        if self.before is None:
-            return "+"
-        return "-" if self.after is None else "~"
-
-    def cells(self, *, keys_only: bool = False) -> list[str]:
-        """Sign, key, and the values that exist."""
-        present_pairs = [pair for pair in (self.before, self.after) if pair is not None]
-        values = [quote(pair.value) for pair in present_pairs if not keys_only]
-        return [self.sign, quote(present_pairs[0].key), *values]
-
-    @property
-    def key(self) -> bytes:
-        """The key."""
-        pair = self.before or self.after
-        assert pair is not None
-        return pair.key
-
-    def lines(self, *, keys_only: bool, decode: bool) -> Iterator[str]:
-        """For people: sign, key and a summary, and below it the lines that changed."""
-        if keys_only:
-            yield f"{self.sign} {quote(self.key)}"
-            return
-        before = self.before.value if self.before else None
-        after = self.after.value if self.after else None
-        summary, details = described(before, after, whole=decode)
-        yield f"{self.sign} {quote(self.key)}  {summary}"
-        for line in details:
-            yield INDENT + line
+def _cells(difference: Difference, *, keys_only: bool) -> list[str]:
+    """Sign, key, and the values that exist."""
+    values = [quote(pair.value) for pair in difference if pair and not keys_only]
+    return [difference.sign, quote(difference.key), *values]
 
 
-def differences(
-    old: Iterator[kvpb.KeyValue],
-    new: Iterator[kvpb.KeyValue],
-    by: Callable[[kvpb.KeyValue], object],
-) -> Iterator[Difference]:
-    """Merge two lists of pairs in key order; `by` gives what to compare of a key in both."""
-    before, after = next(old, None), next(new, None)
-    while before is not None or after is not None:
-        if after is None or (before is not None and before.key < after.key):
-            yield Difference(before, None)
-            before = next(old, None)
-        elif before is None or after.key < before.key:
-            yield Difference(None, after)
-            after = next(new, None)
-        else:
-            if by(before) != by(after):
-                yield Difference(before, after)
-            before, after = next(old, None), next(new, None)
+def _lines(difference: Difference, *, keys_only: bool, decode: bool) -> list[str]:
+    """For people: sign, key and a summary, and below it the lines that changed."""
+    head = f"{difference.sign} {quote(difference.key)}"
+    if keys_only:
+        return [head]
+    before, after = (pair.value if pair else None for pair in difference)
+    summary, details = described(before, after, whole=decode)
+    return [f"{head}  {summary}", *(INDENT + line for line in details)]
 
 
 def show_differences(
@@ -90,9 +48,9 @@ def show_differences(
 
     A pipe gets quoted values unless `readable` or `decode` is set; see `described` for the latter.
     """
-    lines = (line for each in found for line in each.lines(keys_only=keys_only, decode=decode))
-    paragraphs = ("\n".join(each.lines(keys_only=keys_only, decode=decode)) for each in found)
-    rows = (each.cells(keys_only=keys_only) for each in found)
+    lines = (line for each in found for line in _lines(each, keys_only=keys_only, decode=decode))
+    paragraphs = ("\n".join(_lines(each, keys_only=keys_only, decode=decode)) for each in found)
+    rows = (_cells(each, keys_only=keys_only) for each in found)
     if session.printer.name == "json":
         session.streams.write(dumps({**heads, "changes": []}).removesuffix("]}").encode())
         for number, each in enumerate(found):

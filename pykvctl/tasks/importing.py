@@ -6,10 +6,11 @@ from pykvctl.connection.client import Client
 from pykvctl.connection.paging import Pages
 from pykvctl.connection.ranges import is_beside, key_range
 from pykvctl.errors import RequestError
-from pykvctl.output.differences import Difference
 from pykvctl.tasks.delayed_jobs import delayed_at, deleted_while_delayed
 from pykvctl.tasks.filetext import KeyFileError, Pair, too_large
-from pykvctl.tasks.guarded_writer import GuardedWriter, is_too_large, request_bytes
+from pykvctl.tasks.guarded_writer import GuardedWriter, is_too_large
+from pykvd.client.services.differences import Difference
+from pykvd.client.services.guarded_writes import request_bytes
 from pykvd.client.services.recipe_keys import delayed_item, is_mark, queue_of
 from pykvd.common.etcd.methods import TXN
 from pykvd.common.gotext.quoting import quote

@@ -1,0 +1,51 @@
+"""Compares two sorted lists of keys. Pure."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, NamedTuple
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator
+
+    from pykvd.pb.kv_pb2 import KeyValue
+
+
+class Difference(NamedTuple):
+    """A key in two states; None where it does not exist."""
+
+    before: KeyValue | None
+    after: KeyValue | None
+
+    @property
+    def sign(self) -> str:
+        """`+` added, `-` removed, `~` changed."""
+        if self.before is None:
+            return "+"
+        return "-" if self.after is None else "~"
+
+    @property
+    def key(self) -> bytes:
+        """The key."""
+        pair = self.before or self.after
+        assert pair is not None
+        return pair.key
+
+
+def differences(
+    old: Iterator[KeyValue],
+    new: Iterator[KeyValue],
+    by: Callable[[KeyValue], object] | None = None,
+) -> Iterator[Difference]:
+    """Merge two lists of pairs in key order, without the keys for which `by` is equal in both."""
+    before, after = next(old, None), next(new, None)
+    while before is not None or after is not None:
+        if after is None or (before is not None and before.key < after.key):
+            yield Difference(before, None)
+            before = next(old, None)
+        elif before is None or after.key < before.key:
+            yield Difference(None, after)
+            after = next(new, None)
+        else:
+            if by is None or by(before) != by(after):
+                yield Difference(before, after)
+            before, after = next(old, None), next(new, None)
