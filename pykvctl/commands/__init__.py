@@ -35,6 +35,7 @@ ROOT = Group(
         "elect": f"{_PACKAGE}.elect:elect",
         "auth": f"{_PACKAGE}.auth:auth",
         "user": f"{_PACKAGE}.user:user",
+        "revert": f"{_PACKAGE}.revert:revert",
         "role": f"{_PACKAGE}.role:role",
         "check": f"{_PACKAGE}.check:check",
         "completion": f"{_PACKAGE}.completion:completion",

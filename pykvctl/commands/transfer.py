@@ -15,7 +15,7 @@ import click
 from pykvctl.commands.retired import Retired
 from pykvctl.commands.snapshot import is_stream
 from pykvctl.connection.paging import Pages
-from pykvctl.connection.ranges import key_range
+from pykvctl.connection.ranges import check_bounded, key_range
 from pykvctl.errors import BadArgumentsError, CommandError, ExitCode, RequestError
 from pykvctl.options.command import Command, command, flag
 from pykvctl.output.differences import show_differences
@@ -202,11 +202,7 @@ def _import(
         signs: Counter[str] = Counter()
         found = chain(job.changes(progress.reach), job.surplus(target) if prune else ())
         done = _counted(found if dry_run else job.write(found), signs)
-        if session.streams.stdout.isatty():
-            if session.printer.name == "json":  # all of it is one line
-                progress.hide()
-            else:
-                done = progress.between(done)
+        done = progress.beside_output(done)
         with nullcontext() if dry_run else _reporting_writes(session, job):
             heads = {"dry_run": dry_run}
             show_differences(session, done, heads, keys_only=keys_only, readable=True)
@@ -272,21 +268,8 @@ def _prefixes(
     prefix = args[1] if len(args) > 1 else ""
     target = prefix if to is None else to
     if prune and not any_prefix:
-        _check_bounded(target)
+        check_bounded(target)
     return os.fsencode(prefix), os.fsencode(target)
-
-
-def _check_bounded(prefix: str) -> None:
-    """Refuse to prune below an unset variable, or below `/app`, which includes `/app-prod/`."""
-    if not prefix:
-        raise BadArgumentsError(
-            "--prune with an empty prefix deletes from the whole store; --any-prefix allows that"
-        )
-    if prefix[-1].isalnum():
-        raise BadArgumentsError(
-            f"--prune below {quote(prefix)} also deletes below {quote(prefix + '-other/')}: "
-            f"write {quote(prefix + '/')}, or add --any-prefix"
-        )
 
 
 def _load(

@@ -1,8 +1,10 @@
 """Key ranges of the API: everything with a prefix, everything from a key on."""
 
+from pykvctl.errors import BadArgumentsError
 from pykvd.common.etcd.keyrange import FROM_KEY, prefix_end
+from pykvd.common.gotext.quoting import quote
 
-__all__ = ["ZERO", "is_beside", "key_range", "prefix_end"]
+__all__ = ["ZERO", "check_bounded", "is_beside", "key_range", "prefix_end"]
 
 #: As a range end: no upper bound. As a key together with it: all keys.
 ZERO = FROM_KEY
@@ -24,3 +26,16 @@ def is_beside(key: bytes, prefix: bytes) -> bool:
     if not (key.startswith(prefix) and prefix.decode(errors="replace")[-1:].isalnum()):
         return False
     return key[len(prefix) : len(prefix) + 1] not in {b"", b"/"}
+
+
+def check_bounded(prefix: str) -> None:
+    """Refuse to prune below an unset variable, or below `/app`, which includes `/app-prod/`."""
+    if not prefix:
+        raise BadArgumentsError(
+            "--prune with an empty prefix deletes from the whole store; --any-prefix allows that"
+        )
+    if prefix[-1].isalnum():
+        raise BadArgumentsError(
+            f"--prune below {quote(prefix)} also deletes below {quote(prefix + '-other/')}: "
+            f"write {quote(prefix + '/')}, or add --any-prefix"
+        )

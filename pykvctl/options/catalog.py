@@ -45,6 +45,7 @@ CATALOG: dict[str, CatalogEntry] = {
     ),
     "history": CatalogEntry(PAST, "pykvctl history /app/color"),
     "diff": CatalogEntry(PAST, "pykvctl diff 120 0 /app/ --prefix"),
+    "revert": CatalogEntry(PAST, "pykvctl revert /app/ --at 10m --dry-run"),
     "undo": CatalogEntry(PAST, "pykvctl undo /app/color"),
     "compaction": CatalogEntry(PAST, "pykvctl compaction 120"),
     "lease grant": CatalogEntry(LEASES, "pykvctl lease grant 60"),

@@ -71,6 +71,7 @@ SUMMARIES = {
     "quota delete": "Removes the quota of a prefix",
     "quota list": "Lists the quotas with their use",
     "quota set": "Creates the quota of a prefix, or replaces its limits",
+    "revert": "Gives the keys with a prefix their values of an earlier moment",
     "rm": "v2: removes a key",
     "rmdir": "v2: prints its replacement",
     "role add": "Adds a new role",

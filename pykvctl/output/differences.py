@@ -1,6 +1,6 @@
 """Prints how keys differ: for diff, import and the restore of keys from a backup."""
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from typing import TYPE_CHECKING
 
 from pykvctl.output.json import dumps, encode_pair
@@ -43,8 +43,9 @@ def show_differences(
     keys_only: bool = False,
     readable: bool = False,
     decode: bool = False,
+    totals: Callable[[], Mapping[str, object]] = dict,
 ) -> None:
-    """Print them as they come, with `heads` where the output is a value for programs.
+    """Print them as they come, in JSON between `heads` and `totals`.
 
     A pipe gets quoted values unless `readable` or `decode` is set; see `described` for the latter.
     """
@@ -55,7 +56,7 @@ def show_differences(
         session.streams.write(dumps({**heads, "changes": []}).removesuffix("]}").encode())
         for number, each in enumerate(found):
             session.streams.write(b"," * bool(number) + _json(each, keys_only=keys_only))
-        session.streams.line("]}")
+        session.streams.line(dumps({"changes": [], **totals()}).partition("[")[2])
         return
     present(
         session,

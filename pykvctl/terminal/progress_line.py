@@ -75,6 +75,15 @@ class ProgressLine:
             self._quiet_since = time.monotonic()
             self._is_hidden = False
 
+    def beside_output(self, items: Iterator[T]) -> Iterator[T]:
+        """For items that go to standard output, which may be the same terminal."""
+        if not self._session.streams.stdout.isatty():
+            return items
+        if self._session.printer.name == "json":  # all of it is one line
+            self.hide()
+            return items
+        return self.between(items)
+
     def refresh(self) -> None:
         """Draw the line if it is due."""
         with self._lock:

@@ -103,6 +103,7 @@ if TYPE_CHECKING:
         PrefixHistory,
         PutResult,
         RangeResult,
+        RevertResult,
         TxnResult,
         UndoResult,
     )
@@ -171,6 +172,7 @@ __all__ = [
     "QueueEmpty",
     "RangeResult",
     "Registration",
+    "RevertResult",
     "Semaphore",
     "SemaphoreMismatch",
     "SessionExpired",
@@ -194,6 +196,7 @@ __all__ = [
 ]
 
 _HOMES = {
+    "RevertResult": "values",
     "STM": "sync.stm",
     "TLS": "wire.tls",
     "AmbiguousUndo": "errors",

@@ -296,6 +296,34 @@ class UndoResult(_UndoTuple):
     """Further deletions that the search below a prefix met, whose keys are still missing."""
 
 
+@dataclass(frozen=True, kw_only=True)
+class RevertResult:
+    """What `revert` has done, or in a dry run would do."""
+
+    revision: int
+    """The revision that the keys went back to."""
+    previous_revision: int
+    """The newest revision before the call. A `revert` to it with `prune` takes the call back."""
+    added: int
+    """The number of missing keys that were put back."""
+    changed: int
+    """The number of keys that got their old value."""
+    deleted: int
+    """The number of newer keys that `prune` deleted."""
+    unchanged: int
+    """The number of keys that had their old value already."""
+    newer: int
+    """The number of permanent keys that did not exist at `revision`, deleted or not."""
+    leased: int
+    """The number of keys that were left alone because they have a lease, or had one then."""
+    skipped: list[bytes]
+    """Keys that were left alone because another client changed them during the call."""
+    expiring: list[bytes]
+    """Those of the leased keys that were permanent at `revision`."""
+    freed_early: list[bytes]
+    """Items of queues that were delayed, and have come back without their delay."""
+
+
 class LeaseInfo(NamedTuple):
     """What the server knows about a lease; times in seconds."""
 

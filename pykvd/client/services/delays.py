@@ -30,6 +30,13 @@ def delayed(
     engine: Engine, keys: Collection[bytes], revision: int, timeout: Duration | None
 ) -> Plan[set[bytes]]:
     """Those of the keys that have a delay at a revision, as far as the user may read that."""
+    return (yield from delayed_in_queues_of(engine, keys, revision, timeout)).intersection(keys)
+
+
+def delayed_in_queues_of(
+    engine: Engine, keys: Collection[bytes], revision: int, timeout: Duration | None
+) -> Plan[set[bytes]]:
+    """As `delayed`, for all items of the queues that have these keys."""
     items: set[bytes] = set()
     for prefix in places_of_marks(keys):
         request = requests.range_request(
@@ -42,7 +49,7 @@ def delayed(
                 if not page.more:
                     break
                 paging.advance_page(request, page.kvs, MARKS_AT_ONCE)
-    return items.intersection(keys)
+    return items
 
 
 def cut_short(

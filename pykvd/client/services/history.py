@@ -197,19 +197,19 @@ def _moment(time_ns: int) -> datetime:
     return _EPOCH + time_ns // 1000 * _MICROSECOND
 
 
-def nanoseconds(time: object) -> int:
+def nanoseconds(time: object, field: str = "time") -> int:
     """Since the epoch, of a datetime, a timestamp or an age; raises TypeError or ValueError."""
     if isinstance(time, timedelta):
-        seconds = clocks.wall() - (arguments.seconds("time", time) if time else 0)
+        seconds = clocks.wall() - (arguments.seconds(field, time) if time else 0)
     elif isinstance(time, datetime):
         seconds = time.timestamp()
     elif isinstance(time, int | float) and not isinstance(time, bool):
         seconds = time
     else:
         kind = type(time).__name__
-        raise TypeError(f"time: expected a datetime, a timestamp or a timedelta, got {kind}")
+        raise TypeError(f"{field}: expected a datetime, a timestamp or a timedelta, got {kind}")
     if not 1e9 <= seconds < 9e9:  # a small number is meant as an age
-        raise ValueError(f"time: {time} is not between 2001 and 2255; an age is a timedelta")
+        raise ValueError(f"{field}: {time} is not between 2001 and 2255; an age is a timedelta")
     return round(seconds * 1e6) * 1000
 
 

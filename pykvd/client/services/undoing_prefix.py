@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from contextlib import contextmanager
 from datetime import timedelta
 from typing import TYPE_CHECKING, Final, NamedTuple
 
@@ -13,12 +12,13 @@ from pykvd.client.services import batches, calls, delays, history, leases
 from pykvd.client.services.accidents import FAR_MORE, Deletions
 from pykvd.client.services.recipe_keys import is_held, may_be_held
 from pykvd.client.services.replaying import Replay, compact_revision
+from pykvd.client.services.rescue_advice import keeping_history
 from pykvd.client.values import Deletion, KeyChange, TxnResult, UndoResult
 from pykvd.common import clocks
 from pykvd.common.gotext.quoting import quote
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Iterator, Sequence
+    from collections.abc import Callable, Iterable, Sequence
 
     from pykvd.client.core.engine import Engine
     from pykvd.client.core.steps import Plan
@@ -254,7 +254,7 @@ class PrefixUndo:
         pairs = [kv for kv in pairs if kv.lease not in ended]
         delayed = yield from delays.cut_short(engine, [kv.key for kv in pairs], revision, timeout)
         if not self._dry_run:
-            with keeping_history(revision):
+            with keeping_history(revision - 1, "undo"):
                 pairs = yield from self._restore(revision, pairs)
         restored = {kv.key for kv in pairs}
         explained = {*restored, *held, *lease_ended}
@@ -333,20 +333,6 @@ class PrefixUndo:
                 self._on_stop(error, Stop(revision, len(restored), len(pairs)))
             raise
         return restored
-
-
-@contextmanager
-def keeping_history(revision: int) -> Iterator[None]:
-    """Add a note to NoSpace: the usual way to room drops what an undo of `revision` needs."""
-    try:
-        yield
-    except errors.NoSpace as error:
-        error.add_note(
-            "hint: a compaction of all history would drop the old values for good. If you make "
-            f"room so, go no further than `pykvctl compaction --physical {revision - 1}`, "
-            "whatever the doctor suggests; then `pykvctl defrag --cluster`, and undo again"
-        )
-        raise
 
 
 def listing(deletions: Sequence[Deletion]) -> str:

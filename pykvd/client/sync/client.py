@@ -49,6 +49,7 @@ if TYPE_CHECKING:
         PrefixHistory,
         PutResult,
         RangeResult,
+        RevertResult,
         TxnResult,
         UndoResult,
     )
@@ -543,6 +544,41 @@ class Client:
         if arguments.flag("prefix", prefix):
             return self._runner.run(history.prefix_history(self._engine, key, limit, timeout))
         return self._runner.run(history.history(self._engine, key, limit, timeout))
+
+    def revert(
+        self,
+        prefix: Data,
+        *,
+        revision: int | None = None,
+        at: datetime | timedelta | float | None = None,
+        prune: bool = False,
+        dry_run: bool = False,
+        timeout: Duration | None = None,
+    ) -> RevertResult:
+        """Give each key below a prefix the value that it had at `revision`, or at the time `at`.
+
+        Keys that have a lease, or had one then, are left alone. So is a key that another client
+        changes during the call, with a RuntimeWarning. Many keys take several transactions; after
+        a failure, a note of the error has the call that does the rest.
+
+        Args:
+            prefix: what the keys begin with; empty for all keys.
+            revision: the last good revision; `history` with `prefix` lists the revisions.
+            at: instead, a time as for `revision_at`.
+            prune: also delete the keys that did not exist then.
+            dry_run: only return what would be done.
+            timeout: for each request.
+
+        Raises:
+            Compacted: the moment is compacted; `pykvctl backup restore --into` may still reach it.
+            FutureRevision: the store has not reached the revision.
+            Unimplemented: `at` was given, and the server is etcd.
+
+        """
+        from pykvd.client.services.reverting import revert  # noqa: PLC0415 - starts sooner
+
+        plan = revert(self._engine, prefix, revision, at, timeout, prune=prune, dry_run=dry_run)
+        return self._runner.run(plan)
 
     def undo(
         self,

@@ -23,6 +23,15 @@ def test_each_write_is_seen_by_the_next_read(path):
         assert (list(db.get_many(["k", "l", "m"])), len(db.history("k"))) == (["k", "l"], 7)
 
 
+def test_a_revert_is_seen_by_the_next_read(path):
+    with pykvd.open(path) as db:
+        good = db.put("k", "good").revision
+        db.put_many({"k": "bad", "new": "bad"})
+        assert (db.get_text("k"), db.get_text("new")) == ("bad", "bad")
+        db.revert("", revision=good, prune=True)
+        assert (db.get_text("k"), db.get_text("new")) == ("good", None)
+
+
 def test_queues_and_semaphores(path):
     with pykvd.open(path) as db, db.semaphore("s", 2), db.semaphore("s", 2):
         assert not db.semaphore("s", 2).acquire(blocking=False)

@@ -57,6 +57,8 @@ def use_keys(client):
     assert client.history("b")
     client.undo("b")
     assert client.get_text("b") == "2"
+    good = client.delete("b").revision - 1
+    assert client.revert("b", revision=good).added == 1
     client.stm(move_async if KIND == "async" else move)
     assert client.get_text("moved") == "3"
 

@@ -41,6 +41,7 @@ import a.json /a/ --prune
 history /a/k
 diff 2 0 /a/ --prefix
 undo /a/k
+revert /a/ --at 0s --dry-run
 del /b/ --prefix
 compaction 2
 lease grant 600

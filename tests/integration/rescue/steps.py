@@ -25,6 +25,10 @@ def revision(scene):
 # Accidents, and what has happened before them
 
 
+def note_a_good_revision(scene):
+    scene.words["good"] = revision(scene)
+
+
 def export_shop(scene):
     scene.must("export /shop/ {home}/shop.yaml")
 

@@ -74,9 +74,41 @@ BUMP = "--bump-revision 1000000000 --mark-compacted"
 REPLACE = f"{RESTORE} --data-dir {{data}} --replace {BUMP}"
 RESTORE_BACKUP = "backup restore {archive} --revision {good} {member} --data-dir {data} --replace"
 INTO = "backup restore {archive} --into {endpoints} --prefix /shop/item/"
+REVERT = "revert /shop/item/ --rev {good}"
 ADD_N4 = "member add n4 --peer-urls {n4_url}"
 
 DRILL = {
+    # revert
+    "revert a deleted and rewritten prefix": Row(
+        accident=[do.delete_shop, do.spoil_an_item],
+        rescue="revert /shop/ --rev {good}",
+        aim=do.items_are_back,
+    ),
+    "revert, in Python": Row(
+        accident=[do.delete_shop, do.spoil_an_item],
+        rescue=lambda client, scene: client.revert("/shop/", revision=scene.words["good"]),
+        aim=do.items_are_back,
+    ),
+    "revert in a directory": Row(
+        scene=Directory,
+        accident=[do.delete_items, do.delete_a_draft],
+        rescue=REVERT + " --prune",
+        aim=do.items_are_back,
+    ),
+    "revert after a compaction": Row(
+        accident=[do.delete_items, do.wait_for_archive, do.compact],
+        rescue=REVERT,
+        fails="has been compacted",
+        advice=[told("pykvctl backup restore --into", INTO + " --revision {good}")],
+        aim=do.items_are_back,
+    ),
+    "revert in a full store": Row(
+        accident=[do.fill_with_history, do.note_a_good_revision, do.delete_items],
+        rescue=REVERT,
+        fails="database space exceeded",
+        advice=[typed("compaction"), typed("defrag"), do.wait_for_the_alarm_to_end, again],
+        aim=do.items_are_back,
+    ),
     # undo
     "undo a deleted prefix": Row(
         accident=[do.delete_shop],

@@ -1,0 +1,178 @@
+"""revert: give the keys below a prefix their values of an earlier moment."""
+
+import os
+import shlex
+import time
+from collections.abc import Iterator
+from functools import partial
+from typing import TypeVar
+
+from pykvctl.connection.client import seconds
+from pykvctl.connection.ranges import check_bounded
+from pykvctl.errors import BadArgumentsError, CommandError, RequestError
+from pykvctl.options.command import command, flag
+from pykvctl.output.differences import show_differences
+from pykvctl.output.json import base64
+from pykvctl.session import Session
+from pykvctl.tasks.delayed_jobs import warn_of_freed
+from pykvctl.tasks.timeline import CompactedError, revision_at
+from pykvctl.terminal.interrupts import ending_by_signal
+from pykvctl.terminal.progress_line import ProgressLine
+from pykvd.client import errors
+from pykvd.client.core.steps import Plan
+from pykvd.client.services.differences import Difference
+from pykvd.client.services.rescue_advice import FROM_BACKUP, command_line, revert_command
+from pykvd.client.services.reverting import Revert
+from pykvd.client.values import RevertResult
+from pykvd.common.etcd.keyrange import FROM_KEY
+from pykvd.common.flags.values import BOOL, INT, STRING
+
+T = TypeVar("T")
+
+
+@command(
+    "revert",
+    usage="revert [options] <prefix>",
+    short_help="Gives the keys with a prefix their values of an earlier moment",
+    help="Name the moment with --at or --rev; `history --prefix` lists the revisions. Newer keys\n"
+    "stay unless you pass --prune. Keys with a lease, such as locks, are left alone. It prints\n"
+    "the differences and the command that takes it back, and may be repeated.",
+)
+@flag("--rev", type=INT, default=0, help="Go back to this revision")
+@flag("--at", type=STRING, default="", help="Go back to a time; 10m or 2d ago, 2026-01-01T10:00")
+@flag("--prune", type=BOOL, default=False, help="Delete the keys that did not exist then")
+@flag("--dry-run", type=BOOL, default=False, help="Only print the differences")
+@flag("--keys-only", type=BOOL, default=False, help="Print the differences without values")
+@flag(
+    "--any-prefix",
+    type=BOOL,
+    default=False,
+    help="Allow an empty prefix, and with --prune one that does not end with a separator",
+)
+def revert(
+    session: Session,
+    args: list[str],
+    rev: int,
+    at: str,
+    prune: bool,
+    dry_run: bool,
+    keys_only: bool,
+    any_prefix: bool,
+) -> None:
+    """Revert a prefix."""
+    prefix = _prefix(args, prune=prune, any_prefix=any_prefix)
+    if session.printer.name not in {"simple", "json"}:
+        session.printer.unsupported()
+    rev = _revision(session, prefix, rev, at)
+    client, timeout_s = session.client, session.full_timeout_s
+    client.check_readable(prefix or FROM_KEY, timeout_s)
+    job = Revert(client.engine, prefix, rev, seconds(timeout_s), prune=prune, dry_run=dry_run)
+    client.run(_explained(job.begin()))
+    with ending_by_signal():
+        try:
+            _run(session, job, prefix, dry_run=dry_run, keys_only=keys_only)
+        except (CommandError, RequestError, KeyboardInterrupt, OSError):
+            if job.has_sent:
+                advice = job.how_to_go_on(partial(_command, session))
+                session.streams.error_line(f"Warning: the revert has stopped: {advice}")
+            raise
+        finally:
+            warn_of_freed(session, job.result().freed_early, dry_run=dry_run)
+    for text in job.shortfalls():
+        session.streams.error_line(f"Warning: {text}")
+    if job.result().skipped:
+        again = _command(session, prefix, rev, prune=prune)
+        raise CommandError(
+            "not all keys are reverted", hint=f"stop their writer, and run `{again}`"
+        )
+
+
+def _prefix(args: list[str], *, prune: bool, any_prefix: bool) -> bytes:
+    if len(args) != 1:
+        raise BadArgumentsError("revert command needs one argument as prefix")
+    if not (args[0] or any_prefix):
+        raise BadArgumentsError("an empty prefix reverts the whole store; --any-prefix allows that")
+    if prune and not any_prefix:
+        check_bounded(args[0])
+    return os.fsencode(args[0])
+
+
+def _revision(session: Session, prefix: bytes, rev: int, at: str) -> int:
+    if at and rev:
+        raise BadArgumentsError("`--at` and `--rev` cannot be set at the same time, choose one")
+    if not at and rev <= 0:
+        raise BadArgumentsError(
+            "revert command needs a moment: a time as --at, or a positive revision as --rev",
+            f"`{command_line('history', prefix, '--prefix')}` lists the revisions",
+        )
+    try:
+        return rev or revision_at(session.client, at, time.time_ns(), session.full_timeout_s)
+    except CompactedError as error:
+        raise CommandError(str(error), hint=FROM_BACKUP) from None
+
+
+def _explained(plan: Plan[T]) -> Plan[T]:
+    """Keep the client's own texts and hints, which a RequestError would drop."""
+    try:
+        return (yield from plan)
+    except (errors.OutOfRange, errors.ResourceExhausted, errors.RequestTooLarge) as error:
+        raise CommandError("\n".join([str(error), *getattr(error, "__notes__", ())])) from None
+
+
+def _run(session: Session, job: Revert, prefix: bytes, *, dry_run: bool, keys_only: bool) -> None:
+    """Print each difference once it is written, and then the summary."""
+
+    def steps() -> Iterator[Difference]:
+        while not job.done:
+            yield from session.client.run(_explained(job.step()))
+            progress.reach(job.compared)
+
+    def take_back() -> str | None:
+        done = job.result()
+        if dry_run or not (done.added or done.changed or done.deleted):
+            return None
+        return _command(session, prefix, done.previous_revision, prune=bool(done.added))
+
+    with ProgressLine(session, "reverting") as progress:
+        progress.total = job.total
+        begun = job.result()
+        show_differences(
+            session,
+            progress.beside_output(steps()),
+            {"from": begun.previous_revision, "to": begun.revision, "dry_run": dry_run},
+            keys_only=keys_only,
+            readable=True,
+            totals=lambda: _fields(job.result()) | {"take_back": take_back()},
+        )
+    if session.printer.name == "simple":
+        for line in _summary(job.result(), dry_run=dry_run):
+            session.streams.line(line)
+        if back := take_back():
+            session.streams.line(f"`{back}` takes this back")
+
+
+def _command(session: Session, prefix: bytes, revision: int, *, prune: bool) -> str:
+    """With the given endpoints: at another cluster the revision would mean something else."""
+    endpoints = session.given.get("endpoints")
+    flags = [f"--endpoints {shlex.quote(','.join(endpoints))}"] if endpoints else []
+    return revert_command(prefix, revision, *flags, prune=prune)
+
+
+def _summary(done: RevertResult, *, dry_run: bool) -> Iterator[str]:
+    yield (
+        f"{'would revert' if dry_run else 'reverted'} to revision {done.revision}: {done.added} "
+        f"added, {done.changed} changed, {done.deleted} deleted, {done.unchanged} unchanged"
+    )
+    if kept := done.newer - done.deleted:
+        yield f"newer keys that stay: {kept}; --prune deletes them"
+    if done.leased:
+        yield f"keys with a lease, left alone: {done.leased}"
+
+
+def _fields(done: RevertResult) -> dict[str, object]:
+    counts = ("added", "changed", "deleted", "unchanged", "newer", "leased")
+    keys = ("skipped", "expiring", "freed_early")
+    return {
+        **{name: getattr(done, name) for name in counts},
+        **{name: list(map(base64, getattr(done, name))) for name in keys},
+    }

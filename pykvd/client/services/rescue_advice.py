@@ -1,0 +1,58 @@
+"""The commands that `revert` and `undo` name, ready for a shell."""
+
+from __future__ import annotations
+
+import shlex
+from contextlib import contextmanager
+from typing import TYPE_CHECKING, Final
+
+from pykvd.client import errors
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+FROM_BACKUP: Final = (
+    "what a compaction has dropped is only in backups: see `pykvctl backup restore --into`"
+)
+
+
+def shell_word(key: bytes) -> str:
+    """A key as one argument, in printable characters."""
+    text = key.decode(errors="surrogateescape")
+    if text.isprintable():
+        return shlex.quote(text)
+    return "$'" + "".join(f"\\x{byte:02x}" for byte in key) + "'"
+
+
+def command_line(name: str, key: bytes, *flags: str) -> str:
+    """A command for a key, which may look like a flag."""
+    words = [*flags, "--", shell_word(key)] if key.startswith(b"-") else [shell_word(key), *flags]
+    return " ".join(["pykvctl", name, *words])
+
+
+def revert_command(prefix: bytes, revision: int | str, *flags: str, prune: bool = False) -> str:
+    """The command that takes a prefix back to a revision."""
+    if b"\0" in prefix:  # a shell would end the word there, and so widen the prefix
+        return f"Client.{revert_call(prefix, revision, prune=prune)}"
+    is_wide = not prefix or (prune and prefix.decode(errors="replace")[-1].isalnum())
+    options = f"--rev {revision}" + " --prune" * prune + " --any-prefix" * is_wide
+    return command_line("revert", prefix, options, *flags)
+
+
+def revert_call(prefix: bytes, revision: int | str, *, prune: bool = False) -> str:
+    """As `revert_command`, in Python."""
+    return f"revert({prefix!r}, revision={revision}{', prune=True' * prune})"
+
+
+@contextmanager
+def keeping_history(revision: int, verb: str) -> Iterator[None]:
+    """Add a note to NoSpace: the usual way to free space drops the values of `revision`."""
+    try:
+        yield
+    except errors.NoSpace as error:
+        error.add_note(
+            "hint: a compaction of all history would drop the old values for good. If you make "
+            f"room so, go no further than `pykvctl compaction --physical {revision}`, "
+            f"whatever the doctor suggests; then `pykvctl defrag --cluster`, and {verb} again"
+        )
+        raise

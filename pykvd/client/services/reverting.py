@@ -1,0 +1,275 @@
+"""Gives the keys below a prefix their values of an earlier revision, a page at a time."""
+
+from __future__ import annotations
+
+from bisect import bisect_right
+from collections import Counter
+from contextlib import contextmanager
+from typing import TYPE_CHECKING, Final
+
+from pykvd.client import errors
+from pykvd.client.core import methods
+from pykvd.client.inputs import arguments, requests
+from pykvd.client.services import calls, delays, history
+from pykvd.client.services.differences import Difference, differences
+from pykvd.client.services.guarded_writes import KEYS_AT_ONCE, GuardedWrites
+from pykvd.client.services.paging import FIRST_PAGE, advance_page
+from pykvd.client.services.recipe_keys import queue_of
+from pykvd.client.services.rescue_advice import FROM_BACKUP, keeping_history, revert_call
+from pykvd.client.values import RevertResult
+from pykvd.common import clocks
+from pykvd.common.caller_warnings import warn_caller
+from pykvd.common.gotext.quoting import quote
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator
+
+    from pykvd.client.core.engine import Engine
+    from pykvd.client.core.steps import Plan
+    from pykvd.common.clocks import Duration
+    from pykvd.pb import rpc_pb2 as rpc
+    from pykvd.pb.kv_pb2 import KeyValue
+
+PAGE: Final = 2 * KEYS_AT_ONCE
+"""The most keys in a page; large values may follow small ones."""
+
+
+def revert(
+    engine: Engine,
+    prefix: arguments.Data,
+    revision: int | None,
+    at: object,
+    timeout: Duration | None,
+    *,
+    prune: bool,
+    dry_run: bool,
+) -> Plan[RevertResult]:
+    """See `Client.revert`."""
+    name = arguments.data("prefix", prefix)
+    arguments.flag("prune", prune)
+    arguments.flag("dry_run", dry_run)
+    if (revision is None) == (at is None):
+        raise ValueError("revision: name the moment with either revision or at")
+    if revision is None:
+        revision = yield from _revision_at(engine, at, timeout)
+    revision = arguments.integer("revision", revision, 1)
+    job = Revert(engine, name, revision, timeout, prune=prune, dry_run=dry_run)
+    try:
+        yield from job.begin()
+        while not job.done:
+            yield from job.step()
+    except BaseException as error:
+        if job.has_sent:
+            error.add_note(job.how_to_go_on(revert_call))
+        raise
+    for text in job.shortfalls():
+        warn_caller(text, may_raise=False)
+    return job.result()
+
+
+def _revision_at(engine: Engine, at: object, timeout: Duration | None) -> Plan[int]:
+    time_ns = history.nanoseconds(at, "at")
+    if time_ns > history.nanoseconds(clocks.wall()):
+        raise ValueError(f"at: {at} is in the future")
+    with _naming_backups():
+        return (yield from history.revision_at(engine, time_ns, timeout))
+
+
+@contextmanager
+def _naming_backups() -> Iterator[None]:
+    try:
+        yield
+    except errors.Compacted as error:
+        error.add_note(f"hint: {FROM_BACKUP}")
+        raise
+
+
+class Revert:
+    """One revert: `begin`, then `step` until it is `done`. `timeout` is for each request.
+
+    It writes only keys that are still as at `begin`, so a revert to that revision takes it back.
+    """
+
+    def __init__(
+        self,
+        engine: Engine,
+        prefix: bytes,
+        revision: int,
+        timeout: Duration | None,
+        *,
+        prune: bool,
+        dry_run: bool,
+    ) -> None:
+        self._engine = engine
+        self._prefix = prefix
+        self._revision = revision
+        self._timeout = timeout
+        self._prune = prune
+        self._dry_run = dry_run
+        self._writer = GuardedWrites(engine, timeout, self._skip)
+        self._passes: list[tuple[_Comparison, Callable[[Difference], bool]]] = []
+        self._start = 0
+        self._counts = Counter[str]()
+        self._skipped: list[bytes] = []
+        self._expiring: list[bytes] = []
+        self._freed: list[bytes] = []
+        self._delayed: dict[bytes, set[bytes]] = {}
+        """By queue, the items that were delayed at the revision."""
+        self.total = self.compared = 0
+        """Numbers of the revision's keys."""
+        self.has_sent = False
+        """Whether a write may have been applied."""
+
+    def begin(self) -> Plan[None]:
+        """Note the present revision; raises FutureRevision or Compacted."""
+        count = requests.range_request(self._prefix, prefix=True, count_only=True)
+        self._start = (yield from calls.range_(self._engine, count, self._timeout)).revision
+        if self._revision > self._start:
+            text = f"revision {self._revision} is in the future; the newest is {self._start}"
+            raise errors.FutureRevision(text)
+        count.revision = self._revision
+        with _naming_backups():
+            self.total = (yield from calls.range_(self._engine, count, self._timeout)).count
+        # Deletions come first, because newer keys may have used up the prefix's quota.
+        for selects in [_is_newer] * self._prune + [self._must_restore]:
+            self._passes.append((_Comparison(self._prefix, self._start, self._revision), selects))
+
+    @property
+    def done(self) -> bool:
+        """Whether all keys are compared and written."""
+        return not (self._passes or self._writer.pending)
+
+    def step(self) -> Plan[list[Difference]]:
+        """Compare a page or write a batch; returns what is written, or in a dry run would be."""
+        if not self._writer.pending:
+            with _naming_backups():
+                yield from self._compare()
+            return []
+        if self._dry_run:
+            written = self._writer.pending.popleft()
+        else:
+            self.has_sent = True
+            with keeping_history(self._revision, "revert"):
+                written = yield from self._writer.write_next()
+        self._counts.update(each.sign for each in written)
+        added = (each.key for each in written if not each.before)
+        self._freed += [key for key in added if key in self._delayed.get(queue_of(key), ())]
+        return written
+
+    def _compare(self) -> Plan[None]:
+        comparison, selects = self._passes[0]
+        wanted = list(filter(selects, (yield from comparison.page(self._engine, self._timeout))))
+        if comparison.done:
+            del self._passes[0]
+        for each in wanted:
+            if not each.before and (queue := queue_of(each.key)) and queue not in self._delayed:
+                self._delayed[queue] = yield from delays.delayed_in_queues_of(
+                    self._engine, [each.key], self._revision, self._timeout
+                )
+        self._writer.pending.extend(self._writer.batches(wanted))
+
+    def _must_restore(self, difference: Difference) -> bool:
+        """Whether a key needs its old value; any other key is counted."""
+        now, then = difference
+        self.compared += bool(then)
+        if any(pair and pair.lease for pair in difference):
+            self._counts["leased"] += 1
+            if then and not then.lease:
+                self._expiring.append(then.key)
+        elif not then:
+            self._counts["newer"] += 1
+        elif now and now.value == then.value:
+            self._counts["unchanged"] += 1
+        else:
+            return True
+        return False
+
+    def _skip(self, difference: Difference, refusal: errors.EtcdError | None) -> None:
+        if refusal:
+            refusal.add_note(f"hint: {quote(difference.key)} needs a higher --max-request-bytes")
+            raise refusal
+        self._skipped.append(difference.key)
+
+    def result(self) -> RevertResult:
+        """What is done so far."""
+        counts = self._counts
+        return RevertResult(
+            revision=self._revision,
+            previous_revision=self._start,
+            added=counts["+"],
+            changed=counts["~"],
+            deleted=counts["-"],
+            unchanged=counts["unchanged"],
+            newer=counts["newer"],
+            leased=counts["leased"],
+            skipped=self._skipped,
+            expiring=self._expiring,
+            freed_early=self._freed,
+        )
+
+    def shortfalls(self) -> Iterator[str]:
+        """Warnings for a revert that has ended without reaching its aim."""
+        if not (self.total or self._counts["-"]):
+            yield f"revision {self._revision} had no keys below {quote(self._prefix)}"
+        for keys, which in (
+            (self._expiring, "that were permanent and now have a lease"),
+            (self._skipped, "that another client changed meanwhile"),
+        ):
+            if keys:
+                yield f"keys {which} are left alone: {len(keys)}, such as {quote(keys[0])}"
+
+    def how_to_go_on(self, spell: Callable[..., str]) -> str:
+        """After a stop; `spell` is `revert_command` or `revert_call`."""
+        rest = spell(self._prefix, self._revision, prune=self._prune)
+        back = spell(self._prefix, self._start, prune=True)
+        return (
+            f"at least {self._writer.written} keys are reverted; `{rest}` does the rest while that "
+            f"revision is not compacted, and `{back}` takes this back"
+        )
+
+
+def _is_newer(difference: Difference) -> bool:
+    now, then = difference
+    return bool(now and not now.lease and not then)
+
+
+class _Pages:
+    """The keys of a revision that are read and not yet compared."""
+
+    def __init__(self, request: rpc.RangeRequest) -> None:
+        self._request = request
+        self.pairs: list[KeyValue] = []
+        self.more = True
+
+    def fill(self, engine: Engine, timeout: Duration | None) -> Plan[None]:
+        if self.more and not self.pairs:
+            page = yield from engine.call(methods.RANGE, self._request, timeout)
+            self.pairs, self.more = list(page.kvs), bool(page.more and page.kvs)
+            if self.more:
+                advance_page(self._request, self.pairs, PAGE)
+
+    def take(self, last: bytes | None) -> Iterator[KeyValue]:
+        """Those up to a key; None for all."""
+        pairs = self.pairs
+        end = len(pairs) if last is None else bisect_right(pairs, last, key=lambda pair: pair.key)
+        self.pairs = pairs[end:]
+        return iter(pairs[:end])
+
+
+class _Comparison:
+    """Each key of a prefix at two revisions, with one page of either in memory."""
+
+    def __init__(self, prefix: bytes, before: int, after: int) -> None:
+        self._sides = [
+            _Pages(requests.range_request(prefix, prefix=True, revision=each, limit=FIRST_PAGE))
+            for each in (before, after)
+        ]
+        self.done = False
+
+    def page(self, engine: Engine, timeout: Duration | None) -> Plan[Iterator[Difference]]:
+        for side in self._sides:
+            yield from side.fill(engine, timeout)
+        last = min((side.pairs[-1].key for side in self._sides if side.more), default=None)
+        self.done = last is None
+        before, after = self._sides
+        return differences(before.take(last), after.take(last))

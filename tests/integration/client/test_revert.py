@@ -1,0 +1,199 @@
+"""`revert` of both clients, against pykvd and etcd."""
+
+import re
+import time
+from datetime import timedelta
+from random import Random
+
+import pytest
+
+from pykvd.client import Client, errors
+from pykvd.client.services.guarded_writes import GuardedWrites
+from tests.harness import PYKVD, running, wait_until
+
+MANY = {b"%03d" % number: b"good" for number in range(400)}
+
+
+@pytest.fixture
+def app(client, name):
+    return client.namespace(name)
+
+
+def values(db):
+    return {kv.key: kv.value for kv in db.range("", prefix=True)}
+
+
+def now(db):
+    return db.range("k").revision
+
+
+def spoil(db, data=MANY):
+    """Returns the last good revision."""
+    db.put_many(data)
+    good = now(db)
+    db.put_many(dict.fromkeys(data, "bad"))
+    return good
+
+
+def before_second_write(monkeypatch, action):
+    commit, batches = GuardedWrites._commit, []
+
+    def interfering(writer, batch):
+        batches.append(batch)
+        if len(batches) == 2:
+            action()
+        return commit(writer, batch)
+
+    monkeypatch.setattr(GuardedWrites, "_commit", interfering)
+
+
+def test_any_history_is_reverted_and_that_is_taken_back(app):
+    rng, states = Random(0), {}
+    keys = [bytes([a, b]) + end for a in b"\0a\xff" for b in range(150) for end in (b"", b"\0")]
+    for _ in range(12):
+        app.delete(*sorted(rng.sample(keys, 2)))
+        some = rng.sample(keys, rng.choice([5, 600]))
+        app.put_many({key: rng.choice([b"", b"\xfe", b"v"]) for key in some})
+        states[now(app)] = before = values(app)
+        revision, prune = rng.choice(list(states)), rng.random() < 0.5
+        then = states[revision]
+        planned = app.revert("", revision=revision, prune=prune, dry_run=True)
+        done = app.revert("", revision=revision, prune=prune)
+        assert (done, values(app)) == (planned, then if prune else before | then)
+        newer, same = len(before.keys() - then.keys()), len(before.items() & then.items())
+        assert (done.newer, done.deleted, done.unchanged) == (newer, newer * prune, same)
+        assert done.added == len(then.keys() - before.keys()) == len(then) - same - done.changed
+        again = app.revert("", revision=revision, prune=prune)
+        assert again.previous_revision == now(app)
+        app.revert("", revision=done.previous_revision, prune=True)
+        assert values(app) == before
+
+
+def test_leased_keys_are_left_alone_and_counted(app):
+    with app.lease(600) as lease:
+        for key in ("gone", "same", "rewritten", "made permanent"):
+            app.put(key, "old", lease=lease.id)
+        good = app.put("was permanent", "old").revision
+        app.delete("gone")
+        app.put("made permanent", "new", lease=0)
+        for key in ("rewritten", "was permanent"):
+            app.put(key, "new", lease=lease.id)
+        with app.lock("lock"):
+            before, lock_keys = now(app), app.count("lock", prefix=True)
+            with pytest.warns(RuntimeWarning, match='now have a lease.*1, such as "was permanent"'):
+                done = app.revert("", revision=good, prune=True)
+            assert now(app) == before
+    assert (done.leased, done.newer, done.expiring) == (5 + lock_keys, 0, [b"was permanent"])
+
+
+def test_jobs_that_lose_their_delay_are_named(app):
+    queue = app.queue("jobs")
+    queue.put("today")
+    delayed = queue.put("tomorrow", delay=86_400)
+    good = app.delete("", prefix=True).revision - 1
+    assert (app.revert("jobs/", revision=good).freed_early, queue.counts().waiting) == (
+        [delayed],
+        2,
+    )
+
+
+def test_a_concurrent_write_stays_until_the_next_run(app, server, name, monkeypatch):
+    good = spoil(app)
+    with Client(server.endpoint) as other:
+        before_second_write(monkeypatch, lambda: other.put(name + "399", "theirs"))
+        with pytest.warns(RuntimeWarning, match='changed meanwhile.*"399"'):
+            assert app.revert("", revision=good).skipped == [b"399"]
+    assert values(app) == MANY | {b"399": b"theirs"}
+    assert (app.revert("", revision=good).changed, values(app)) == (1, MANY)
+
+
+def test_a_compaction_names_backups_and_the_way_back(make, own_server, monkeypatch):
+    db = make(own_server.endpoint)
+    good = spoil(db)
+    with Client(own_server.endpoint) as other:
+        before_second_write(monkeypatch, lambda: other.compact(good + 1))
+        with pytest.raises(errors.Compacted, match="backup restore --into") as stop:
+            db.revert("", revision=good)
+    assert set(values(db).values()) == {b"good", b"bad"}
+    back = re.search(r"revision=(\d+), prune=True\)` takes this back", stop.value.__notes__[-1])
+    db.revert("", revision=int(back[1]), prune=True)
+    with pytest.raises(errors.Compacted, match="backup restore --into"):
+        db.revert("", revision=good)
+    assert values(db) == dict.fromkeys(MANY, b"bad")
+
+
+def test_a_tenant_reverts_within_low_limits(make, kind):
+    flags = ["--bcrypt-cost=4", "--max-txn-ops=7", "--max-request-bytes=20000"]
+    with running(kind, flags) as server:
+        root = make(server.endpoint)
+        for user in ("root", "shop"):
+            root.auth.add_user(user, "secret")
+            root.auth.add_role(user)
+            root.auth.grant_role(user, user)
+        root.auth.grant_permission("shop", "readwrite", "/shop/", prefix=True)
+        root.auth.enable()
+        tenant = make(server.endpoint, user="shop", password="secret")
+        app = tenant.namespace("/shop/")
+        app.queue("jobs").put("job")
+        app.put_many({str(number): bytes(9000 * (number % 2)) for number in range(30)})
+        app.put("k" * 500, bytes(19_300))  # fits into a put, but not with a guard
+        had = values(app)
+        for db, prefix in ((app, ""), (tenant, "/shop/")):
+            good = app.delete("", prefix=True).revision - 1
+            db.revert(prefix, revision=good, prune=True)
+            assert values(app) == had
+        with pytest.raises(errors.PermissionDenied):
+            tenant.revert("/", revision=good)
+
+
+def test_the_limit_of_the_client_divides_batches_or_is_named(make, server, app, name):
+    small = make(server.endpoint, max_request_bytes=5000).namespace(name)
+    good = spoil(app, MANY | {b"large": bytes(6000)})
+    with pytest.raises(errors.ResourceExhausted, match='"large" needs a higher'):
+        small.revert("", revision=good)
+    assert values(app) == MANY | {b"large": b"bad"}
+
+
+def test_pruning_frees_the_quota_first(make):
+    with running(PYKVD) as server:
+        db = make(server.endpoint)
+        db.quotas.set("app/", max_keys=len(MANY))
+        app = db.namespace("app/")
+        app.put_many(MANY)
+        good = app.delete("", prefix=True).revision - 1
+        app.put_many({b"z" + key: "junk" for key in MANY})
+        with pytest.raises(errors.NoSpace):
+            app.revert("", revision=good)
+        app.revert("", revision=good, prune=True)
+        assert values(app) == MANY
+
+
+def test_a_time_needs_pykvd(app, kind):
+    good = app.put("k", "good").revision
+    if kind is not PYKVD:
+        with pytest.raises(errors.Unimplemented):
+            app.revert("", at=timedelta(0))
+        return
+    wait_until(lambda: app.revision_at(time.time()) >= good, "the time of the write")
+    moment = time.time()
+    app.put("k", "bad")
+    app.revert("", at=moment)
+    assert app.get_text("k") == "good"
+
+
+def test_a_wrong_moment_changes_nothing(app):
+    newest = app.put("k", "v").revision
+    for options, error, text in (
+        ({}, ValueError, "either"),
+        ({"revision": 1, "at": timedelta(0)}, ValueError, "either"),
+        ({"revision": 0}, ValueError, "revision"),
+        ({"revision": "1"}, TypeError, "revision"),
+        ({"at": "10m"}, TypeError, "at: "),
+        ({"at": time.time() + 3600}, ValueError, "future"),
+        ({"revision": newest + 1}, errors.FutureRevision, f"the newest is {newest}"),
+    ):
+        with pytest.raises(error, match=text):
+            app.revert("", prune=True, **options)
+    with pytest.warns(RuntimeWarning, match="had no keys"):
+        app.revert("", revision=1)
+    assert now(app) == newest

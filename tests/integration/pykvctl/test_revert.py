@@ -1,0 +1,153 @@
+"""revert against a server, and the commands that it prints."""
+
+import json
+import os
+import re
+import subprocess
+import sys
+
+import pytest
+
+from pykvd.client import Client, errors
+from tests.harness import PYKVD, running
+from tests.harness.releases import REPOSITORY
+from tests.integration.client.test_revert import MANY, before_second_write, now, spoil, values
+from tests.integration.pykvctl.runner import run_cli
+from tests.integration.pykvctl.test_past import Cli, time_that_shows, warned
+
+
+@pytest.fixture
+def client(server):
+    with Client(server.endpoint) as made:
+        made.delete("", prefix=True)
+        yield made
+
+
+@pytest.fixture
+def cli(server):
+    return Cli(server)
+
+
+def named(text, ending):
+    """The words that a shell makes of the command before `ending`."""
+    line = re.search(f"`pykvctl ([^`]*)`{ending}", text)[1]
+    shell = subprocess.run(
+        ["bash", "-c", f"printf '%s\\0' {line}"], capture_output=True, check=True
+    )
+    return os.fsdecode(shell.stdout).split("\0")[:-1]
+
+
+def test_it_says_what_it_does(client, cli):
+    client.put_many({"/a/changed": "1", "/a/gone": "1", "/a/same": "1"})
+    good = client.delete("/a/gone").revision - 1
+    client.put_many({"/a/changed": "2", "/a/new": "2", "/b": "2"})
+    start = client.put("/a/session", "", ttl=600).revision
+    words = "revert", "/a/", f"--rev={good}", "--keys-only"
+    report = f"""~ "/a/changed"
++ "/a/gone"
+reverted to revision {good}: 1 added, 1 changed, 0 deleted, 1 unchanged
+newer keys that stay: 1; --prune deletes them
+keys with a lease, left alone: 1
+"""
+    assert cli(*words, "--dry-run") == report.replace("reverted", "would revert")
+    back = f"`pykvctl revert /a/ --rev {start} --prune` takes this back\n"
+    assert warned(cli, *words) == (report + back, "", 0)
+    found = json.loads(cli(*words, "--prune", "-w", "json"))
+    assert [each["type"] for each in found["changes"]] == ["removed"]
+    assert [found[name] for name in ("to", "deleted", "leased", "skipped")] == [good, 1, 1, []]
+    assert found["take_back"] == f"pykvctl revert /a/ --rev {start + 1}"
+    assert list(values(client)) == [b"/a/changed", b"/a/gone", b"/a/same", b"/a/session", b"/b"]
+
+
+@pytest.mark.parametrize("prefix", [b"", b"app", b"-x/", b"it's $a/", b"\xff\n", "é".encode()])
+def test_the_named_command_takes_it_back(client, server, prefix):
+    client.put_many({prefix + b"changed": "1", prefix + b"gone": "1"})
+    then, good = values(client), client.delete(prefix + b"gone").revision - 1
+    client.put_many({prefix + b"changed": "2", prefix + b"new": "2"})
+    before = values(client)
+    flags = f"--endpoints={server.endpoint}", f"--rev={good}", "--prune", "--any-prefix"
+    out, _, status = run_cli(["revert", *flags, "--", os.fsdecode(prefix)], {})
+    assert (status, values(client)) == (0, then)
+    back = named(out.decode(), " takes this back")
+    assert server.endpoint in back
+    assert (run_cli(back, {})[2], values(client)) == (0, before)
+
+
+@pytest.mark.parametrize("failure", [KeyboardInterrupt, errors.DeadlineExceeded])
+def test_after_a_stop_it_goes_on_or_back(client, cli, monkeypatch, failure):
+    def fail():
+        raise failure
+
+    good = spoil(app := client.namespace("/a/"))
+    before_second_write(monkeypatch, fail)
+    _, err, status = warned(cli, "revert", "/a/", f"--rev={good}")
+    assert status != 0
+    assert f"at least {list(values(app).values()).count(b'good')} keys are reverted" in err
+    cli(*named(err, " does the rest"))
+    assert values(app) == MANY
+    cli(*named(err, " takes this back"))
+    assert values(app) == dict.fromkeys(MANY, b"bad")
+
+
+def test_a_concurrent_write_is_no_success(client, cli, monkeypatch):
+    good = spoil(app := client.namespace("/a/"))
+    before_second_write(monkeypatch, lambda: app.put("200", "theirs"))
+    _, err, status = warned(cli, "revert", "/a/", f"--rev={good}")
+    assert (status, '"/a/200"' in err, values(app)) == (1, True, MANY | {b"200": b"theirs"})
+    cli(*named(err, ""))
+    assert values(app) == MANY
+
+
+@pytest.mark.parametrize(
+    ("words", "text", "status"),
+    [
+        (["--rev=1"], "needs one argument", 128),
+        (["/a/"], "pykvctl history /a/ --prefix", 128),
+        (["/a/", "--rev=-1"], "positive revision", 128),
+        (["/a/", "--rev=1", "--at=1m"], "choose one", 128),
+        (["/a/", "--at=soon"], "bad time", 128),
+        (["/a/", "--at=9999-01-01"], "in the future", 128),
+        (["/a/", "--rev=999999999"], "Error: revision 999999999 is in the future", 1),
+        (["", "--rev=1"], "reverts the whole store", 128),
+        (["/a", "--rev=1"], "--any-prefix", 128),
+        (["/a/", "--rev=1", "-w", "table"], "not supported", 4),
+    ],
+)
+def test_bad_input_changes_nothing(client, cli, words, text, status):
+    newest = client.put("/a/k", "v").revision
+    out, err, code = warned(cli, "revert", "--prune", *words)
+    assert (out, text in err, code, now(client)) == ("", True, status, newest), err
+
+
+def test_a_time_until_it_is_compacted():
+    with running(PYKVD) as server:
+        cli = Cli(server)
+        cli("put", "k", "good")
+        moment = time_that_shows(cli, "good")
+        cli("put", "k", "bad")
+        cli("revert", "k", "--at", moment)
+        assert cli("get", "k") == "k\ngood\n"
+        cli("compaction", "4")
+        for flag in (f"--at={moment}", "--rev=2"):
+            assert "`pykvctl backup restore --into`" in cli.fails("revert", "k", flag)[0]
+
+
+def test_memory_does_not_follow_the_values():
+    """In a process of its own, because tracemalloc does not see protobuf's messages."""
+    program = """
+import sys
+from tests.integration.pykvctl.runner import run_cli
+assert run_cli(sys.argv[1:], {})[2] == 0
+print(open("/proc/self/status").read())
+"""
+
+    def peak_mb(prefix):
+        words = [f"--endpoints={server.endpoint}", "--command-timeout=60s", "--keys-only"]
+        words = [sys.executable, "-c", program, "revert", prefix, f"--rev={good}", *words]
+        status = subprocess.run(words, capture_output=True, text=True, check=True, cwd=REPOSITORY)
+        return int(re.search(r"VmHWM:\s*(\d+)", status.stdout)[1]) / 1000
+
+    with running(PYKVD) as server, Client(server.endpoint, timeout=60) as db:
+        good = spoil(db, {f"big/{number}": bytes(100_000) for number in range(1000)} | {"k": ""})
+        assert peak_mb("big/") - peak_mb("k") < 50
+        assert db.get("big/999").value == bytes(100_000)
