@@ -1,7 +1,6 @@
 """undo: restore a key's value before its last change, or a deleted prefix."""
 
 import os
-import shlex
 
 from pykvctl.connection.client import seconds
 from pykvctl.errors import BadArgumentsError, CommandError, RequestError
@@ -15,17 +14,16 @@ from pykvctl.tasks.timeline import progress_of_search
 from pykvctl.terminal.fancy import is_fancy
 from pykvd.client import errors
 from pykvd.client.core.steps import Plan
+from pykvd.client.services.rescue_advice import FROM_BACKUP, command_line
+from pykvd.client.services.undo_choice import listing
 from pykvd.client.services.undoing import Undo, WouldNotExpireError, is_touch
-from pykvd.client.services.undoing_prefix import Stop, listing
+from pykvd.client.services.undoing_prefix import GO_BACK, Shortfall, Stop
 from pykvd.client.values import UndoResult
 from pykvd.common.etcd.keyrange import FROM_KEY
 from pykvd.common.flags.values import BOOL, INT
-from pykvd.common.gotext.quoting import quote, visible
+from pykvd.common.gotext.quoting import quote
 
 LEASE_ENDED = "its lease has ended; --without-lease restores it without one"
-FROM_BACKUP = (
-    "what a compaction has dropped is only in backups: see `pykvctl backup restore --into`"
-)
 
 
 @command(
@@ -34,9 +32,9 @@ FROM_BACKUP = (
     short_help="Writes back what a key held before its last change",
     help="A key that was created is deleted, one that was deleted is put again. It is one\n"
     "transaction, which does nothing if the key changes meanwhile. To undo it is to redo.\n"
-    "--prefix puts back the keys of the last deletion that left no key below the prefix; what\n"
-    "locks, queues and expiring keys delete does not count. If the choice is in doubt, it lists\n"
-    "deletions for --rev. It skips keys that have changed since, or whose lease has ended.",
+    "--prefix undoes a deletion of several keys that is the last change below the prefix, or the\n"
+    "last one that emptied it. It skips keys that have changed since, or whose lease has ended.\n"
+    "If it refuses or leaves damage, it prints the `revert` command.",
 )
 @flag("--prefix", type=BOOL, default=False, help="Undo the deletion of all keys with this prefix")
 @flag("--rev", type=INT, default=0, help="With --prefix, undo the deletions of this revision")
@@ -60,6 +58,8 @@ def undo(
     key = os.fsencode(args[0])
     session.client.check_readable(key or FROM_KEY * prefix, session.timeout_s)
     undoing = Undo(session.client.engine, without_lease, dry_run, seconds(session.timeout_s))
+    shortfalls: list[Shortfall] = []
+    undoing = undoing._replace(on_shortfall=shortfalls.append)
     result = _run(session, undoing, key, rev, prefix=prefix)
     head = f"{'would undo' if dry_run else 'undid'} revision {result.revision}:"
     if prefix:
@@ -71,11 +71,19 @@ def undo(
     warn_of_freed(session, result.freed_early, dry_run=dry_run)
     if not prefix:
         _warn_of_value(session, key, result, dry_run=dry_run)
-    if result.other_deletions:
+    for shortfall in shortfalls:
+        _warn_of_shortfall(session, key, shortfall)
+
+
+def _warn_of_shortfall(session: Session, prefix: bytes, shortfall: Shortfall) -> None:
+    if shortfall.other_deletions:
         session.streams.error_line(
-            f"Warning: keys of other deletions are still missing; {_by_revision(key)}:\n"
-            + listing(result.other_deletions)
+            f"Warning: keys of other deletions are still missing; {_by_revision(prefix)}:\n"
+            + listing(shortfall.other_deletions)
         )
+    for reason in shortfall.reasons:
+        session.streams.error_line(f"Warning: {reason}")
+    session.streams.error_line(f"hint: {shortfall.advice}")
 
 
 def _run(session: Session, undoing: Undo, key: bytes, revision: int, *, prefix: bool) -> UndoResult:
@@ -83,7 +91,7 @@ def _run(session: Session, undoing: Undo, key: bytes, revision: int, *, prefix: 
     hints: list[str] = []
 
     def on_stop(_error: BaseException, stop: Stop) -> None:
-        command = _command(key, stop.revision) + " --without-lease" * undoing.without_lease
+        command = _command(key, stop.revision, *["--without-lease"] * undoing.without_lease)
         hints.append(f"{stop}; `{command}` does the rest")
 
     try:
@@ -101,7 +109,7 @@ def _run(session: Session, undoing: Undo, key: bytes, revision: int, *, prefix: 
 
 
 def _explained(undoing: Undo, key: bytes, revision: int, *, prefix: bool) -> Plan[UndoResult]:
-    history = f"`pykvctl history {_word(key)} --prefix` lists all revisions"
+    history = f"`{command_line('history', key, '--prefix')}` lists all revisions"
     choose = f"{_by_revision(key)}, and {history}"
     try:
         return (yield from undoing.run(key, revision, prefix=prefix))
@@ -109,27 +117,30 @@ def _explained(undoing: Undo, key: bytes, revision: int, *, prefix: bool) -> Pla
         hint = f"{choose if error.deletions else history}; {FROM_BACKUP}"
         if not prefix:
             hint = yield from _prefix_hint(undoing, key)
-        raise CommandError(str(error), hint=hint) from None
+        raise CommandError(_with_revert(error), hint=hint) from None
     except errors.Compacted as error:
-        raise CommandError(str(error), hint=FROM_BACKUP if prefix else "") from None
+        raise CommandError(_with_revert(error), hint=FROM_BACKUP if prefix else "") from None
     except errors.NoSpace as error:
         raise CommandError("\n".join([str(error), *getattr(error, "__notes__", ())])) from None
     except (errors.KeyChanged, WouldNotExpireError) as error:
-        raise CommandError(str(error), hint=choose if prefix else "") from None
+        raise CommandError(_with_revert(error), hint=choose if prefix else "") from None
     except errors.LeaseNotFound as error:
         if prefix:
-            raise CommandError(f"{error}; --without-lease restores them without one") from None
+            text = f"{error}; --without-lease restores them without one"
+            raise CommandError(_with_revert(error, text, "; ")) from None
         raise CommandError(
             f"the lease of {quote(key)} has ended; --without-lease restores the key without one"
         ) from None
 
 
-def _word(key: bytes) -> str:
-    return visible(shlex.quote(os.fsdecode(key)))
+def _with_revert(error: errors.EtcdError, text: str = "", separator: str = "\n") -> str:
+    """The text of a refusal, and the advice that the undo of a prefix has noted."""
+    advice = [note for note in getattr(error, "__notes__", ()) if note.startswith(GO_BACK)]
+    return separator.join([text or str(error), *advice])
 
 
-def _command(prefix: bytes, revision: int | str) -> str:
-    return f"pykvctl undo {_word(prefix)} --prefix --rev {revision}"
+def _command(prefix: bytes, revision: int | str, *flags: str) -> str:
+    return command_line("undo", prefix, f"--prefix --rev {revision}", *flags)
 
 
 def _by_revision(prefix: bytes) -> str:
@@ -138,7 +149,7 @@ def _by_revision(prefix: bytes) -> str:
 
 def _prefix_hint(undoing: Undo, key: bytes) -> Plan[str]:
     """A hint to use --prefix, if keys that begin with `key` were deleted; else empty."""
-    command = f"`pykvctl undo {_word(key)} --prefix`"
+    command = f"`{command_line('undo', key, '--prefix')}`"
     deleted = f"{quote(key)} is no key, but keys below it were deleted; see {command}"
     try:
         found = yield from undoing._replace(dry_run=True).run(key, 0, prefix=True)
@@ -184,8 +195,8 @@ def _warn_of_value(session: Session, key: bytes, result: UndoResult, *, dry_run:
         return
     text = f"Warning: only the expiry of {quote(key)} {'would be' if dry_run else 'was'} undone"
     if earlier := result.earlier:
-        put = f"pykvctl put {_word(key)}"
-        get = f"pykvctl get {_word(key)} --rev {earlier.mod_revision} --print-value-only"
+        put = command_line("put", key)
+        get = command_line("get", key, f"--rev {earlier.mod_revision} --print-value-only")
         # `head` drops the newline that `get` adds.
         step = f"{get} | head -c {len(earlier.value)} | {put}" if earlier.value else f"{put} ''"
         text += f"; a second step takes back its value: `{step}`"

@@ -596,9 +596,9 @@ class AsyncClient:
         After a `touch` that replaced an expiry, that is the last change of the value. One that gave
         a permanent key an expiry is undone itself, with a RuntimeWarning if it had another value.
 
-        With `prefix`, put back the keys of the last deletion that left no key below the prefix:
-        this client's own, if it has just made one, and no everyday work of recipes.
-        Keys that have changed since are skipped, so that call may be repeated after a failure.
+        With `prefix`, undo a deletion of several keys that is the last change below the prefix, or
+        the last one that emptied it. Keys that have changed since are skipped. If keys stay missing
+        or values have changed, a RuntimeWarning names the `revert`; so does a note of a refusal.
 
         Args:
             key: the key, or the prefix.

@@ -8,16 +8,16 @@ The history does not say who deleted a key, or with which call. So this goes by 
   `del --prefix` would look the same. That is *doubtful*, unless a claim or signature ended with it.
 - Of the other deletions, the last one that left the prefix empty is meant, unless there is a
   rival whose keys are still missing; see `Deletions.rivals`.
+- If that restores nothing, a deletion of several keys that is the last change is meant.
 """
 
 from __future__ import annotations
 
-from collections import deque
+from collections import Counter, deque
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final
 
 from pykvd.client.services.recipe_keys import ends_work, is_held, is_mark, may_be_held, queue_of
-from pykvd.common.etcd.keyrange import common_prefix
 
 if TYPE_CHECKING:
     from pykvd.client.values import Event, KeyValue
@@ -46,6 +46,8 @@ class Candidate:
     """Whether it took a key that neither a recipe nor an expiry would delete."""
     lease: int
     """The lease of its first key."""
+    written: int
+    """The last revision that had written one of `keys`."""
     missing: set[bytes] = field(default_factory=set)
     """Those of `keys` that were not written since."""
 
@@ -58,6 +60,8 @@ class Deletions:
         self._series = 0
         self.newest = 0
         """The revision of the last change."""
+        self.last: Candidate | None = None
+        """That change, if it is a deletion."""
         self.repaired = 0
         """The last revision that wrote a missing key of `emptying`."""
         self.doubtful: deque[Candidate] = deque(maxlen=DOUBTS)
@@ -71,7 +75,7 @@ class Deletions:
 
     def take(self, events: list[Event]) -> None:
         """Note the events of one revision."""
-        self.newest = events[0].revision
+        self.newest, self.last = events[0].revision, None
         for event in events:
             self._count += event.created - event.deleted
             if not event.deleted:
@@ -104,8 +108,10 @@ class Deletions:
             series=self._series,
             has_data=any(map(_is_data, pairs)),
             lease=pairs[0].lease,
+            written=max(pair.mod_revision for pair in pairs),
             missing=set(keys),
         )
+        self.last = found
         if found.has_data or len({pair.lease or pair.key for pair in pairs}) > 1:
             self._by_key |= dict.fromkeys(keys, found)
             if found.emptied:
@@ -125,22 +131,24 @@ class Deletions:
         """The deletions with missing keys, except everyday work; the oldest first."""
         return sorted(set(self._by_key.values()), key=lambda each: each.revision)
 
-    def others(self, chosen: Candidate) -> list[Candidate]:
-        """The deletions beside `chosen` that are worth a word: not each single key of the past."""
+    def others(self, revision: int) -> list[Candidate]:
+        """The deletions beside this one that are worth a word: not each single key of the past."""
+        unrestored = self.unrestored()
+        known = (*unrestored, *self.doubtful, self.emptying, self.expiry, self.last)
+        series = {each.series for each in known if each and each.revision == revision}
         return [
             each
-            for each in self.unrestored()
-            if each is not chosen
-            and (each.emptied or len(each.missing) > 1 or each.series == chosen.series)
+            for each in unrestored
+            if each.revision != revision
+            and (each.emptied or len(each.missing) > 1 or each.series in series)
         ]
 
     def rivals(self, chosen: Candidate) -> list[Candidate]:
         """The deletions that could as well be meant as `chosen`, even if that was just now."""
         rest = [each for each in self.unrestored() if each is not chosen]
-        rivals = _earlier_parts(chosen, rest)
-        # Size decides nothing if a program has just deleted its prefix, or has undone that. But a
-        # single key is more likely the application's, which knows nothing of the accident.
-        if len(chosen.keys) == 1 or (chosen.missing and chosen.revision != self.newest):
+        rivals = _earlier_parts(chosen, rest) if len(chosen.keys) == 1 else []
+        # A single key is more likely the application's, which knows nothing of the accident.
+        if len(chosen.keys) == 1 or (chosen.missing and chosen is not self.last):
             rivals += [each for each in rest if len(each.missing) > FAR_MORE * len(chosen.keys)]
         if not chosen.missing:
             rivals += [each for each in rest if each.revision > chosen.revision]
@@ -148,19 +156,26 @@ class Deletions:
 
 
 def _earlier_parts(last: Candidate, rest: list[Candidate]) -> list[Candidate]:
-    """The deletions just before `last`, if the prefix was emptied by folders or key by key."""
-    reach = common_prefix(last.keys)
+    """The deletions just before that of a single key, if the prefix was emptied key by key."""
     parts = [
         each
         for each in rest
         if each.series == last.series
         and each.revision < last.revision
         and not each.emptied
-        and not any(key.startswith(reach) for key in each.missing)
+        and not any(key.startswith(last.keys[0]) for key in each.missing)
     ]
-    # A program may well delete a few single keys before it deletes its prefix.
-    count = sum(len(each.missing) for each in parts)
-    return parts if count > len(parts) or count > len(last.keys) else []
+    return parts if sum(len(each.missing) for each in parts) > 1 else []
+
+
+def moments_before(deletions: list[Candidate]) -> Counter[int]:
+    """The fewest revisions that have all missing keys of the deletions, and how many each has."""
+    moments, moment = Counter[int](), 0
+    for each in sorted(deletions, key=lambda each: each.revision):
+        if each.written > moment:
+            moment = each.revision - 1
+        moments[moment] += len(each.missing)
+    return moments
 
 
 def _is_data(pair: KeyValue) -> bool:

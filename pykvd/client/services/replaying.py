@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Final
 from pykvd.client import errors
 from pykvd.client.core.watch_multiplexer import Watches
 from pykvd.client.core.watching import Watcher
+from pykvd.client.inputs import requests
 from pykvd.client.services import calls
 from pykvd.pb import rpc_pb2 as rpc
 
@@ -126,6 +127,15 @@ class _Search(Watcher):
             if event.HasField("prev_kv"):
                 event.prev_kv.value = event.prev_kv.value[-VALUE_BYTES:]
         return super().read(rpc.WatchResponse.FromString(response.SerializeToString()))
+
+
+def replay_of_prefix(
+    engine: Engine, prefix: bytes, timeout: Duration | None, progress: Progress
+) -> Plan[Replay]:
+    """For the changes up to now."""
+    keys = requests.range_request(prefix, prefix=True, count_only=True)
+    last = (yield from calls.range_(engine, keys, timeout)).revision
+    return Replay(engine, keys, last, timeout, progress)
 
 
 def compact_revision(engine: Engine, keys: rpc.RangeRequest, timeout: Duration | None) -> Plan[int]:

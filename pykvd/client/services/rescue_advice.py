@@ -16,7 +16,7 @@ FROM_BACKUP: Final = (
 )
 
 
-def shell_word(key: bytes) -> str:
+def _word(key: bytes) -> str:
     """A key as one argument, in printable characters."""
     text = key.decode(errors="surrogateescape")
     if text.isprintable():
@@ -26,7 +26,7 @@ def shell_word(key: bytes) -> str:
 
 def command_line(name: str, key: bytes, *flags: str) -> str:
     """A command for a key, which may look like a flag."""
-    words = [*flags, "--", shell_word(key)] if key.startswith(b"-") else [shell_word(key), *flags]
+    words = [*flags, "--", _word(key)] if key.startswith(b"-") else [_word(key), *flags]
     return " ".join(["pykvctl", name, *words])
 
 

@@ -1,6 +1,7 @@
 """Which deletion an undo means, beside an application; and what a search of the past costs."""
 
 import pickle
+import re
 import threading
 import tracemalloc
 from contextlib import nullcontext
@@ -125,9 +126,7 @@ def twice(db):
         return [first, second]
 
 
-@pytest.mark.parametrize(
-    "delete", [key_by_key, folder_by_folder, before_a_key_of_the_application, twice]
-)
+@pytest.mark.parametrize("delete", [key_by_key, before_a_key_of_the_application, twice])
 def test_several_deletions_are_listed(app, rescuer, kind, delete):
     app.put_many(DATA)
     revisions = delete(app)
@@ -144,6 +143,7 @@ def test_several_deletions_are_listed(app, rescuer, kind, delete):
 def test_a_deletion_of_some_keys_is_named(app, rescuer):
     app.put_many(DATA)
     revision = app.delete("item/1", prefix=True).revision
+    app.put("cursor", "1")
     with pytest.raises(NothingToUndo, match=f"revision {revision}.*: 10 deleted, 10 still missing"):
         rescuer.undo("", prefix=True)
 
@@ -165,12 +165,133 @@ def test_the_last_deletion_is_undone_at_once_and_an_earlier_one_named(app, rescu
     assert (rescuer.undo("", prefix=True).changes, values(app)) == ([], small)
 
 
-def test_an_old_deletion_is_not_preferred_to_an_older_one(app, rescuer, kind, monkeypatch):
-    accident(app)
-    accident(app, {"new/" + key: value for key, value in DATA.items()})
-    monkeypatch.setattr("pykvd.client.services.undoing_prefix.AT_ONCE", timedelta(seconds=-5))
-    with pytest.raises(AmbiguousUndo) if kind is PYKVD else nullcontext():
+@pytest.fixture
+def late(monkeypatch):
+    monkeypatch.setattr("pykvd.client.services.undo_choice.AT_ONCE", timedelta(seconds=-5))
+
+
+def follow(db, name, text):
+    """Make the first revert that a message names, which needs the namespace in its prefix."""
+    found = re.search(f"`pykvctl revert '{re.escape(name)}' --rev (\\d+)`", str(text))
+    db.revert("", revision=int(found[1]))
+
+
+def a_clean_up(db):
+    db.put_many({"tmp/a": "1", "tmp/b": "2", "zone": "3"})
+    db.delete("tmp/", prefix=True)
+
+
+def a_larger_accident(db):
+    accident(db, {f"old/{number}": "1" for number in range(50)})
+
+
+def a_repaired_accident(db):
+    accident(db)
+    db.undo("", prefix=True)
+
+
+@pytest.mark.usefixtures("late")
+@pytest.mark.parametrize("deleted", ["", "item/1"])
+@pytest.mark.parametrize("earlier", [id, a_clean_up, a_larger_accident, a_repaired_accident])
+def test_a_last_deletion_of_several_keys_is_undone(app, rescuer, kind, earlier, deleted):
+    earlier(app)
+    app.put_many(DATA)
+    revision = app.delete(deleted, prefix=True).revision
+    # Without times, the larger accident counts as one of the last minute.
+    is_meant = kind is PYKVD or earlier is not a_larger_accident or not deleted
+    assert (rescuer.undo("", prefix=True).revision == revision) == is_meant
+    assert (DATA.items() <= values(app).items()) == is_meant
+
+
+def test_the_clients_own_undone_deletion_does_not_hide_the_last(app):
+    a_repaired_accident(app)
+    revision = app.delete("item/1", prefix=True).revision
+    assert (app.undo("", prefix=True).revision, values(app)) == (revision, DATA)
+
+
+def test_a_prefix_that_was_just_emptied_comes_before_a_later_clean_up(app, rescuer):
+    revision = accident(app)
+    a_clean_up(app)
+    with pytest.warns(RuntimeWarning, match="2 deleted, 2 still missing"):
+        assert rescuer.undo("", prefix=True).revision == revision
+
+
+@pytest.mark.usefixtures("late")
+def test_an_older_deletion_does_not_stop_a_late_undo(app, rescuer):
+    two_keys(app)
+    revision = accident(app)
+    app.put("cursor", "1")
+    assert rescuer.undo("", prefix=True).revision == revision
+
+
+def in_three_steps(db):
+    for prefix in ("item/00", "item/0", ""):
+        db.delete(prefix, prefix=True)
+
+
+def reseeded(db):
+    db.delete("", prefix=True)
+    db.put_many(dict.fromkeys(DATA, "default"))
+
+
+def overwritten(db):
+    db.put_many(dict.fromkeys(DATA, "bad"))
+
+
+def partly_deleted_again(db):
+    db.delete("", prefix=True)
+    db.put_many({"item/00": "later", "cursor": "1"})
+    db.delete("item/00")
+
+
+@pytest.mark.parametrize("is_own", [False, True])
+@pytest.mark.parametrize(
+    "damage", [folder_by_folder, in_three_steps, reseeded, partly_deleted_again]
+)
+def test_a_warning_has_the_revert_for_the_rest(app, rescuer, name, damage, is_own):
+    app.put_many(DATA)
+    damage(app)
+    with pytest.warns(RuntimeWarning) as warned:
+        (app if is_own else rescuer).undo("", prefix=True)
+    follow(rescuer, name, warned[0].message)
+    assert DATA.items() <= values(app).items()
+
+
+def test_values_that_were_overwritten_since_are_named(app, rescuer, name):
+    two_keys(app)
+    app.put_many(DATA)
+    overwritten(app)
+    with pytest.warns(RuntimeWarning, match='overwritten since: 20, such as "item/00"') as warned:
         rescuer.undo("", prefix=True)
+    follow(rescuer, name, warned[0].message)
+    assert DATA.items() <= values(app).items()
+
+
+@pytest.mark.parametrize("damage", [key_by_key, before_a_key_of_the_application, twice])
+def test_a_refusal_has_the_revert(app, rescuer, name, damage):
+    app.put_many(DATA)
+    damage(app)
+    with pytest.raises(AmbiguousUndo) as refusal:
+        rescuer.undo("", prefix=True)
+    follow(rescuer, name, refusal.value.__notes__[-1])
+    assert values(app) == DATA
+
+
+def test_a_whole_undo_and_its_repetition_are_silent(app, recwarn):
+    with app.lock("lock", on_lost="ignore"):
+        accident(app)
+    app.put("new", "1")
+    for _ in range(2):
+        app.undo("", prefix=True)
+    assert not recwarn.list
+
+
+def test_keys_without_their_lease_are_named(app):
+    with app.lease(600) as lease:
+        app.put("session", "1", lease=lease.id)
+        accident(app)
+    with pytest.warns(RuntimeWarning, match='(?s)lease has ended: 1, such as "session".*revert'):
+        app.undo("", prefix=True)
 
 
 def test_a_program_undoes_its_own_deletion_every_time(app, rescuer):
@@ -270,10 +391,10 @@ def test_a_doubtful_deletion_is_named_after_a_repaired_one(app, rescuer):
 
 
 @pytest.mark.parametrize(("earlier", "error"), [(accident, AmbiguousUndo), (id, NothingToUndo)])
-def test_a_doubt_is_not_decided_later(app, rescuer, kind, monkeypatch, earlier, error):
+@pytest.mark.usefixtures("late")
+def test_a_doubt_is_not_decided_later(app, rescuer, kind, earlier, error):
     earlier(app)
     revision, _ = doubtful(app, a_job)
-    monkeypatch.setattr("pykvd.client.services.undoing_prefix.AT_ONCE", timedelta(seconds=-5))
     with pytest.raises(error, match=f"revision {revision}") if kind is PYKVD else nullcontext():
         rescuer.undo("", prefix=True)
 

@@ -290,6 +290,25 @@ def warned(cli: Cli, *words: str) -> tuple[str, str, int]:
     return out.decode(), err.decode(), status
 
 
+@pytest.mark.parametrize(
+    ("damage", "status"),
+    [
+        (["del /p/a --prefix", "del /p/ --prefix"], 0),
+        (["del /p/ --prefix", "put /p/a1 default"], 0),
+        (["del /p/a1", "del /p/a2", "del /p/b1", "del /p/b2"], 1),
+        (["del /p/a1"], 1),
+    ],
+)
+def test_an_undo_that_falls_short_prints_the_revert(ours: Cli, damage, status) -> None:
+    for key in ("a1", "a2", "b1", "b2"):
+        ours("put", f"/p/{key}", "good")
+    for words in damage:
+        ours(*words.split())
+    _, err, code = warned(ours, "undo", "/p/", "--prefix")
+    ours(*re.search("`pykvctl (revert .*?)`", err)[1].split())
+    assert (code, ours("get", "/p/", "--prefix", "--print-value-only")) == (status, "good\n" * 4)
+
+
 def test_undo_names_the_way_to_a_key_that_is_named_after_its_lease(cli: Cli) -> None:
     lease = cli("lease", "grant", "1000").split()[1].lstrip("0")
     for words in (f"put /s/{lease} here --lease {lease}", "put /s/k 1", "del /s/ --prefix"):
@@ -462,7 +481,18 @@ def test_top_prints_once_into_a_pipe(kind: Kind) -> None:
 
 @pytest.mark.parametrize(
     "line",
-    ["history k", "diff 1 2", "undo k", "tree", "top", "get k --at 1m", "set k v", "ls", "rm k"],
+    [
+        "history k",
+        "diff 1 2",
+        "undo k",
+        "revert k --rev 1",
+        "tree",
+        "top",
+        "get k --at 1m",
+        "set k v",
+        "ls",
+        "rm k",
+    ],
 )
 def test_nobody_answers(line: str) -> None:
     words = ["--endpoints=127.0.0.1:1", "--command-timeout=1s", *line.split()]

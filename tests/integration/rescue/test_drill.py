@@ -154,6 +154,13 @@ DRILL = {
         advice=[told("--rev", "undo /shop/item/ --prefix --rev {deletion}")],
         aim=do.items_are_back,
     ),
+    "undo after a key was written again, in Python": Row(
+        accident=[do.delete_items, do.spoil_an_item],
+        rescue=lambda client, _: client.undo("/shop/item/", prefix=True),
+        warns="have changed since",
+        advice=[typed("revert")],
+        aim=do.items_are_back,
+    ),
     "undo after a compaction": Row(
         accident=[do.delete_items, do.wait_for_archive, do.spoil_an_item, do.compact],
         rescue="undo /shop/item/ --prefix",

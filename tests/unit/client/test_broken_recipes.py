@@ -7,6 +7,7 @@ from pykvd.client.aio import acquisition
 from pykvd.client.core.watching import Progress
 from pykvd.client.recipes import acquisitions, barrier, claim, election, items, line, queue
 from pykvd.client.recipes.waiting import commit
+from pykvd.client.services import reverting, undoing_prefix
 from pykvd.client.txn import Draft, put, version
 from pykvd.common.caller_warnings import warn_caller
 from tests.unit.client.simulated.member import ETCD
@@ -45,6 +46,20 @@ def test_a_warning_that_names_the_key_excuses_no_resign_that_does_nothing(monkey
 
     monkeypatch.setattr(election.Candidacy, "resign", resign)
     finds("has released, and .* still holds", recipe="election", way="pool releases")
+
+
+def test_an_undo_knows_only_deletions_of_the_whole_prefix(monkeypatch):
+    def choose(self):
+        yield from self._choice.search(self._progress)
+        return (yield from self._of_whole_prefix())
+
+    monkeypatch.setattr(undoing_prefix.PrefixUndo, "_choose", choose)
+    finds("refuses the last deletion needlessly", recipe="undo")
+
+
+def test_a_revert_skips_keys_in_silence(monkeypatch):
+    monkeypatch.setattr(reverting.Revert, "_skip", lambda *_: None)
+    finds("is not reverted", recipe="undo", workers=3)
 
 
 SEMAPHORE = {"recipe": "semaphore", "way": "with", "workers": 3, "clients": ("asyncio",) * 2}

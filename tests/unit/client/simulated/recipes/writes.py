@@ -1,4 +1,4 @@
-"""Conditional writes, batches, writes to claimed items, undo: each says truly what it has done."""
+"""Conditional writes, batches, rewritten items, undo, revert: each says truly what it has done."""
 
 import asyncio
 from contextlib import suppress
@@ -215,26 +215,95 @@ class _Item:
 
 
 class Undoing(Writing):
-    """`undo` writes back what was there, and only over the state that the change had left."""
+    """`undo` and `revert` write back what was there, and never over a change that they missed."""
 
     method = "undo"
+    keys = ("p/a/1", "p/a/2", "p/b/1", "p/b/2")
+
+    def __init__(self, run):
+        super().__init__(run)
+        self._folders = count()
 
     async def round(self, actor):
-        client, key = actor.client, self.rng.choice(["p/a", "p/b"])
-        await actor.do(partial(client.put, key, self.new_value()))
+        await self.rng.choice([self._undo_shared, self._undo_alone, self._revert])(actor)
+
+    def has_cause(self, warning):
+        """Only `_undo_alone` of a whole folder leaves nothing to say."""
+        return "whole/" not in warning and ("pykvctl revert" in warning or "meanwhile" in warning)
+
+    async def _fill(self, actor, keys):
+        await actor.do(partial(actor.client.put_many, {key: self.new_value() for key in keys}))
+
+    async def _undo_shared(self, actor):
+        keys = self.rng.sample(self.keys, self.rng.choice([1, 1, 4]))
+        await self._fill(actor, keys)
         prefix = self.rng.random() < 0.5
         if prefix or self.rng.random() < 0.3:
-            await actor.do(partial(client.delete, "p/", prefix=True))
+            await actor.do(partial(actor.client.delete, "p/", prefix=True))
+        await self._undo(actor, "p/" if prefix else keys[0], prefix=prefix)
+
+    async def _undo_alone(self, actor):
+        """In a folder of its own, where no other worker gives a reason to refuse."""
+        parts = self.rng.choice([["p/"], ["p/a/"], ["p/a/", "p/b/"]])
+        folder = f"{'whole' if parts == ['p/'] else 'some'}/{next(self._folders)}/"
+        await self._fill(actor, [folder + key for key in self.keys])
+        for part in parts:
+            done = await actor.do(partial(actor.client.delete, folder + part, prefix=True))
+        if result := await self._undo(actor, folder, prefix=True):
+            undone = result.revision, len(result.changes)
+            require(undone == (done.revision, done.deleted), f"{result} is not the last deletion")
+
+    async def _undo(self, actor, key, *, prefix):
         since = self.history.revision
-        undo = partial(self.make, actor, "p/" if prefix else key, prefix=prefix)
-        with suppress(errors.NothingToUndo, errors.KeyChanged, errors.Compacted):
-            try:
-                result = await actor.call(partial(undo, timeout=self.timeout()))
-            except errors.AmbiguousUndo as error:
-                self._check_choice(error.deletions)
-                return
-            for change in result.changes:
-                self._check(change, since)
+        undo = partial(self.make, actor, key, prefix=prefix, timeout=self.timeout())
+        try:
+            result = await actor.call(undo)
+        except (errors.NothingToUndo, errors.KeyChanged, errors.Compacted) as error:
+            if prefix:
+                self._check_refusal(error, self.base + key.encode(), since)
+            return None
+        for change in result.changes:
+            self._check(change, since)
+        return result
+
+    def _check_refusal(self, error, prefix, since):
+        require("pykvctl revert" in str(error.__notes__), f"{error!r} does not name revert")
+        if isinstance(error, errors.AmbiguousUndo):
+            self._check_choice(error.deletions)
+        changes = [each for each in self.history if each.kv.key.startswith(prefix)]
+        last = changes[-1].kv.mod_revision
+        deleted = sum(each.deleted for each in changes if each.kv.mod_revision == last)
+        is_due = deleted > 1 and last <= since and not self._is_compacted(last - 1)
+        require(not is_due, f"undo refuses the last deletion needlessly: {error!r}")
+
+    def _is_compacted(self, revision):
+        return any(compacted > revision for _, compacted in self.run.compactions)
+
+    async def _revert(self, actor):
+        client, prune = actor.client, self.rng.random() < 0.5
+        good = await actor.do(partial(client.put, self.rng.choice(self.keys), self.new_value()))
+        await actor.do(partial(client.delete, self.rng.choice(self.keys)))
+        await self._fill(actor, self.rng.sample(self.keys, 2))
+        revert = partial(client.revert, "p/", revision=good.revision, prune=prune)
+        try:
+            result = await actor.call(partial(revert, timeout=self.timeout()))
+        except errors.Compacted:
+            require(self._is_compacted(good.revision), "revert refuses needlessly")
+            return
+        for key in map(str.encode, self.keys):
+            self._check_reverted(key, result, prune=prune)
+
+    def _check_reverted(self, key, result, *, prune):
+        """The first change of a key that differed is the revert's, unless it names the key."""
+        wanted = [kv.value for kv in self.history.at(result.revision, self.base + key)]
+        first, *later = self.history.since(result.previous_revision, self.base + key)
+        if key in result.skipped:
+            require(any(each != first for each in later), f"{key} is skipped without a cause")
+        elif wanted or prune:
+            # A guard cannot see that a missing key has come and gone.
+            states = [first, *(new for old, new in pairwise([first, *later]) if old == first)]
+            values = [[kv.value for kv in state] for state in states]
+            require(wanted in values, f"{key} is not reverted, or over a later change")
 
     def _check_choice(self, deletions):
         listed = {each.revision for each in deletions}

@@ -1,0 +1,195 @@
+"""Searches the history of a prefix for the deletion that an undo means; see `accidents`."""
+
+from __future__ import annotations
+
+from datetime import timedelta
+from typing import TYPE_CHECKING, Final
+
+from pykvd.client import errors
+from pykvd.client.core.engine import prefix_of
+from pykvd.client.inputs import requests
+from pykvd.client.services import calls, history, leases
+from pykvd.client.services.accidents import FAR_MORE, Deletions
+from pykvd.client.services.replaying import compact_revision, replay_of_prefix
+from pykvd.client.values import Deletion
+from pykvd.common import clocks
+from pykvd.common.gotext.quoting import quote
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Sequence
+
+    from pykvd.client.core.engine import Engine
+    from pykvd.client.core.steps import Plan
+    from pykvd.client.services.accidents import Candidate
+    from pykvd.client.services.replaying import Progress
+    from pykvd.common.clocks import Duration
+
+AT_ONCE: Final = timedelta(minutes=1)
+"""An undo this soon after a deletion is taken for a program's, which means that deletion."""
+LISTED: Final = 20
+"""The most deletions in a message."""
+
+
+class Choice:
+    """The deletions below a prefix, after `search`; `timeout` is for each request."""
+
+    def __init__(
+        self, engine: Engine, prefix: bytes, timeout: Duration | None, *, without_lease: bool
+    ) -> None:
+        self._engine = engine
+        self._prefix = prefix
+        self._timeout = timeout
+        self._without_lease = without_lease
+        self._compacted = 0
+        self._deletions = Deletions(0)
+        # These three have no deletion that an ended lease has made final.
+        self._doubtful: list[Candidate] = []
+        self._expiries: list[Candidate] = []
+        self.last = 0
+        """The revision of the last change, if it deleted several keys."""
+
+    def search(self, progress: Progress) -> Plan[None]:
+        """Read all history that is not compacted."""
+        found = self._deletions = yield from self._read(progress)
+        ids = [each.lease for each in (*found.doubtful, found.expiry, found.last) if each]
+        ended = yield from ended_leases(self._engine, ids, self._timeout)
+        self._doubtful = [each for each in found.doubtful if each.lease not in ended]
+        if self._without_lease:
+            ended.clear()
+        if (expiry := found.expiry) and len(expiry.missing) > 1 and expiry.lease not in ended:
+            self._expiries = [expiry]
+        last = found.last
+        if last and len(last.keys) > 1 and (last.lease not in ended or last in found.unrestored()):
+            self.last = last.revision
+
+    def _read(self, progress: Progress) -> Plan[Deletions]:
+        engine, timeout = self._engine, self._timeout
+        while True:
+            keys = requests.range_request(self._prefix, prefix=True, count_only=True)
+            self._compacted = yield from compact_revision(engine, keys, timeout)
+            keys.revision = self._compacted or 1
+            try:
+                deletions = Deletions((yield from calls.range_(engine, keys, timeout)).count)
+                replay = yield from replay_of_prefix(engine, self._prefix, timeout, progress)
+                yield from replay.run(self._compacted + 1, deletions.take, prev_kv=True)
+            except errors.Compacted:  # again, just now
+                continue
+            return deletions
+
+    def own(self) -> int:
+        """The revision at which this client has just deleted the prefix; else 0."""
+        engine, request = self._engine, requests.delete_request(self._prefix, prefix=True)
+        since = engine.clock() - AT_ONCE.total_seconds()
+        own = engine.deleted_ranges.last(prefix_of(engine), request, since)
+        # A single key is more likely the application's; several were a deletion like our own.
+        is_outdated = any(
+            each.revision > own and each.emptied and len(each.missing) > 1
+            for each in self._deletions.unrestored()
+        )
+        return 0 if is_outdated or own < self._compacted else own
+
+    def emptying(self) -> Plan[int]:
+        """The revision that emptied the prefix; raises NothingToUndo or AmbiguousUndo."""
+        found = self._deletions
+        chosen, expiry = found.emptying, found.expiry
+        if not (chosen and chosen.missing):
+            settled = max(found.repaired, expiry.revision if expiry else 0)
+            if self._doubtful and self._doubtful[-1].revision > settled:
+                return (yield from self._last_doubtful())
+            chosen = expiry or chosen
+        if chosen is None:
+            text = f"no deletion of all keys below {quote(self._prefix)} is left in the history"
+            if partial := (yield from self.described(found.unrestored())):
+                text += "; these deleted some"
+            raise _offering(errors.NothingToUndo, text, partial)
+        yield from self._check_rivals(chosen)
+        return chosen.revision
+
+    def _check_rivals(self, chosen: Candidate) -> Plan[None]:
+        doubtful = [each for each in self._doubtful if each.missing]
+        rivals = self._deletions.rivals(chosen)
+        rivals += [each for each in self._expiries if each is not chosen]
+        others = self._deletions.others(chosen.revision)
+        if chosen.has_data and len(chosen.missing) > FAR_MORE:
+            others += doubtful
+        elif chosen.missing:
+            rivals += doubtful
+        has_later = any(max(each.revision, self.last) > chosen.revision for each in others)
+        if rivals or (has_later and not (yield from self._is_recent(chosen))):
+            text = (
+                f"several deletions below {quote(self._prefix)} could be meant; nothing was written"
+            )
+            listed = yield from self.described([chosen, *rivals, *others])
+            raise _offering(errors.AmbiguousUndo, text, listed)
+
+    def _last_doubtful(self) -> Plan[int]:
+        """Its revision, if it is undone at once and nothing else could be meant; else raise."""
+        last = self._doubtful[-1]
+        others = self.others(last.revision)
+        at_once = last is self._deletions.last and (yield from self._is_recent(last))
+        if not others and (at_once or not last.missing):
+            return last.revision
+        text = (
+            f"the last deletion of all keys below {quote(self._prefix)} may be the everyday work "
+            "of a queue, barrier or election; nothing was written"
+        )
+        raise _offering(errors.NothingToUndo, text, (yield from self.described([*others, last])))
+
+    def others(self, revision: int) -> list[Candidate]:
+        """The deletions whose keys an undo of this revision leaves missing."""
+        found = *self._deletions.others(revision), *self._doubtful, *self._expiries
+        return [each for each in found if each.missing and each.revision != revision]
+
+    def unrestored(self) -> list[Candidate]:
+        """All deletions with missing keys that could be an accident."""
+        return list({*self._deletions.unrestored(), *self.others(0)})
+
+    def _is_recent(self, deletion: Candidate) -> Plan[bool]:
+        """True also if the server does not know the time."""
+        times = yield from history.times(self._engine, [deletion.revision], self._timeout)
+        oldest = clocks.wall() - AT_ONCE.total_seconds()
+        return all(time.timestamp() >= oldest for time in times.values())
+
+    def described(self, found: list[Candidate]) -> Plan[list[Deletion]]:
+        """With their times, the oldest first."""
+        by_revision = {each.revision: each for each in found}
+        times = yield from history.times(self._engine, sorted(by_revision), self._timeout)
+        return [
+            Deletion(revision, times.get(revision), each.deleted, len(each.missing))
+            for revision, each in sorted(by_revision.items())
+        ]
+
+
+def ended_leases(engine: Engine, ids: Iterable[int], timeout: Duration | None) -> Plan[set[int]]:
+    """Those of the leases that no longer exist."""
+    ended = set()
+    for lease in set(ids) - {0}:
+        if (yield from leases.time_to_live(engine, lease, timeout, keys=False)).ttl <= 0:
+            ended.add(lease)
+    return ended
+
+
+def listing(deletions: Sequence[Deletion]) -> str:
+    """A line for each deletion; of too many, for those that lack the most keys."""
+    largest = sorted(deletions, key=lambda each: (each.missing, each.revision))[-LISTED:]
+    lines = [
+        f"  revision {each.revision}"
+        + (f" at {each.time:%Y-%m-%dT%H:%M:%SZ}" if each.time else "")
+        + f": {each.deleted} deleted, {each.missing} still missing"
+        for each in sorted(largest, key=lambda each: each.revision)
+    ]
+    if more := len(deletions) - len(largest):
+        lines.append(f"  and {more} more")
+    return "\n".join(lines)
+
+
+def _offering(
+    kind: type[errors.AmbiguousUndo | errors.NothingToUndo], text: str, deletions: list[Deletion]
+) -> errors.EtcdError:
+    """An error that lists the deletions to choose from, if there are any."""
+    if not deletions:
+        return kind(text)
+    error = kind(f"{text}:\n{listing(deletions)}")
+    error.deletions = deletions
+    error.add_note("hint: pass revision= for each deletion that you want to undo")
+    return error
