@@ -28,7 +28,13 @@ VALID: dict[str, object] = {
     "n": 2, "item": None, "values": ["v"], "path": os.devnull,
 }  # fmt: skip
 KINDS = {"arm": "NOSPACE", "disarm": "NOSPACE"}
-OTHERS = {"prefix": "end", "ignore_value": "value", "ignore_lease": "lease", "ttl": "grace"}
+OTHERS = {
+    "prefix": "end",
+    "ignore_value": "value",
+    "ignore_lease": "lease",
+    "ttl": "grace",
+    "at": "revision",
+}
 """What the message names where two arguments do not go together."""
 
 
@@ -81,6 +87,8 @@ def test_wrong_values_are_named_and_not_sent(method: Callable[..., Any], argumen
         for name, parameter in inspect.signature(method).parameters.items()
         if parameter.default is parameter.empty and parameter.kind is not parameter.VAR_KEYWORD
     }
+    if method.__name__ == "revert" and argument != "at":
+        given["revision"] = 1
     for wrong in WRONG:
         before = TRANSPORT.calls
         failure = outcome(method, {**given, argument: wrong})
