@@ -5,6 +5,7 @@ from __future__ import annotations
 from bisect import bisect_right
 from collections import Counter
 from contextlib import contextmanager
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from pykvd.client import errors
@@ -27,11 +28,12 @@ if TYPE_CHECKING:
     from pykvd.client.core.engine import Engine
     from pykvd.client.core.steps import Plan
     from pykvd.common.clocks import Duration
-    from pykvd.pb import rpc_pb2 as rpc
     from pykvd.pb.kv_pb2 import KeyValue
 
 PAGE: Final = 2 * KEYS_AT_ONCE
 """The most keys in a page; large values may follow small ones."""
+LISTED_PAGES: Final = 32
+"""For how many pages the keys are listed at once."""
 
 
 def revert(
@@ -234,19 +236,34 @@ def _is_newer(difference: Difference) -> bool:
 
 
 class _Pages:
-    """The keys of a revision that are read and not yet compared."""
+    """The pairs of a revision that are read and not yet compared.
 
-    def __init__(self, request: rpc.RangeRequest) -> None:
-        self._request = request
+    A server counts a whole range whatever its limit, so a list of keys gives each page its end.
+    """
+
+    def __init__(self, prefix: bytes, revision: int) -> None:
+        whole = partial(requests.range_request, prefix, prefix=True, revision=revision)
+        self._listing, self._page = whole(keys_only=True), whole(limit=FIRST_PAGE)
+        self._listed: list[bytes] = []
+        self._has_unlisted = True
         self.pairs: list[KeyValue] = []
         self.more = True
 
     def fill(self, engine: Engine, timeout: Duration | None) -> Plan[None]:
-        if self.more and not self.pairs:
-            page = yield from engine.call(methods.RANGE, self._request, timeout)
-            self.pairs, self.more = list(page.kvs), bool(page.more and page.kvs)
-            if self.more:
-                advance_page(self._request, self.pairs, PAGE)
+        if self.pairs or not self.more:
+            return
+        page = self._page
+        if not self._listed:
+            self._listing.key, self._listing.limit = page.key, LISTED_PAGES * page.limit
+            found = yield from engine.call(methods.RANGE, self._listing, timeout)
+            self._listed, self._has_unlisted = [pair.key for pair in found.kvs], found.more
+        if keys := self._listed[: page.limit]:
+            del self._listed[: page.limit]
+            page.range_end = keys[-1] + b"\0"
+            self.pairs = list((yield from engine.call(methods.RANGE, page, timeout)).kvs)
+        self.more = bool(self.pairs and (self._listed or self._has_unlisted))
+        if self.more:
+            advance_page(page, self.pairs, PAGE)
 
     def take(self, last: bytes | None) -> Iterator[KeyValue]:
         """Those up to a key; None for all."""
@@ -260,10 +277,7 @@ class _Comparison:
     """Each key of a prefix at two revisions, with one page of either in memory."""
 
     def __init__(self, prefix: bytes, before: int, after: int) -> None:
-        self._sides = [
-            _Pages(requests.range_request(prefix, prefix=True, revision=each, limit=FIRST_PAGE))
-            for each in (before, after)
-        ]
+        self._sides = _Pages(prefix, before), _Pages(prefix, after)
         self.done = False
 
     def page(self, engine: Engine, timeout: Duration | None) -> Plan[Iterator[Difference]]:

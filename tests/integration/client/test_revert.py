@@ -8,6 +8,7 @@ from random import Random
 import pytest
 
 from pykvd.client import Client, errors
+from pykvd.client.core.engine import Engine
 from pykvd.client.services.guarded_writes import GuardedWrites
 from tests.harness import PYKVD, running, wait_until
 
@@ -67,6 +68,21 @@ def test_any_history_is_reverted_and_that_is_taken_back(app):
         assert again.previous_revision == now(app)
         app.revert("", revision=done.previous_revision, prune=True)
         assert values(app) == before
+
+
+def test_the_server_does_not_count_all_keys_for_each_page(app, monkeypatch):
+    app.put_many({str(number): "" for number in range(5000)})
+    good = app.delete("", prefix=True).revision - 1
+    call, counts = Engine.call, []
+
+    def counting(*args):
+        response = yield from call(*args)
+        counts.append(response.count)
+        return response
+
+    monkeypatch.setattr(Engine, "call", counting)
+    assert app.revert("", revision=good, dry_run=True).added == 5000
+    assert 5000 <= sum(counts) < 5 * 5000
 
 
 def test_leased_keys_are_left_alone_and_counted(app):
