@@ -79,6 +79,11 @@ def test_runs_that_the_model_once_misjudged(seed, recipe):
 
 
 @pytest.mark.slow
+def test_a_claim_that_gives_up_frees_its_item_before_it_returns():
+    Run(556, recipe="queue claim", burst=0, faults=("rewriting",), rounds=1).check()
+
+
+@pytest.mark.slow
 def test_the_checks_that_a_late_resign_excuses_are_counted():
     plan = {"way": "pool releases", "shared": True, "faults": ("meddling",), "workers": 3}
     runs = [

@@ -37,6 +37,7 @@ class Claiming(Queueing):
         """The claims that workers were told of."""
         self._given_up = []
         """When each claim that was interrupted or ran out of time began, and when it ended."""
+        self._lost_attempts = {}
 
     async def prepare(self, actor):
         if self.plan.user == TENANTS[1]:
@@ -177,8 +178,15 @@ class Claiming(Queueing):
         if attempts and not self.skips("the limit of attempts", excused=self.run.storm.was_full):
             least = self.items[kv.value].tries
             require(least <= attempt <= self._attempts, f"{kv.value} comes as attempt {attempt}")
-            is_exact = not (self.plan.has_outages or self._given_up)
-            require(attempt == least or not is_exact, f"{kv.value} has lost an attempt")
+            if attempt != least and not self.plan.has_outages:
+                self._lost_attempts.setdefault(kv.value, self.run.now)
+
+    async def conclude(self):
+        await super().conclude()
+        # Only now: a claim that gives up frees its item before its call returns.
+        for value, time in self._lost_attempts.items():
+            is_excused = any(began <= time for began, _ in self._given_up)
+            require(is_excused, f"{value} has lost an attempt")
 
     async def meddle(self, operator):
         """Or leave a claim without a lease, as `make-mirror` and `import` do."""
