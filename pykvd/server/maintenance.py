@@ -94,8 +94,8 @@ class MaintenanceTasks:
         self.autopilot = make_autopilot(node, config, tls)
         self._addresses = Addresses(node.local, node.peers, node.reconfigurer, config)
         self.archiver = _make_archiver(node, config, archive) if archive else None
-        if not archive:
-            MarkKeeper(source_of(node), archives=False)  # this run must not hide a rollback
+        self._marks = self.archiver.marks if self.archiver else MarkKeeper(source_of(node))
+        self._exchange: asyncio.Task[None] | None = None
         state = self.archiver.state if self.archiver else None
         self.metrics = Metrics(
             node, config, self._prober, self._monitor, self._scrubber, state, memory=memory_use
@@ -161,6 +161,8 @@ class MaintenanceTasks:
         self._addresses.record_own()
         if self.archiver:
             self.archiver.start()
+        else:  # a new member must know of the archive, in case backups are turned on again
+            self._exchange = asyncio.create_task(self._marks.exchange())
         self.metrics.start()
 
     async def catch_up(self) -> None:
@@ -169,6 +171,8 @@ class MaintenanceTasks:
 
     def stop(self) -> None:
         """Stop everything but the archiver."""
+        if self._exchange:
+            self._exchange.cancel()
         self._compactor.stop()
         self._history_warning.stop()
         self.space.stop()

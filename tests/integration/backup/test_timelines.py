@@ -162,6 +162,17 @@ def test_a_rollback_is_noticed_after_a_run_without_the_archive(site, change, log
         wait_until(lambda: is_behind(site), "the metric", 20)
 
 
+def test_a_rollback_to_the_time_before_the_first_backup_is_noticed(tmp_path):
+    site = Site(tmp_path)
+    with site.serving("one", backup_to=""):
+        pass
+    roll_back(site, "put key lost")
+    with site.serving("image", backup_to="") as client:
+        client.compact([client.put("key", "other") for _ in range(9)][-1].revision, physical=True)
+    with site.serving("image"):
+        wait_until(lambda: is_behind(site), "the metric", 20)
+
+
 @pytest.mark.parametrize("mark", [None, b"", b"\xff", b"[]", b'{"format": 2}', b'{"format": 1}'])
 def test_a_run_without_the_archive_is_no_rollback_whatever_became_of_the_mark(site, mark):
     with site.serving("one", backup_to="") as client:
@@ -178,9 +189,13 @@ def test_a_rollback_that_loses_nothing_keeps_its_timeline(site):
     with site.serving("one"):
         assert ctl("role", "add", "kept", "--endpoints", site.endpoint)[0] == 0
     shutil.copytree(site.home / "one", site.home / "image")
-    for name in "one", "image":
-        with site.serving(name):
-            pass
+    with site.serving("one"):
+        pass
+    with site.serving("image", backup_to="") as client:  # its log must reach the archive's end
+        for _ in range(3):
+            client.put("key", "other")
+    with site.serving("image"):
+        pass
     assert (len(timelines(site)), pykvd.backup.verify(site.place).problems) == (1, ())
 
 
