@@ -5,6 +5,7 @@ environment is read and only then its errors appear, as in etcdctl.
 """
 
 import os
+import shlex
 from collections.abc import Iterable, Mapping
 from contextlib import ExitStack
 from functools import cached_property, partial
@@ -72,6 +73,16 @@ class Session:
         etcdctl makes it before it reads variables, so ETCDCTL_COMMAND_TIMEOUT does not count here.
         """
         return from_flags(self.given).command_timeout / SECOND
+
+    @property
+    def cluster_flags(self) -> tuple[str, ...]:
+        """The given flags that name the cluster, for advice with one of its revisions."""
+        values = {
+            "--endpoints": ",".join(self.given.get("endpoints") or ()),
+            "--discovery-srv": self.given.get("discovery_srv"),
+            "--discovery-srv-name": self.given.get("discovery_srv_name"),
+        }
+        return tuple(f"{name} {shlex.quote(value)}" for name, value in values.items() if value)
 
     @property
     def full_timeout_s(self) -> float:

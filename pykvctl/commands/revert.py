@@ -1,7 +1,6 @@
 """revert: give the keys below a prefix their values of an earlier moment."""
 
 import os
-import shlex
 import time
 from collections.abc import Iterator
 from functools import partial
@@ -41,6 +40,7 @@ T = TypeVar("T")
 @flag("--rev", type=INT, default=0, help="Go back to this revision")
 @flag("--at", type=STRING, default="", help="Go back to a time; 10m or 2d ago, 2026-01-01T10:00")
 @flag("--prune", type=BOOL, default=False, help="Delete the keys that did not exist then")
+@flag("--prefix", "is_prefix", type=BOOL, default=True, help="The argument is always a prefix")
 @flag("--dry-run", type=BOOL, default=False, help="Only print the differences")
 @flag("--keys-only", type=BOOL, default=False, help="Print the differences without values")
 @flag(
@@ -55,11 +55,14 @@ def revert(
     rev: int,
     at: str,
     prune: bool,
+    is_prefix: bool,
     dry_run: bool,
     keys_only: bool,
     any_prefix: bool,
 ) -> None:
     """Revert a prefix."""
+    if not is_prefix:
+        raise BadArgumentsError("revert takes only a prefix", "`undo` takes a single key")
     prefix = _prefix(args, prune=prune, any_prefix=any_prefix)
     if session.printer.name not in {"simple", "json"}:
         session.printer.unsupported()
@@ -152,10 +155,7 @@ def _run(session: Session, job: Revert, prefix: bytes, *, dry_run: bool, keys_on
 
 
 def _command(session: Session, prefix: bytes, revision: int, *, prune: bool) -> str:
-    """With the given endpoints: at another cluster the revision would mean something else."""
-    endpoints = session.given.get("endpoints")
-    flags = [f"--endpoints {shlex.quote(','.join(endpoints))}"] if endpoints else []
-    return revert_command(prefix, revision, *flags, prune=prune)
+    return revert_command(prefix, revision, *session.cluster_flags, prune=prune)
 
 
 def _summary(done: RevertResult, *, dry_run: bool) -> Iterator[str]:
@@ -166,7 +166,7 @@ def _summary(done: RevertResult, *, dry_run: bool) -> Iterator[str]:
     if kept := done.newer - done.deleted:
         yield f"newer keys that stay: {kept}; --prune deletes them"
     if done.leased:
-        yield f"keys with a lease, left alone: {done.leased}"
+        yield f"keys that have or had a lease, neither changed nor put back: {done.leased}"
 
 
 def _fields(done: RevertResult) -> dict[str, object]:

@@ -17,7 +17,7 @@ from pykvd.client.core.steps import Plan
 from pykvd.client.services.rescue_advice import FROM_BACKUP, command_line
 from pykvd.client.services.undo_choice import listing
 from pykvd.client.services.undoing import Undo, WouldNotExpireError, is_touch
-from pykvd.client.services.undoing_prefix import GO_BACK, Shortfall, Stop
+from pykvd.client.services.undoing_prefix import GO_BACK, Shortfall, Stop, going_back
 from pykvd.client.values import UndoResult
 from pykvd.common.etcd.keyrange import FROM_KEY
 from pykvd.common.flags.values import BOOL, INT
@@ -59,7 +59,7 @@ def undo(
     session.client.check_readable(key or FROM_KEY * prefix, session.timeout_s)
     undoing = Undo(session.client.engine, without_lease, dry_run, seconds(session.timeout_s))
     shortfalls: list[Shortfall] = []
-    undoing = undoing._replace(on_shortfall=shortfalls.append)
+    undoing = undoing._replace(on_shortfall=shortfalls.append, flags=session.cluster_flags)
     result = _run(session, undoing, key, rev, prefix=prefix)
     head = f"{'would undo' if dry_run else 'undid'} revision {result.revision}:"
     if prefix:
@@ -71,6 +71,9 @@ def undo(
     warn_of_freed(session, result.freed_early, dry_run=dry_run)
     if not prefix:
         _warn_of_value(session, key, result, dry_run=dry_run)
+    elif not (result.changes or shortfalls):
+        advice = going_back(key, {}, session.cluster_flags)
+        session.streams.error_line(f"hint: the keys are as before that deletion already; {advice}")
     for shortfall in shortfalls:
         _warn_of_shortfall(session, key, shortfall)
 

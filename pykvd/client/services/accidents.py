@@ -72,17 +72,30 @@ class Deletions:
         """The last deletion that emptied the prefix, and was no everyday work."""
         self.expiry: Candidate | None = None
         """A later one that emptied it of the keys of one lease, as an expiry does."""
+        self._permanent_at: dict[bytes, int] = {}
+        """For each permanent key that was given a lease, the revision before that."""
+        self.expired: dict[bytes, int] = {}
+        """The same, once the key is missing."""
 
     def take(self, events: list[Event]) -> None:
         """Note the events of one revision."""
         self.newest, self.last = events[0].revision, None
         for event in events:
             self._count += event.created - event.deleted
+            self._follow_lease(event)
             if not event.deleted:
                 self._written(event.kv)
         # Without `previous` if a compaction has just taken it.
         if pairs := [event.previous or event.kv for event in events if event.deleted]:
             self._deleted(pairs)
+
+    def _follow_lease(self, event: Event) -> None:
+        self.expired.pop(event.key, None)
+        if event.kv.lease:
+            if event.previous and _is_data(event.previous):
+                self._permanent_at[event.key] = event.revision - 1
+        elif (moment := self._permanent_at.pop(event.key, 0)) and event.deleted:
+            self.expired[event.key] = moment
 
     def _written(self, pair: KeyValue) -> None:
         if deletion := self._by_key.pop(pair.key, None):
@@ -132,7 +145,7 @@ class Deletions:
         return sorted(set(self._by_key.values()), key=lambda each: each.revision)
 
     def others(self, revision: int) -> list[Candidate]:
-        """The deletions beside this one that are worth a word: not each single key of the past."""
+        """The deletions beside this one that a user may mean: not each single key of the past."""
         unrestored = self.unrestored()
         known = (*unrestored, *self.doubtful, self.emptying, self.expiry, self.last)
         series = {each.series for each in known if each and each.revision == revision}
@@ -169,6 +182,12 @@ def _earlier_parts(last: Candidate, rest: list[Candidate]) -> list[Candidate]:
 
 
 def moments_before(deletions: list[Candidate]) -> Counter[int]:
+    """The revisions before the last series of deletions and before all, with counts of keys."""
+    last = max((each.series for each in deletions), default=0)
+    return _covering([each for each in deletions if each.series == last]) | _covering(deletions)
+
+
+def _covering(deletions: list[Candidate]) -> Counter[int]:
     """The fewest revisions that have all missing keys of the deletions, and how many each has."""
     moments, moment = Counter[int](), 0
     for each in sorted(deletions, key=lambda each: each.revision):

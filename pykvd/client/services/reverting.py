@@ -213,12 +213,13 @@ class Revert:
         """Warnings for a revert that has ended without reaching its aim."""
         if not (self.total or self._counts["-"]):
             yield f"revision {self._revision} had no keys below {quote(self._prefix)}"
-        for keys, which in (
-            (self._expiring, "that were permanent and now have a lease"),
-            (self._skipped, "that another client changed meanwhile"),
+        for keys, which, remedy in (
+            (self._expiring, "that were permanent and now have a lease", "delete them"),
+            (self._skipped, "that another client changed meanwhile", "stop it"),
         ):
             if keys:
-                yield f"keys {which} are left alone: {len(keys)}, such as {quote(keys[0])}"
+                count = f"{len(keys)}, such as {quote(keys[0])}"
+                yield f"keys {which} are left alone: {count}; {remedy}, and revert again"
 
     def how_to_go_on(self, spell: Callable[..., str]) -> str:
         """After a stop; `spell` is `revert_command` or `revert_call`."""

@@ -136,13 +136,18 @@ class Choice:
         raise _offering(errors.NothingToUndo, text, (yield from self.described([*others, last])))
 
     def others(self, revision: int) -> list[Candidate]:
-        """The deletions whose keys an undo of this revision leaves missing."""
+        """The deletions beside this revision that a user may mean."""
         found = *self._deletions.others(revision), *self._doubtful, *self._expiries
         return [each for each in found if each.missing and each.revision != revision]
 
     def unrestored(self) -> list[Candidate]:
         """All deletions with missing keys that could be an accident."""
         return list({*self._deletions.unrestored(), *self.others(0)})
+
+    @property
+    def expired(self) -> dict[bytes, int]:
+        """See `Deletions.expired`."""
+        return self._deletions.expired
 
     def _is_recent(self, deletion: Candidate) -> Plan[bool]:
         """True also if the server does not know the time."""

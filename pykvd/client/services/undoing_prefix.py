@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from contextlib import suppress
 from dataclasses import dataclass, field
+from itertools import starmap
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from pykvd.client import errors, txn
@@ -93,6 +94,7 @@ class PrefixUndo:
         *,
         without_lease: bool,
         dry_run: bool,
+        flags: Sequence[str],
     ) -> None:
         self._engine = engine
         self._prefix = prefix
@@ -102,6 +104,7 @@ class PrefixUndo:
         self._on_shortfall = on_shortfall
         self._without_lease = without_lease
         self._dry_run = dry_run
+        self._flags = flags
         self._choice = Choice(engine, prefix, timeout, without_lease=without_lease)
 
     def run(self, wanted: int) -> Plan[UndoResult]:
@@ -111,8 +114,12 @@ class PrefixUndo:
             return (yield from self._undo(work))
         except REFUSALS as error:
             moments = (
-                Counter([wanted - 1]) if wanted > 1 else moments_before(self._choice.unrestored())
+                Counter({wanted - 1: 0})
+                if wanted > 1
+                else moments_before(self._choice.unrestored())
             )
+            if expired := self._choice.expired:
+                moments[min(expired.values())] += len(expired)
             error.add_note(self._advice(moments))
             raise
 
@@ -236,7 +243,7 @@ class PrefixUndo:
 
     def _undo(self, work: _Work) -> Plan[UndoResult]:
         revision, pairs, keys = work.revision, work.pairs, {kv.key for kv in work.pairs}
-        others = self._choice.others(revision)
+        others = [each for each in self._choice.unrestored() if each.revision != revision]
         described = yield from self._choice.described(others)
         delayed = yield from delays.cut_short(self._engine, keys, revision, self._timeout)
         if not self._dry_run:
@@ -248,7 +255,8 @@ class PrefixUndo:
         result = UndoResult(revision, changes, sorted(work.skipped | overtaken), work.lease_ended)
         result.held, result.need_revision = sorted(work.held), sorted(work.need_revision)
         result.freed_early = [key for key in delayed if key not in overtaken]
-        result.other_deletions = described
+        likely = {each.revision for each in self._choice.others(revision)}
+        result.other_deletions = [each for each in described if each.revision in likely]
         self._report(work, described, moments_before(others))
         return result
 
@@ -286,7 +294,10 @@ class PrefixUndo:
     def _report(self, work: _Work, others: list[Deletion], moments: Counter[int]) -> None:
         reasons, before = [], work.revision - 1
         before_overwrites = min(work.overwritten.values(), default=0) - 1
+        expired = self._choice.expired.keys() - {kv.key for kv in work.pairs}
+        before_leases = min(self._choice.expired.values(), default=0)
         for keys, moment, which in (
+            (expired, before_leases, "missing that were permanent until they got a lease"),
             (work.differing, before, "not restored, as they have changed since"),
             (work.lease_ended, before, "not restored, as their lease has ended"),
             (work.need_revision, before, "not restored, as they are named after their lease"),
@@ -296,14 +307,24 @@ class PrefixUndo:
                 reasons.append(f"keys {which}: {len(keys)}, such as {quote(min(keys))}")
                 moments[moment] += len(keys)
         if reasons or others:
-            self._on_shortfall(Shortfall(reasons, others, self._advice(moments)))
+            self._on_shortfall(Shortfall(reasons, others, self._advice(moments, before)))
 
-    def _advice(self, moments: Counter[int]) -> str:
-        """Names the moments that have most of the keys."""
-        prefix = prefix_of(self._engine) + self._prefix
-        revisions = [str(revision) for revision, _ in moments.most_common(MOMENTS)] or ["REVISION"]
-        commands = " or ".join(f"`{revert_command(prefix, each)}`" for each in revisions)
-        return (
-            f"{GO_BACK}, run {commands}, first with --dry-run: it overwrites later values, and "
-            "leaves leased keys alone"
-        )
+    def _advice(self, moments: Counter[int], undone: int = 0) -> str:
+        """Names the undo's own moment or the latest, which takes back least; then the largest."""
+        first = sorted(moments, key=lambda each: (each == undone, each))[-1:]
+        named = {each: moments[each] for each in first} | dict(moments.most_common(MOMENTS - 1))
+        return going_back(prefix_of(self._engine) + self._prefix, named, self._flags)
+
+
+def going_back(prefix: bytes, moments: dict[int, int], flags: Sequence[str]) -> str:
+    """The advice to revert; `moments` has revisions, and how many keys each is known to mend."""
+
+    def command(revision: int | str, count: int) -> str:
+        purpose = f" for {count} key{'s' * (count > 1)}" if count else ""
+        return f"`{revert_command(prefix, revision, *flags)}`{purpose}"
+
+    commands = " or ".join(starmap(command, moments.items())) or command("REVISION", 0)
+    return (
+        f"{GO_BACK}, run {commands}, first with --dry-run: it overwrites later values, and "
+        "leaves leased keys alone"
+    )

@@ -170,10 +170,28 @@ def late(monkeypatch):
     monkeypatch.setattr("pykvd.client.services.undo_choice.AT_ONCE", timedelta(seconds=-5))
 
 
+def offered(name, text):
+    """The revisions of a message's reverts, whose prefix needs the namespace, and their counts."""
+    command = f"`pykvctl revert '{re.escape(name)}' --rev (\\d+)` for (\\d+) key"
+    return {int(revision): int(count) for revision, count in re.findall(command, str(text))}
+
+
 def follow(db, name, text):
-    """Make the first revert that a message names, which needs the namespace in its prefix."""
-    found = re.search(f"`pykvctl revert '{re.escape(name)}' --rev (\\d+)`", str(text))
-    db.revert("", revision=int(found[1]))
+    """Make the first revert for the most keys."""
+    counts = offered(name, text)
+    db.revert("", revision=max(counts, key=counts.get))
+
+
+def test_the_first_revert_does_not_go_back_before_older_deletions(app, name):
+    app.put_many(DATA)
+    first = app.put("cart", "1").revision
+    app.delete("cart")
+    good = app.put("orders", "1").revision
+    app.delete("item/", prefix=True)
+    app.put("orders", "2")
+    with pytest.raises(NothingToUndo) as refusal:
+        app.undo("", prefix=True)
+    assert [*offered(name, refusal.value.__notes__[-1]).items()] == [(good, 20), (first, 21)]
 
 
 def a_clean_up(db):
@@ -244,9 +262,45 @@ def partly_deleted_again(db):
     db.delete("item/00")
 
 
+def moved_and_deleted(db):
+    for key in DATA:
+        db.put(f"new/{key}", "moved")
+        db.delete(key)
+    db.delete("new/", prefix=True)
+
+
+def expired(db):
+    for key in DATA:
+        with db.lease(600) as lease:
+            db.put(key, "bad", lease=lease.id)
+
+
+def expired_before_a_clean_up(db):
+    db.put("zone", "1")
+    expired(db)
+    a_clean_up(db)
+
+
+def test_a_refusal_has_the_revert_for_keys_that_were_given_a_lease(app, name):
+    app.put_many(DATA)
+    expired(app)
+    with pytest.raises(LeaseNotFound) as refusal:
+        app.undo("", prefix=True)
+    follow(app, name, refusal.value.__notes__[-1])
+    assert values(app) == DATA
+
+
 @pytest.mark.parametrize("is_own", [False, True])
 @pytest.mark.parametrize(
-    "damage", [folder_by_folder, in_three_steps, reseeded, partly_deleted_again]
+    "damage",
+    [
+        folder_by_folder,
+        in_three_steps,
+        reseeded,
+        partly_deleted_again,
+        moved_and_deleted,
+        expired_before_a_clean_up,
+    ],
 )
 def test_a_warning_has_the_revert_for_the_rest(app, rescuer, name, damage, is_own):
     app.put_many(DATA)

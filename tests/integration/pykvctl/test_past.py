@@ -305,8 +305,25 @@ def test_an_undo_that_falls_short_prints_the_revert(ours: Cli, damage, status) -
     for words in damage:
         ours(*words.split())
     _, err, code = warned(ours, "undo", "/p/", "--prefix")
-    ours(*re.search("`pykvctl (revert .*?)`", err)[1].split())
+    ours(*re.search("`pykvctl (revert .*?)`", err)[1].split(), "--prefix")  # typed by habit
     assert (code, ours("get", "/p/", "--prefix", "--print-value-only")) == (status, "good\n" * 4)
+
+
+@pytest.mark.parametrize(
+    "damage",
+    [
+        ["del /p/a --prefix", "del /p/b --prefix"],
+        ["del /p/a1"],
+        ["del /p/ --prefix", "put /p/a1 bad"] * 2,
+        ["del /p/ --prefix", "undo /p/ --prefix"],
+    ],
+)
+def test_the_revert_that_undo_names_goes_to_the_same_cluster(ours: Cli, damage) -> None:
+    for words in [*(f"put /p/{key} good" for key in ("a1", "a2", "b1", "b2")), *damage]:
+        ours(*words.split())
+    given, ours.environ = f"--endpoints {ours.server.endpoint}", {}
+    _, err, _ = warned(ours, "undo", "/p/", "--prefix", *given.split())
+    assert {given in each for each in re.findall("`pykvctl revert .*?`", err)} == {True}
 
 
 def test_undo_names_the_way_to_a_key_that_is_named_after_its_lease(cli: Cli) -> None:

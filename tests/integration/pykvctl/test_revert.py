@@ -47,7 +47,7 @@ def test_it_says_what_it_does(client, cli):
 + "/a/gone"
 reverted to revision {good}: 1 added, 1 changed, 0 deleted, 1 unchanged
 newer keys that stay: 1; --prune deletes them
-keys with a lease, left alone: 1
+keys that have or had a lease, neither changed nor put back: 1
 """
     assert cli(*words, "--dry-run") == report.replace("reverted", "would revert")
     back = f"`pykvctl revert /a/ --rev {start} --prune` takes this back\n"
