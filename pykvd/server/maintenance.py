@@ -95,7 +95,7 @@ class MaintenanceTasks:
         self._addresses = Addresses(node.local, node.peers, node.reconfigurer, config)
         self.archiver = _make_archiver(node, config, archive) if archive else None
         self._marks = self.archiver.marks if self.archiver else MarkKeeper(source_of(node))
-        self._exchange: asyncio.Task[None] | None = None
+        self._exchange: asyncio.Task[bool] | None = None
         state = self.archiver.state if self.archiver else None
         self.metrics = Metrics(
             node, config, self._prober, self._monitor, self._scrubber, state, memory=memory_use

@@ -67,6 +67,10 @@ def test_a_compaction_drops_times_before_a_restarted_leader_has_archived_them() 
     assert run_archive(7530059).counts["covered time that its writer could not date"]
 
 
+def test_a_leader_archives_nothing_until_a_majority_has_its_mark() -> None:
+    assert run_archive(8210348).counts["restored"]
+
+
 def test_a_frozen_leader_joins_the_history_that_its_successor_began() -> None:
     assert run_archive(9970403).counts["restored"]
 

@@ -17,6 +17,7 @@ from pykvd.cluster.archiver.archive_formats import Tip, format_of, history_of
 from pykvd.cluster.archiver.backlog import Backlog, Log
 from pykvd.cluster.archiver.change_feed import ChangeFeed
 from pykvd.cluster.archiver.losses import find_continuable
+from pykvd.cluster.archiver.marks import NO_MAJORITY
 from pykvd.cluster.archiver.origin import Origin
 from pykvd.cluster.archiver.own_history import own_histories
 from pykvd.cluster.archiver.parts import Parts
@@ -103,10 +104,6 @@ class Writer:
         origin = Origin(self._parts, catalog, self.history)
         if found:
             origin.continues(found)
-            self.sole.begin_after(found)
-            for name in self.format.ends(found):
-                if await self._continue_from(name):
-                    break
         elif shared:
             origin.splits(shared)
         else:
@@ -114,8 +111,14 @@ class Writer:
         self._parent = origin.parent
         if leads:
             await write_links(self._parts, self.history, origin.links, is_new=not found)
-        if self.format.has_entries and (found or leads):
-            await self._marks.open(self.history)
+        needs_mark = self.format.has_entries and (found or leads)
+        if needs_mark and not await self._marks.open(self.history):
+            raise ArchiveError(NO_MAJORITY)
+        if found:
+            self.sole.begin_after(found)
+            for name in self.format.ends(found):
+                if await self._continue_from(name):
+                    break
         self.joined = True
         return found
 
