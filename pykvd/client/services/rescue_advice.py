@@ -53,6 +53,8 @@ def keeping_history(revision: int, verb: str) -> Iterator[None]:
         error.add_note(
             "hint: a compaction of all history would drop the old values for good. If you make "
             f"room so, go no further than `pykvctl compaction --physical {revision}`, "
-            f"whatever the doctor suggests; then `pykvctl defrag --cluster`, and {verb} again"
+            f"whatever the doctor suggests; then `pykvctl defrag --cluster`, and {verb} again. "
+            "If it is the quota of a prefix (`pykvctl quota list`), only a higher one helps, "
+            "or deleting keys, as `revert --prune` does first"
         )
         raise

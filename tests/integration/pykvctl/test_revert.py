@@ -50,7 +50,7 @@ newer keys that stay: 1; --prune deletes them
 keys that have or had a lease, neither changed nor put back: 1
 """
     assert cli(*words, "--dry-run") == report.replace("reverted", "would revert")
-    back = f"`pykvctl revert /a/ --rev {start} --prune` takes this back\n"
+    back = f"`pykvctl revert /a/ --rev {start} --prune` takes this back, and all later writes\n"
     assert warned(cli, *words) == (report + back, "", 0)
     found = json.loads(cli(*words, "--prune", "-w", "json"))
     assert [each["type"] for each in found["changes"]] == ["removed"]
