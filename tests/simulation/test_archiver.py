@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 from typing import TYPE_CHECKING
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -63,7 +64,9 @@ def test_a_deposed_leader_writes_on_at_the_revision_where_its_successor_began() 
     assert run_archive(9951727).counts["covered time"]
 
 
-def test_a_compaction_drops_times_before_a_restarted_leader_has_archived_them() -> None:
+def test_a_compaction_drops_times_before_a_restarted_leader_has_archived_them(monkeypatch):
+    # Format 1 needs no marks, and their messages would change this rare run's draws.
+    monkeypatch.setattr("pykvd.cluster.archiver.marks.MarkKeeper.exchange", AsyncMock())
     assert run_archive(7530059).counts["covered time that its writer could not date"]
 
 
