@@ -1,8 +1,10 @@
 """Works out the links that a leader records about its store when it begins to archive."""
 
-from pykvd.cluster.archiver.losses import has_all_of
+from pykvd.cluster.archiver.losses import find_continuable, has_all_of
+from pykvd.cluster.archiver.marks import OPEN
 from pykvd.cluster.archiver.own_history import find_own, histories_like, own_histories
 from pykvd.cluster.archiver.parts import Parts
+from pykvd.common.logs import get_logger
 from pykvd.store.archive import PARENT_KEY, REPLACED_KEY
 from pykvd.store.archive.catalog import Catalog
 from pykvd.store.archive.history import RestorableHistory
@@ -10,6 +12,8 @@ from pykvd.store.archive.links import Link, LinkKind
 from pykvd.store.archive.names import History
 from pykvd.store.membership import cluster_id
 from pykvd.store.mvcc.tables import META_TABLE
+
+_log = get_logger("backup")
 
 
 class Origin:
@@ -58,6 +62,12 @@ class Origin:
                 has_all = each in ahead and await has_all_of(self._parts, each)
                 self._link(LinkKind.SPLIT if has_all else LinkKind.BEHIND, each)
             return
+        mark = self._parts.marks.mark
+        if mark.identity == self._history.identity and mark.until != OPEN:
+            _log.warn(
+                "the archive lacks this store's earlier backups, and cannot show a rollback",
+                advice="unless --backup-to is a new place, stop the server and mount the archive",
+            )
         histories = self._catalog.histories
         backend, former = self._source.applier.store.backend, self._source.applier.cluster.former
         meta = dict(await backend.read(lambda environment: environment.table(META_TABLE)))
@@ -65,8 +75,7 @@ class Origin:
         forced = [e for identity in former for e in histories[::-1] if e.id.identity == identity]
         is_restored = PARENT_KEY in meta or REPLACED_KEY in meta
         if forced:
-            self._follows(LinkKind.FORCED, await find_own(self._parts, forced) or forced[0])
-            self._link(LinkKind.RETIRED, *(e for e in forced if e.id.number == self.parent))
+            await self._forced(forced)
         elif is_restored:
             self._restored(meta)
         if not self.parent and (upgraded := await find_own(self._parts, of_format_1)):
@@ -80,6 +89,14 @@ class Origin:
     def _follows(self, kind: LinkKind, parent: RestorableHistory | None) -> None:
         self.parent = parent.id.number if parent else 0
         self._link(kind, parent)
+
+    async def _forced(self, former: list[RestorableHistory]) -> None:
+        """The user has given up the other members, but may not know what they had archived."""
+        own = await find_continuable(self._parts, former)
+        parent = own or former[0]
+        self._follows(LinkKind.FORCED, parent)
+        has_all = own or await has_all_of(self._parts, parent)
+        self._link(LinkKind.RETIRED if has_all else LinkKind.EMPTY, parent)
 
     def _restored(self, meta: dict[bytes, bytes]) -> None:
         histories = self._catalog.histories

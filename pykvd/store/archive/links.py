@@ -24,7 +24,7 @@ class LinkKind(StrEnum):
     FORCED = "forced"
     """It was started with --force-new-cluster."""
     EMPTY = "empty"
-    """It was new and had the IDs of the earlier store, or replaced a store that lacked its data."""
+    """It was new and had the IDs of the earlier store, or took its place without all its data."""
     BEHIND = "behind"
     """It was started on an older copy of the earlier store."""
     SPLIT = "split"

@@ -1,6 +1,7 @@
 """Three processes that archive."""
 
 import json
+import re
 import shutil
 import urllib.request
 from pathlib import Path
@@ -79,6 +80,31 @@ def test_a_cluster_knows_after_an_outage_whether_it_was_rolled_back(tmp_path, is
         wait_archived(place, revision)
     problems = pykvd.backup.verify(place).problems
     assert ["started on an older copy" in each for each in problems] == [True] * is_rolled_back
+
+
+@pytest.mark.parametrize("is_behind", [True, False])
+def test_a_survivor_says_whether_the_archive_has_later_writes(tmp_path, is_behind):
+    with clustered(flags=(*QUICK, f"--backup-to={tmp_path}", "--backup-lag=100ms")) as cluster:
+        cluster.start()
+        wait_archived(tmp_path, last := write(cluster, 1))
+        cluster.wait_equal()
+        survivor = cluster.followers()[0]
+        survivor.terminate()
+        survivor.wait_exit()
+        if is_behind:
+            wait_archived(tmp_path, last := write(cluster, 2))
+        stop_all(cluster)
+        survivor.flags += ("--force-new-cluster",)
+        survivor.spawn()
+        survivor.wait_ready()
+        wait_archived(tmp_path, newest := write(cluster, 5))
+    problems = pykvd.backup.verify(tmp_path).problems
+    assert ["lacks the data" in each for each in problems] == [True] * is_behind
+    assert pykvd.backup.read(tmp_path)[0].revision == newest
+    for lost, own in re.findall(r"--timeline (\w+) --successor (\w+)", str(problems)):
+        assert pykvd.backup.read(tmp_path, history=lost)[0].revision == last
+        pykvd.backup.retire(tmp_path, lost, successor=own)
+    assert not pykvd.backup.verify(tmp_path).problems
 
 
 @pytest.mark.long

@@ -173,6 +173,13 @@ def test_a_rollback_to_the_time_before_the_first_backup_is_noticed(tmp_path):
         wait_until(lambda: is_behind(site), "the metric", 20)
 
 
+def test_a_store_says_that_its_earlier_backups_are_not_there(site, caplog):
+    assert not [each for each in caplog.get_records("setup") if "earlier backups" in each.msg]
+    (site.home / "archive").rename(site.home / "not mounted")
+    with site.serving("one"):
+        wait_until(lambda: "lacks this store's earlier backups" in caplog.text, "the warning", 20)
+
+
 @pytest.mark.parametrize("mark", [None, b"", b"\xff", b"[]", b'{"format": 2}', b'{"format": 1}'])
 def test_a_run_without_the_archive_is_no_rollback_whatever_became_of_the_mark(site, mark):
     with site.serving("one", backup_to="") as client:
