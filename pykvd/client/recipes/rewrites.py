@@ -27,7 +27,9 @@ OnRewrite = Literal["auto", "deliver", "progress"]
 
 # The warnings of "auto", each after the item's key.
 _CHOOSE: Final = '; pass on_rewrite="progress" if the job writes to it, else "deliver"'
-TAKEN_FOR_PROGRESS: Final = "was written in a second claim, which is taken for progress" + _CHOOSE
+TAKEN_FOR_PROGRESS: Final = (
+    "was written in a second claim; that is taken for progress, and not delivered" + _CHOOSE
+)
 KEEPS_COMING: Final = "comes again and again, because another client writes to it" + _CHOOSE
 DISCARDED: Final = "was written by its worker's client, and that value is discarded" + _CHOOSE
 COMPACTED: Final = (

@@ -132,8 +132,8 @@ class Revert:
         count.revision = self._revision
         with _naming_backups():
             self.total = (yield from calls.range_(self._engine, count, self._timeout)).count
-        # Deletions come first, because newer keys may have used up the prefix's quota.
-        for selects in [_is_newer] * self._prune + [self._must_restore]:
+        # The damage may have used up the prefix's quota.
+        for selects in [_frees_space] * self._prune + [self._must_restore]:
             self._passes.append((_Comparison(self._prefix, self._start, self._revision), selects))
 
     @property
@@ -183,7 +183,7 @@ class Revert:
         elif now and now.value == then.value:
             self._counts["unchanged"] += 1
         else:
-            return True
+            return not (self._prune and _frees_space(difference))  # the first pass has done that
         return False
 
     def _skip(self, difference: Difference, refusal: errors.EtcdError | None) -> None:
@@ -231,9 +231,11 @@ class Revert:
         )
 
 
-def _is_newer(difference: Difference) -> bool:
+def _frees_space(difference: Difference) -> bool:
     now, then = difference
-    return bool(now and not now.lease and not then)
+    if not now or now.lease:
+        return False
+    return not then or (not then.lease and len(then.value) < len(now.value))
 
 
 class _Pages:

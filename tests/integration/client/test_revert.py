@@ -184,6 +184,19 @@ def test_pruning_frees_the_quota_first(make):
         assert values(app) == MANY
 
 
+def test_with_prune_values_shrink_before_others_grow(make):
+    with running(PYKVD) as server:
+        db = make(server.endpoint)
+        app = db.namespace("app/")
+        app.put_many(dict.fromkeys(MANY, "x" * 1000))
+        good = app.put("~last", "small").revision
+        app.put_many(dict.fromkeys(MANY, ""))
+        app.put("~last", "x" * 1000 * len(MANY))
+        db.quotas.set("app/", max_bytes=1200 * len(MANY))
+        done = app.revert("", revision=good, prune=True)
+        assert (done.changed, done.skipped) == (len(MANY) + 1, [])
+
+
 def test_a_time_needs_pykvd(app, kind):
     good = app.put("k", "good").revision
     if kind is not PYKVD:
