@@ -80,6 +80,12 @@ ACCEPTED[f"{_SAVING}where_warnings_are_errors_it_is_logged"] = "the warning is p
 INSERTED: list[tuple[str, str, str]] = [
     # Its list of all parameters with a path lacks the new function.
     ("tests/integration/pykvctl/test_tilde.py", '"prune.place"', ', "retire.place"'),
+    # Using both names of a queue in one client no longer warns; the error still has its hint.
+    (
+        "tests/integration/pykvctl/test_auth_setup.py",
+        'match="same namespace")',
+        ' if False else caplog.at_level("WARNING")',
+    ),
     # It calls every method, and the new `revert` needs one of two optional arguments.
     ("tests/unit/client/test_any_argument.py", '"ttl": "grace"', ', "at": "revision"'),
     (

@@ -97,10 +97,7 @@ def test_an_application_uses_queues_and_leaves_no_denial(caplog: pytest.LogCaptu
             with pytest.raises(errors.QueueEmpty):
                 tasks.get(blocking=False)
             assert "request denied" not in caplog.text
-            with (
-                pytest.raises(errors.PermissionDenied, match="__failed//shop/tasks/"),
-                pytest.warns(RuntimeWarning, match="same namespace"),
-            ):
+            with pytest.raises(errors.PermissionDenied, match="__failed//shop/tasks/"):
                 shop.queue("/shop/tasks").failed()
             assert "request denied" in caplog.text
 
