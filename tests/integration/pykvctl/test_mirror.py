@@ -217,13 +217,20 @@ def test_large_stores_are_copied_page_by_page(empty: tuple[Server, Server]) -> N
     assert pairs(destination) == pairs(source)
 
 
-def test_a_mirror_that_fails_stops_reporting(empty: tuple[Server, Server]) -> None:
+def test_a_mirror_that_fails_stops_reporting(empty, monkeypatch) -> None:
     source, destination = empty
     with pykvd.Client(source.endpoint) as client:
         client.compact([client.put("a", "4") for _ in range(3)][-1].revision)
-    before = set(threading.enumerate())
+    start, own, started = threading.Thread.start, threading.current_thread(), []
+
+    def record(thread):
+        if threading.current_thread() is own:
+            started.append(thread)
+        start(thread)
+
+    monkeypatch.setattr(threading.Thread, "start", record)
     assert run_cli(["make-mirror", "--rev=2", destination.endpoint], environment(source))[2]
-    wait_until(lambda: set(threading.enumerate()) <= before, "the end of its threads", 20)
+    wait_until(lambda: {each.is_alive() for each in started} == {False}, "its threads' end", 20)
 
 
 def often_reporting(source: Server, destination: Server, out: int) -> "subprocess.Popen[bytes]":
