@@ -40,12 +40,7 @@ def report(request: HttpRequest, name: str) -> HttpResponse:
 
 def work(api: str) -> None:
     while True:
-        claim = jobs.claim(
-            attempts=5,
-            retry_delay=lambda attempt: 2**attempt,
-            on_lost="ignore",
-            on_rewrite="deliver",
-        )
+        claim = jobs.claim(attempts=5, retry_delay=5, on_lost="ignore", on_rewrite="deliver")
         try:
             with claim as name, db.semaphore("locks/slow-api", 2):
                 result = db.get(b"results/" + name)

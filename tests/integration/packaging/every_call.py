@@ -178,6 +178,7 @@ def administer(root):
     maintenance.save_snapshot("snapshot.db")
     with maintenance.snapshot() as pieces:
         assert b"".join(pieces)
+        pieces.close()
     refused(errors.EtcdError, cluster.add, member.peer_urls)
     refused(errors.MemberNotLearner, cluster.promote, member.id)
     refused(errors.MemberNotFound, cluster.update, 1, member.peer_urls)
