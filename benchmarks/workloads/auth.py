@@ -15,18 +15,18 @@ _GRANTS = 10
 _KEY_COUNT = 100_000
 
 
-async def enable_auth(port: int) -> None:
-    """Add root and the user, and turn auth on."""
+async def enable_auth(port: int, writer: str = _USER) -> None:
+    """Add root and a user, and turn auth on."""
     connection = await connect(port)
     try:
-        for name in ("root", _USER):
+        for name in ("root", writer):
             user = rpc_pb2.AuthUserAddRequest(name=name, password=_PASSWORD)
             user.options.no_password = False  # etcd 3.4 needs the field
             await _ask(connection, port, "UserAdd", user)
         await _ask(connection, port, "RoleAdd", rpc_pb2.AuthRoleAddRequest(name="writers"))
         for number in range(_GRANTS):
             await _ask(connection, port, "RoleGrantPermission", _grant(number))
-        for name, role in (("root", "root"), (_USER, "writers")):
+        for name, role in (("root", "root"), (writer, "writers")):
             request = rpc_pb2.AuthUserGrantRoleRequest(user=name, role=role)
             await _ask(connection, port, "UserGrantRole", request)
         await _ask(connection, port, "AuthEnable", rpc_pb2.AuthEnableRequest())
