@@ -280,6 +280,11 @@ class RawNode:
         """The current term."""
         return self._raft.term
 
+    @property
+    def commit(self) -> int:
+        """The last index that is known to be committed."""
+        return self._raft.log.commit
+
     def reads_overlap(self) -> bool:
         """Whether several rounds of reads are in flight: fewer Readys would make larger rounds."""
         return self._raft.reads.overlap()

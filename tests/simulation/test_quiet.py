@@ -3,7 +3,9 @@
 import pytest
 
 from pykvd.cluster.node.ticker import IDLE_TICK_S
+from pykvd.pb import rpc_pb2 as rpc
 from pykvd.raft import NONE, MessageKind
+from tests.simulation.simulator.operation import Method
 from tests.simulation.simulator.script import Script
 from tests.simulation.simulator.world import HEARTBEAT_SECONDS
 
@@ -43,3 +45,21 @@ def test_a_follower_is_the_partner_if_it_proposed_and_is_enough(monkeypatch, siz
             is_enough = size == 3 and process is not script.leader
             assert set(partners) == {process.id if is_enough else NONE}
             partners.clear()
+
+
+def test_renewals_at_a_follower_share_their_requests_to_the_leader(monkeypatch):
+    def record(member, kind, *rest):
+        kinds.append(kind)
+        return call(member, kind, *rest)
+
+    with Script(size=3) as script:
+        follower = script.followers[0]
+        script.do(follower, Method.GRANT, rpc.LeaseGrantRequest(ID=7, TTL=60))
+        script.run(1)
+        call, kinds = follower.node.peers.network.call, []
+        monkeypatch.setattr(follower.node.peers.network, "call", record)
+        request = rpc.LeaseKeepAliveRequest(ID=7)
+        renewals = [script.ask(follower, Method.KEEP_ALIVE, request) for _ in range(100)]
+        script.run(1)
+        assert {each.response.TTL for each in renewals} == {60}
+        assert 0 < sum(kind.startswith("lease") for kind in kinds) <= 10

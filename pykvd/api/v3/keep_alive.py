@@ -5,6 +5,7 @@ from collections import deque
 
 from pykvd.api.v3.access import Access, Caller
 from pykvd.api.v3.decode import decode
+from pykvd.api.v3.renewals import Renewals
 from pykvd.cluster.node.local_member import LocalMember
 from pykvd.cluster.node.peers import CALLS_AT_ONCE, Peers
 from pykvd.cluster.node.read.local_reads import LocalReads
@@ -36,6 +37,7 @@ class KeepAliveStream:
         peers: Peers,
         reads: LocalReads,
         access: Access,
+        renewals: Renewals,
         stream: Stream,
     ) -> None:
         self._local = local
@@ -43,10 +45,11 @@ class KeepAliveStream:
         self._peers = peers
         self._reads = reads
         self._access = access
+        self._from_memory = renewals
         self._stream = stream
         self._renewals: deque[_Renewal] = deque()
-        #: The renewals that have no task yet, each with its lease id and request.
-        self._unasked: deque[tuple[int, bytes, _Renewal]] = deque()
+        #: The renewals that have no task yet, each with its lease id and caller.
+        self._unasked: deque[tuple[int, Caller, _Renewal]] = deque()
         self._half_closed = False
         self._tasks: set[asyncio.Task[None]] = set()
         self._now = asyncio.get_running_loop().time
@@ -61,16 +64,12 @@ class KeepAliveStream:
             self._lease_id = lease_id = decode(rpc.LeaseKeepAliveRequest, message).ID
             self._identity = LEASE_ID_FIELD + varint(lease_id) if lease_id else b""
             self._request = message
-        lessor, lease_id = self._applier.lessor, self._lease_id
+        lease_id = self._lease_id
         start = self._applier.present_header() + self._identity
-        if self._applier.auth.enabled:
-            self._permit(lease_id)
-        now = self._now()
-        lease = lessor.leases.get(lease_id) if self._local.renews_leases(now) else None
-        if lease is not None and not (
-            lease.recorded or lessor.frozen or self._local.covers_renewal
-        ):
-            answer = start + _lasting(lessor.renew(lease_id, now))
+        caller = self._permit(lease_id) if self._applier.auth.enabled else None
+        ttl = self._from_memory.renew_here(lease_id)
+        if ttl is not None:
+            answer = start + _lasting(ttl)
             if self._renewals:
                 self._renewals.append(_Renewal(answer, is_whole=True))
             else:
@@ -80,14 +79,14 @@ class KeepAliveStream:
         self._renewals.append(renewal)
         # A leader queues no renewal: it must keep its lease alive even while the disk stalls.
         if len(self._tasks) < CALLS_AT_ONCE or self._local.is_leader:
-            self._ask(lease_id, message, renewal)
+            self._ask(lease_id, caller, renewal)
             return
         if not self._unasked:
             self._stream.pause_reading()
-        self._unasked.append((lease_id, message, renewal))
+        self._unasked.append((lease_id, caller, renewal))
 
-    def _ask(self, lease_id: int, message: bytes, renewal: "_Renewal") -> None:
-        work = self._ask_leader(lease_id, message, renewal)
+    def _ask(self, lease_id: int, caller: Caller, renewal: "_Renewal") -> None:
+        work = self._ask_leader(lease_id, caller, renewal)
         task = asyncio.get_running_loop().create_task(work)
         self._tasks.add(task)
         task.add_done_callback(self._ask_next)
@@ -106,19 +105,27 @@ class KeepAliveStream:
         check = self._applier.permissions.check_lease_writes
         return self._access.permit(self._stream, "lease_keep_alive", check, lease_id)
 
-    async def _ask_leader(self, lease_id: int, message: bytes, renewal: "_Renewal") -> None:
+    async def _ask_leader(self, lease_id: int, caller: Caller, renewal: "_Renewal") -> None:
         try:
-            auth = self._applier.auth
-            if auth.enabled and not auth.is_admin(self._permit(lease_id)):
-                # The leader does not learn who renews, so this member must know the lease's keys.
-                await self._reads.read_barrier()
-                self._permit(lease_id)
-            ttl = await self._peers.repeat_at_leader(KEEP_ALIVE, message)
-            renewal.answer += _lasting(int(ttl))
+            deadline = self._now() + self._local.config.request_timeout
+            ttl = await self._from_memory.forward(lease_id, caller)
+            if ttl is None:
+                ttl = await self._renew_singly(lease_id, deadline)
+            renewal.answer += _lasting(ttl)
             renewal.is_whole = True
             self._send_answers()
         except Exception:  # noqa: BLE001 - `status` logs it
             self._stream.finish(*memory.status(_log, "could not renew a lease"))
+
+    async def _renew_singly(self, lease_id: int, deadline: float) -> int:
+        seconds = self._peers.time_left(deadline)
+        auth = self._applier.auth
+        if auth.enabled and not auth.is_admin(self._permit(lease_id)):
+            # The leader does not learn who renews, so this member must know the lease's keys.
+            await self._reads.read_barrier()
+            self._permit(lease_id)
+        request = rpc.LeaseKeepAliveRequest(ID=lease_id).SerializeToString()
+        return int(await self._peers.repeat_at_leader(KEEP_ALIVE, request, seconds))
 
     def _send_answers(self) -> None:
         """Send the answers that no earlier request is still waiting for."""

@@ -9,6 +9,7 @@ from pykvd.api.v3.access import Access, Caller
 from pykvd.api.v3.decode import decode
 from pykvd.api.v3.keep_alive import KEEP_ALIVE, KeepAliveStream
 from pykvd.api.v3.read_scheduler import ReadScheduler, ResponseBuilder, check_still_wanted
+from pykvd.api.v3.renewals import Renewals
 from pykvd.api.v3.tasks import CallTasks
 from pykvd.cluster.node.local_member import LocalMember
 from pykvd.cluster.node.peers import Peers
@@ -75,6 +76,7 @@ class LeaseService:
         self._now = asyncio.get_running_loop().time
         self._tasks = CallTasks()
         self._read_scheduler = ReadScheduler(local.machine.stopwatch)
+        self._renewals = Renewals(local, applier, peers, reads)
         peers.serve(TIME_TO_LIVE, self._answer_time_to_live)
         peers.serve(KEEP_ALIVE, self._answer_keep_alive)
 
@@ -268,7 +270,13 @@ class LeaseService:
     def keep_alive(self, stream: Stream) -> StreamReceiver:
         """Renew leases on a stream; each request gets one answer."""
         return KeepAliveStream(
-            self._local, self._applier, self._peers, self._reads, self._access, stream
+            self._local,
+            self._applier,
+            self._peers,
+            self._reads,
+            self._access,
+            self._renewals,
+            stream,
         )
 
 

@@ -97,6 +97,20 @@ class Peers:
                     if (answer := await self._attempt(kind, payload, deadline)) is not None:
                         return answer
 
+    async def try_at_leader(self, kind: str, payload: bytes) -> bytes | None:
+        """Make one attempt of `repeat_at_leader`; None if it gets no response."""
+        deadline = self._loop.time() + self._local.config.request_timeout
+        async with self._call_slots:
+            return await self._attempt(kind, payload, deadline)
+
+    def time_left(self, deadline: float) -> float:
+        """The seconds that remain for another attempt. Raises NO_LEADER, TIMEOUT or STOPPED."""
+        if self._local.stopping:
+            raise Failure.STOPPED.error()
+        if (seconds := deadline - self._loop.time()) <= 0:
+            raise (Failure.TIMEOUT if self._local.leader else Failure.NO_LEADER).error()
+        return seconds
+
     async def ask_leader(self, kind: str, payload: bytes) -> bytes:
         """Call the leader once, as soon as there is one; not for clients. Raises RpcError."""
         deadline = self._loop.time() + self._local.config.request_timeout
@@ -114,10 +128,7 @@ class Peers:
 
     async def _attempt(self, kind: str, payload: bytes, deadline: float) -> bytes | None:
         """Return the leader's answer, or None when it is time for another attempt."""
-        if self._local.stopping:
-            raise Failure.STOPPED.error()
-        if self._loop.time() >= deadline:
-            raise (Failure.TIMEOUT if self._local.leader else Failure.NO_LEADER).error()
+        self.time_left(deadline)
         attempt = asyncio.timeout(None)
         try:
             async with attempt:

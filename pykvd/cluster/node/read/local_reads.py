@@ -36,6 +36,7 @@ class LocalReads:
         self.large_writes = LargeWrites(local, driver.raft, peers, applier, self.queue, applying)
         applier.may_show = self.large_writes.may_show
         self._local = local
+        self._raft = driver.raft
         self._applying = applying
         self._store = applier.store
         self._committer = committer
@@ -50,6 +51,11 @@ class LocalReads:
         """
         local = self._local
         return local.alone and local.leader == local.member_id and not local.stopping
+
+    @property
+    def is_caught_up(self) -> bool:
+        """Whether every entry is applied that this member knows to be committed."""
+        return self._committer.index >= self._raft.commit
 
     def read(self, responder: Responder, read: Read) -> bytes | None:
         """Run a linearizable read; if it has to wait, returns None and answers the responder."""

@@ -2,7 +2,7 @@
 
 import asyncio
 from types import SimpleNamespace
-from unittest.mock import Mock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
@@ -30,13 +30,17 @@ class Member:
         self.asked, self.answers, self.error = [], asyncio.Event(), None
         self.stream = Mock(done=False)
         self.stream.finish.side_effect = lambda *_: setattr(self.stream, "done", True)
-        local = SimpleNamespace(is_leader=leads, renews_leases=lambda _: False)
+        local = SimpleNamespace(is_leader=leads, config=node.local.config)
+        renewals = Mock(renew_here=lambda _: None, forward=AsyncMock(return_value=None))
+        self.time_left = node.peers.time_left
         access = Access(node.applier, node.committer, node.audit)
-        self.receiver = KeepAliveStream(local, node.applier, self, None, access, self.stream)
+        self.receiver = KeepAliveStream(
+            local, node.applier, self, None, access, renewals, self.stream
+        )
         for lease in LEASES:
             self.receiver.message_received(rpc.LeaseKeepAliveRequest(ID=lease).SerializeToString())
 
-    async def repeat_at_leader(self, _kind, payload):
+    async def repeat_at_leader(self, _kind, payload, _seconds):
         self.asked.append(lease := rpc.LeaseKeepAliveRequest.FromString(payload).ID)
         await self.answers.wait()
         if self.error:

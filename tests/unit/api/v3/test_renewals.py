@@ -1,0 +1,108 @@
+"""A follower's renewals share a request, and the leader answers only those that need no waiting."""
+
+import asyncio
+import json
+from types import SimpleNamespace
+
+import pytest
+
+from pykvd.api.v3.renewals import Renewals
+from pykvd.cluster.node.peers import CALLS_AT_ONCE
+from pykvd.common.etcd.errors import Code, RpcError
+from pykvd.store.auth.identity import Identity
+from tests.unit.api.v3.secured import WRITE, secured
+from tests.unit.cluster.node.running import turn
+
+OWN, FOREIGN, UNKNOWN = -1, 2, 3
+TTL = 600
+
+
+class Follower:
+    """Forwards to a real leader, and knows nothing of its leases."""
+
+    def __init__(self, leader):
+        self.leader, self.sizes, self.error = leader, [], None
+        self.link = asyncio.Event()
+        self.link.set()
+        self.user = Identity("user", leader.node.applier.auth.revision)
+        self.forward = Renewals(
+            SimpleNamespace(leader=2, is_leader=False), None, self, None
+        ).forward
+
+    def serve(self, *_):
+        pass
+
+    async def try_at_leader(self, kind, request):
+        self.sizes.append(len(json.loads(request)))
+        await self.link.wait()
+        if self.error:
+            raise self.error
+        return await self.leader.node.peers.answer(kind, request)
+
+    def renew(self, *leases):
+        return asyncio.gather(*(self.forward(each, self.user) for each in leases))
+
+
+@pytest.fixture
+async def follower(tmp_path):
+    async with secured(tmp_path) as leader:
+        for lease, key in {OWN: b"own", FOREIGN: b"foreign"}.items():
+            await leader.root("Lease.LeaseGrant", ID=lease, TTL=TTL)
+            await leader.root("KV.Put", key=key, lease=lease)
+        await leader.grant([(WRITE, b"own", b"")])
+        yield Follower(leader)
+
+
+async def test_the_leader_checks_each_renewal_of_a_batch(follower):
+    assert await follower.renew(FOREIGN, OWN, UNKNOWN) == [None, TTL, None]
+    assert follower.sizes == [3]
+    assert follower.leader.node.applier.lessor.renewed == 1
+
+
+async def test_a_batch_is_bounded(follower):
+    assert set(await follower.renew(*[OWN] * (CALLS_AT_ONCE + 1))) == {TTL}
+    assert follower.sizes == [CALLS_AT_ONCE, 1]
+
+
+async def test_a_follower_that_has_missed_a_change_of_auth_renews_nothing(follower):
+    await follower.leader.root("Lease.LeaseGrant", ID=UNKNOWN, TTL=TTL)
+    assert await follower.forward(UNKNOWN, None) is None
+    assert await follower.renew(UNKNOWN) == [TTL]
+    await follower.leader.root("Auth.UserDelete", name="user")
+    assert await follower.renew(UNKNOWN) == [None]
+
+
+async def test_a_leader_that_has_not_applied_a_commit_checks_no_permission(follower):
+    node = follower.leader.node
+    node.writes.applying.block()
+    put = follower.leader.start("root", "KV.Put", key=b"secret", lease=OWN)
+    while node.raft.commit == node.committer.index:
+        await turn()
+    renewed = await follower.renew(OWN)
+    node.writes.applying.unblock()
+    await put
+    assert renewed == [None]
+
+
+async def test_a_recorded_time_has_to_leave_the_log_first(follower):
+    follower.leader.node.applier.lessor.checkpoint(OWN, 5, asyncio.get_running_loop().time())
+    assert await follower.renew(OWN) == [None]
+
+
+async def test_an_older_leader_is_asked_for_each_renewal(follower):
+    follower.error = RpcError(Code.UNIMPLEMENTED, "pykvd: unknown peer call")
+    assert await follower.renew(OWN, OWN) == [None, None]
+
+
+async def test_a_slow_response_and_a_caller_that_leaves_hold_back_no_other_renewal(follower):
+    follower.link.clear()
+    left, stays = follower.renew(OWN), follower.renew(OWN)
+    await turn()
+    left.cancel()
+    later = follower.renew(OWN)
+    while follower.sizes != [2, 1]:
+        await turn()
+    follower.link.set()
+    assert await stays == await later == [TTL]
+    with pytest.raises(asyncio.CancelledError):
+        await left
