@@ -493,7 +493,8 @@ class ServerConnection(ControlFrames):
             and now - self._drain_ping_at >= limits.drain_ping_timeout
         ):
             self._finish_drain()
-        self._acknowledge_bandwidth()
+        if 0 < self._ack_deadline <= now:
+            self._acknowledge_bandwidth()
         action = self._keepalive.tick(now, self._last_received)
         if action is Action.SEND_PING:
             self.append(frames.ping_frame(_KEEPALIVE_PING))

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Final
 
 from pykvd.net.transport import frames
 from pykvd.net.transport.frames import ErrorCode, Http2ConnectionError
-from pykvd.net.transport.sender import BANDWIDTH_PING, DRAIN_PING, FrameSender
+from pykvd.net.transport.sender import BANDWIDTH_DELAY_S, BANDWIDTH_PING, DRAIN_PING, FrameSender
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -187,7 +187,7 @@ class ControlFrames(FrameSender):
         self.guard.count_ping(self.now, streams_open=bool(self.streams))
         self._acknowledge_bandwidth()
         if opaque == BANDWIDTH_PING:
-            self._ack_due = True
+            self._ack_deadline = self.now + BANDWIDTH_DELAY_S
         else:
             self.append(frames.ping_frame(opaque, ack=True))
 

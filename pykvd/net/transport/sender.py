@@ -29,9 +29,10 @@ BANDWIDTH_PING: Final = bytes((2, 4, 16, 16, 9, 14, 7, 7))
 
 It widens its windows if about 43 kB arrive before the acknowledgement. For small responses that is
 a read and a write each, to no effect, so the acknowledgement waits until `BANDWIDTH_BYTES` of DATA
-were sent since the last one, or for the connection's next tick.
+were sent since the last one, or for `BANDWIDTH_DELAY_S`.
 """
 BANDWIDTH_BYTES: Final = 32 << 10
+BANDWIDTH_DELAY_S: Final = 30.0
 _BANDWIDTH_ACK: Final = frames.ping_frame(BANDWIDTH_PING, ack=True)
 _MAX_DEBUG_BYTES: Final = 256
 
@@ -44,7 +45,7 @@ class FrameSender:
     """
 
     __slots__ = (
-        "_ack_due",
+        "_ack_deadline",
         "_ack_window",
         "_cut_streams",
         "_drain_ping_at",
@@ -99,8 +100,8 @@ class FrameSender:
         self._goaway_sent = False
         self._draining = False
         self._drain_ping_at: float | None = None
-        #: Whether a BANDWIDTH_PING waits, and the send window at which it is acknowledged.
-        self._ack_due = False
+        #: The time (0 if none waits) and the send window at which a BANDWIDTH_PING is acknowledged.
+        self._ack_deadline = 0.0
         self._ack_window = self.send_window - BANDWIDTH_BYTES
 
     def append(self, data: bytes) -> None:
@@ -183,7 +184,7 @@ class FrameSender:
         """
         if self._ready and self.writable and self.send_window > 0:
             self._serve_ready()
-        if self._ack_due and self.send_window <= self._ack_window:
+        if self._ack_deadline and self.send_window <= self._ack_window:
             self.dirty = True  # no wake-up for output that is taken right after this
             self._acknowledge_bandwidth()
         out = self._out
@@ -193,8 +194,8 @@ class FrameSender:
 
     def _acknowledge_bandwidth(self) -> None:
         """Answer the BANDWIDTH_PING that waits, if any."""
-        if self._ack_due:
-            self._ack_due = False
+        if self._ack_deadline:
+            self._ack_deadline = 0.0
             self._ack_window = self.send_window - BANDWIDTH_BYTES
             self.append(_BANDWIDTH_ACK)
 

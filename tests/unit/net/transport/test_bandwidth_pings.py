@@ -10,14 +10,15 @@ def acks(peer: Peer) -> list[bytes]:
     return [each.payload for each in peer.frames if each.kind == frames.PING]
 
 
-def test_after_little_data_the_answer_waits_for_the_next_tick() -> None:
+def test_after_little_data_the_answer_waits_for_half_a_minute() -> None:
     peer = Peer()
     peer.call(message=b"small")
     peer.send(frames.window_update_frame(0, 10), frames.ping_frame(GO))
     peer.call(message=b"small")
+    peer.advance(29.0)
     assert acks(peer) == []
-    peer.advance(1.0)
-    peer.advance(1.0)
+    peer.advance(2.0)
+    peer.advance(31.0)
     assert acks(peer) == [GO]
 
 
