@@ -104,6 +104,9 @@ class TlsLayer(asyncio.Transport, asyncio.Protocol):
             raise TlsError(reason(error)) from error
         finally:
             self._flush()  # OpenSSL may have an alert to send
+        # The certificate has passed our checks, so records can skip two wrappers in Python.
+        native = cast("Any", self._object)._sslobj
+        self._encrypt, self._decrypt = native.write, native.read
         return True
 
     def attach(self, protocol: asyncio.Protocol) -> None:
