@@ -112,7 +112,7 @@ class Writer:
         if leads:
             await write_links(self._parts, self.history, origin.links, is_new=not found)
         needs_mark = self.format.has_entries and (found or leads)
-        if needs_mark and not await self._marks.open(self.history):
+        if needs_mark and not await self._marks.open(self.history, leads=leads):
             raise ArchiveError(NO_MAJORITY)
         if found:
             self.sole.begin_after(found)
