@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from collections import Counter
+from contextlib import ExitStack
+from dataclasses import replace
 from typing import TYPE_CHECKING
-from unittest.mock import AsyncMock
 
 import pytest
 
@@ -13,7 +14,8 @@ from pykvd.cluster.archiver.archive_check import Inspector, Verdict
 from pykvd.cluster.archiver.archive_formats import Format1, Tables
 from pykvd.cluster.archiver.archiver import Archiver
 from pykvd.cluster.archiver.spilling import Spiller
-from pykvd.store.archive import retention
+from pykvd.pb import rpc_pb2 as rpc
+from pykvd.store.archive import StoreError, retention
 from pykvd.store.archive.catalog import Catalog
 from pykvd.store.archive.history import RestorableHistory
 from pykvd.store.archive.names import Name, ObjectKind
@@ -30,6 +32,7 @@ from tests.simulation.simulator.archive_world import (
     archiving,
     run_archive,
 )
+from tests.simulation.simulator.operation import Method
 from tests.simulation.simulator.run import SeedFailed, run_world
 
 if TYPE_CHECKING:
@@ -64,10 +67,24 @@ def test_a_deposed_leader_writes_on_at_the_revision_where_its_successor_began() 
     assert run_archive(9951727).counts["covered time"]
 
 
-def test_a_compaction_drops_times_before_a_restarted_leader_has_archived_them(monkeypatch):
-    # Format 1 needs no marks, and their messages would change this rare run's draws.
-    monkeypatch.setattr("pykvd.cluster.archiver.marks.MarkKeeper.exchange", AsyncMock())
-    assert run_archive(7530059).counts["covered time that its writer could not date"]
+def test_a_compaction_drops_times_before_a_restarted_leader_has_archived_them():
+    def compact():
+        store = member.node.applier.store
+        reader.enter_context(store.holding(1))  # the records outlive their times
+        request = rpc.CompactionRequest(revision=store.revision)
+        world.clients[0].start(member, Method.COMPACT, request)
+
+    with archiving(), ExitStack() as reader:
+        world = ArchiveWorld(0, calm=replace(CALM, size=1, seconds=12.0, weights={"lease": 0.0}))
+        (member,), at = world.members.values(), world.scheduler.at
+        at(3.0, lambda: setattr(world.store, "failure", StoreError("no connection")))
+        at(6.0, member.crash)
+        at(6.5, member.start)
+        at(7.5, compact)
+        at(8.0, lambda: setattr(world.store, "failure", None))
+        at(12.0, reader.close)
+        run_world(world)
+    assert world.counts["covered time that its writer could not date"]
 
 
 def test_a_leader_archives_nothing_until_a_majority_has_its_mark() -> None:
