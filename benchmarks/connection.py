@@ -76,6 +76,7 @@ class Connection(asyncio.Protocol):
         self._pinging = False
         self._transport: asyncio.Transport | None = None
         self._settled = asyncio.get_running_loop().create_future()
+        self.closed = asyncio.Event()
         self._encoder = HeaderEncoder()
         self._responses = ResponseHeaders()
         self._streams: dict[int, Stream] = {}
@@ -153,6 +154,7 @@ class Connection(asyncio.Protocol):
 
     def connection_lost(self, exc: Exception | None) -> None:
         """Fail whatever still waits."""
+        self.closed.set()
         self._transport = None
         self._fail_all(CallError(f"connection lost: {exc or 'closed'}"))
 

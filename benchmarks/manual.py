@@ -16,14 +16,14 @@ from typing import Any, NamedTuple, cast
 import click
 
 from benchmarks.chart import chart
-from benchmarks.command import Measurement, require
+from benchmarks.command import Measurement, only, require
 from benchmarks.errors import BenchmarkError
 from benchmarks.machine import describe, version
 from benchmarks.report import CPU, RATE, Round, Tables, markdown, medians, number
 from benchmarks.servers import REPOSITORY
 
 PAGES = ("README.md", "docs/performance.md", "docs/reference/benchmarks.md")
-_MARKED = re.compile(r"(<!-- figures: (\S+) -->).*?(<!-- end -->)", re.DOTALL)
+_MARKED = re.compile(r"(<!-- figures: (\S+) -->)(.*?)(<!-- end -->)", re.DOTALL)
 _BUILDS = ("pure", "compiled")
 
 
@@ -36,6 +36,7 @@ class Part(NamedTuple):
 
 
 PARTS = {
+    "steady": Part("steady", "--seconds 0.2", "CPU|median"),
     "etcd-tool": Part(
         "etcd-tool --only 'put(-1|-10k)?|stm|cluster-(put-1|put|get)'", "--scale 0.02"
     ),
@@ -43,11 +44,8 @@ PARTS = {
     "neighbours": Part("neighbours --only 'lists|delete'", "--only lists", "worst (Put|Get)"),
     "embedded": Part("embedded"),
     "slow-links": Part("slow-links --only leader --seconds 2", "--seconds 0.5", "mean latency, "),
-    "load": Part(
-        "load --seconds 1 --only 'put-1|gateway-put-100|kubernetes-paced'", titles="median|p99"
-    ),
     "bulk": Part("bulk --keys 50000", "--keys 1000"),
-    "lone-caller": Part("bulk --keys 50000 --lone-caller", "--keys 1000"),
+    "lone-caller": Part("bulk --keys 50000 --lone-caller", "--keys 1000", "p99"),
     "history": Part("history", "--revisions 500"),
     "lists": Part("lists", "--megabytes 1"),
     "many-keys": Part("many-keys --keys 500000 --value-bytes 64", "--keys 1000"),
@@ -58,37 +56,46 @@ PARTS = {
         "large-values --gigabytes 0.2 --idle 0", "--gigabytes 0.002", "time|longest"
     ),
     "idle": Part("idle --keys 10000 --seconds 6", "--keys 100 --seconds 1", "CPU|memory with"),
-    "commands": Part("commands", "--keys 1000"),
+    "commands": Part(
+        "commands --only '(?!get-(fields|protobuf)|transfer-(json|yaml)$).*'",
+        "--keys 1000",
+        "start|size",
+    ),
     "command-line": Part("command-line --calls 3", "--calls 1"),
 }
 
 
 def _single_figures(parts: dict[str, Tables]) -> dict[str, float]:
     """What the README quotes."""
-    puts = parts["etcd-tool"][RATE]["Put, 100 callers"]
-    pauses = parts["outages"]["pause of writes, s"]["leader killed"]
-    return {
-        **{f"puts-{build}": puts[build] / puts["etcd"] for build in _BUILDS},
-        **{f"pause-{name}": seconds for name, seconds in pauses.items()},
-    }
+    figures = {}
+    if "etcd-tool" in parts:
+        puts = parts["etcd-tool"][RATE]["Put, 100 callers"]
+        figures |= {f"puts-{name}": rate for name, rate in puts.items()}
+    if "outages" in parts:
+        pauses = parts["outages"]["pause of writes, s"]["leader killed"]
+        figures |= {f"pause-{name}": seconds for name, seconds in pauses.items()}
+    return figures
 
 
-def write(machine: str, rounds: dict[str, list[Round]], root: Path) -> None:
-    """Replace the figures in the pages below `root`, and draw the chart."""
+def write(machine: str, release: str, rounds: dict[str, list[Round]], root: Path) -> None:
+    """Replace the figures of the parts in `rounds` in the pages below `root`, and their chart."""
     parts, blocks = {}, {"machine": machine}
-    for name, part in PARTS.items():
-        found = medians(rounds[name])
+    for name, done in rounds.items():
+        part, found = PARTS[name], medians(done)
         parts[name] = {title: found[title] for title in found if re.match(part.titles, title)}
         call = f"python -m benchmarks {part.call}"
-        tables = markdown(parts[name], list(rounds[name][0]))
-        blocks[name] = f"{tables}\n\nMedians of {len(rounds[name])} rounds of `{call}`."
+        tables = markdown(parts[name], list(done[0]))
+        blocks[name] = f"{tables}\n\nMedians of {len(done)} rounds of `{call}`, with {release}."
     texts = {name: f"\n\n{block}\n\n" for name, block in blocks.items()}
     texts |= {name: number(value) for name, value in _single_figures(parts).items()}
     for page in map(root.joinpath, PAGES):
-        page.write_text(_MARKED.sub(lambda m: m[1] + texts[m[2]] + m[3], page.read_text()))
-    costs = parts["etcd-tool"][CPU].items()
-    ratios = [(row, [cells["etcd"] / cells[build] for build in _BUILDS]) for row, cells in costs]
-    (root / "docs/images/speed.svg").write_text(chart(ratios))
+        page.write_text(
+            _MARKED.sub(lambda m: m[1] + texts.get(m[2], m[3]) + m[4], page.read_text())
+        )
+    if "etcd-tool" in parts:
+        costs = parts["etcd-tool"][CPU].items()
+        ratios = [(row, [cells["etcd"] / cells[each] for each in _BUILDS]) for row, cells in costs]
+        (root / "docs/images/speed.svg").write_text(chart(ratios))
 
 
 def _resume(file: Path, servers: list[str]) -> Any:
@@ -110,14 +117,18 @@ def _resume(file: Path, servers: list[str]) -> Any:
 @click.option("--rounds", default=3, type=click.IntRange(3), help="Of each part.")
 @click.option("--again", multiple=True, type=click.Choice(list(PARTS)), help="Repeat this part.")
 @click.option("--trial", is_flag=True, help="One tiny round, and copies of the pages in RESULTS.")
-def command(compiled: str, results: Path, rounds: int, again: tuple[str, ...], trial: bool) -> None:
+@only(PARTS)
+def command(
+    compiled: str, rows: list[str], results: Path, rounds: int, again: tuple[str, ...], trial: bool
+) -> None:
     group = cast("click.Group", click.get_current_context().find_root().command)
     servers = {"pykvd": "pure", compiled: "compiled", "etcd": "etcd"}
     file = results / ("trial.json" if trial else "rounds.json")
     saved, failures = _resume(file, ["pykvd", compiled, "etcd"]), []
     saved["rounds"] |= {name: [] for name in again}
     results.mkdir(parents=True, exist_ok=True)
-    for name, part in PARTS.items():
+    for name in rows:
+        part = PARTS[name]
         sub, *words = shlex.split(f"{part.call} {part.trial if trial else ''}")
         measurement, done = cast("Measurement", group.commands[sub]), saved["rounds"].get(name, [])
         params, names = measurement.make_context(sub, words).params, measurement.columns or servers
@@ -140,5 +151,7 @@ def command(compiled: str, results: Path, rounds: int, again: tuple[str, ...], t
     if trial:
         shutil.copytree(REPOSITORY / "docs", root / "docs", dirs_exist_ok=True)
         shutil.copy(REPOSITORY / "README.md", root)
-    write(saved["machine"], saved["rounds"], root)
+    write(
+        saved["machine"], saved["versions"][0], {name: saved["rounds"][name] for name in rows}, root
+    )
     click.echo(f"Wrote the chart and {', '.join(PAGES)} in {root}")

@@ -147,7 +147,7 @@ async def _events(watchers: int, clients: _Clients) -> Request:
 
 async def _connections(clients: _Clients) -> Request:
     async def request(_number: int) -> list[float]:
-        (await clients.connect()).close()
+        await clients.connect()
         return [time.monotonic()]
 
     return request
@@ -191,6 +191,8 @@ async def _measure(cluster: Cluster, row: str, seconds: float) -> dict[str, floa
             used = cluster.cpu_seconds() - before
     finally:
         close_all(clients.opened)
+        for connection in clients.opened:
+            await connection.closed.wait()
     return {
         "CPU time, ms a second": used / seconds * 1e3,
         "median latency, ms": median(latencies) * 1e3,

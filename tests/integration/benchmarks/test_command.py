@@ -75,6 +75,14 @@ def test_commands_on_a_whole_store_are_timed():
     assert "0" not in figures
 
 
+def test_a_deployed_cluster_is_measured():
+    rows = "--only=put-50|event-3|connect|renew"
+    result = run("steady", "--servers=pykvd", "--rounds=1", "--seconds=0.1", rows)
+    figures = re.findall(r"\| ([\d.,]+) \|", result.stdout)
+    assert (result.exit_code, len(figures)) == (0, 3 * 4), result.output
+    assert "0" not in figures
+
+
 def test_history_is_measured_at_two_sizes():
     result = run("history", "--servers=pykvd", "--rounds=1", "--revisions=50")
     rows = re.findall(r"(\d+) revisions \| [\d.,]+ \|", result.stdout)
@@ -135,11 +143,14 @@ def test_the_manual_is_written_once_all_rounds_are_there(monkeypatch, tmp_path):
     new = page.read_text()
     table, ratio = new.partition("## A pause")[2].split(" kept ")
     assert "| leader killed | 3.0 | 1.0 | **2.0** |" in table
-    assert ratio == "<!-- figures: puts-pure -->1.5<!-- end -->"
+    assert ratio == "<!-- figures: puts-pure -->3.0<!-- end -->"
     assert ">0.67<" in (tmp_path / "docs/images/speed.svg").read_text()
 
     assert (call("--again=idle").exit_code, measured) == (0, ["idle"] * 3)
     assert page.read_text() == new
+    page.write_text(old)
+    assert call("--only=outages").exit_code == 0
+    assert page.read_text().endswith(f"{table} kept <!-- figures: puts-pure -->stale<!-- end -->")
     versions["etcd"] = "4"
     assert "remove it first" in call().output
     versions["build/compiled"] = "1"
