@@ -1,6 +1,7 @@
 """Work on many keys: one member's CPU time for each job.
 
-The keys have values of 200 B, and are written twice in random order, 128 in a transaction.
+The store has keys and values of mixed sizes, overwrites, deletions and leases. Later Puts and Gets
+of all its keys come in random order, 128 in a transaction.
 """
 
 import multiprocessing
@@ -13,6 +14,7 @@ from typing import Any
 
 import click
 
+from benchmarks import mixed_store
 from benchmarks.command import Measurement, amount
 from benchmarks.errors import BenchmarkError
 from benchmarks.report import Readings
@@ -20,7 +22,8 @@ from benchmarks.servers import Server, lone_server
 from pykvd.pb import rpc_pb2 as rpc
 from tests.harness import Client, methods
 
-_ALL: dict[str, Any] = {"key": b"/app/", "range_end": b"/app0"}
+_ALL: dict[str, Any] = {"key": mixed_store.PREFIX, "range_end": mixed_store.END}
+_EXISTS = {"result": "GREATER", "version": 0}
 _TXN_KEYS = 128
 #: A job's cost includes the commit that follows it.
 _COMMIT_SECONDS = 0.3
@@ -30,17 +33,23 @@ Jobs = Iterator[tuple[str, Callable[[], object]]]
 
 def _jobs(client: Client, count: int) -> Jobs:
     """Each job needs the store that those before it leave."""
-    keys = [b"/app/%08d" % n for n in Random(1).sample(range(10**8), count)]
-    batches = [keys[at : at + _TXN_KEYS] for at in range(0, count, _TXN_KEYS)]
-    value, large = b"v" * 200, keys[::1000]
+    requests, draw = mixed_store.transactions(count), Random(1)
+    keys, events = mixed_store.outcome(requests)
+    draw.shuffle(keys)
+    gets = [{"key": key} for key in keys]
+    puts = [{"key": key, "value": mixed_store.draw_value(draw)} for key in keys]
+    large = [b"/large/%d" % n for n in range(0, count, 1000)]
 
     def call(method: methods.Method[Any, Any], **fields: Any) -> Any:
         return client.call(method, method.request(**fields))
 
-    def for_all(operation: str, *, guarded: bool = False, **fields: Any) -> None:
-        for batch in batches:
-            compare = [{"key": key, "result": "GREATER", "version": 0} for key in batch if guarded]
-            success = [{operation: {"key": key, **fields}} for key in batch]
+    def for_all(
+        operation: str, items: list[dict[str, bytes]], *, guarded: bool = False, **fields: Any
+    ) -> None:
+        for at in range(0, len(items), _TXN_KEYS):
+            batch = items[at : at + _TXN_KEYS]
+            compare = [{"key": each["key"], **_EXISTS} for each in batch if guarded]
+            success = [{operation: each | fields} for each in batch]
             if not call(methods.TXN, compare=compare, success=success).succeeded:
                 raise BenchmarkError("a guarded transaction changed nothing")
 
@@ -49,7 +58,7 @@ def _jobs(client: Client, count: int) -> Jobs:
 
     def watch(*, prev_kv: bool) -> None:
         create = rpc.WatchCreateRequest(**_ALL, start_revision=1, prev_kv=prev_kv)
-        request, left = rpc.WatchRequest(create_request=create).SerializeToString(), 2 * count
+        request, left = rpc.WatchRequest(create_request=create).SerializeToString(), events
         open_stream: Any = client.channel.stream_stream("/etcdserverpb.Watch/Watch")
         stream = open_stream(iter([request]), timeout=600)
         while left:
@@ -57,10 +66,10 @@ def _jobs(client: Client, count: int) -> Jobs:
         stream.cancel()
 
     newest = {"limit": 1, "sort_order": "DESCEND", "sort_target": "CREATE"}
-    yield "put", lambda: for_all("request_put", value=value)
-    old = revision()
-    yield "compare and put", lambda: for_all("request_put", guarded=True, value=value)
-    yield "get", lambda: for_all("request_range")
+    mixed_store.grant_leases(client, requests)
+    yield "fill", lambda: mixed_store.fill(client, requests)
+    old = revision() // 2
+    yield "get", lambda: for_all("request_range", gets)
     yield "list", lambda: call(methods.RANGE, **_ALL)
     yield "list at an old revision", lambda: call(methods.RANGE, **_ALL, revision=old)
     yield "find the newest key", lambda: call(methods.RANGE, **_ALL, **newest)
@@ -70,9 +79,10 @@ def _jobs(client: Client, count: int) -> Jobs:
     yield "snapshot", lambda: sum(len(part.blob) for part in client.snapshot())
     yield "compact", lambda: call(methods.COMPACT, revision=revision(), physical=True)
     yield "defragment", lambda: call(methods.DEFRAGMENT)
+    yield "compare and put", lambda: for_all("request_put", puts, guarded=True)
     yield "delete the prefix", lambda: call(methods.DELETE, **_ALL)
     lease = call(methods.GRANT, TTL=3600).ID
-    yield "put again with a lease", lambda: for_all("request_put", value=value, lease=lease)
+    yield "put again with a lease", lambda: for_all("request_put", puts, lease=lease)
     yield "revoke the lease", lambda: call(methods.REVOKE, ID=lease)
     what = f"{len(large)} values of 1 MB"
     yield f"put {what}", lambda: [call(methods.PUT, key=key, value=b"x" * 10**6) for key in large]
@@ -129,7 +139,7 @@ def time_puts_beside(server: Server, jobs: Jobs) -> Readings:
 
 
 @click.command("bulk", Measurement, help=__doc__, side_by_side=True)
-@amount("--keys", 100_000, "In the store.")
+@amount("--keys", 100_000, "Writes that fill the store.")
 @click.option("--lone-caller", is_flag=True, help="Instead, time another client's Puts meanwhile.")
 def command(name: str, keys: int, lone_caller: bool) -> Readings:
     with lone_server(name) as server, Client(server.endpoint) as client:

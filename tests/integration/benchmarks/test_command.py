@@ -71,7 +71,7 @@ def test_bulk_jobs_cost_cpu_time():
 def test_commands_on_a_whole_store_are_timed():
     result = run("commands", "--servers=pykvd", "--rounds=1", "--keys=300")
     figures = re.findall(r"\| ([\d.,]+) \|", result.stdout)
-    assert (result.exit_code, len(figures)) == (0, 2 * 15), result.output
+    assert (result.exit_code, len(figures)) == (0, 2 * 18 + 3), result.output
     assert "0" not in figures
 
 
@@ -81,6 +81,12 @@ def test_a_deployed_cluster_is_measured():
     figures = re.findall(r"\| ([\d.,]+) \|", result.stdout)
     assert (result.exit_code, len(figures)) == (0, 3 * 4), result.output
     assert "0" not in figures
+
+
+def test_only_the_chosen_commands_run_and_those_that_they_need():
+    result = run("commands", "--servers=pykvd", "--rounds=1", "--keys=300", "--only=defrag")
+    rows = re.findall(r"\| `(.*)` \|", result.stdout)
+    assert (result.exit_code, rows) == (0, ["compaction --physical", "defrag"] * 2), result.output
 
 
 def test_history_is_measured_at_two_sizes():
