@@ -3,20 +3,13 @@
 import asyncio
 from collections.abc import Callable, Mapping, Sequence
 from math import inf
-from typing import Final
 
 from pykvd.cluster.peer.limits import PeerLimits
 from pykvd.cluster.peer.send_queue import SendQueue
 from pykvd.raft import Message, MessageKind
 
-COMMIT_DELAY_S = 0.001
-"""Seconds that a commit index, or an append that no caller waits for, waits for the next append."""
-BUSY_COMMIT_DELAY_S = 0.003
-"""The same after two appends that were no further apart than this: the next is probably as near."""
-
-#: Kinds of messages that may be delayed: to any peer, and to one that the commit does not need.
-_COMMITS: Final = frozenset({MessageKind.COMMIT})
-_REPLICATION: Final = frozenset({MessageKind.COMMIT, MessageKind.APPEND})
+DELAY_S = 0.003
+"""Most seconds that a message which no caller needs waits for the next one."""
 
 
 class Batcher:
@@ -28,22 +21,24 @@ class Batcher:
         self._loop = asyncio.get_running_loop()
         self._flush_armed = False
         self._patience: asyncio.TimerHandle | None = None
-        self._appended_at = -inf
-        self._is_busy = False
+        self._replicated_at = -inf
+        #: Whether the last entries came within DELAY_S of those before, or of their commit.
+        self.is_busy = False
         self._dropped = 0
 
     def enqueue(self, message: Message) -> None:
         """Queue a message for the next flush."""
         self._dropped += self.queue.push(message)
-        if message.kind is MessageKind.APPEND:
+        if message.entries:
             now = self._loop.time()
-            self._is_busy, self._appended_at = now - self._appended_at <= BUSY_COMMIT_DELAY_S, now
+            self.is_busy, self._replicated_at = now - self._replicated_at <= DELAY_S, now
+        elif message.kind is MessageKind.COMMIT:
+            self._replicated_at = self._loop.time()
 
     def flush_patiently(self) -> None:
         """Send what is queued with the next urgent message, or after a moment."""
         if self._patience is None and not self._flush_armed:
-            patience = BUSY_COMMIT_DELAY_S if self._is_busy else COMMIT_DELAY_S
-            self._patience = self._loop.call_later(patience, self.flush)
+            self._patience = self._loop.call_later(DELAY_S, self.flush)
 
     def flush_soon(self) -> None:
         """Send what is queued at the end of this loop iteration."""
@@ -69,7 +64,6 @@ def dispatch(
 ) -> None:
     """Queue messages and have them flushed, as `PeerNetwork.send` describes."""
     urgent: list[Batcher] = []
-    patient = _REPLICATION if partner else _COMMITS
     for message in messages:
         if message.kind is MessageKind.SNAPSHOT:
             raise ValueError("SNAPSHOT messages travel with their file")
@@ -77,7 +71,13 @@ def dispatch(
         if peer is None:
             continue
         peer.enqueue(message)
-        if message.kind in patient and message.to != partner:
+        is_needed = message.to == partner
+        if message.kind is MessageKind.COMMIT and not is_needed:
+            if peer.is_busy:
+                peer.flush_patiently()
+            else:
+                peer.flush_soon()  # after the responses to this member's callers
+        elif partner and not is_needed and message.kind is MessageKind.APPEND:
             peer.flush_patiently()
         elif not at_once:
             peer.flush_soon()

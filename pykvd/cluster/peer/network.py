@@ -224,10 +224,10 @@ class PeerNetwork:
     ) -> None:
         """Send raft messages; those of one loop iteration to one member travel together.
 
-        Never blocks. With `at_once` they do not wait for the end of the iteration. A COMMIT waits a
-        little for the next message or `flush_now`. With a `partner`, messages to that member do
-        not wait, and appends to the others do. Messages to unknown members are dropped. Raises
-        ValueError for SNAPSHOT messages, which `send_snapshot` takes.
+        Never blocks. With `at_once` they do not wait for the end of the iteration. While entries
+        follow each other closely, a COMMIT waits a little for the next message or `flush_now`. With
+        a `partner`, messages to that member do not wait, and appends to the others do. Messages to
+        unknown members are dropped. Raises ValueError for SNAPSHOT messages (see `send_snapshot`).
         """
         dispatch(self._peers, messages, at_once=at_once, partner=partner)
 

@@ -101,7 +101,7 @@ async def test_beside_a_partner_appends_travel_with_the_next_message(
     one, two, three = stations
     await connected(*stations)
     with monkeypatch.context() as patch:
-        patch.setattr(batching, "COMMIT_DELAY_S", 600.0)
+        patch.setattr(batching, "DELAY_S", 600.0)
         one.network.send([append(2, 1, 1), append(3, 1, 1)], at_once=True, partner=2)
         await eventually(lambda: bool(two.handler.messages), "the partner's append")
         assert one.network.statistics().peers[3].batches_sent == 0
@@ -112,13 +112,26 @@ async def test_beside_a_partner_appends_travel_with_the_next_message(
     assert three.handler.batches == [[append(3, 1, 1), append(3, 1, 2)]]
 
 
-async def test_a_commit_index_waits_longer_only_between_close_appends(
+async def test_a_lone_append_beside_a_partner_leaves_with_its_commit_index(
+    stations: list[Station], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    one, _, three = stations
+    await connected(*stations)
+    monkeypatch.setattr(batching, "DELAY_S", 600.0)
+    sent = [append(3, 1, 1), replace(append(3, 1, 1), kind=MessageKind.COMMIT, entries=())]
+    for message in sent:
+        one.network.send([message], at_once=True, partner=2)
+        await asyncio.sleep(0)
+    await eventually(lambda: bool(three.handler.batches), "both messages")
+    assert three.handler.batches == [sent]
+
+
+async def test_a_commit_index_waits_only_between_close_appends(
     stations: list[Station], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     one, two, _ = stations
     await connected(*stations)
-    monkeypatch.setattr(batching, "BUSY_COMMIT_DELAY_S", 600.0)
-    monkeypatch.setattr(batching, "COMMIT_DELAY_S", 0.0)
+    monkeypatch.setattr(batching, "DELAY_S", 600.0)
     entries = [append(2, 1, index) for index in (1, 2, 3)]
     commit = replace(entries[0], kind=MessageKind.COMMIT, entries=())
     for sent in (entries[0], commit, entries[1]):
@@ -126,7 +139,7 @@ async def test_a_commit_index_waits_longer_only_between_close_appends(
         await eventually(lambda sent=sent: two.handler.messages[-1:] == [sent], "the message")
     one.network.send([commit])
     two.network.send([append(1, 2, 1)])
-    await eventually(lambda: bool(one.handler.messages), "a message later than the short delay")
+    await eventually(lambda: bool(one.handler.messages), "a later message")
     one.network.send([entries[2]])
     await eventually(lambda: entries[2] in two.handler.messages, "the append")
     assert two.handler.messages == [entries[0], commit, *entries[1:]]
