@@ -1,4 +1,4 @@
-"""The README's three members: `make cluster`, and the loop with --join."""
+"""Three members on one machine: `make cluster`, and the manual's loop with --join."""
 
 import re
 import signal
@@ -11,7 +11,7 @@ from urllib.request import ProxyHandler, build_opener
 from pykvd import Client
 from tests.harness.ports import free_port
 from tests.harness.wait import wait_until
-from tests.integration.docs.samples import ROOT, samples
+from tests.integration.docs.samples import ROOT, sample
 
 
 def command(ports: list[int]) -> list[str]:
@@ -55,9 +55,7 @@ def test_a_port_in_use_is_named(tmp_path: Path) -> None:
 
 
 def test_the_loop_with_join_can_be_pasted(tmp_path: Path) -> None:
-    (script,) = (each.text for each in samples(ROOT / "README.md") if "--join" in each.text)
-    (tmp_path / ".venv").mkdir()
-    (tmp_path / ".venv/bin").symlink_to(Path(sys.executable).parent)
+    script = f"PATH={Path(sys.executable).parent}:$PATH\n{sample('operating.md', '--join')}"
     ports = {f"{n}{port}": free_port() for n in "123" for port in (2379, 2380)}
     script = re.sub(r":(\d{5})", lambda match: f":{ports[match[1]]}", script)
     script = re.sub(r"\$\{n\}(\d+)", r"${ports[${n}\1]}", script)
