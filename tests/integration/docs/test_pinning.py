@@ -1,0 +1,62 @@
+"""The changelog's commits, and the manual's ways to get a release by its commit."""
+
+import re
+import subprocess
+import venv
+from pathlib import Path
+
+import pytest
+
+from tests.harness.releases import RELEASES, released
+from tests.integration.docs.samples import ROOT, sample
+
+PACKAGES = Path(pytest.__file__).parents[1]
+#: The release that the manual uses as its example.
+PINNED = "0.9.0"
+PIP = """#!/bin/sh
+exec "${0%/*}/python" -I -m pip "$@" --no-index --no-deps --no-build-isolation --no-cache-dir
+"""
+
+
+def offline_environment(home: Path) -> None:
+    """A virtual environment without pykvd, whose pip borrows all other packages from ours."""
+    venv.create(home, symlinks=True)
+    (site,) = home.glob("lib/python*/site-packages")
+    for package in PACKAGES.iterdir():
+        if "pykv" not in package.name:
+            (site / package.name).symlink_to(package)
+    (home / "bin/pip").write_text(PIP)
+    (home / "bin/pip").chmod(0o755)
+
+
+@pytest.fixture
+def version_file(tmp_path: Path) -> str:
+    released(PINNED, tmp_path / "expected", paths=["pykvd/common/version.py"])
+    return (tmp_path / "expected/pykvd/common/version.py").read_text()
+
+
+def test_the_changelog_names_the_commit_of_each_release() -> None:
+    changelog = (ROOT / "CHANGELOG.md").read_text()
+    assert dict(re.findall(r"(?m)^\| ([\d.]+) \| `(\w+)` \|$", changelog)) == RELEASES
+    _newest, *earlier = re.findall(r"(?m)^## \[(.*?)]", changelog)  # no commit can name itself
+    assert set(earlier) <= RELEASES.keys()
+
+
+def test_the_requirement_installs_its_release(tmp_path: Path, version_file: str) -> None:
+    line = sample("installing.md", "pykvd @").replace("/srv/pykvd", str(ROOT))
+    (tmp_path / "requirements.txt").write_text(line)
+    offline_environment(tmp_path / "venv")
+    install = ["venv/bin/pip", "install", "--no-compile", "-r", "requirements.txt"]
+    subprocess.run(install, cwd=tmp_path, check=True)
+    (installed,) = tmp_path.glob("venv/lib/*/site-packages/pykvd/common/version.py")
+    assert installed.read_text() == version_file
+
+
+def test_the_release_is_unpacked_where_the_rollback_looks(
+    tmp_path: Path, version_file: str
+) -> None:
+    clone = f"git clone --quiet --shared --no-checkout {ROOT} pykvd; cd pykvd"
+    script = f"{clone}\n{sample('installing.md', 'git archive')}"
+    subprocess.run(["bash", "-ec", script], cwd=tmp_path, check=True)
+    folder = tmp_path / sample("upgrading.md", PINNED).split()[-1]
+    assert (folder / "pykvd/common/version.py").read_text() == version_file
