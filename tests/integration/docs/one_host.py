@@ -6,17 +6,25 @@ They run on the stand-ins of `hosts.py`, and under real systemd in `tests/hosts`
 import json
 import re
 from collections.abc import Callable
+from functools import partial
 
+import pykvd
+from pykvd.common import levels
+from tests.harness.releases import HIGHEST_LEVELS
 from tests.harness.wait import wait_until
 from tests.integration.docs.samples import ROOT, sample, samples
 
 #: Runs a script that must succeed on the host, and returns its output.
 Shell = Callable[[str], str]
 
-INSTALL, COMPACT, BACK_UP, VERIFY, RESTORE = (
+INSTALL, COMPACT, BACK_UP, VERIFY, RESTORE, SECURE, CONNECT, UPGRADE, FINISH = (
     each.text for each in samples(ROOT / "docs" / "single-server.md")
 )
 LIST = VERIFY.replace("verify", "list")
+NO_RESTORE_AT_START = """
+sudo sed -i /ExecStartPre/d /etc/systemd/system/pykvd.service.d/backups.conf
+sudo systemctl daemon-reload
+"""
 CERTIFY, TRUST, RESET = (
     each.text for each in samples(ROOT / "docs" / "recovery.md") if "rescue.key" in each.text
 )
@@ -70,8 +78,8 @@ def restore_after_an_empty_start(run: Shell) -> None:
     wait_until(lambda: len(set(timelines())) == 2, "a backup of that store", 120, pause=0.5)
     before = timelines()[-1]
 
-    run("sudo sed -i /ExecStartPre/d /etc/systemd/system/pykvd.service.d/backups.conf")
-    run(f"{lose}; sudo systemctl daemon-reload; sudo systemctl start pykvd")
+    run(NO_RESTORE_AT_START)
+    run(f"{lose}; sudo systemctl start pykvd")
     wait_until(lambda: len(set(timelines())) == 3, "a backup of the empty store", 120, pause=0.5)
     assert f"--timeline {before} --replace" in refusal(run, VERIFY)
     stop, restore, *_ = RESTORE.splitlines()
@@ -92,6 +100,56 @@ def change_the_port(run: Shell) -> None:
     run(sample("installing.md", ":3000"))
     assert "http://127.0.0.1:3000" in run("pykvctl --endpoints :3000 member list")
     refusal(run, "curl --silent http://127.0.0.1:2379/health")
+
+
+def add_users(run: Shell) -> None:
+    reader = sample("security.md", "role add").replace("add alice", "add alice <<<$'pw\\npw'")
+    run(sample("security.md", "auth init") + reader)
+    run("pykvctl --user shop:$(cat shop.password) put /shop/order paid")
+    assert run("pykvctl --user alice:pw get /shop/order") == "/shop/order\npaid\n"
+    assert "permission denied" in refusal(run, "pykvctl --user alice:pw del /shop/order")
+
+
+def serve_remote_clients(run: Shell, remote: Shell) -> None:
+    copy = "ssh n1.example.com tar -c -C pykvd-cluster/users shop | tar -x"
+    run(SECURE)
+    assert remote(f"{copy}\n{CONNECT}") == "OK\n"
+    assert "permission denied" in refusal(remote, CONNECT.replace("/shop/greeting", "greeting"))
+    version = "curl --silent --fail --cacert shop/ca.crt https://n1.example.com:2379/version"
+    remote(f"{version} --cert shop/tls.crt --key shop/tls.key")
+    refusal(remote, version)
+    refusal(remote, version.replace("https", "http"))
+
+    before = run("sudo cat /etc/pykvd/tls.crt")
+    run(f"pykvctl init --renew\n{re.search('sudo install.*', SECURE)[0]}")
+    assert run("sudo cat /etc/pykvd/tls.crt") != before
+    assert remote(f"{copy}\n{CONNECT}") == "OK\n"
+    assert run(". pykvd-cluster/admin/env; pykvctl get greeting") == "greeting\nhello\n"
+
+
+def upgrade_and_roll_back(run: Shell, old: str) -> None:
+    """The service runs the release `old` from `~/old`; today's checkout is `~/pykvd`."""
+
+    def wait_running(version: str, level: int) -> None:
+        metrics = partial(run, "curl --silent http://127.0.0.1:2379/metrics | grep ^pykvd_")
+        assert re.search(f'pykvd_build_info.*"{version}"', metrics())
+        wait_until(lambda: f"pykvd_feature_level {level}" in metrics(), "the level", pause=0.5)
+
+    wait_running(old, HIGHEST_LEVELS[old])
+    run(f"cd pykvd\n{UPGRADE}cd")
+    wait_running(pykvd.__version__, HIGHEST_LEVELS[old])
+    assert run("pykvctl snapshot get before-upgrade.db greeting") == "greeting\nhello\n"
+    run(f"{BACK_UP}pykvctl put greeting upgraded")
+
+    run(NO_RESTORE_AT_START)
+    run("\n".join(["cd old", *UPGRADE.splitlines()[-3:], "cd"]))
+    wait_running(old, HIGHEST_LEVELS[old])
+    assert run("pykvctl get greeting") == "greeting\nupgraded\n"
+
+    run(f"cd pykvd\n{UPGRADE}{FINISH}cd")
+    wait_running(pykvd.__version__, levels.HIGHEST)
+    assert "HOLD_LEVEL" not in run(ENVIRONMENT)
+    assert run("pykvctl get greeting") == "greeting\nupgraded\n"
 
 
 def reset_the_password(run: Shell, meanwhile: Callable[[], object] = lambda: None) -> None:

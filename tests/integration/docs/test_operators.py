@@ -6,11 +6,13 @@ from functools import partial
 
 import pytest
 
+from tests.harness.releases import LAST, newest_in_ci, released
 from tests.integration.cluster.namespaces import available
 from tests.integration.deploy.machines import lan
 from tests.integration.docs import one_host
 from tests.integration.docs.hosts import Hosts, hosts_on
 from tests.integration.docs.samples import ROOT, sample
+from tests.integration.docs.test_pinning import offline_environment
 from tests.integration.docs.test_production import NAMES, START, wait_for
 
 pytestmark = [pytest.mark.interop, pytest.mark.timeout(600)]
@@ -48,6 +50,26 @@ def test_a_snapshot_is_restored_and_the_port_changed(hosts: Hosts) -> None:
     run = install(hosts, NAMES[0])
     one_host.restore_a_snapshot(run)
     one_host.change_the_port(run)
+
+
+def test_a_single_server_gets_users(hosts: Hosts) -> None:
+    one_host.add_users(install(hosts, NAMES[0]))
+
+
+def test_a_single_server_gets_remote_clients_with_tls(hosts: Hosts) -> None:
+    one_host.serve_remote_clients(install(hosts, NAMES[0]), hosts.run)
+
+
+@pytest.mark.parametrize("old", newest_in_ci(["0.6.0", LAST]))
+def test_a_single_server_is_upgraded_and_rolled_back(hosts: Hosts, old: str) -> None:
+    hosts.add(NAMES[0])
+    run = partial(hosts.run, on=NAMES[0])
+    released(old, hosts.path(NAMES[0]) / "old", paths=["."])
+    run(f"ln -s {ROOT} pykvd; sudo rm -r /opt/pykvd")
+    offline_environment(hosts.path(NAMES[0], "opt/pykvd"))
+    script = re.sub(".*-m venv.*\n", "", one_host.INSTALL)
+    run(f"cd old\n{script.replace('/usr/local/bin', '/opt/stand-ins')}cd")
+    one_host.upgrade_and_roll_back(run, old)
 
 
 def test_a_single_server_gets_a_new_root_password(hosts: Hosts) -> None:
