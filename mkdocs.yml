@@ -1,5 +1,5 @@
 site_name: pykvd
-site_description: A distributed key-value store in Python that speaks the etcd v3 API
+site_description: A strongly consistent, Raft-replicated key-value store in Python that speaks the etcd v3 API
 docs_dir: docs
 site_dir: site
 strict: true

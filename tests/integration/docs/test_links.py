@@ -3,9 +3,12 @@
 import re
 from pathlib import Path
 
+from tests.harness.releases import LAST, released
 from tests.integration.docs.samples import PAGES, ROOT
 
 LINK = re.compile(r"\]\((?!\w+://)([^)#]*)(?:#([^)]+))?\)")
+#: A renamed heading keeps its old anchor, for links from elsewhere.
+OLD_ANCHOR = re.compile(r'<a id="([^"]+)"></a>')
 SOURCES = [
     file
     for folder in ("pykvd", "pykvctl", "deploy", "scripts")
@@ -15,8 +18,10 @@ SOURCES = [
 
 
 def anchors(page: Path) -> set[str]:
-    headings = re.findall(r"^#+ (.*)", page.read_text(), re.MULTILINE)
-    return {re.sub(r"[^\w -]", "", each.lower()).replace(" ", "-") for each in headings}
+    text = page.read_text()
+    headings = re.findall(r"^#+ (.*)", OLD_ANCHOR.sub("", text), re.MULTILINE)
+    slugs = {re.sub(r"[^\w -]", "", each.lower()).replace(" ", "-") for each in headings}
+    return slugs | set(OLD_ANCHOR.findall(text))
 
 
 def exists(target: Path, anchor: str) -> bool:
@@ -31,6 +36,14 @@ def test_links_of_pages() -> None:
         if not exists(page.parent / path if path else page, anchor)
     ]
     assert broken == []
+
+
+def test_links_to_the_last_release_s_guides_still_work(tmp_path: Path) -> None:
+    released(LAST, tmp_path, paths=["README.md", "docs"])
+    pages = [tmp_path / "README.md", *tmp_path.glob("docs/*.md")]
+    links = [(page.relative_to(tmp_path), anchor) for page in pages for anchor in anchors(page)]
+    assert len(links) > 200
+    assert [(path, anchor) for path, anchor in links if not exists(ROOT / path, anchor)] == []
 
 
 def test_the_first_page_lists_all_pages() -> None:

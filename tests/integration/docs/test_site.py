@@ -25,6 +25,7 @@ def test_the_site_builds(site: Path) -> None:
     assert "serve_cluster" in (site / "reference" / "embedding.html").read_text()
     assert 'href="compatibility.html#exceptions"' in (site / "changelog.html").read_text()
     assert '<span class="flag">--endpoints</span>' in (site / "cli.html").read_text()
+    assert 'id="when-the-leader-fails"' in (site / "operating.html").read_text()
 
 
 @pytest.fixture(scope="module")
@@ -68,6 +69,18 @@ def search(site: Path) -> Iterator[Callable[[str], list[str]]]:
         ("queue", "client"),
         ("watch", "client"),
         ("TLS", "certificates"),
+        ("request", "limits"),
+        ("response", "limits"),
+        ("retry", "client"),
+        ("throughput", "performance"),
+        ("failover", "operating"),
+        ("quorum", "recovery"),
+        ("rolling upgrade", "upgrading"),
+        ("point-in-time recovery", "backups"),
+        ("dead letter", "cli"),
+        ("high availability", "production"),
+        ("pin a release", "installing"),
+        ("remote clients", "single-server"),
     ],
 )
 def test_guides_come_first(search: Callable[[str], list[str]], query: str, guide: str) -> None:
