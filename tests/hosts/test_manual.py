@@ -8,7 +8,7 @@ from functools import partial
 
 import pytest
 
-from tests.harness.releases import released
+from tests.harness.releases import LAST, released
 from tests.hosts.application import writing
 from tests.hosts.containers import FSTAB, N1, N2, N3, N4, Site, call, new_site
 from tests.integration.docs import one_host
@@ -78,6 +78,17 @@ def test_a_single_server_loses_its_directory(site: Site) -> None:
     site.run(f"scp -qr pykvd {N1}:")
     site.run(f"cd pykvd\n{one_host.INSTALL}", N1)
     one_host.restore_after_an_empty_start(partial(site.run, on=N1))
+
+
+def test_a_single_server_is_upgraded_and_gets_remote_clients(site: Site) -> None:
+    released(LAST, site.path("laptop") / "old", paths=["."])
+    site.run(f"scp -qr old pykvd {N1}:; scp -qr pykvd {N2}:")
+    site.run(f"cd old\n{one_host.INSTALL}", N1)
+    one_host.upgrade_and_roll_back(partial(site.run, on=N1), LAST)
+    one_host.serve_remote_clients(partial(site.run, on=N1), site.run)
+
+    site.run(f"cd pykvd\n{one_host.INSTALL}", N2)
+    one_host.add_users(partial(site.run, on=N2))
 
 
 def test_settings_and_hosts_change(site: Site) -> None:

@@ -124,7 +124,7 @@ def serve_remote_clients(run: Shell, remote: Shell) -> None:
     run(f"pykvctl init --renew\n{re.search('sudo install.*', SECURE)[0]}")
     assert run("sudo cat /etc/pykvd/tls.crt") != before
     assert remote(f"{copy}\n{CONNECT}") == "OK\n"
-    assert run(". pykvd-cluster/admin/env; pykvctl get greeting") == "greeting\nhello\n"
+    assert run(". pykvd-cluster/admin/env; pykvctl get /shop/greeting").endswith("\nhello\n")
 
 
 def upgrade_and_roll_back(run: Shell, old: str) -> None:
