@@ -28,7 +28,7 @@ def _no_arguments(name: str, args: list[str]) -> None:
     "enable",
     usage="enable",
     short_help="Enables authentication",
-    help="There has to be a user root; the role root is made and granted if need be.",
+    help="The user root must exist; the role root is created and granted if necessary.",
 )
 def enable(session: Session, args: list[str]) -> None:
     """Enable authentication."""

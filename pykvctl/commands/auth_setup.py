@@ -36,9 +36,9 @@ _EARLIER_CERTIFICATES = (
     "init",
     usage="init",
     short_help="Creates root and enables authentication",
-    help="Waits a minute for a cluster that is starting. Root's password is written to the file\n"
-    "root.password: beside the CA that `pykvctl init` has made, or else in this directory.\n"
-    "It can be repeated; a root that exists keeps its password.",
+    help="Waits up to a minute for the cluster to start. Root's password is written to the file\n"
+    "root.password: next to the CA of `pykvctl init`, or else in the current directory.\n"
+    "Safe to rerun: an existing root keeps its password.",
 )
 def init(session: Session, args: list[str]) -> None:
     """Do what is missing for auth to be on."""
@@ -61,10 +61,10 @@ def init(session: Session, args: list[str]) -> None:
     "app",
     usage="app <name> <prefix> [options]",
     short_help="Creates an application's user, and a role for its prefix",
-    help="Prints the variables that the application needs. With the environment of `pykvctl init`\n"
-    "the user gets a certificate, or else a password in the file NAME.password.\n"
-    "It can be repeated; another prefix is granted in addition. After a leak, give the\n"
-    "application a new name, and the old one to --replace.",
+    help="Prints the environment variables that the application needs. With the environment of\n"
+    "`pykvctl init` the user gets a certificate, or else a password in NAME.password.\n"
+    "Safe to rerun: a new prefix is granted in addition. If credentials leak, give the\n"
+    "application a new name, and pass the old one to --replace.",
 )
 @flag("--replace", type=STRING, default=None, help="Take over this user's roles, and delete it")
 def app(session: Session, args: list[str], replace: str | None) -> None:

@@ -20,12 +20,12 @@ if TYPE_CHECKING:
 
 backup = Group(
     "backup",
-    short_help="Lists, checks and restores what servers archived by --backup-to",
+    short_help="Lists, verifies and restores the backups of --backup-to",
     help="The `backup` of etcd v2 copied a directory: `pykvctl snapshot save` does that now.",
     extra={"restore": "pykvctl.commands.backup_restore:restore"},
 )
 
-HISTORY_HELP = "Only this cluster's timeline, where there are several (also --history)"
+HISTORY_HELP = "Timeline to use, if the archive has several (also --history)"
 _HEADS = ("FROM", "TO", "REVISIONS", "SIZE", "WHAT")
 
 
@@ -69,9 +69,9 @@ def archive_argument(args: list[str], command: str) -> str:
 @backup.command(
     "list",
     usage="list <url>",
-    short_help="Shows what can be restored, and the gaps",
-    help="Each line is a span of time of which every revision can be restored, or a gap;\n"
-    "of some gaps the keys are known. It reads only the names of objects, so it needs no key file\n"
+    short_help="Lists the restorable time ranges, and the gaps",
+    help="Each line is a time range in which every revision can be restored, or a gap. In some\n"
+    "gaps only the keys can be restored. It reads only object names, so it needs no key file\n"
     "and does not detect corruption; `backup verify` does.",
 )
 def list_(session: Session, args: list[str]) -> None:
@@ -123,12 +123,12 @@ def _draw(console: "Console", found: "list[Stretch]") -> None:
 @backup.command(
     "verify",
     usage="verify [options] <url>",
-    short_help="Reads everything back and restores it to a temporary directory",
-    help="Checks every object and that none is missing, restores the newest state below TMPDIR\n"
-    "and checks each of its records. It names what cannot be restored. The exit status is 1 if\n"
-    "an object is missing or corrupt, or if a store has started empty or behind its archive.",
+    short_help="Checks an archive's integrity, and runs a test restore",
+    help="Checks for missing and corrupt objects, restores the latest state under TMPDIR, and\n"
+    "checks every record. It lists what cannot be restored. The exit status is 1 if an\n"
+    "object is missing or corrupt, or if a store has started empty or behind its archive.",
 )
-@flag("--key-file", type=PATH, default="", help="Keys that the archive is encrypted with")
+@flag("--key-file", type=PATH, default="", help="File with the archive's encryption keys")
 def verify(session: Session, args: list[str], key_file: str) -> None:
     """Check an archive."""
     url = archive_argument(args, "verify")
@@ -162,10 +162,10 @@ def verify(session: Session, args: list[str], key_file: str) -> None:
 @backup.command(
     "retire",
     usage="retire [options] <url>",
-    short_help="Records that the store of a timeline is gone for good",
-    help="Restores then take that timeline only on request, the loss of its data is accepted, and\n"
-    "the successor's retention applies to it. It removes nothing itself. If the store archives\n"
-    "again, its timeline is no longer retired.",
+    short_help="Retires a timeline whose store is permanently gone",
+    help="Accepts the loss of the timeline's data: restores use it only with --timeline, and the\n"
+    "successor's retention policy applies to it. The command deletes nothing. If the store\n"
+    "resumes its backups, its timeline is no longer retired.",
 )
 @flag("--timeline", type=STRING, default="", help="The timeline whose store is gone")
 @flag("--successor", type=STRING, default="", help="The timeline of the store that is in use")
@@ -187,9 +187,9 @@ def retire(session: Session, args: list[str], timeline: str, successor: str) -> 
 @backup.command(
     "prune",
     usage="prune [options] <url>",
-    short_help="Removes what a retention does not keep",
-    help="The leader does this for its own cluster, by its --backup-keep. Ages count up to the\n"
-    "newest snapshot, so the newest state always stays.",
+    short_help="Deletes backups outside a retention policy",
+    help="The leader prunes its own cluster's backups according to --backup-keep. Ages are\n"
+    "relative to the latest snapshot, so the latest state is always kept.",
 )
 @flag("--keep", type=STRING, default="", help="As --backup-keep: 7d, or 2d,daily=14,weekly=8")
 @flag("history", "--timeline", "--history", type=STRING, default="", help=HISTORY_HELP)

@@ -39,34 +39,38 @@ class _Repeated(ListType):
 @command(
     "restore",
     usage="restore [options] <url>",
-    short_help="Restores the cluster as it was at any archived moment",
-    help="Makes the data directory of one member of a new cluster. Every member is restored with\n"
-    "the same --revision, --initial-cluster and --initial-cluster-token. The new cluster begins\n"
-    "at a revision beyond all in the archive, unless --exact is given.\n"
-    "With --into, keys of a running cluster are written back instead: those below a --prefix that\n"
-    "fit a --match. The difference is shown as `diff` shows it. Keys attached to leases, and keys\n"
-    "that change meanwhile, are left alone.\n"
-    "--if-missing is for every start of a single server, not for a member of a running cluster.",
+    short_help="Restores from an archive (point-in-time recovery)",
+    help="Creates the data directory for one member of a new cluster. Restore every member with\n"
+    "the same --revision, --initial-cluster and --initial-cluster-token. Without --exact,\n"
+    "the new cluster starts at a higher revision than any in the archive.\n"
+    "With --into, it restores the keys selected by --prefix and --match into a running\n"
+    "cluster, and prints a diff. It skips leased keys and keys that change concurrently.\n"
+    "Use --if-missing before each start of a single server, not for a cluster's member.",
 )
-@flag("--at", type=STRING, default="", help="A time; 10m or 2d ago, 2026-01-01T10:00")
-@flag("--revision", type=UINT, default=0, help="A revision")
-@flag("--latest", type=BOOL, default=False, help="The newest state there is")
+@flag("--at", type=STRING, default="", help="Point in time; 10m or 2d ago, 2026-01-01T10:00")
+@flag("--revision", type=UINT, default=0, help="Revision to restore")
+@flag("--latest", type=BOOL, default=False, help="Restore the latest state")
 @flag("history", "--timeline", "--history", type=STRING, default="", help=HISTORY_HELP)
-@flag("--key-file", type=PATH, default="", help="Keys that the archive is encrypted with")
+@flag("--key-file", type=PATH, default="", help="File with the archive's encryption keys")
 @flag("--into", type=STRING, default="", help="Endpoints of a running cluster to write to")
-@flag("--prefix", type=_Repeated(), default="", help="With --into: keys to bring back; repeatable")
+@flag("--prefix", type=_Repeated(), default="", help="With --into: prefix to restore; repeatable")
 @flag("--match", type=_Repeated(), default=[], help="With --into: a glob for keys; repeatable")
-@flag("--only-missing", type=BOOL, default=False, help="With --into: change no key that exists")
+@flag("--only-missing", type=BOOL, default=False, help="With --into: skip existing keys")
 @flag("--any-prefix", type=BOOL, default=False, help="With --into: let /app change /app-prod/ too")
 @flag("--keys-only", type=BOOL, default=False, help="With --into: show no values")
 @flag("--dry-run", type=BOOL, default=False, help="With --into: only show what would change")
-@flag("--exact", type=BOOL, default=False, help="Keep the revision and the past as they were")
+@flag("--exact", type=BOOL, default=False, help="Keep the original revision and history")
 @flag("--bump-revision", type=UINT, default=0, help="Raise the revision by this amount instead")
-@flag("--later-auth", type=BOOL, default=False, help="Accept later users, roles and leases")
-@flag("--data-dir", type=DATA_DIR, default="", help="Directory to make (default NAME.etcd)")
-@flag("--replace", type=BOOL, default=False, help="Set the stopped member in --data-dir aside")
+@flag(
+    "--later-auth",
+    type=BOOL,
+    default=False,
+    help="Accept users, roles and leases from a later time",
+)
+@flag("--data-dir", type=DATA_DIR, default="", help="Directory to create (default NAME.etcd)")
+@flag("--replace", type=BOOL, default=False, help="Move existing data in --data-dir aside")
 @flag("--if-missing", type=BOOL, default=False, help="Do nothing if there is a store, or no backup")
-@flag("--wal-dir", type=PATH, default="", help="Directory of the log (default in --data-dir)")
+@flag("--wal-dir", type=PATH, default="", help="WAL directory (default in --data-dir)")
 @new_member
 def restore(
     session: Session,

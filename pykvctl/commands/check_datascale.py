@@ -29,7 +29,7 @@ WORKLOADS = {"s": (10_000, 50), "m": (100_000, 200), "l": (1_000_000, 500), "xl"
     usage="datascale [options]",
     short_help="Check the memory usage of holding data for different workloads on a given "
     "server endpoint.",
-    help="With several endpoints it measures the memory of the first. Ctrl-C ends it early.",
+    help="With several endpoints it measures the memory of the first. Ctrl-C stops it early.",
 )
 @flag(
     "--load",

@@ -48,7 +48,7 @@ WORKLOADS = {
     "perf",
     usage="perf [options]",
     short_help="Check the performance of the etcd cluster",
-    help="Writes for a minute and deletes what it wrote. Ctrl-C ends it early.",
+    help="Writes for a minute and deletes what it wrote. Ctrl-C stops it early.",
 )
 @flag(
     "--load",

@@ -26,11 +26,11 @@ _DONE_ALREADY = (
     "compaction",
     usage="compaction [options] <revision>",
     short_help="Discards all history before a revision",
-    help="`undo` cannot reach it afterwards, nor can `history`, `get --rev` or a watch. What\n"
-    "exists now stays. The space becomes free inside the files; `defrag` gives it back.",
+    help="Compacted revisions are unavailable to `undo`, `history`, `get --rev` and watches.\n"
+    "Current values are kept. The store reuses the freed space; `defrag` shrinks the file.",
 )
-@flag("--keep", type=STRING, default="", help="In place of a revision: keep the last 10m, 1h or 1d")
-@flag("--physical", type=BOOL, default=False, help="Wait until the data is really removed")
+@flag("--keep", type=STRING, default="", help="Instead of a revision: keep the last 10m, 1h or 1d")
+@flag("--physical", type=BOOL, default=False, help="Wait until the data is physically removed")
 def compaction(session: Session, args: list[str], keep: str, physical: bool) -> None:
     """Compact up to a revision, or to that of a time."""
     if keep and args:

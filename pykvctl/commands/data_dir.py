@@ -73,12 +73,12 @@ def defragment_directory(session: Session, data_dir: str) -> None:
 @command(
     "verify",
     usage="verify --data-dir <directory>",
-    short_help="Checks the log and the store of a stopped member",
+    short_help="Checks the WAL and the store of a stopped member",
     help="Reads every record and changes nothing. For corruption it prints the file, the offset\n"
     "and how to repair it, and exits with status 1.",
 )
 @flag("--data-dir", type=DATA_DIR, default="", help="Data directory of the member")
-@flag("--wal-dir", type=PATH, default="", help="Directory of the log (default in --data-dir)")
+@flag("--wal-dir", type=PATH, default="", help="WAL directory (default in --data-dir)")
 def verify(session: Session, args: list[str], data_dir: str, wal_dir: str) -> None:
     """Check a directory and print what was found."""
     if args:
@@ -182,7 +182,7 @@ def _value(found: "Verification") -> dict[str, object]:
     help="The file is a saved snapshot or the data file of a stopped member. The hash is that of\n"
     "`endpoint hashkv` for the same revision.",
 )
-@flag("--rev", type=INT, default=0, help="Revision to hash up to (0: the newest)")
+@flag("--rev", type=INT, default=0, help="Revision to hash up to (0: the latest)")
 @unpack_limit
 @lock_timeout
 def hashkv(session: Session, args: list[str], rev: int, max_unpacked_bytes: int) -> None:
@@ -204,7 +204,7 @@ def hashkv(session: Session, args: list[str], rev: int, max_unpacked_bytes: int)
     help="The storage has had one format so far, that of 3.6: there is nothing to migrate yet.",
 )
 @flag("--data-dir", type=DATA_DIR, default="", help="Data directory of the member")
-@flag("--force", type=BOOL, default=False, help="Accepted, without effect")
+@flag("--force", type=BOOL, default=False, help="Ignored, for compatibility")
 @flag("--target-version", type=STRING, default="", help="Version to migrate to, as X.Y")
 @lock_timeout
 def migrate(

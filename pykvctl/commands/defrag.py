@@ -31,7 +31,7 @@ FREED_LITTLE = (
     "defrag",
     usage="defrag",
     short_help="Defragments the storage of the etcd members with given endpoints",
-    help="With --data-dir it works on the directory of a member that does not run.",
+    help="With --data-dir it defragments a stopped member.",
     params=[CLUSTER],
 )
 @flag("--data-dir", type=DATA_DIR, default="", help="Data directory of a stopped member")

@@ -22,14 +22,14 @@ _BY_REVISION = "name a revision"
     "diff",
     usage="diff [options] <revision> <revision> [key] [range_end]",
     short_help="Shows what changed between two revisions",
-    help="One line a key: + added, - removed, ~ changed (value before, value after). Revision 0\n"
-    "is the newest one. Without a key all keys are compared. A key that was written again with\n"
-    "the same value counts as changed. In place of a revision it takes a time, as `get --at`\n"
-    "does: 10m or 2d ago, 2026-01-01T10:00.",
+    help="One line per key: + added, - removed, ~ changed (old value, new value). Revision 0 is\n"
+    "the latest. Without a key it compares all keys. A key that was rewritten with the same\n"
+    "value counts as changed. Instead of a revision it accepts a time, as `get --at` does:\n"
+    "10m or 2d ago, 2026-01-01T10:00.",
 )
 @flag("--prefix", type=BOOL, default=False, help="Compare keys with matching prefix")
 @flag("--from-key", type=BOOL, default=False, help="Compare keys from the given key on")
-@flag("--keys-only", type=BOOL, default=False, help="Leave out the values")
+@flag("--keys-only", type=BOOL, default=False, help="Omit the values")
 @flag(
     "--decode",
     type=BOOL,

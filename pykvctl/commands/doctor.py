@@ -33,15 +33,15 @@ STATUSES = {Severity.WARNING: ExitCode.ERROR, Severity.CRITICAL: ExitCode.BAD_CO
 @command(
     "doctor",
     usage="doctor",
-    short_help="Says whether the cluster is well, and what to do if not",
-    help="Works without a leader, and as far as /health and /metrics allow without a login. The\n"
-    "exit status is 0 if all is well, 1 with warnings, and 2 if something is critical.",
+    short_help="Checks the cluster's health, and suggests fixes",
+    help="Works without a leader. Without credentials it uses only /health and /metrics.\n"
+    "The exit status is 0 if healthy, 1 for warnings, and 2 for critical findings.",
 )
 @flag(
     "--window",
     type=DURATION,
     default=int(WINDOW_S * SECOND),
-    help="Judge latencies and failures of this time, and elections of three times as much",
+    help="Time window for latencies and failures; tripled for elections",
 )
 def doctor(session: Session, args: list[str], window: int) -> None:
     """Examine all members and print the verdict."""

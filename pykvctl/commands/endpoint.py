@@ -106,7 +106,7 @@ def status(session: Session, args: list[str], cluster: bool) -> None:  # noqa: A
     usage="hashkv",
     short_help="Prints the KV history hash for each endpoint in --endpoints",
 )
-@flag("--rev", type=INT, default=0, help="revision to hash up to (0: the newest)")
+@flag("--rev", type=INT, default=0, help="revision to hash up to (0: the latest)")
 def hashkv(session: Session, args: list[str], rev: int, cluster: bool) -> None:  # noqa: ARG001
     """Ask each endpoint in turn; the exit status shows failures."""
     endpoints = addressed_endpoints(session, cluster=cluster)

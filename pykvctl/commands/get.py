@@ -124,14 +124,14 @@ def _check_bounds(name: str, low: int, high: int) -> None:
 )
 @flag("--rev", type=INT, default=0, help="Read at this revision of the store")
 @flag("--at", type=STRING, default="", help="Read as of a time; 10m or 2d ago, 2026-01-01T10:00")
-@flag("--stream", type=BOOL, default=False, help="Read in pieces, by the RangeStream RPC")
+@flag("--stream", type=BOOL, default=False, help="Stream the response in chunks (RangeStream RPC)")
 @flag("--keys-only", type=BOOL, default=False, help="Get only the keys")
 @flag("--count-only", type=BOOL, default=False, help="Get only the count")
 @flag("--print-value-only", type=BOOL, default=False, help="Print only values (simple format)")
-@flag("--min-create-rev", type=INT, default=0, help="Lowest revision of creation")
-@flag("--max-create-rev", type=INT, default=0, help="Highest revision of creation")
-@flag("--min-mod-rev", type=INT, default=0, help="Lowest revision of the last change")
-@flag("--max-mod-rev", type=INT, default=0, help="Highest revision of the last change")
+@flag("--min-create-rev", type=INT, default=0, help="Minimum create revision")
+@flag("--max-create-rev", type=INT, default=0, help="Maximum create revision")
+@flag("--min-mod-rev", type=INT, default=0, help="Minimum mod revision")
+@flag("--max-mod-rev", type=INT, default=0, help="Maximum mod revision")
 def get(
     session: Session,
     /,

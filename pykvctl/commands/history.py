@@ -29,15 +29,15 @@ if TYPE_CHECKING:
 @command(
     "history",
     usage="history [options] <key>",
-    short_help="Lists the changes of a key that are still held",
-    help="One line a change: revision, time (- if the server does not know it), PUT or DELETE,\n"
-    "version, what changed, value. A line that starts with # says what is compacted.\n"
-    "With --prefix, one line a revision: revision, time, the numbers of created, updated and\n"
-    "deleted keys, and what these keys begin with.",
+    short_help="Lists the changes of a key since the last compaction",
+    help="One line per change: revision, time (- if unknown), PUT or DELETE, version, what\n"
+    "changed, value. A line that starts with # describes the compacted history.\n"
+    "With --prefix, one line per revision: revision, time, the numbers of created, updated\n"
+    "and deleted keys, and their common prefix.",
 )
 @flag("--prefix", type=BOOL, default=False, help="List the revisions of all keys with this prefix")
 @flag("--limit", type=INT, default=0, help="Number of newest changes to show (0: all)")
-@flag("--keys-only", type=BOOL, default=False, help="Leave out the values")
+@flag("--keys-only", type=BOOL, default=False, help="Omit the values")
 @flag(
     "--decode",
     type=BOOL,

@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from pykvctl.provisioning.remote import Remote
     from pykvctl.provisioning.rollout import Rollout
 
-hosts = Group("hosts", short_help="Changes the hosts of a cluster that init has set up")
+hosts = Group("hosts", short_help="Manages the hosts of a cluster created by init")
 
 _OVERWRITE = flag(
     "--overwrite",
@@ -36,16 +36,16 @@ _OVERWRITE = flag(
     help="Replace edits made on the hosts, and their backup key",
 )
 _DIR = flag("--dir", "directory", type=PATH, default=DIRECTORY, help="The cluster's folder")
-_WAIT = flag("--wait", type=DURATION, default=300 * SECOND, help="Time for a member to recover")
+_WAIT = flag("--wait", type=DURATION, default=300 * SECOND, help="Timeout for a member's recovery")
 
 
 @hosts.command(
     "apply",
     usage="apply [options] [<host>...]",
-    short_help="Takes the folder's settings and certificates to the hosts",
+    short_help="Deploys settings and certificates, with a rolling restart",
     help="Checks the settings, shows what differs, and starts the members that are down. Those\n"
-    "that need a restart get it one at a time, the leader last, while a majority stays healthy.\n"
-    f"A host whose member fails, or brings an alarm, is put back.\n{SSH_USER}.",
+    "that need a restart get it one at a time, the leader last, while a quorum stays healthy.\n"
+    f"A host whose member fails, or raises an alarm, is rolled back.\n{SSH_USER}.",
 )
 @flag("--dry-run", type=BOOL, default=False, help="Only check, and show the settings that differ")
 @flag("--renew", type=BOOL, default=False, help="First renew the certificates of hosts and users")
@@ -77,9 +77,9 @@ def apply(
 @hosts.command(
     "install",
     usage="install [options] <wheel or checkout> [<host>...]",
-    short_help="Installs a release on the hosts: the first, a newer or an older one",
-    help="Restarts the members on it as `hosts apply` does, and holds the feature level until\n"
-    "`hosts apply --raise-level`. On a new host it starts no member.",
+    short_help="Installs a release: first install, rolling upgrade or rollback",
+    help="Does a rolling restart, as `hosts apply` does, and holds the feature level until `hosts\n"
+    "apply --raise-level`. On a new host it does not start the member.",
 )
 @flag("--compile", "is_compiled", type=BOOL, default=False, help="Compile a checkout on each host")
 @_OVERWRITE
@@ -102,21 +102,35 @@ def install(session: Session, args: list[str], is_compiled: bool, **common: Any)
     "restore",
     usage="restore [options] [<archive>]",
     short_help="Replaces the cluster's data with a backup, on old or new hosts",
-    help="Reads the backup and asks. Then it stops all members, sets their data aside, restores\n"
-    "on one host and lets the others join. The archive is by default that of ETCD_BACKUP_TO.",
+    help="Reads the backup and asks for confirmation. Then it stops all members, moves their data\n"
+    "aside, restores one host and lets the others join. The default archive is\n"
+    "ETCD_BACKUP_TO.",
 )
-@flag("--latest", type=BOOL, default=False, help="The newest state in the archive")
-@flag("--at", type=STRING, default="", help="A time; 10m or 2d ago, 2026-01-01T10:00")
-@flag("--revision", type=UINT, default=0, help="A revision")
+@flag("--latest", type=BOOL, default=False, help="Restore the latest state")
+@flag("--at", type=STRING, default="", help="Point in time; 10m or 2d ago, 2026-01-01T10:00")
+@flag("--revision", type=UINT, default=0, help="Revision to restore")
 @flag(
-    "history", "--timeline", "--history", type=STRING, default="", help="One of several timelines"
+    "history",
+    "--timeline",
+    "--history",
+    type=STRING,
+    default="",
+    help="Timeline, if there are several",
 )
-@flag("--later-auth", type=BOOL, default=False, help="Accept later users, roles and leases")
+@flag(
+    "--later-auth",
+    type=BOOL,
+    default=False,
+    help="Accept users, roles and leases from a later time",
+)
 @flag("--snapshot", type=PATH, default="", help="A snapshot file on this machine instead")
 @flag(
-    "--abort", type=BOOL, default=False, help="Give up an unfinished restore: back to the old data"
+    "--abort",
+    type=BOOL,
+    default=False,
+    help="Abort an unfinished restore, and return to the old data",
 )
-@flag("--yes", type=BOOL, default=False, help="Do not ask")
+@flag("--yes", type=BOOL, default=False, help="Skip the confirmation")
 @_OVERWRITE
 @_DIR
 @_WAIT
@@ -199,7 +213,8 @@ def remove(session: Session, args: list[str], **common: Any) -> None:
     "recover",
     usage="recover [options] [<host>...]",
     short_help="Rebuilds a lost or stale folder from the hosts",
-    help="One host names the others. It changes no host, and says what they cannot give back.",
+    help="Discovers the other hosts from the given one. It changes no host, and reports what\n"
+    "cannot be recovered.",
 )
 @_DIR
 def recover(session: Session, args: list[str], directory: str) -> None:

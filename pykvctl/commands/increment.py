@@ -15,11 +15,11 @@ from pykvd.pb import rpc_pb2 as rpc
 @command(
     "increment",
     usage="increment [options] <key>",
-    short_help="Adds to the number in a key, and prints the new number",
-    help="The value is a decimal number of 64 bits; a missing key counts as 0.",
+    short_help="Atomically increments a counter, and prints its new value",
+    help="The value is a 64-bit decimal integer; a missing key counts as 0.",
 )
 @flag("--by", type=INT, default=1, help="The amount; it may be negative")
-@flag("--ttl", type=SECONDS, default=0, help="Time after which a key that this creates is deleted")
+@flag("--ttl", type=SECONDS, default=0, help="TTL of the key, if this command creates it")
 def increment(session: Session, args: list[str], by: int, ttl: int) -> None:
     """Print the new number; the other formats show the pair, as for `get`."""
     if len(args) != 1 or not args[0]:

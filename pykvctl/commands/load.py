@@ -125,11 +125,11 @@ def _refresh(session: Session, titles: Sequence[str], samples: Iterator[pb.TopRe
 @command(
     "slow",
     usage="slow [options]",
-    short_help="Lists the last slow requests of all members",
-    help="These took longer than --warning-unary-request-duration of their member, 300ms by\n"
-    "default. The newest is last. Values are never shown. With auth on it needs the root role.",
+    short_help="Lists the recent slow requests of all members",
+    help="Lists requests slower than their member's --warning-unary-request-duration (default\n"
+    "300ms), newest last. Values are never shown. With auth on it requires the root role.",
 )
-@flag("--limit", type=INT, default=20, help="Most requests to show")
+@flag("--limit", type=INT, default=20, help="Maximum number of requests")
 def slow(session: Session, args: list[str], limit: int) -> None:
     """Print the last slow requests."""
     if args:

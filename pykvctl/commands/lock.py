@@ -24,9 +24,10 @@ EXPIRED = "session expired"
     "lock",
     usage="lock <lockname> [exec-command arg1 arg2 ...]",
     short_help="Acquires a named lock",
-    help="The command is given ETCD_LOCK_KEY and ETCD_LOCK_REV; its flags must follow '--'.\n"
-    "The lock is released when it ends; without a command, on Ctrl-C. If the lock is lost, the\n"
-    "command and its children get SIGTERM, 5 seconds later SIGKILL, and the status is 1.",
+    help="The command gets ETCD_LOCK_KEY and ETCD_LOCK_REV; its flags must follow '--'.\n"
+    "The lock is released when it exits; without a command, on Ctrl-C. If the lock is lost,\n"
+    "the command and its children get SIGTERM, then SIGKILL after 5 seconds, and the exit\n"
+    "status is 1.",
 )
 @flag("--ttl", type=SECONDS, default=DEFAULT_TTL_S, help="timeout for session")
 def lock(session: Session, args: list[str], ttl: int) -> None:

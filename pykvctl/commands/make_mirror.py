@@ -22,16 +22,16 @@ REPORT_INTERVAL_S = 30.0
     "make-mirror",
     usage="make-mirror [options] <destination>",
     short_help="Makes a mirror at the destination etcd cluster",
-    help="Copies all keys, then follows changes until it is ended. With --bookmark it records\n"
-    "its progress and resumes from there when it is started again; --rev starts from the given\n"
-    "revision instead.",
+    help="Copies all keys, then replicates changes until interrupted. With --bookmark it records\n"
+    "its progress and resumes there after a restart; --rev starts from the given revision\n"
+    "instead.",
 )
 @flag("--prefix", type=STRING, default="", help="Key-value prefix to mirror")
 @flag("--bookmark", type=STRING, default="", help="Destination key that records the progress")
 @flag("--rev", type=INT, default=0, help="Specify the kv revision to start to mirror")
-@flag("--max-txn-ops", type=UINT, default=128, help="Operations in one transaction at most")
+@flag("--max-txn-ops", type=UINT, default=128, help="Maximum operations per transaction")
 @flag("--dest-prefix", type=STRING, default="", help="Prefix in the destination cluster")
-@flag("--no-dest-prefix", type=BOOL, default=False, help="Leave the prefix out")
+@flag("--no-dest-prefix", type=BOOL, default=False, help="Strip the prefix")
 @flag("--dest-cert", type=PATH, default="", help="TLS certificate for the destination")
 @flag("--dest-key", type=PATH, default="", help="TLS key for the destination")
 @flag("--dest-cacert", type=PATH, default="", help="CA bundle to verify the destination with")

@@ -45,7 +45,7 @@ def add(session: Session, args: list[str], peer_urls: str, learner: bool) -> Non
     "remove",
     usage="remove <memberID>",
     short_help="Removes a member from the cluster",
-    help="On a terminal the member's name will do. A script must give the ID.",
+    help="On a terminal it also accepts the member's name. A script must give the ID.",
 )
 def remove(session: Session, args: list[str]) -> None:
     """Remove a member."""

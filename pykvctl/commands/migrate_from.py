@@ -40,18 +40,18 @@ _GROWTH = 1.4
 @command(
     "migrate-from",
     usage="migrate-from [options] <source endpoints>",
-    short_help="Moves a running cluster here, with its revisions and without a pause",
-    help="With --data-dir a snapshot of the source is restored there first; then start the server\n"
-    "on it. As soon as --endpoints answers, every change of the source is repeated there at its\n"
-    "own revision. When it prints `level`, stop the writers and press Ctrl-C: it compares both\n"
-    "sides and prints the verdict. Without --data-dir it continues after a pause.",
+    short_help="Migrates a live cluster to this one, preserving its revisions",
+    help="With --data-dir it first restores a snapshot of the source there; start the server on\n"
+    "that directory. Once --endpoints responds, it replicates every change of the source at\n"
+    "its original revision. When it prints `level`, it has caught up: stop the writers and\n"
+    "press Ctrl-C to compare both sides. Without --data-dir it resumes a migration.",
 )
 @flag("--data-dir", type=DATA_DIR, default="", help="Directory to restore a snapshot to first")
 @new_member
-@flag("--until-level", type=BOOL, default=False, help="End when the destination has caught up")
+@flag("--until-level", type=BOOL, default=False, help="Exit when the destination has caught up")
 @flag("--finish", type=BOOL, default=False, help="As --until-level, then let leases expire again")
-@flag("--skip-v2", type=BOOL, default=False, help="Leave the source's v2 keys behind")
-@flag("--max-txn-ops", type=UINT, default=128, help="The limit of an etcd that is the destination")
+@flag("--skip-v2", type=BOOL, default=False, help="Skip the source's v2 keys")
+@flag("--max-txn-ops", type=UINT, default=128, help="The destination's limit, if it is etcd")
 @flag("--source-cert", type=PATH, default="", help="TLS certificate for the source")
 @flag("--source-key", type=PATH, default="", help="TLS key for the source")
 @flag("--source-cacert", type=PATH, default="", help="CA bundle to verify the source with")

@@ -22,7 +22,7 @@ SHOWN_BYTES = 200
 queue = Group("queue", short_help="Shows the queues of the Python client, and retries failed items")
 
 _namespace = flag(
-    "--namespace", type=STRING, default="", help="The prefix that the program gives to namespace()"
+    "--namespace", type=STRING, default="", help="The prefix that the program passes to namespace()"
 )
 
 
@@ -48,12 +48,13 @@ def status(session: Session, args: list[str], namespace: str) -> None:
 @queue.command(
     "failed",
     usage="failed [options] <name>",
-    short_help="Lists the items that were set aside after their last attempt",
-    help='One line an item: its key and its value, in quotes. "queue retry" takes that key, and\n'
-    '"del" drops the item. On a terminal long values are cut; "get" prints them whole.',
+    short_help="Lists the dead letters: items that failed their last attempt",
+    help='One line per item: its key and its value, in quotes. Pass the key to "queue retry", or\n'
+    'without the quotes to "del", which drops the item. On a terminal long values are\n'
+    'truncated; "get" prints them in full.',
 )
 @_namespace
-@flag("--limit", type=INT, default=0, help="Most items to show (0: all)")
+@flag("--limit", type=INT, default=0, help="Maximum number of items (0: all)")
 def failed(session: Session, args: list[str], namespace: str, limit: int) -> None:
     """Print the failed items."""
     if limit < 0:
@@ -94,13 +95,13 @@ def _shown_value(session: Session, value: bytes) -> str:
 @queue.command(
     "retry",
     usage="retry [options] <name> (<key> | --all)",
-    short_help="Puts failed items back into their queue",
-    help='The key is one that "queue failed" prints. An item goes behind those of its priority,\n'
-    "with a new key and new attempts. --all leaves the items that fail while it runs; if it is\n"
-    "interrupted, run it again.",
+    short_help="Requeues failed items",
+    help='Takes a key from "queue failed". The item keeps its priority, resets its attempts, and\n'
+    "gets a new key at the back of the queue. --all skips items that fail while it runs;\n"
+    "rerun it if it is interrupted.",
 )
 @_namespace
-@flag("--all", type=BOOL, default=False, help="Put back all failed items")
+@flag("--all", type=BOOL, default=False, help="Requeue all failed items")
 def retry(session: Session, args: list[str], namespace: str, all: bool) -> None:  # noqa: A002  # the flag
     """Put items back, and print their number."""
     if len(args) != (1 if all else 2):

@@ -52,10 +52,10 @@ quota = Group("quota", short_help="Limits the keys and bytes below a prefix")
     short_help="Creates the quota of a prefix, or replaces its limits",
     help="It limits the live keys with the prefix, and the bytes of these keys and their values;\n"
     'history does not count. A write beyond a limit fails with "database space exceeded".\n'
-    "The command returns when the existing keys are counted, and the quota is in force.",
+    "The command returns when the existing keys are counted, and the quota is enforced.",
 )
-@flag("--bytes", type=_SizeType(), default=0, help="Most bytes, as in 500MB or 2GiB; 0: no limit")
-@flag("--keys", type=INT, default=0, help="Most keys; 0: no limit")
+@flag("--bytes", type=_SizeType(), default=0, help="Size limit, as in 500MB or 2GiB; 0: none")
+@flag("--keys", type=INT, default=0, help="Maximum number of keys; 0: no limit")
 @flag("--warn", type=BOOL, default=False, help="Only log and count writes beyond the limits")
 def set_quota(session: Session, args: list[str], bytes: int, keys: int, warn: bool) -> None:  # noqa: A002  # the flag
     """Set a quota, wait until it is counted, and print it."""
@@ -77,9 +77,9 @@ def set_quota(session: Session, args: list[str], bytes: int, keys: int, warn: bo
 @quota.command(
     "list",
     usage="list",
-    short_help="Lists the quotas with their use",
-    help="With auth on, a user sees the quotas over keys that it may read or write, and their use\n"
-    "if it may read the whole prefix.",
+    short_help="Lists the quotas and their usage",
+    help="With auth on, a user sees the quotas on keys that it can read or write, and their usage\n"
+    "if it can read the entire prefix.",
 )
 def list_quotas(session: Session, args: list[str]) -> None:
     """Print the quotas."""

@@ -32,13 +32,13 @@ T = TypeVar("T")
 @command(
     "revert",
     usage="revert [options] <prefix>",
-    short_help="Gives the keys with a prefix their values of an earlier moment",
-    help="Name the moment with --at or --rev; `history --prefix` lists the revisions. Newer keys\n"
-    "stay unless you pass --prune. Keys with a lease, such as locks, are left alone. It prints\n"
-    "the differences and the command that takes it back, and may be repeated.",
+    short_help="Rolls a prefix back to an earlier time or revision",
+    help="Choose the target with --at or --rev; `history --prefix` lists the revisions. Newer\n"
+    "keys are kept unless you pass --prune. Leased keys, such as locks, are skipped. It\n"
+    "prints a diff and the command that undoes the revert, and is safe to rerun.",
 )
-@flag("--rev", type=INT, default=0, help="Go back to this revision")
-@flag("--at", type=STRING, default="", help="Go back to a time; 10m or 2d ago, 2026-01-01T10:00")
+@flag("--rev", type=INT, default=0, help="Revert to this revision")
+@flag("--at", type=STRING, default="", help="Revert to a time; 10m or 2d ago, 2026-01-01T10:00")
 @flag("--prune", type=BOOL, default=False, help="Delete the keys that did not exist then")
 @flag("--prefix", "is_prefix", type=BOOL, default=True, help="The argument is always a prefix")
 @flag("--dry-run", type=BOOL, default=False, help="Only print the differences")

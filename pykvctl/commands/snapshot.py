@@ -55,7 +55,7 @@ _CALLER = "pykvctl/commands/snapshot.py"
     "save",
     usage="save <filename>",
     short_help="Stores an etcd node backend snapshot to a given file",
-    help="The file ends with the SHA-256 of what precedes it. `-` is standard output.",
+    help="The file ends with a SHA-256 checksum. `-` is standard output.",
 )
 @flag("--format", type=STRING, default="", help="pykvd or etcd; default is the server's own")
 def save(session: Session, /, args: list[str], format: str) -> None:  # noqa: A002  # the flag

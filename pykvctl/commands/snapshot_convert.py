@@ -17,9 +17,9 @@ from pykvd.common.files.directories import path_meant
 @command(
     "convert",
     usage="convert <filename> <new filename>",
-    short_help="Writes a snapshot of pykvd as one of etcd, and the other way round",
-    help="Revisions, versions, leases, users, roles and alarms stay what they are; quotas\n"
-    "of prefixes are left out. `etcdutl snapshot restore` of etcd 3.5 and newer takes the file.",
+    short_help="Converts a snapshot between the formats of pykvd and etcd",
+    help="Preserves revisions, versions, leases, users, roles and alarms, but not prefix quotas.\n"
+    "`etcdutl snapshot restore` of etcd 3.5 and later accepts the file.",
 )
 @unpack_limit
 def convert(session: Session, args: list[str], max_unpacked_bytes: int) -> None:

@@ -27,8 +27,8 @@ _READING = "reading the snapshot"
     "status",
     usage="status <filename>",
     short_help="Gets backend snapshot status of a given file",
-    help="Prints hash, revision, number of live keys and size; refuses a file that was cut short\n"
-    "or altered.",
+    help="Prints hash, revision, number of live keys and size; rejects a truncated or modified\n"
+    "file.",
 )
 @unpack_limit
 @lock_timeout
@@ -51,22 +51,22 @@ def status(session: Session, args: list[str], max_unpacked_bytes: int) -> None:
 @command(
     "restore",
     usage="restore <filename> [options]",
-    short_help="Makes a pykvd data directory from a snapshot",
+    short_help="Creates a pykvd data directory from a snapshot",
     help="The directory is for one member of a new cluster; etcd cannot start on it. Restore all\n"
     "members from the same file with the same --initial-cluster and --initial-cluster-token. The\n"
     "file may be etcd's; --from-data-dir takes the directory of a stopped etcd instead.",
 )
 @flag("--bump-revision", type=UINT, default=0, help="How much to raise the latest revision by")
-@flag("--data-dir", type=DATA_DIR, default="", help="Directory to make (default NAME.etcd)")
+@flag("--data-dir", type=DATA_DIR, default="", help="Directory to create (default NAME.etcd)")
 @flag("--from-data-dir", type=DATA_DIR, default="", help="Data directory of a stopped etcd to read")
-@flag("--from-wal-dir", type=PATH, default="", help="Its log, if it had a --wal-dir")
+@flag("--from-wal-dir", type=PATH, default="", help="Its WAL, if it had a --wal-dir")
 @new_member
-@flag("--initial-memory-map-size", type=UINT, default=0, help="Accepted, without effect")
+@flag("--initial-memory-map-size", type=UINT, default=0, help="Ignored, for compatibility")
 @flag(
     "--mark-compacted",
     type=BOOL,
     default=False,
-    help="Mark the raised revision as compacted; goes with --bump-revision",
+    help="Mark the raised revision as compacted; requires --bump-revision",
 )
 @flag(
     "--skip-hash-check",
@@ -74,9 +74,9 @@ def status(session: Session, args: list[str], max_unpacked_bytes: int) -> None:
     default=False,
     help="Do not check the digest; needed for a copied data file, which has none",
 )
-@flag("--skip-v2", type=BOOL, default=False, help="Leave the v2 keys of --from-data-dir behind")
-@flag("--replace", type=BOOL, default=False, help="Set the stopped member in --data-dir aside")
-@flag("--wal-dir", type=PATH, default="", help="Directory of the log (default in --data-dir)")
+@flag("--skip-v2", type=BOOL, default=False, help="Skip the v2 keys of --from-data-dir")
+@flag("--replace", type=BOOL, default=False, help="Move existing data in --data-dir aside")
+@flag("--wal-dir", type=PATH, default="", help="WAL directory (default in --data-dir)")
 @unpack_limit
 @lock_timeout
 def restore(

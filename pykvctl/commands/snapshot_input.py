@@ -18,7 +18,7 @@ unpack_limit = flag(
     "--max-unpacked-bytes",
     type=Sized(UINT),
     default=UNPACKED_BYTES,
-    help="Most bytes to take from a compressed file, an archive or a pipe",
+    help="Maximum bytes to read from a compressed file, an archive or a pipe",
 )
 
 

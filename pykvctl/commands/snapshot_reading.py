@@ -70,7 +70,7 @@ def get(
     usage="verify <filename>",
     short_help="Checks every record of a saved snapshot",
     help="Reads every record and changes nothing. If it finds corruption it prints what to do\n"
-    "and exits with status 1, as it does for a checksum that is cut short or wrong.",
+    "and exits with status 1, as it does for a truncated or wrong checksum.",
 )
 @unpack_limit
 def verify(session: Session, args: list[str], max_unpacked_bytes: int) -> None:
@@ -90,7 +90,7 @@ def verify(session: Session, args: list[str], max_unpacked_bytes: int) -> None:
 @command(
     "salvage",
     usage="salvage <filename> <new filename>",
-    short_help="Saves what is intact in a corrupt store, and lists what is not",
+    short_help="Recovers the intact data of a corrupt store, and lists the losses",
     help="The file is the data file of a stopped member, or a snapshot. The new snapshot has the\n"
     "newest value of each key, leases, users, roles and quotas; `snapshot restore` takes it.",
 )

@@ -221,19 +221,20 @@ def _row(now: Reading, before: Reading | None, newest: int) -> Row:
 @command(
     "top",
     usage="top [options]",
-    short_help="Shows how the members are doing",
-    help="On a terminal it refreshes in place until Ctrl-C; elsewhere it prints once. Lag is how\n"
-    "many entries of the log a member has not applied that another knows of. Requests/s, the\n"
-    "release and the feature level come from /metrics of the client port. Latency is the round\n"
-    "trip of the request for the status.\n\n"
-    "With --by it shows who causes the load of all members, which they sample for each interval:\n"
-    "a time of 100% is one member kept busy. With auth on that needs the root role.",
+    short_help="Shows each member's throughput, latency and replication lag",
+    help="On a terminal it refreshes until Ctrl-C; otherwise it prints once. Lag is the number of\n"
+    "log entries that a member has yet to apply. Requests/s, the release and the feature\n"
+    "level come from /metrics on the client port. Latency is the round-trip time of the\n"
+    "status request.\n"
+    "\n"
+    "With --by it breaks down the load, which all members sample in each interval: a time of\n"
+    "100% equals one fully busy member. With auth on this requires the root role.",
 )
 @flag("--cluster", type=BOOL, default=True, help="All members, not only those of --endpoints")
-@flag("--interval", type=DURATION, default=SECOND, help="Time between two looks")
+@flag("--interval", type=DURATION, default=SECOND, help="Refresh interval")
 @flag("--count", type=INT, default=0, help="Updates to show (0: until Ctrl-C; one in a pipe)")
 @flag("--by", type=STRING, default="", help="Show the load by client, user or prefix")
-@flag("--limit", type=INT, default=20, help="With --by: most rows")
+@flag("--limit", type=INT, default=20, help="With --by: maximum number of rows")
 @flag("--depth", type=INT, default=2, help="With --by prefix: slashes in a prefix")
 def top(
     session: Session,

@@ -59,9 +59,9 @@ def _check_format(form: str, known: tuple[str, ...]) -> None:
     "form",
     type=STRING,
     default="",
-    help="json, jsonl or yaml (default: by the file's name, else yaml)",
+    help="json, jsonl or yaml (default: by file extension, else yaml)",
 )
-@flag("--rev", type=INT, default=0, help="Revision to read (0: the newest)")
+@flag("--rev", type=INT, default=0, help="Revision to read (0: the latest)")
 @flag("--at", type=STRING, default="", help="Read as of a time; 10m or 2d ago, 2026-01-01T10:00")
 @flag("--with-leased", type=BOOL, default=False, help="Include keys that have a lease")
 def export(
@@ -143,14 +143,19 @@ def _named(name: str) -> Iterator[None]:
 
 
 @flag("--dry-run", type=BOOL, default=False, help="Only print the differences")
-@flag("--prune", type=BOOL, default=False, help="Delete keys with the prefix that the file lacks")
+@flag(
+    "--prune",
+    type=BOOL,
+    default=False,
+    help="Delete keys under the prefix that are not in the file",
+)
 @flag(
     "--any-prefix",
     type=BOOL,
     default=False,
     help="Let --prune and --to take a prefix that is empty or does not end with a separator",
 )
-@flag("--to", type=STRING, default=None, help="Write the keys with this in place of the prefix")
+@flag("--to", type=STRING, default=None, help="Replace the prefix with this one")
 @flag("--with-leased", type=BOOL, default=False, help="Include etcdctl's keys that had a lease")
 @flag("--keys-only", type=BOOL, default=False, help="Print the differences without values")
 @flag(
@@ -329,7 +334,7 @@ import_ = click.command(
     "import",
     _ImportCommand,
     usage="import [options] <filename> [prefix]",
-    short_help="Writes the keys of a file, and shows the differences",
+    short_help="Imports keys from a file, and shows the differences",
     help="It reads the files of export, `etcdctl get -w json` and `consul kv export`.\n"
     "The whole file is checked first; all its keys must have the prefix. `-` is standard\n"
     "input. Only keys that differ are written, up to 128 in a transaction.",

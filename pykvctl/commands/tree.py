@@ -72,8 +72,8 @@ def build(prefix: bytes, pairs: Iterable[kvpb.KeyValue]) -> TreeNode:
     "tree",
     usage="tree [options] [prefix]",
     short_help="Shows keys as a tree with counts and sizes",
-    help="One line a name: path, keys, bytes of keys and values. A path that others lie below\n"
-    "ends with a slash.",
+    help="One line per path: the path, its number of keys, and the size of its keys and values. A\n"
+    "path with children ends with a slash.",
 )
 @flag("--depth", type=INT, default=0, help="Levels to show (0: all)")
 def tree(session: Session, args: list[str], depth: int) -> None:

@@ -22,7 +22,7 @@ T = TypeVar("T")
     usage="txn [options]",
     short_help="Txn processes all the requests in one transaction",
     help="Standard input holds compares, requests on success and requests on failure,\n"
-    "one a line; an empty line ends each of the three. The input may end after a request.",
+    "one per line; an empty line ends each of the three. The input may end after a request.",
 )
 @flag("-i", "--interactive", type=BOOL, default=False, help="Print a prompt for each part")
 def txn(session: Session, args: list[str], interactive: bool) -> None:

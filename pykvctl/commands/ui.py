@@ -14,9 +14,9 @@ from pykvd.common.flags.values import BOOL, INT
 @command(
     "ui",
     usage="ui [options]",
-    short_help="Shows the console of a server in the browser",
-    help="Works for a real etcd too, without pykvd's own functions. The address that it\n"
-    "prints has a secret part, so that other users of this machine cannot use it. Ctrl-C ends it.",
+    short_help="Opens a server's web console in the browser",
+    help="Also works with etcd, without pykvd's extensions. The printed URL contains a secret\n"
+    "token, which keeps other users of this machine out. Ctrl-C stops it.",
 )
 @flag("--port", type=INT, default=0, help="Local port (0: a free one)")
 @flag("--no-browser", type=BOOL, default=False, help="Only print the address")

@@ -29,18 +29,18 @@ LEASE_ENDED = "its lease has ended; --without-lease restores it without one"
 @command(
     "undo",
     usage="undo [options] <key>",
-    short_help="Writes back what a key held before its last change",
-    help="A key that was created is deleted, one that was deleted is put again. It is one\n"
-    "transaction, which does nothing if the key changes meanwhile. To undo it is to redo.\n"
-    "--prefix undoes a deletion of several keys that is the last change below the prefix, or the\n"
-    "last one that emptied it. It skips keys that have changed since, or whose lease has ended.\n"
-    "If it refuses or leaves damage, it prints the `revert` command.",
+    short_help="Undoes the last change of a key",
+    help="Deletes a created key, and restores an updated or deleted one, in one transaction that\n"
+    "does nothing if the key changes concurrently. A second undo redoes the change.\n"
+    "--prefix undoes a multi-key deletion: the last change under the prefix, or the last one\n"
+    "that emptied it. It skips keys that have changed since, or whose lease has ended. If it\n"
+    "refuses or cannot restore everything, it prints the `revert` command.",
 )
 @flag("--prefix", type=BOOL, default=False, help="Undo the deletion of all keys with this prefix")
 @flag("--rev", type=INT, default=0, help="With --prefix, undo the deletions of this revision")
 @flag("--dry-run", type=BOOL, default=False, help="Only print what would be done")
-@flag("--without-lease", type=BOOL, default=False, help="Put the value back without its lease")
-@flag("--keys-only", type=BOOL, default=False, help="Leave out the value")
+@flag("--without-lease", type=BOOL, default=False, help="Restore the value without its lease")
+@flag("--keys-only", type=BOOL, default=False, help="Omit the value")
 def undo(
     session: Session,
     args: list[str],

@@ -43,11 +43,11 @@ def _read_new_password(session: Session, name: str, *, interactive: bool) -> str
     "add",
     usage="add <user name or user:password> [options]",
     short_help="Adds a new user",
-    help="Without a password in the argument or a flag, it is asked for twice.",
+    help="Without a password in the argument or a flag, it prompts for one twice.",
 )
-@flag("--interactive", type=BOOL, default=True, help="Ask, instead of reading standard input")
+@flag("--interactive", type=BOOL, default=True, help="Prompt, instead of reading standard input")
 @flag("--new-user-password", type=STRING, default="", help="Password of the new user")
-@flag("--no-password", type=BOOL, default=False, help="A user known by its certificate only")
+@flag("--no-password", type=BOOL, default=False, help="Authenticate by certificate only")
 def add(
     session: Session, args: list[str], interactive: bool, new_user_password: str, no_password: bool
 ) -> None:
@@ -120,7 +120,7 @@ def list_users(session: Session, args: list[str]) -> None:
 
 
 @user.command("passwd", usage="passwd <user name> [options]", short_help="Changes password of user")
-@flag("--interactive", type=BOOL, default=True, help="Ask, instead of reading standard input")
+@flag("--interactive", type=BOOL, default=True, help="Prompt, instead of reading standard input")
 def passwd(session: Session, args: list[str], interactive: bool) -> None:
     """Change a password."""
     if len(args) != 1:

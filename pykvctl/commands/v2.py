@@ -154,7 +154,7 @@ def set_key(
     _compare_failed(session, present, swap_with_value, swap_with_index, revision)
 
 
-@command("mk", usage="mk [options] <key> [value]", short_help="v2: makes a key", params=[PEERS])
+@command("mk", usage="mk [options] <key> [value]", short_help="v2: creates a key", params=[PEERS])
 @_TTL
 def make_key(session: Session, args: list[str], ttl: int, peers: list[str]) -> None:
     """Put a pair whose key does not exist yet, and print its value."""
@@ -171,7 +171,7 @@ def make_key(session: Session, args: list[str], ttl: int, peers: list[str]) -> N
 @command(
     "update",
     usage="update [options] <key> [value]",
-    short_help="v2: changes a key that exists",
+    short_help="v2: updates an existing key",
     params=[PEERS],
 )
 @_TTL
@@ -243,10 +243,10 @@ def _is_directory(session: Session, key: bytes) -> bool:
 
 
 @command("ls", usage="ls [options] [key]", short_help="v2: lists keys", params=[PEERS])
-@flag("--sort", type=BOOL, default=False, help="Accepted: keys always come in order")
-@flag("-r", "--recursive", type=BOOL, default=False, help="Also what lies deeper")
+@flag("--sort", type=BOOL, default=False, help="Ignored: keys are always sorted")
+@flag("-r", "--recursive", type=BOOL, default=False, help="List all levels")
 @flag("-p", "mark", type=BOOL, default=False, help="Append a slash to names with keys below")
-@flag("-q", "--quorum", type=BOOL, default=False, help="Accepted: reads always use a quorum")
+@flag("-q", "--quorum", type=BOOL, default=False, help="Ignored: reads always use a quorum")
 def list_keys(
     session: Session,
     /,

@@ -90,7 +90,9 @@ def read_order(args: list[str], dash: int | None, environ: Mapping[str, str]) ->
 @flag("--prefix", type=BOOL, default=False, help="Watch keys with matching prefix")
 @flag("--rev", type=INT, default=0, help="Revision to start watching at")
 @flag("--prev-kv", type=BOOL, default=False, help="Print the pair before each event")
-@flag("--progress-notify", type=BOOL, default=False, help="Print progress notices of the server")
+@flag(
+    "--progress-notify", type=BOOL, default=False, help="Print the server's progress notifications"
+)
 def watch(
     session: Session,
     args: list[str],

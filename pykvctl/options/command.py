@@ -71,7 +71,7 @@ def flag(*names: str, **attributes: Any) -> Callable[[Any], Any]:
 
 #: etcdutl waits this long for the lock of a file; our commands never wait for one.
 lock_timeout = flag(
-    "--timeout", type=DURATION, default=0, expose_value=False, help="Accepted, without effect"
+    "--timeout", type=DURATION, default=0, expose_value=False, help="Ignored, for compatibility"
 )
 
 

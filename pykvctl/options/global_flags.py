@@ -58,7 +58,9 @@ def _switch(name: str, text: str, *, default: bool) -> Option:
 
 # Sorted by name: this is the order of usage texts and of the --debug listing.
 GLOBAL_OPTIONS: list[Option] = [
-    _flag("--auth-jwt-token", STRING, "", "JWT to call with, in place of --user and --password"),
+    _flag(
+        "--auth-jwt-token", STRING, "", "JWT to authenticate with, instead of --user and --password"
+    ),
     _flag("--cacert", PATH, "", "verify certificates of TLS-enabled servers using this CA bundle"),
     _flag("--cert", PATH, "", "identify the client using this TLS certificate file"),
     _flag("--command-timeout", DURATION, 5 * SECOND, "timeout for short running commands"),
@@ -80,10 +82,10 @@ GLOBAL_OPTIONS: list[Option] = [
     ),
     _switch("--insecure-transport", "use plain text where no TLS file is given", default=True),
     _flag("--keepalive-time", DURATION, 2 * SECOND, "idle time before a connection is probed"),
-    _flag("--keepalive-timeout", DURATION, 6 * SECOND, "time to wait for the answer to a probe"),
+    _flag("--keepalive-timeout", DURATION, 6 * SECOND, "timeout for a keepalive probe"),
     _flag("--key", PATH, "", "identify the client using this TLS key file"),
-    _flag("--max-recv-bytes", Sized(INT), 0, "largest answer accepted, in bytes (0: 2147483647)"),
-    _flag("--max-request-bytes", Sized(INT), 0, "largest request sent, in bytes (0: 2097152)"),
+    _flag("--max-recv-bytes", Sized(INT), 0, "maximum response size, in bytes (0: 2147483647)"),
+    _flag("--max-request-bytes", Sized(INT), 0, "maximum request size, in bytes (0: 2097152)"),
     _flag("--password", STRING, "", "password (--user then holds the name only)"),
     _flag("--proxy", STRING, "auto", "use HTTPS_PROXY: always, never, or auto (unless it fails)"),
     _flag("--user", STRING, "", "username[:password] (prompts if there is no password)"),

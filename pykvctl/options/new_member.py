@@ -13,7 +13,7 @@ _FLAGS = (
         "--initial-advertise-peer-urls",
         type=STRING,
         default="http://localhost:2380",
-        help="Peer URLs of this member for the other members",
+        help="Peer URLs to advertise to the other members",
     ),
     flag(
         "--initial-cluster",
@@ -25,7 +25,7 @@ _FLAGS = (
         "--initial-cluster-token",
         type=STRING,
         default="etcd-cluster",
-        help="Keeps clusters apart that are made from the same addresses",
+        help="Token that distinguishes clusters with the same addresses",
     ),
 )
 

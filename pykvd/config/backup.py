@@ -21,26 +21,28 @@ class BackupOptions(Options):
         "",
         TEXT,
         "Directory or object store (s3://bucket/path, gs://, az://) that the leader archives to; "
-        "empty turns backups off. Give it to every member.",
+        "empty turns backups off. Set it on every member.",
     )
-    backup_every: Seconds = option(3600.0, DURATION, "Time between two whole snapshots.")
+    backup_every: Seconds = option(3600.0, DURATION, "Interval between full snapshots.")
     backup_keep: Retention = option(
         DEFAULT_KEEP,
         RETENTION,
-        "How long every moment can be restored, then how many hourly, daily and weekly snapshots "
-        "are kept beyond that: 7d, or 2d,daily=14,weekly=8.",
+        "Retention: the point-in-time recovery window, then how many hourly, daily and weekly "
+        "snapshots are kept beyond that: 7d, or 2d,daily=14,weekly=8.",
     )
     backup_log: Bool = option(
-        True, BOOL, "Archive every change between the snapshots too, to restore any moment."
+        True, BOOL, "Also archive every change between snapshots, for point-in-time recovery."
     )
     backup_lag: Seconds = option(
-        10.0, DURATION, "Longest time before a change is archived: what a total loss may cost."
+        10.0,
+        DURATION,
+        "Maximum time before a change is archived: the recovery point objective (RPO).",
     )
     backup_key_file: FilePath = option(
         "",
         PATH,
-        "File with a key of 32 bytes, in hex or base64, that encrypts the archive. Further lines "
-        "are earlier keys.",
+        "File with a 32-byte key, in hex or base64, that encrypts the archive. Further lines are "
+        "earlier keys.",
     )
 
 

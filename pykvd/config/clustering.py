@@ -25,13 +25,12 @@ class ClusterOptions(Options):
     """Bootstrap, elections and membership changes."""
 
     initial_advertise_peer_urls: Urls = option(
-        DEFAULT_PEER_URLS, URLS, "Peer addresses of this member for the other members."
+        DEFAULT_PEER_URLS, URLS, "Peer URLs to advertise to the other members."
     )
     advertise_client_urls: Urls = option(
         DEFAULT_CLIENT_URLS,
         URLS,
-        "Client addresses of this member to advertise to clients. "
-        "Must be given together with --listen-client-urls.",
+        "Client URLs to advertise to clients. Must be given together with --listen-client-urls.",
     )
     initial_cluster: str = option(
         DEFAULT_INITIAL_CLUSTER,
@@ -42,30 +41,31 @@ class ClusterOptions(Options):
         "new", choice("new", "existing"), "Form a new cluster, or join an existing one."
     )
     initial_cluster_token: str = option(
-        "etcd-cluster", TEXT, "Keeps clusters apart that are formed from the same addresses."
+        "etcd-cluster", TEXT, "Token that distinguishes clusters with the same addresses."
     )
     join: Strings = option(
         (),
         LIST,
-        "Where other members may be: peer or client addresses, a name with several addresses, or "
-        "that of SRV records (_service._tcp.domain). With data it serves to find members that have "
-        "moved.",
+        "Seed addresses of other members: peer or client addresses, a DNS name with several "
+        "addresses, or an SRV name (_service._tcp.domain). A member with data uses them to find "
+        "peers that have moved.",
     )
     bootstrap_expect: Int = option(
         0,
         INT,
-        "This many members without data bootstrap the cluster together if --join finds no running "
+        "Number of empty members that bootstrap the cluster together if --join finds no running "
         "cluster. Ignored once there is data.",
     )
     stabilization_time: Seconds = option(
         10.0,
         DURATION,
-        "How long a member that joined by --join must be healthy before it gets its vote.",
+        "How long a member that joined by --join must be healthy before it is promoted to voter.",
     )
     on_damage: str = option(
         "stop",
         choice("stop", "rejoin"),
-        "What a member with corrupt data does: stop, or set it aside and join anew by --join.",
+        "What a member with corrupt data does: stop, or move the data aside and rejoin through "
+        "--join.",
     )
     leave_on_stop: Bool = option(
         False, BOOL, "Leave the cluster at SIGTERM, for machines that do not come back."
@@ -79,23 +79,24 @@ class ClusterOptions(Options):
     leader_priority: Int = option(
         1,
         INT,
-        "A healthy member with a higher number is given the lead; 0 leads only when no other can.",
+        "Leadership moves to a healthy member with a higher priority; with 0, a member leads only "
+        "as a last resort.",
     )
     strict_reconfig_check: Bool = option(
-        True, BOOL, "Refuse changes of membership that would lose the quorum."
+        True, BOOL, "Reject membership changes that would lose quorum."
     )
-    pre_vote: Bool = option(True, BOOL, "Check for a majority before starting an election.")
-    max_learners: Int = option(1, INT, "Learners that the cluster may have at one time.")
+    pre_vote: Bool = option(True, BOOL, "Check for a quorum before starting an election.")
+    max_learners: Int = option(1, INT, "Maximum number of learners in the cluster.")
     hold_level: Bool = option(
         False,
         BOOL,
-        "Keep the cluster's feature level where it is, so that an upgrade can be taken back.",
+        "Hold the cluster's feature level, so that an upgrade can be rolled back.",
     )
     force_new_cluster: Bool = option(
         False,
         BOOL,
-        "Restart as a cluster of one out of the local data. Ignored if the last start had it too "
-        "and another member answers.",
+        "Restart as a single-member cluster from the local data. Ignored if the last start also "
+        "had this flag and another member responds.",
     )
 
 
@@ -110,29 +111,29 @@ class DiscoveryOptions(Options):
         choice("exit", "proxy"),
         "What to do when the cluster of --discovery is full: exit, or forward to its members.",
     )
-    discovery_proxy: str = option("", TEXT, "HTTP proxy on the way to --discovery.")
+    discovery_proxy: str = option("", TEXT, "HTTP proxy for --discovery.")
     discovery_service: Bool = option(
         False,
         BOOL,
-        "Serve /new and tokens for --discovery of others; no other API unless with --enable-v2.",
+        "Act as a discovery service for other clusters; serves no other API without --enable-v2.",
     )
     discovery_srv: str = option("", TEXT, "DNS domain whose SRV records name the members.")
-    discovery_srv_name: str = option("", TEXT, "Suffix of the names of those SRV services.")
+    discovery_srv_name: str = option("", TEXT, "Suffix of the SRV service name.")
     discovery_token: str = option("", TEXT, "Token of v3 discovery.", file="discovery-config.token")
     discovery_endpoints: Strings = option(
         (), LIST, "Addresses of the v3 discovery service.", file=_CLIENT + "endpoints"
     )
     discovery_dial_timeout: Seconds = option(
-        2.0, DURATION, "Time to connect to v3 discovery.", file=_CLIENT + "dial-timeout"
+        2.0, DURATION, "Connection timeout for v3 discovery.", file=_CLIENT + "dial-timeout"
     )
     discovery_request_timeout: Seconds = option(
-        5.0, DURATION, "Time for one request to v3 discovery.", file=_CLIENT + "request-timeout"
+        5.0, DURATION, "Request timeout for v3 discovery.", file=_CLIENT + "request-timeout"
     )
     discovery_keepalive_time: Seconds = option(
         2.0, DURATION, "Time between pings to v3 discovery.", file=_CLIENT + "keepalive-time"
     )
     discovery_keepalive_timeout: Seconds = option(
-        6.0, DURATION, "Time for the answer to such a ping.", file=_CLIENT + "keepalive-timeout"
+        6.0, DURATION, "Ping timeout for v3 discovery.", file=_CLIENT + "keepalive-timeout"
     )
     discovery_insecure_transport: Bool = option(
         True, BOOL, "Talk to v3 discovery without TLS.", file=_CLIENT + "secure.insecure-transport"
@@ -147,7 +148,7 @@ class DiscoveryOptions(Options):
         "", PATH, "Client certificate for v3 discovery.", file=_CLIENT + "secure.cert"
     )
     discovery_key: FilePath = option(
-        "", PATH, "Key of that certificate.", file=_CLIENT + "secure.key"
+        "", PATH, "Key of --discovery-cert.", file=_CLIENT + "secure.key"
     )
     discovery_cacert: FilePath = option(
         "", PATH, "CA bundle for v3 discovery.", file=_CLIENT + "secure.cacert"

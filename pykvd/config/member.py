@@ -31,43 +31,41 @@ class AddressOptions(Options):
     """The member's name and addresses."""
 
     name: str = option(DEFAULT_NAME, TEXT, "Name of this member, unique in its cluster.")
-    listen_peer_urls: Urls = option(
-        DEFAULT_PEER_URLS, URLS, "Addresses bound for the traffic of other members."
-    )
+    listen_peer_urls: Urls = option(DEFAULT_PEER_URLS, URLS, "URLs to listen on for peer traffic.")
     listen_client_urls: Urls = option(
         DEFAULT_CLIENT_URLS,
         URLS,
-        "Addresses bound for clients: gRPC, and HTTP unless --listen-client-http-urls is set.",
+        "URLs to listen on for clients: gRPC, and HTTP unless --listen-client-http-urls is set.",
     )
     listen_client_http_urls: Urls = option(
-        (), URLS, "Addresses for HTTP alone; --listen-client-urls then speaks gRPC alone."
+        (), URLS, "URLs for HTTP only; --listen-client-urls then serves only gRPC."
     )
     listen_metrics_urls: Urls = option(
-        (), URLS, "Further addresses for /metrics and the health paths."
+        (), URLS, "Additional URLs for /metrics and the health checks."
     )
     max_request_bytes: Int = option(
         1_572_864,
         sized(UINT),
-        "Largest request a client may send, in bytes; more than 64MiB counts as that.",
+        "Maximum request size in bytes, capped at 64MiB.",
     )
     connection_memory_bytes: Int = option(
         0,
         sized(UINT64),
-        "Memory for unfinished requests and unread replies of all connections; 0 for a quarter of "
-        "what the process may use.",
+        "Memory limit for the request and response buffers of all connections; 0 for a quarter of "
+        "the process's limit.",
     )
     workers: Int = option(
         0,
         UINT,
-        "Processes that take the clients' connections, so that TLS, HTTP/2 and reads of single "
+        "Worker processes that accept client connections, so that TLS, HTTP/2 and reads of single "
         "keys can use more CPUs; 0 for none.",
     )
-    max_txn_ops: Int = option(128, UINT, "Operations allowed in one branch of a transaction.")
+    max_txn_ops: Int = option(128, UINT, "Maximum operations in one branch of a transaction.")
     max_concurrent_streams: Int = option(
-        2**32 - 1, UINT32, "HTTP/2 streams that one client connection may have open."
+        2**32 - 1, UINT32, "Maximum concurrent HTTP/2 streams per client connection."
     )
     grpc_keepalive_min_time: Seconds = option(
-        5.0, DURATION, "Shortest interval between a client's pings that is tolerated."
+        5.0, DURATION, "Minimum interval between a client's pings."
     )
     grpc_keepalive_interval: Seconds = option(
         7200.0, DURATION, "Time between the server's pings on an idle connection; 0 turns them off."
@@ -75,15 +73,14 @@ class AddressOptions(Options):
     grpc_keepalive_timeout: Seconds = option(
         20.0,
         DURATION,
-        "Time that the answer to a ping may take before the connection is closed; "
-        "0 turns the pings off.",
+        "Ping timeout, after which the connection is closed; 0 turns the pings off.",
     )
-    enable_grpc_gateway: Bool = option(True, BOOL, "Serve the JSON gateway below /v3/.")
+    enable_grpc_gateway: Bool = option(True, BOOL, "Serve the JSON gateway at /v3/.")
     enable_ui: AutoBool = option(
         None,
         AUTO_BOOL,
-        "Serve the console, pages for a browser, below /ui/; auto does so for this machine alone, "
-        "where a client address is a loopback one.",
+        "Serve the web console at /ui/; auto serves it only to this machine, if a client URL is a "
+        "loopback address.",
     )
     socket_reuse_port: Bool = option(
         False, BOOL, "Set SO_REUSEPORT on listeners.", file="socket-options.reuse-port"
@@ -109,7 +106,7 @@ class StorageOptions(Options):
     snapshot_count: Int = option(
         10_000,
         UINT64,
-        "Applied entries between two snapshots of the log; 32 MiB of changes also make one.",
+        "Applied entries between two snapshots of the log; 32 MiB of changes also trigger one.",
         zero_is_default=True,
     )
     snapshot_catchup_entries: Int = option(
@@ -124,16 +121,16 @@ class StorageOptions(Options):
     backend_batch_interval: Seconds = option(
         0.1,
         DURATION,
-        "Longest time before written changes are committed to the database file.",
+        "Maximum time before changes are committed to the database file.",
         zero_is_default=True,
     )
     backend_batch_limit: Int = option(
         10_000,
         INT,
-        "Changes after which they are committed to the database file.",
+        "Maximum number of changes before a commit to the database file.",
         zero_is_default=True,
     )
-    backend_bbolt_freelist_type: str = option("", TEXT, "Freelist form of etcd's database file.")
+    backend_bbolt_freelist_type: str = option("", TEXT, "Freelist type of etcd's database file.")
     bootstrap_defrag_threshold_megabytes: Int = option(
         0,
         UINT,
@@ -178,31 +175,31 @@ class TimingOptions(Options):
     warning_apply_duration: Seconds = option(
         0.1,
         DURATION,
-        "Applying a request for longer than this is logged.",
+        "Log requests that take longer than this to apply.",
         was="experimental-warning-apply-duration",
     )
     warning_unary_request_duration: Seconds = option(
         0.3,
         DURATION,
-        "Answering a unary request for longer than this is logged.",
+        "Log unary requests that take longer than this.",
         was="experimental-warning-unary-request-duration",
         zero_is_default=True,
     )
     corrupt_check_time: Seconds = option(
         0.0,
         DURATION,
-        "Period of the comparison of hashes between members; 0 turns it off.",
+        "Interval between hash comparisons across members; 0 turns it off.",
         was="experimental-corrupt-check-time",
     )
     compact_hash_check_time: Seconds = option(
         60.0,
         DURATION,
-        "Period of the comparison of compaction hashes between members.",
+        "Interval between comparisons of the members' compaction hashes.",
         was="experimental-compact-hash-check-time",
     )
     downgrade_check_time: Seconds = option(
         5.0,
         DURATION,
-        "Period of the check for a downgrade.",
+        "Interval between downgrade checks.",
         was="experimental-downgrade-check-time",
     )

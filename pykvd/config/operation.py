@@ -25,7 +25,7 @@ class UpkeepOptions(Options):
     """Compaction and feature gates."""
 
     auto_compaction_mode: str = option(
-        "periodic", TEXT, "How the retention is read: periodic (time) or revision (count)."
+        "periodic", TEXT, "Unit of the retention: periodic (time) or revision (count)."
     )
     auto_compaction_retention: CountedRetention = option(
         UnsetText("0"),
@@ -35,7 +35,7 @@ class UpkeepOptions(Options):
     auto_disarm: Bool = option(
         True,
         BOOL,
-        "Lift this member's NOSPACE alarm when its store is clearly below the quota again.",
+        "Clear this member's NOSPACE alarm when its store is clearly below the quota again.",
     )
     compaction_batch_limit: Int = option(
         1000,
@@ -65,7 +65,7 @@ class ObservationOptions(Options):
     """Metrics, profiles and traces."""
 
     metrics: str = option("basic", TEXT, "basic, or extensive for histograms of gRPC latency.")
-    enable_pprof: Bool = option(False, BOOL, "Serve profiles below /debug/pprof/.")
+    enable_pprof: Bool = option(False, BOOL, "Serve profiles at /debug/pprof/.")
     enable_distributed_tracing: Bool = option(
         False,
         BOOL,
@@ -75,7 +75,7 @@ class ObservationOptions(Options):
     distributed_tracing_address: str = option(
         "localhost:4317",
         TEXT,
-        "Address of that collector.",
+        "Address of the OpenTelemetry collector.",
         was="experimental-distributed-tracing-address",
     )
     distributed_tracing_service_name: str = option(
@@ -93,7 +93,7 @@ class ObservationOptions(Options):
     distributed_tracing_sampling_rate: Int = option(
         0,
         INT,
-        "Traces sampled in a million.",
+        "Samples per million traces.",
         was="experimental-distributed-tracing-sampling-rate",
     )
 
@@ -105,15 +105,18 @@ class LogOptions(Options):
     log_level: str = option("info", TEXT, "debug, info, warn, error, panic or fatal.")
     log_format: str = option("json", TEXT, "json or console.")
     log_outputs: Strings = option(
-        ("default",), LIST_SET, "default, stdout, stderr or files; several are written alike."
+        ("default",), LIST_SET, "default, stdout, stderr or files; each gets the full log."
     )
     audit_log: str = option(
         "auth",
         choice("auth", "writes"),
-        "auth logs changes of users and roles, and refusals; writes also each change of a key.",
+        "auth logs changes of users and roles, and denied requests; writes also logs every change "
+        "of a key.",
     )
-    enable_log_rotation: Bool = option(False, BOOL, "Rotate the one log file.")
-    log_rotation_config_json: str = option(DEFAULT_LOG_ROTATION, TEXT, "When and how to rotate it.")
+    enable_log_rotation: Bool = option(False, BOOL, "Rotate the log file.")
+    log_rotation_config_json: str = option(
+        DEFAULT_LOG_ROTATION, TEXT, "Log rotation settings, as JSON."
+    )
 
 
 class LegacyOptions(Options):
@@ -131,12 +134,14 @@ class LegacyOptions(Options):
         5000, MILLISECONDS, "Milliseconds that the proxy avoids a failed member."
     )
     proxy_refresh_interval: Counted = option(
-        30000, MILLISECONDS, "Milliseconds between the proxy's looks at the member list."
+        30000, MILLISECONDS, "Milliseconds between refreshes of the proxy's member list."
     )
     proxy_dial_timeout: Counted = option(
-        1000, MILLISECONDS, "Milliseconds to connect; 0 means no limit."
+        1000, MILLISECONDS, "Dial timeout in milliseconds; 0 means no limit."
     )
     proxy_write_timeout: Counted = option(
-        5000, MILLISECONDS, "Milliseconds to write; 0 means no limit."
+        5000, MILLISECONDS, "Write timeout in milliseconds; 0 means no limit."
     )
-    proxy_read_timeout: Counted = option(0, MILLISECONDS, "Milliseconds to read; 0 means no limit.")
+    proxy_read_timeout: Counted = option(
+        0, MILLISECONDS, "Read timeout in milliseconds; 0 means no limit."
+    )

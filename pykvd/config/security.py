@@ -30,7 +30,7 @@ class ClientSecurityOptions(Options):
     client_cert_file: FilePath = option(
         "",
         PATH,
-        "Certificate that the server shows when it is its own client.",
+        "Certificate that the server presents when it is its own client.",
         file=_CLIENT + "client-cert-file",
     )
     client_key_file: FilePath = option(
@@ -50,14 +50,14 @@ class ClientSecurityOptions(Options):
         file=_CLIENT + "allowed-hostname",
     )
     auto_tls: Bool = option(
-        False, BOOL, "Make a self-signed certificate for clients.", file=_CLIENT + "auto-tls"
+        False, BOOL, "Generate a self-signed certificate for clients.", file=_CLIENT + "auto-tls"
     )
     self_signed_cert_validity: Counted = option(
-        1, YEARS, "Years that certificates made here are valid."
+        1, YEARS, "Validity of generated certificates, in years."
     )
     cipher_suites: Strings = option((), LIST, "Cipher suites of TLS 1.2, by Go's names.")
-    tls_min_version: str = option("TLS1.2", TEXT, "Lowest TLS version: TLS1.2 or TLS1.3.")
-    tls_max_version: str = option("", TEXT, "Highest TLS version; empty means the newest known.")
+    tls_min_version: str = option("TLS1.2", TEXT, "Minimum TLS version: TLS1.2 or TLS1.3.")
+    tls_max_version: str = option("", TEXT, "Maximum TLS version; empty means the newest known.")
     cors: Strings = option(("*",), ORIGINS, "Origins allowed by CORS.")
     host_whitelist: Strings = option(
         ("*",), TEXT_SET, "Host names accepted in plain HTTP requests."
@@ -72,7 +72,7 @@ class PeerSecurityOptions(Options):
     )
     peer_key_file: FilePath = option("", PATH, "Key of --peer-cert-file.", file=_PEER + "key-file")
     peer_client_cert_file: FilePath = option(
-        "", PATH, "Certificate shown to other members.", file=_PEER + "client-cert-file"
+        "", PATH, "Certificate presented to other members.", file=_PEER + "client-cert-file"
     )
     peer_client_key_file: FilePath = option(
         "", PATH, "Key of --peer-client-cert-file.", file=_PEER + "client-key-file"
@@ -91,7 +91,7 @@ class PeerSecurityOptions(Options):
         (), LIST_SET, "Host names accepted in peer certificates.", file=_PEER + "allowed-hostname"
     )
     peer_auto_tls: Bool = option(
-        False, BOOL, "Make a self-signed certificate for peers.", file=_PEER + "auto-tls"
+        False, BOOL, "Generate a self-signed certificate for peers.", file=_PEER + "auto-tls"
     )
     peer_skip_client_san_verification: Bool = option(
         False,
@@ -111,7 +111,7 @@ class AuthOptions(Options):
     auth_token: str = option(
         "simple",
         TEXT,
-        "Kind of token: simple, or jwt,pub-key=..,priv-key=..,sign-method=..,ttl=..",
+        "Token type: simple, or jwt,pub-key=..,priv-key=..,sign-method=..,ttl=..",
     )
-    auth_token_ttl: Counted = option(300, SECONDS, "Seconds that a simple token lives.")
-    bcrypt_cost: Int = option(10, UINT, "Cost of a password's hash, 4 to 31.")
+    auth_token_ttl: Counted = option(300, SECONDS, "TTL of a simple token, in seconds.")
+    bcrypt_cost: Int = option(10, UINT, "bcrypt cost of password hashes, 4 to 31.")

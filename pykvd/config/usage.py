@@ -22,7 +22,7 @@ Usage:
   pykvd --config-file pykvd.yml  run a server with the options in a YAML file
   pykvd discovery [flags]        run a server that also hands out tokens for --discovery
   pykvd gateway start --help     forward TCP connections to a cluster
-  pykvd grpc-proxy start --help  answer for a cluster
+  pykvd grpc-proxy start --help  proxy a cluster's gRPC API
   pykvd --version                print the version
 
 Examples:
@@ -30,7 +30,7 @@ Examples:
   pykvd --name n1 --listen-client-urls http://0.0.0.0:2379 \\
         --advertise-client-urls http://n1.example:2379
 
-One dash is as good as two. Every flag can be given as a variable instead: --data-dir is
+Flags take one or two dashes. Each flag also has an environment variable: --data-dir is
 ETCD_DATA_DIR. Durations are written 300ms, 1h30m, 7d. The value shown is the default.
 """
 

@@ -64,7 +64,7 @@ def _option(name: str, default: object, text: str, *, hidden: bool = False) -> O
 
 gateway = Group("gateway", help="Forward TCP connections to a cluster.")
 grpc_proxy = Group(
-    "grpc-proxy", help="Answer for a cluster, and combine equal requests of many clients."
+    "grpc-proxy", help="Proxy a cluster's gRPC API, and coalesce identical requests."
 )
 
 
@@ -96,11 +96,11 @@ def serve(
     cls=Command,
     params=[
         _option("listen_addr", "127.0.0.1:23790", "Address to listen on."),
-        _option("endpoints", ("127.0.0.1:2379",), "Addresses of the members, with commas."),
+        _option("endpoints", ("127.0.0.1:2379",), "Addresses of the members, comma-separated."),
         _option("discovery_srv", "", "Domain whose SRV records name the members."),
-        _option("discovery_srv_name", "", "Suffix of the names of those services."),
-        _option("insecure_discovery", default=False, text="Take SRV records without TLS too."),
-        _option("retry_delay", 60.0, "Time before a failed endpoint is tried again."),
+        _option("discovery_srv_name", "", "Suffix of the SRV service name."),
+        _option("insecure_discovery", default=False, text="Accept SRV records without TLS."),
+        _option("retry_delay", 60.0, "Delay before a failed endpoint is retried."),
         _option("trusted_ca_file", "", "CA bundle for discovered endpoints."),
     ],
 )
@@ -116,42 +116,42 @@ _WITHOUT_EFFECT = {
     "experimental-leasing-prefix": ("", "linearizable reads always go to the cluster"),
 }
 _TEXTS = {
-    "endpoints": "Addresses of the members, with commas.",
+    "endpoints": "Addresses of the members, comma-separated.",
     "listen_addr": "Address to listen on.",
-    "advertise_client_url": "Address that member lists name; empty for the members' own.",
+    "advertise_client_url": "Address to advertise in member lists; empty for the members' own.",
     "discovery_srv": "Domain whose SRV records name the members.",
-    "discovery_srv_name": "Suffix of the names of those services.",
-    "insecure_discovery": "Take SRV records without TLS too.",
+    "discovery_srv_name": "Suffix of the SRV service name.",
+    "insecure_discovery": "Accept SRV records without TLS.",
     "endpoints_auto_sync_interval": "Time between two updates of the member list; 0 for never.",
-    "namespace": "Prefix that all keys get.",
-    "resolver_prefix": "Key below which the proxies of a cluster register.",
-    "resolver_ttl": "Seconds that a registration lasts.",
+    "namespace": "Prefix added to all keys.",
+    "resolver_prefix": "Prefix under which the proxies of a cluster register.",
+    "resolver_ttl": "TTL of a registration, in seconds.",
     "metrics_addr": "Another address for /metrics and /health.",
     "data_dir": "Where a certificate of --auto-tls is kept.",
-    "cert": "Certificate to show to the members.",
+    "cert": "Certificate to present to the members.",
     "key": "Its key.",
     "cacert": "CA of the members.",
     "insecure_skip_tls_verify": "Do not verify the members' certificates: for tests only.",
-    "cert_file": "Certificate to show to clients.",
+    "cert_file": "Certificate to present to clients.",
     "key_file": "Its key.",
     "trusted_ca_file": "CA bundle for client certificates.",
     "client_crl_file": "Revoked certificates of clients.",
-    "auto_tls": "Make a certificate for clients.",
-    "self_signed_cert_validity": "Years that this certificate is valid.",
-    "listen_cipher_suites": "Cipher suites of TLS 1.2, by Go's names, with commas.",
-    "tls_min_version": "Lowest TLS version for clients: TLS1.2 or TLS1.3.",
-    "tls_max_version": "Highest TLS version for clients.",
-    "max_send_bytes": "Largest request that is sent to the members, in bytes.",
-    "max_recv_bytes": "Largest answer that is taken from them, in bytes.",
-    "max_concurrent_streams": "Calls that a client may have open at a time.",
-    "grpc_keepalive_min_time": "Least time between two pings of a client.",
-    "grpc_keepalive_interval": "Silence after which a client is pinged; 0 for never.",
-    "grpc_keepalive_timeout": "Time for its answer.",
-    "dial_keepalive_time": "Silence after which a member is pinged; 0 for never.",
-    "dial_keepalive_timeout": "Time for its answer.",
-    "enable_pprof": "Serve profiles below /debug/pprof/.",
-    "experimental_serializable_ordering": "Never answer a serializable read from an older state "
-    "than one before it.",
+    "auto_tls": "Generate a self-signed certificate for clients.",
+    "self_signed_cert_validity": "Validity of that certificate, in years.",
+    "listen_cipher_suites": "Cipher suites of TLS 1.2, by Go's names, comma-separated.",
+    "tls_min_version": "Minimum TLS version for clients: TLS1.2 or TLS1.3.",
+    "tls_max_version": "Maximum TLS version for clients.",
+    "max_send_bytes": "Maximum size of a request to the members, in bytes.",
+    "max_recv_bytes": "Maximum size of a response from the members, in bytes.",
+    "max_concurrent_streams": "Maximum concurrent streams per client.",
+    "grpc_keepalive_min_time": "Minimum interval between a client's pings.",
+    "grpc_keepalive_interval": "Idle time after which a client is pinged; 0 for never.",
+    "grpc_keepalive_timeout": "Timeout of that ping.",
+    "dial_keepalive_time": "Idle time after which a member is pinged; 0 for never.",
+    "dial_keepalive_timeout": "Timeout of that ping.",
+    "enable_pprof": "Serve profiles at /debug/pprof/.",
+    "experimental_serializable_ordering": "Keep serializable reads monotonic: never serve an "
+    "older revision.",
 }
 
 
@@ -159,7 +159,7 @@ _TEXTS = {
     "start",
     cls=Command,
     params=[
-        _option("debug", default=False, text="Log more."),
+        _option("debug", default=False, text="Enable debug logging."),
         *(_option(name, getattr(FrontOptions, name), text) for name, text in _TEXTS.items()),
         *(_option(name, *rest, hidden=True) for name, rest in _WITHOUT_EFFECT.items()),
     ],

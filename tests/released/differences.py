@@ -1,10 +1,11 @@
 """Where today's code may differ from what the last release's tests expect. A release empties it."""
 
-#: Private names that have changed, such as {"pykvd.daemon.users": "pykvd.daemon.callers"}. The
-#: words are replaced in the old tests, which then run as before.
+#: Private names that have changed, such as {"pykvd.daemon.users": "pykvd.daemon.callers"}, and the
+#: wording of help and hints. The words are replaced in the old tests, which then run as before.
 RENAMED: dict[str, str] = {
     "client.services.saving import WRITEBACK_BYTES": "common.pacing import WRITEBACK_BYTES",
     "undoing_prefix.AT_ONCE": "undo_choice.AT_ONCE",
+    "undo` cannot reach it": "undo`, `history`, `get --rev` and watches",
 }
 
 #: Tests that must fail, each with its reason: `FILE::TEST`, `FILE::TEST[CASE]`, or a `FILE` that

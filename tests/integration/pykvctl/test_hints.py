@@ -214,7 +214,7 @@ def test_a_ttl_may_have_a_unit(ctl, member, line, seconds):
     ("command", "words"),
     [
         ("snapshot restore", "etcd cannot start on it"),
-        ("compaction", "`undo` cannot reach it"),
+        ("compaction", "unavailable to `undo`"),
         ("member remove", "A script must give the ID"),
     ],
 )
