@@ -103,7 +103,7 @@ class WriteBack:
         if not self._archived:
             self._warn(
                 f"the archive has no such keys at revision {revision}: check --prefix and --match, "
-                "and name a moment before the accident with --at or --revision"
+                "and choose a point before the accident with --at or --revision"
             )
         if self._leased:
             self._warn(f"{self._leased} keys with a lease were left alone")

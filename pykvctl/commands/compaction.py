@@ -17,8 +17,8 @@ from pykvd.pb import rpc_pb2 as rpc
 
 _BY_TIME = "give a revision, or keep the last day with `pykvctl compaction --keep 1d`"
 _DONE_ALREADY = (
-    "the history before this revision is compacted already; `pykvctl defrag --cluster` gives its "
-    "space back"
+    "the history before this revision is compacted already; `pykvctl defrag --cluster` reclaims "
+    "its space"
 )
 
 

@@ -87,4 +87,4 @@ def _hint_at_the_rest(
     if all(each.status.dbSize >= KEPT * sizes.get(each.member.ID, 0) for each in after):
         hint(session.streams, FREED_LITTLE)
     if advice.has_alarms(after):
-        hint(session.streams, "if the alarm does not end within seconds, `pykvctl alarm disarm`")
+        hint(session.streams, "if the alarm does not clear within seconds, `pykvctl alarm disarm`")

@@ -231,7 +231,7 @@ def recover(session: Session, args: list[str], directory: str) -> None:
     if skipped:
         raise CommandError(
             f"skipped {', '.join(skipped)}, whose own settings and certificate may differ: if that "
-            "can be mended, repeat the command before you go on"
+            "can be fixed, rerun the command before you continue"
         )
 
 
@@ -257,7 +257,7 @@ def _rollout(
             raise no_folder(directory)
         remote = stack.enter_context(_remote(session, directory))
         if folder.restoring.exists() and not restores:
-            raise CommandError(f"a restore is unfinished: repeat it, or give it up with {ABORT}")
+            raise CommandError(f"a restore is unfinished: rerun it, or abort it with {ABORT}")
         folder.refresh()
         for warning in folder.warnings():
             session.warn(warning)
@@ -265,8 +265,8 @@ def _rollout(
         rollout = Rollout(folder, remote, members, session.streams.line, wait / SECOND, overwrite)
         yield rollout
     if rollout.skipped:
-        then = "run `pykvctl hosts apply`" if restores else "repeat the command"
-        raise CommandError(f"skipped {', '.join(rollout.skipped)}: once that is mended, {then}")
+        then = "run `pykvctl hosts apply`" if restores else "rerun the command"
+        raise CommandError(f"skipped {', '.join(rollout.skipped)}: once that is fixed, {then}")
 
 
 @contextmanager

@@ -124,7 +124,7 @@ def _changing(
     try:
         yield answer
     except CommandError as error:  # as etcdctl, it refuses an output format only now
-        error.hint = "the change was made all the same; `pykvctl member list` shows it"
+        error.hint = "the change was applied anyway; `pykvctl member list` shows it"
         raise
 
 

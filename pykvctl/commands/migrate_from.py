@@ -167,7 +167,7 @@ async def _move(
         size = max(ours.dbSize, ours.dbSizeQuota, _GROWTH * _status(session, source).dbSize)
         raise CommandError(
             f"{error}\nway out: restart the destination with {quota_flag(size)} or more, run "
-            "`pykvctl alarm disarm`, and repeat this command without --data-dir"
+            "`pykvctl alarm disarm`, and rerun this command without --data-dir"
         ) from None
     except EtcdError as error:
         raise CommandError(str(error)) from None

@@ -9,8 +9,8 @@ _FLAT = "v3 has no directories: a key a/b/c needs no a or a/b"
 
 #: What to type instead of each command.
 INSTEAD = {
-    "mkdir": f"{_FLAT}; write it at once with `pykvctl put a/b/c VALUE`",
-    "setdir": f"{_FLAT}; write it at once with `pykvctl put a/b/c VALUE`",
+    "mkdir": f"{_FLAT}; write it directly with `pykvctl put a/b/c VALUE`",
+    "setdir": f"{_FLAT}; write it directly with `pykvctl put a/b/c VALUE`",
     "updatedir": f"{_FLAT}; keys that share a lease expire together: `pykvctl lease grant TTL`, "
     "then `pykvctl put --lease=ID a/b/c VALUE`",
     "rmdir": f"{_FLAT}; delete all keys below a/ with `pykvctl del a/ --prefix`",

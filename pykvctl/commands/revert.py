@@ -105,7 +105,7 @@ def _revision(session: Session, prefix: bytes, rev: int, at: str) -> int:
         raise BadArgumentsError("`--at` and `--rev` cannot be set at the same time, choose one")
     if not at and rev <= 0:
         raise BadArgumentsError(
-            "revert command needs a moment: a time as --at, or a positive revision as --rev",
+            "revert command needs a time as --at, or a positive revision as --rev",
             f"`{command_line('history', prefix, '--prefix')}` lists the revisions",
         )
     try:

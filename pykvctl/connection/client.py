@@ -309,7 +309,7 @@ def _check_answer(request: Message, answer: Message) -> None:
         branch = request.success if holds else request.failure
         asked = [_kind(op.WhichOneof("request")) for op in branch]
         if asked != [_kind(op.WhichOneof("response")) for op in answer.responses]:
-            raise RequestError("Internal", "the answer does not belong to the request")
+            raise RequestError("Internal", "the response does not match the request")
 
 
 @cache

@@ -129,7 +129,7 @@ def _begun(rollout: Rollout, backup: Backup) -> tuple[str, str] | None:
     name, first, label = unfinished
     notes = filter(Path.exists, map(rollout.folder.missed_abort, rollout.folder.hosts))
     if any(label in note.read_text().split() for note in notes):
-        raise CommandError(f"the last restore is half given up: first repeat {ABORT}")
+        raise CommandError(f"the last restore is partly aborted: first rerun {ABORT}")
     if name != backup.name:
         return None
     if first not in rollout.states or not rollout.states[first].present:

@@ -72,10 +72,10 @@ class Trials:
             for group in filter(None, (failed, *([host] for host in alarmed))):
                 for host in group:
                     if host in alarmed and not health.can_spare(host):
-                        yield f"{host} keeps the change: its restart would leave no majority."
+                        yield f"{host} keeps the change: its restart would lose quorum."
                         return
                     self._remote.run(host, {}, "put_back")
-                    yield f"{host} was put back on its earlier settings and release."
+                    yield f"{host} was rolled back to its earlier settings and release."
                 health = self._wait_healthy(group)
             # Lift NOSPACE; if the change was not its cause, the next write raises it again.
             for member in (member for kind, member in alarms if kind == "NOSPACE"):
@@ -83,9 +83,9 @@ class Trials:
             for host in started:
                 self._remote.run(host, {}, "end_trial")
         except CommandError as error:
-            yield f"Putting back has not ended well: {error}"
+            yield f"The rollback failed: {error}"
         if failed or alarmed:
-            yield "The folder still has the change: correct it, and repeat the command."
+            yield "The folder still has the change: correct it, and rerun the command."
 
 
 class Rollout(Inspection):
@@ -162,7 +162,7 @@ class Rollout(Inspection):
             if others and host not in health.ids:
                 break
             if not others or 2 * len(others) <= health.voters - 1:
-                raise CommandError(f"no majority would be left without {host}{_faults(health)}")
+                raise CommandError(f"quorum would be lost without {host}{_faults(health)}")
             try:
                 self.members.remove(min(others), health.ids[host])
                 break
@@ -218,8 +218,8 @@ class Rollout(Inspection):
             host = min(due, key=lambda x: (x in health.healthy, x == health.leader, x))
             if not health.can_spare(host):
                 raise CommandError(
-                    f"no majority would be left while {host} restarts. Repair, stop or remove "
-                    f"these members, and repeat the command{_faults(health)}"
+                    f"quorum would be lost while {host} restarts. Repair, stop or remove "
+                    f"these members, and rerun the command{_faults(health)}"
                 )
             start(host)
 

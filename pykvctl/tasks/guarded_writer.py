@@ -59,7 +59,7 @@ def how_to_finish(error: RequestError | CommandError) -> str:
         if error.is_a(PermissionDenied, UserEmpty):
             return "run the command again as a user who may read and write all these keys (--user)"
         if error.is_a(NoSpace):
-            return "make room, then run the command again"
+            return "free some space, then run the command again"
         if error.is_a(RequestTooLarge):
             return "raise the servers' --max-request-bytes, then run the command again"
     return ""

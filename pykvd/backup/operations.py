@@ -226,7 +226,7 @@ def _check_not_started(catalog: Catalog, target: Target, store: Environment, rev
         if history.id.cluster_id == cluster_id and bump > 0 and bump % BUMP_REVISION == 0:
             raise ArchiveError(
                 f"a cluster with these members and this token was restored from revision "
-                f"{revision} and has run (history {history.id.short}): for a late member of it "
+                f"{revision} and has run (timeline {history.id.short}): for a late member of it "
                 f"add --bump-revision {bump}, for a new cluster use another --initial-cluster-token"
             )
 

@@ -24,9 +24,9 @@ _V2_FLAGS = {
     "--ca-file": "--cacert",
     "--timeout": "--dial-timeout",
     "--total-timeout": "--command-timeout",
-    "--no-sync": "nothing: the member list is never fetched",
+    "--no-sync": "no flag: the member list is never fetched",
     "-r|--recursive": "--prefix",
-    "--quorum": "nothing: reads always use a quorum, unless --consistency=s",
+    "--quorum": "no flag: reads always use a quorum, unless --consistency=s",
 }
 #: Names and revocations are checked after the handshake, when Python can send no TLS alert.
 AFTER_HANDSHAKE = (
@@ -57,7 +57,7 @@ HINTS = {
     ),
     **{
         rf"unknown (?:flag:|shorthand flag: '.' in) ({old})(?![\w-])": (
-            rf"\1 is of etcd v2; now it is {new}"
+            rf"\1 is an etcd v2 flag; use {new}"
         )
         for old, new in _V2_FLAGS.items()
     },
@@ -94,8 +94,8 @@ HINTS = {
         "there is no such directory, and an address needs a port, as in HOST:2379"
     ),
     "server preface: EOF": (
-        "if this is a TLS port, use https:// and --cacert; if not, the server may be at its limit "
-        "of connections, or down behind a proxy"
+        "if this is a TLS port, use https:// and --cacert; if not, the server may be at its "
+        "connection limit, or down behind a proxy"
     ),
     "authentication handshake failed: EOF": "if this is a plain-text port, use http://",
     "client certificate authentication failed": (
@@ -103,10 +103,10 @@ HINTS = {
         "other's certificate"
     ),
     "authentication handshake failed: .*unknown authority": (
-        "name the CA of the server's certificate with --cacert"
+        "pass the CA of the server's certificate with --cacert"
     ),
     "server preface: .*certificate required": (
-        "the server asks for a client certificate: --cert and --key"
+        "the server requires a client certificate: pass --cert and --key"
     ),
     f'parse "{_ADDRESS}": first path segment': _SCHEME,
     f"URL scheme must be .* unixs: {_ADDRESS}$": _SCHEME,
@@ -122,7 +122,7 @@ HINTS = {
         "history from filling the store again"
     ),
     r"(?s)database space exceeded(?!.*\n(way out|No room in the quota))": (
-        "`pykvctl doctor` says what is full, and how to make room; if it is history, start the "
+        "`pykvctl doctor` says what is full, and how to free space; if it is history, start the "
         "servers with --auto-compaction-retention"
     ),
     # Starting a server
@@ -135,14 +135,15 @@ HINTS = {
         "--initial-advertise-peer-urls=http://127.0.0.1:3001"
     ),
     "is not a valid flag|--config is ignored": (
-        "name a file of options with --config-file FILE; a switch takes its value as --flag=false"
+        "pass a configuration file with --config-file FILE; a switch takes its value as "
+        "--flag=false"
     ),
     "listen tcp .*: address already in use": (
         "stop the process that has this port, or choose another: a second server needs its own "
         "--listen-client-urls, --listen-peer-urls and --data-dir"
     ),
     "data-dir .*: not a directory|: it is no directory": (
-        "if this file is a snapshot, make a directory of it first: "
+        "if this file is a snapshot, restore it first: "
         "`pykvctl snapshot restore FILE --data-dir DIR`"
     ),
     "^out of memory": "raise its limit (LimitDATA, LimitAS, ulimit -d, ulimit -v), or add memory",
@@ -155,7 +156,8 @@ HINTS = {
         "cluster yet, start with --initial-cluster-state=new"
     ),
     "cannot reach the new member": (
-        "its --initial-advertise-peer-urls must lead to its --listen-peer-urls, past any firewall"
+        "its --initial-advertise-peer-urls must route to its --listen-peer-urls, through any "
+        "firewall"
     ),
     "cluster ID mismatch": (
         "one of the two was first started without --initial-cluster-state=existing, or with "
@@ -163,11 +165,11 @@ HINTS = {
         "data directory away, and start it with the settings that `pykvctl member add` prints"
     ),
     "the data-dir used by this member must be removed": (
-        "to let it return, move its data directory away and start it; without --join, with the "
+        "to rejoin it, move its data directory away and start it; without --join, with the "
         "settings that `pykvctl member add` prints"
     ),
     r"failed to publish|not serving after .*no leader: (\d+) of \1 ": (
-        "a majority of the members must run, and reach this one: check that its "
+        "a quorum of members must be running and able to reach this one: check that its "
         "--listen-peer-urls has the address and port of its --initial-advertise-peer-urls"
     ),
     # Restoring
@@ -180,7 +182,7 @@ HINTS = {
         "the flag is --bump-revision N; give both that and --mark-compacted, or neither"
     ),
     'couldn\'t find local name "([^"]*)"': (
-        r"correct --name, or list all members with their peer URLs, as a lone one is by "
+        r"correct --name, or list all members with their peer URLs, for example "
         r"--initial-cluster \1=http://localhost:2380"
     ),
     # In a program
@@ -193,7 +195,9 @@ WAIT_FOR_SERVER = (
 )
 USE_OPEN = "for a directory, use pykvd.open(path)"
 ONE_VALUE = "only the first word after the key was stored: put quotes around a value with spaces"
-USE_PREFIX = "/ and * are plain characters; for all keys that begin so, type `pykvctl {} --prefix`"
+USE_PREFIX = (
+    "/ and * are literal characters; for all keys with this prefix, type `pykvctl {} --prefix`"
+)
 
 
 def hint_for(message: str) -> str:

@@ -119,7 +119,7 @@ def test_settings_and_hosts_change(site: Site) -> None:
         site.power_off(N3)
         assert site.run(RENEW, status=1).count("has new certificates") == 2
         refusal = site.run(f"echo ETCD_BACKUP_KEEP=3d >>{SHARED}; {APPLY}", status=1)
-        assert ("no majority" in refusal, restarted(refusal)) == (True, [])
+        assert ("quorum would be lost" in refusal, restarted(refusal)) == (True, [])
         assert site.run(f"sh pykvd-cluster/deploy.sh {N3} {N1}", status=1).count("Installed") == 1
         site.add(N3, N4)
         site.run(sample("operating.md", "hosts install"))
@@ -221,7 +221,7 @@ def test_slips_are_undone(site: Site) -> None:
 
         for line, text in (
             ("QUOTA_BACKEND_BYTES=8192", "stop all"),
-            ("LOG_OUTPUTS=/a/b", "put back"),
+            ("LOG_OUTPUTS=/a/b", "rolled back"),
         ):
             assert text in site.run(f"echo ETCD_{line} >>{SHARED}; {APPLY}", status=1)
             site.run(f"sed -i '$d' {SHARED}; pykvctl endpoint health")
@@ -256,11 +256,13 @@ def test_a_host_of_0_5_0_is_put_back_after_an_alarm_and_a_broken_release(site: S
     site.run(f"{CUT_SSH}; echo ETCD_QUOTA_BACKEND_BYTES=1MB >>{SHARED}; {APPLY}", status=1)
     large = "printf %01200000d 0 | pykvctl put large"
     assert "space exceeded" in site.run(large, status=1)
-    assert re.search("NOSPACE is new.*\n.* was put back", site.run(APPLY, status=1))
+    assert re.search("NOSPACE is new.*\n.* was rolled back", site.run(APPLY, status=1))
     site.run(f"sed -i '$d' {SHARED}; {large}")
 
     fault = "import os; 'NOTIFY_SOCKET' in os.environ and os._exit(1)"
-    assert "put back" in site.run(f'echo "{fault}" >>pykvd/pykvd/__init__.py; {INSTALL}', status=1)
+    assert "rolled back" in site.run(
+        f'echo "{fault}" >>pykvd/pykvd/__init__.py; {INSTALL}', status=1
+    )
     assert "0.5.0" in metric(site, "pykvd_build_info", [N1])
 
 

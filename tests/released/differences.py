@@ -6,6 +6,9 @@ RENAMED: dict[str, str] = {
     "client.services.saving import WRITEBACK_BYTES": "common.pacing import WRITEBACK_BYTES",
     "undoing_prefix.AT_ONCE": "undo_choice.AT_ONCE",
     "undo` cannot reach it": "undo`, `history`, `get --rev` and watches",
+    "is of etcd v2; now it is": "is an etcd v2 flag; use",
+    "no history 'abc": "no timeline 'abc",
+    "no history 'x": "no timeline 'x",
 }
 
 #: Tests that must fail, each with its reason: `FILE::TEST`, `FILE::TEST[CASE]`, or a `FILE` that

@@ -37,7 +37,7 @@ REFUSALS: Final = (
     errors.Unhealthy,
 )
 NO_MAJORITY: Final = (
-    "members can only be changed by a majority: start the missing ones. If they are lost for "
+    "membership changes need a quorum: start the missing members. If they are lost for "
     f"good, choose the survivor with the highest raft index, {FORCE_ADVICE}"
 )
 
@@ -106,7 +106,7 @@ def _why_too_few(
     if 2 * len(faulty) >= len(voters):
         return f"{_joined(map(_fault, faulty))}; {NO_MAJORITY}"
     if issubclass(kind, errors.RequestTimedOut):
-        return "the change may still be made: see `pykvctl member list` before you repeat it"
+        return "the change may still be made: see `pykvctl member list` before you retry"
     if faulty:
         return _remedy(faulty, "or first")
     if len(voters) == 1 and isinstance(change, rpc.MemberRemoveRequest):
@@ -191,7 +191,7 @@ def still_full(members: Sequence[pb.MemberStatus]) -> Iterator[str]:
     if not full:
         return
     way = (
-        "history or live keys fill the store: `pykvctl doctor` says how to make room, and "
+        "history or live keys fill the store: `pykvctl doctor` says how to free space, and "
         "--auto-compaction-retention limits the history"
     )
     worst = max((each.status for each in full), key=lambda status: status.dbSize)

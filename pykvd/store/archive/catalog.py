@@ -80,7 +80,7 @@ class Catalog:
         )
         if not chosen.histories:
             known = ", ".join(each.id.short for each in self.histories)
-            raise ArchiveError(f"the archive has no history {text!r}; it has: {known or 'none'}")
+            raise ArchiveError(f"the archive has no timeline {text!r}; it has: {known or 'none'}")
         return chosen
 
     def lineage(self, history: RestorableHistory) -> list[RestorableHistory]:

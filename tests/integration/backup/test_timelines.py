@@ -314,7 +314,7 @@ def test_a_replacement_that_is_repeated_still_retires(site):
     replace(site)
     with site.serving("one"):
         new = timelines(site)[-1]
-    for successor, error in ((old, "which it has retired"), (new, "itself"), ("x", "no history")):
+    for successor, error in ((old, "which it has retired"), (new, "itself"), ("x", "no timeline")):
         with pytest.raises(ArchiveError, match=error):
             pykvd.backup.retire(site.place, new, successor=successor)
 

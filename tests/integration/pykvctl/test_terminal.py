@@ -124,7 +124,7 @@ def test_alarms_come_with_the_way_out() -> None:
 
 def test_flags_of_v2_are_explained() -> None:
     words = ["member", "list", "--peers", "127.0.0.1:1"]
-    hint = b"hint: --peers is of etcd v2; now it is --endpoints"
+    hint = b"hint: --peers is an etcd v2 flag; use --endpoints"
     assert hint + b"\r\n" in on_pty(words, {"TERM": "dumb"}, status=1)
     _, err, _ = run_cli(words, {})
     assert err.startswith(b"Error: unknown flag: --peers\n")

@@ -175,7 +175,7 @@ def test_paths_of_backups_in_python_and_as_arguments(home):
     assert backup.verify("~/archive", key_file="~/key").problems == ()
     assert backup.read("~/archive", key_file="~/key")[0].revision
     assert backup.prune("~/archive", "7d", dry_run=True) == []
-    with pytest.raises(backup.ArchiveError, match="no history 'x'; it has: "):
+    with pytest.raises(backup.ArchiveError, match="no timeline 'x'; it has: "):
         backup.retire("~/archive", "x", successor="y")
     backup.restore("~/archive", backup.Target(data_dir=Path("~/one")), key_file="~/key")
     backup.restore_snapshot(

@@ -57,7 +57,7 @@ def test_a_refused_addition_names_the_member_that_is_in_the_way(server, client):
 def test_a_change_that_cannot_be_printed_was_made(server, client):
     status, hint = ctl(server, f"member add n2 --learner --peer-urls {unused_url()} -w fields")
     assert (status, len(client.cluster.members())) == (4, 2)
-    assert hint.startswith("hint: the change was made all the same")
+    assert hint.startswith("hint: the change was applied anyway")
 
 
 def test_a_program_is_warned_that_its_addition_stops_writes(client):

@@ -242,7 +242,7 @@ def a_list_that_lacks_a_member(site, hear):
     site.follow(host, hear(host))
 
 
-@mistake("adding", JOIN, "cannot reach the new member", f"must lead to its {LISTEN}")
+@mistake("adding", JOIN, "cannot reach the new member", f"must route to its {LISTEN}")
 def a_wrong_url_with_join(site, hear):
     site.found(1)
     host = start_with(site["n2"], {ADVERTISE: nowhere()})

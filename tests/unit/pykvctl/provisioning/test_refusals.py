@@ -70,7 +70,7 @@ def test_nor_when_it_is_half_given_up(three):
         abort(three)
     three.folder.restoring.write_bytes(unfinished)  # as if it was killed a moment earlier
     three.steps = []
-    with pytest.raises(CommandError, match="half given up"):
+    with pytest.raises(CommandError, match="partly aborted"):
         restore_latest(three)
     assert {step for _, step in three.steps} == {"check"}
 

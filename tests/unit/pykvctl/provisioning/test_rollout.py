@@ -98,7 +98,7 @@ def test_a_harmful_setting_reaches_one_member_however_often_it_is_applied(home, 
 def test_beside_a_dead_host_two_get_certificates_but_no_restart(three):
     three.lose("b")
     three.folder.renew()
-    with pytest.raises(CommandError, match=r"(?s)no majority would be left.*b: no answer"):
+    with pytest.raises(CommandError, match=r"(?s)quorum would be lost.*b: no answer"):
         three.apply(f"{KEEP}=2d")
     assert three.did("restart") == ""
     for name in "ac":
@@ -109,7 +109,7 @@ def test_a_member_that_comes_up_meanwhile_counts_for_the_majority(three):
     three.lose("c")
     three.hosts["b"].service = "start"
     three.meanwhile["certify"] = lambda: setattr(three.hosts["b"], "service", "running")
-    with pytest.raises(CommandError, match="no majority would be left"):
+    with pytest.raises(CommandError, match="quorum would be lost"):
         three.apply(f"{KEEP}=2d")
     assert three.did("restart") == ""
 
@@ -145,7 +145,7 @@ def test_a_command_needs_more_than_half_of_the_members(home, command, size):
     command(cluster(MOST_DEAD[command][size]))
     too_few = cluster(MOST_DEAD[command][size] + 1)
     before = too_few.health()
-    with pytest.raises(CommandError, match=r"no majority would be left|needs most hosts"):
+    with pytest.raises(CommandError, match=r"quorum would be lost|needs most hosts"):
         command(too_few)
     assert (too_few.health(), too_few.did("restart")) == (before, "")
 
@@ -257,7 +257,7 @@ def test_a_removal_is_completed_after_a_kill(home):
 
 def test_beside_a_dead_host_only_that_one_is_removed(three):
     three.lose("c")
-    with pytest.raises(CommandError, match="no majority would be left without b"):
+    with pytest.raises(CommandError, match="quorum would be lost without b"):
         three.rollout().remove("b")
     three.rollout().remove("c")
     assert sorted(three.voters) == three.folder.hosts == ["a", "b"]

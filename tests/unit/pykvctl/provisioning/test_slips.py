@@ -224,7 +224,7 @@ def test_a_harmed_host_is_put_back_even_after_a_kill(home, fault):
             model.apply(f"{fault}=1")
 
     for model in killed_at_each_step(home, harm):
-        with pytest.raises(CommandError, match="b was put back"):
+        with pytest.raises(CommandError, match="b was rolled back"):
             model.apply()
         assert not any(fault in host.running_with for host in model.hosts.values())
         assert (len(model.health().healthy), model.fewest_healthy, model.alarms) == (3, 2, set())
@@ -232,7 +232,7 @@ def test_a_harmed_host_is_put_back_even_after_a_kill(home, fault):
 
 def test_a_host_is_not_put_back_at_the_cost_of_the_majority(three):
     three.meanwhile["restart"] = lambda: three.lose("c")
-    with pytest.raises(CommandError, match="b keeps the change: its restart would leave no maj"):
+    with pytest.raises(CommandError, match="b keeps the change: its restart would lose quorum"):
         three.apply("NOSPACE=1")
     assert (three.did("put_back"), three.health().healthy) == ("", {"a", "b"})
 

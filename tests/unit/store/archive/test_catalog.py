@@ -128,7 +128,7 @@ def test_after_a_restore_the_history_of_the_time_counts() -> None:
     assert found.plan().snapshot.history == TWO
     assert spans(found) == [(10, 20, False), (20, 999, True), (1000, 1000, False)]
     assert found.only("00000001").plan().snapshot.history == ONE
-    with pytest.raises(ArchiveError, match="no history 'x'; it has: 00000001, 00000002"):
+    with pytest.raises(ArchiveError, match="no timeline 'x'; it has: 00000001, 00000002"):
         found.only("x")
 
 
