@@ -15,6 +15,7 @@ from pykvctl.output.values import described, readable
 from pykvctl.session import Session
 from pykvctl.tasks.timeline import progress_of_search
 from pykvctl.terminal.fancy import present
+from pykvctl.terminal.hints import hint_at_prefix
 from pykvd.client.services.history import history as history_of
 from pykvd.client.services.history import prefix_history
 from pykvd.client.values import History, KeyChange
@@ -58,6 +59,8 @@ def history(
         with progress_of_search(session) as progress:
             below = client.run(prefix_history(client.engine, key, max(limit, 0), timeout, progress))
         show_prefix_history(session, key, below)
+        if not below:
+            hint_at_prefix(session.streams, "history", args[0], is_range=True)
         return
     with progress_of_search(session) as progress:
         plan = history_of(client.engine, key, max(limit, 0), timeout, progress, digests=keys_only)
@@ -69,6 +72,8 @@ def history(
         value=lambda: _value(key, found, keys_only=keys_only),
         draw=view.draw,
     )
+    if not found.changes and found.base is None:
+        hint_at_prefix(session.streams, "history", args[0], is_range=False)
 
 
 @dataclass(frozen=True)

@@ -1,7 +1,7 @@
 """put: write a key."""
 
 import os
-from typing import BinaryIO
+from collections.abc import Callable
 
 from pykvctl.errors import BadArgumentsError
 from pykvctl.options.command import command, flag
@@ -18,7 +18,7 @@ from pykvd.pb import rpc_pb2 as rpc
 
 def put_request(
     args: list[str],
-    stdin: BinaryIO,
+    read: Callable[[], bytes],
     *,
     lease: str,
     prev_kv: bool,
@@ -37,7 +37,7 @@ def put_request(
     elif len(args) > 1:
         value = os.fsencode(args[1])
     else:
-        value = stdin.read()
+        value = read()
         if not value:
             raise BadArgumentsError(missing)
     try:
@@ -58,6 +58,19 @@ def put_request(
             raise BadArgumentsError("--ttl cannot be given with --lease or --ignore-lease")
         set_ttl(request, ttl)
     return request
+
+
+def read_value(session: Session) -> bytes:
+    """All of standard input; a terminal is told first, or the command would seem to hang."""
+    streams = session.streams
+    if streams.stdin.isatty():
+        from pykvctl.terminal.platforms import END_OF_INPUT  # noqa: PLC0415 - slow to import
+
+        hint(
+            streams,
+            f"waiting for the value on standard input; {END_OF_INPUT} on a new line ends it",
+        )
+    return streams.stdin.read()
 
 
 def check_ttl(ttl: int) -> None:
@@ -85,7 +98,7 @@ def check_ttl(ttl: int) -> None:
 @flag("--ignore-lease", type=BOOL, default=False, help="Keep the current lease")
 def put(session: Session, /, args: list[str], **flags: object) -> None:
     """Write a pair."""
-    request = put_request(args, session.streams.stdin, **flags)  # type: ignore[arg-type]
+    request = put_request(args, lambda: read_value(session), **flags)  # type: ignore[arg-type]
     client = session.client
 
     session.printer.put(client.unary(PUT, request, session.timeout_s))

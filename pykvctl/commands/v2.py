@@ -8,7 +8,7 @@ import os
 from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING, Any, NoReturn
 
-from pykvctl.commands.put import check_ttl
+from pykvctl.commands.put import check_ttl, read_value
 from pykvctl.connection.cluster import fall_back
 from pykvctl.connection.paging import Pages
 from pykvctl.connection.ranges import prefix_end
@@ -57,7 +57,7 @@ def _key(session: Session, args: list[str]) -> bytes:
 
 
 def _value(session: Session, args: list[str]) -> bytes:
-    value = os.fsencode(args[1]) if len(args) > 1 else session.streams.stdin.read()
+    value = os.fsencode(args[1]) if len(args) > 1 else read_value(session)
     if not value and len(args) < 2:
         fail(session, "value required")
     return value

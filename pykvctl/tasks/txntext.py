@@ -4,7 +4,6 @@ Compares read `TARGET("KEY") OP "VALUE"`, requests are put, get and del with the
 """
 
 import re
-from io import BytesIO
 
 from pykvctl.commands.delete import delete, delete_request
 from pykvctl.commands.get import get, range_request
@@ -145,7 +144,7 @@ def _operation(command: Command, words: list[str], line: str) -> rpc.RequestOp:
     flags = parsed.params
     if command is put:
         # Standard input has the transaction, so the value must be in the line.
-        return rpc.RequestOp(request_put=put_request(parsed.args, BytesIO(), **flags))
+        return rpc.RequestOp(request_put=put_request(parsed.args, lambda: b"", **flags))
     if command is get:
         del flags["print_value_only"], flags["stream"]
         if flags.pop("at"):

@@ -24,6 +24,8 @@ if sys.platform == "win32":
 else:
     import termios
 
+#: The keys that end the input on a terminal.
+END_OF_INPUT = "Ctrl-Z and Enter" if sys.platform == "win32" else "Ctrl-D"
 _ENABLE_ECHO_INPUT = 0x4
 _READ_S = 0.1
 

@@ -35,8 +35,8 @@ def ctl(member, tmp_path, monkeypatch):
     """Runs a line; returns its status and the lines of standard error."""
     monkeypatch.chdir(tmp_path)
 
-    def call(line, stderr=io.BytesIO, endpoint=member.endpoint):
-        streams = Streams(io.BytesIO(), io.BytesIO(), stderr())
+    def call(line, stderr=io.BytesIO, endpoint=member.endpoint, stdin=None):
+        streams = Streams(stdin or io.BytesIO(), io.BytesIO(), stderr())
         words = ["--endpoints", endpoint, "--command-timeout=60s", *shlex.split(line)]
         return run(words, streams, {}), streams.stderr.getvalue().decode().splitlines()
 
@@ -107,6 +107,9 @@ def test_an_error_that_names_the_step_needs_no_hint(ctl, line, step):
         ("get /app/", "`pykvctl get /app/ --prefix`"),
         ("get /app/*", "`pykvctl get /app/ --prefix`"),
         ("get /app/* --prefix", "`pykvctl get /app/ --prefix`"),
+        ("history /app/", "`pykvctl history /app/ --prefix`"),
+        ("history /app/*", "`pykvctl history /app/ --prefix`"),
+        ("history /app/* --prefix", "`pykvctl history /app/ --prefix`"),
         ("del '/my app/'", "`pykvctl del '/my app/' --prefix`"),
     ],
 )
@@ -118,10 +121,37 @@ def test_a_success_has_a_hint_only_on_a_terminal(ctl, line, step):
 
 
 @pytest.mark.parametrize(
-    "line", ["put k v", "get none", "get /folder/", "get /no/ --prefix", "get /x/ /y/", "del none"]
+    "line",
+    [
+        "put k v",
+        "get none",
+        "get /folder/",
+        "get /no/ --prefix",
+        "get /x/ /y/",
+        "del none",
+        "history none",
+        "history /folder/",
+        "history /no/ --prefix",
+    ],
 )
 def test_no_hint_without_a_mistake(ctl, line):
     assert ctl(line, Terminal) == (0, [])
+
+
+@pytest.mark.parametrize("command", ["put", "set"])
+def test_a_terminal_is_told_that_a_value_is_awaited(ctl, member, command):
+    screen = Terminal()
+
+    class Keyboard(Terminal):
+        def read(self):
+            assert re.search(b"waiting for the value.*Ctrl-D", screen.getvalue())
+            return b"typed"
+
+    assert ctl(f"{command} k", lambda: screen, stdin=Keyboard())[0] == 0
+    assert member.client().get("k").value == b"typed"
+    assert ctl(f"{command} k", Terminal, stdin=io.BytesIO(b"piped")) == (0, [])
+    for line in (f"{command} k v", "put k --ignore-value"):
+        assert ctl(line, Terminal, stdin=Terminal()) == (0, [])
 
 
 def test_each_restore_names_the_other(ctl):
