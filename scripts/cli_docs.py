@@ -13,7 +13,7 @@ from pathlib import Path
 
 from pykvctl.commands import ROOT
 from pykvctl.dispatch import run
-from pykvctl.options.catalog import CATALOG, TOPICS
+from pykvctl.options.catalog import CATALOG, FILES, HISTORY, TOPICS, V2
 from pykvctl.options.usage import leaves
 from pykvctl.terminal.streams import Streams
 from pykvd.common.flags.values import Option
@@ -26,6 +26,12 @@ SUMMARIES = Path(__file__).parent.parent / "pykvctl" / "options" / "summaries.py
 GENERATED = "<!-- Written by scripts/cli_docs.py; do not edit. -->"
 FLAG_COLUMNS = ("flag", "default", "meaning")
 NOTES = dict.fromkeys(NO_EFFECT, " No effect.") | dict.fromkeys(REFUSED, " Refused.")
+#: Links to the earlier headings of these topics keep working.
+OLD_ANCHORS = {
+    HISTORY: "the-past-of-keys",
+    FILES: "files-without-a-server",
+    V2: "habits-of-etcd-v2",
+}
 #: A flag in the help of pykvctl: its names, the default of a switch or of another flag, its text.
 HELP_ROW = re.compile(r"^ +((?:-\w, )?--[\w-]+)(?:\[=(\w+)\]|=(.*?))\t+(.*)$", re.MULTILINE)
 
@@ -99,6 +105,8 @@ def commands() -> Iterator[str]:
     yield table(FLAG_COLUMNS, help_rows())
     summaries = dict(leaves(ROOT))
     for topic in TOPICS:
+        if topic in OLD_ANCHORS:
+            yield f'<a id="{OLD_ANCHORS[topic]}"></a>'
         yield f"## {topic}"
         for name in sorted(name for name in summaries if CATALOG[name].topic == topic):
             yield f"### {name}"

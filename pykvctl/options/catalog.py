@@ -5,17 +5,17 @@ from typing import NamedTuple
 #: Topics in the order in which they are shown.
 TOPICS = (
     "Keys",
-    "The past of keys",
+    "Key history",
     "Leases, locks, elections",
     "Queues",
     "Cluster",
     "Maintenance",
-    "Files without a server",
+    "Offline tools",
     "Users and roles",
-    "Habits of etcd v2",
+    "v2 compatibility",
     "This program",
 )
-(KEYS, PAST, LEASES, QUEUES, CLUSTER, MAINTENANCE, FILES, ACCESS, V2, PROGRAM) = TOPICS
+(KEYS, HISTORY, LEASES, QUEUES, CLUSTER, MAINTENANCE, FILES, ACCESS, V2, PROGRAM) = TOPICS
 
 
 class CatalogEntry(NamedTuple):
@@ -23,6 +23,8 @@ class CatalogEntry(NamedTuple):
 
     topic: str
     example: str
+    #: Left out of `pykvctl --help`.
+    hidden: bool = False
 
 
 CATALOG: dict[str, CatalogEntry] = {
@@ -43,11 +45,11 @@ CATALOG: dict[str, CatalogEntry] = {
     "migrate-from": CatalogEntry(
         KEYS, "pykvctl migrate-from etcd.example:2379 --data-dir new.etcd"
     ),
-    "history": CatalogEntry(PAST, "pykvctl history /app/color"),
-    "diff": CatalogEntry(PAST, "pykvctl diff 120 0 /app/ --prefix"),
-    "revert": CatalogEntry(PAST, "pykvctl revert /app/ --at 10m --dry-run"),
-    "undo": CatalogEntry(PAST, "pykvctl undo /app/color"),
-    "compaction": CatalogEntry(PAST, "pykvctl compaction 120"),
+    "history": CatalogEntry(HISTORY, "pykvctl history /app/color"),
+    "diff": CatalogEntry(HISTORY, "pykvctl diff 120 0 /app/ --prefix"),
+    "revert": CatalogEntry(HISTORY, "pykvctl revert /app/ --at 10m --dry-run"),
+    "undo": CatalogEntry(HISTORY, "pykvctl undo /app/color"),
+    "compaction": CatalogEntry(HISTORY, "pykvctl compaction 120"),
     "lease grant": CatalogEntry(LEASES, "pykvctl lease grant 60"),
     "lease revoke": CatalogEntry(LEASES, "pykvctl lease revoke 694d8bd16d5f6d0b"),
     "lease timetolive": CatalogEntry(LEASES, "pykvctl lease timetolive 694d8bd16d5f6d0b --keys"),
@@ -148,11 +150,11 @@ CATALOG: dict[str, CatalogEntry] = {
     "rm": CatalogEntry(V2, "pykvctl rm os"),
     "ls": CatalogEntry(V2, "pykvctl ls /app --recursive"),
     "cluster-health": CatalogEntry(V2, "pykvctl cluster-health"),
-    "mkdir": CatalogEntry(V2, "pykvctl put a/b/c VALUE"),
-    "setdir": CatalogEntry(V2, "pykvctl put a/b/c VALUE"),
-    "updatedir": CatalogEntry(V2, "pykvctl put --lease=694d8bd16d5f6d0b a/b/c VALUE"),
-    "rmdir": CatalogEntry(V2, "pykvctl del a/ --prefix"),
-    "exec-watch": CatalogEntry(V2, "pykvctl watch KEY -- COMMAND ARGS"),
+    "mkdir": CatalogEntry(V2, "pykvctl put a/b/c VALUE", hidden=True),
+    "setdir": CatalogEntry(V2, "pykvctl put a/b/c VALUE", hidden=True),
+    "updatedir": CatalogEntry(V2, "pykvctl put --lease=694d8bd16d5f6d0b a/b/c VALUE", hidden=True),
+    "rmdir": CatalogEntry(V2, "pykvctl del a/ --prefix", hidden=True),
+    "exec-watch": CatalogEntry(V2, "pykvctl watch KEY -- COMMAND ARGS", hidden=True),
     "completion": CatalogEntry(PROGRAM, "source <(pykvctl completion bash)"),
     "version": CatalogEntry(PROGRAM, "pykvctl version"),
     "help": CatalogEntry(PROGRAM, "pykvctl help get"),

@@ -45,8 +45,9 @@ def _command_sections(group: Group, path: list[str]) -> list[tuple[str, list[str
         return [("COMMANDS:", [f"\t{row}" for row in _columns(sorted(leaves(group)))])]
     topics: dict[str, list[tuple[str, str]]] = {topic: [] for topic in TOPICS}
     for name, entry in sorted(CATALOG.items()):
-        # A new command has no summary yet when scripts/cli_docs.py asks for this text.
-        topics[entry.topic].append((name, SUMMARIES.get(name, "")))
+        if not entry.hidden:
+            # A new command has no summary yet when scripts/cli_docs.py asks for this text.
+            topics[entry.topic].append((name, SUMMARIES.get(name, "")))
     return [
         (f"{topic.upper()}:", [f"\t{row}" for row in _columns(found)])
         for topic, found in topics.items()

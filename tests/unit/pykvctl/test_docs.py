@@ -14,6 +14,7 @@ from scripts.cli_docs import REFERENCE, pages
 from tests.unit.pykvctl.test_command_line import cli
 
 COMMANDS = dict(leaves(ROOT))
+RETIRED = ["mkdir", "setdir", "updatedir", "rmdir", "exec-watch"]
 
 
 def test_every_command_is_in_the_catalogue() -> None:
@@ -49,8 +50,7 @@ def test_examples_are_command_lines(name: str) -> None:
     words = CATALOG[name].example.rpartition("pykvctl ")[2].rstrip(")").split()
     line = ROOT.read(words)
     assert isinstance(line.command, Command), line.command_path
-    own = COMMANDS[name] == "v2: prints its replacement"
-    assert own or line.command_path == f"pykvctl {name}"
+    assert name in RETIRED or line.command_path == f"pykvctl {name}"
 
 
 def test_help_shows_topics_and_examples() -> None:
@@ -59,9 +59,17 @@ def test_help_shows_topics_and_examples() -> None:
     for topic in TOPICS:
         assert f"\n{topic.upper()}:\n" in out
     for name in COMMANDS:
-        assert re.search(rf"^\t{re.escape(name)}\t", out, re.MULTILINE), name
+        is_listed = f"\n\t{name}\t" in out
+        assert is_listed == (name not in RETIRED), name
     out, _, _ = cli("history", "--help")
     assert "\nEXAMPLE:\n\tpykvctl history /app/color\n" in out
+
+
+@pytest.mark.parametrize("name", RETIRED)
+def test_a_command_that_the_help_omits_still_names_its_replacement(name: str) -> None:
+    _, err, status = cli(name, "a")
+    assert status == 1
+    assert re.match(f"Error: {name} is a command of etcd v2: .*`pykvctl ", err)
 
 
 def test_names_of_etcdctl_mean_what_they_mean_there() -> None:
