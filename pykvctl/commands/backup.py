@@ -148,7 +148,8 @@ def verify(session: Session, args: list[str], key_file: str) -> None:
             )
     if found.problems:
         raise ReportedError
-    text = f"{found.objects} objects ({human_bytes(found.size)}) are whole"
+    state = "intact" if session.streams.stdout.isatty() else "whole"  # scripts match "whole"
+    text = f"{found.objects} objects ({human_bytes(found.size)}) are {state}"
     if found.objects:
         text += f", and revision {found.revision} was restored from them"
     timelines = [

@@ -7,6 +7,7 @@ import shutil
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
+from datetime import UTC, datetime
 from unittest.mock import AsyncMock
 from urllib.request import urlopen
 
@@ -97,6 +98,37 @@ def test_a_restore_after_two_losses_reports_what_is_still_missing(site):
     (command,) = re.findall("`pykvctl (backup retire [^`]*)`", said)
     assert ctl(*shlex.split(command))[0] == ctl("backup", "verify", site.place)[0] == 0
     assert [each.value for each in pykvd.backup.read(site.place)[1]] == [b"good"]
+
+
+def test_after_an_empty_start_and_a_restore_a_refusal_names_the_timeline_of_the_time(site):
+    times = {}
+
+    def serve(value):
+        with site.serving("one") as client:
+            site.archived(client.put("key", value).revision)
+            times[value] = datetime.now(UTC).isoformat()
+            site.archived(client.put("key", "later").revision)
+
+    serve(b"first")
+    shutil.rmtree(site.home / "one")
+    serve(b"after the empty start")
+    replace(site, history=timelines(site)[0])
+    serve(b"after the restore")
+    for number, (value, at) in enumerate(times.items()):
+        name = f"restored-{number}"
+        words = ["backup", "restore", site.place, f"--at={at}", f"--data-dir={site.home / name}"]
+        status, said = ctl(*words)
+        if status:
+            (offered,) = re.findall(r"(\w{8}) \(cluster", said)
+            assert ctl(*words, "--timeline", offered)[0] == 0
+        with site.serving(name, backup_to="") as client:
+            assert client.get("key").value == value
+
+
+def test_verify_says_intact_on_a_terminal_and_keeps_its_word_in_a_pipe(site):
+    words = ["backup", "verify", site.place]
+    assert b"are intact, and revision 2 " in on_pty(words, {})
+    assert "are whole, and revision 2 " in ctl(*words)[1]
 
 
 def doctor(site):
