@@ -53,7 +53,7 @@ def doctor(session: Session, args: list[str], window: int) -> None:
     verdict = judge(examination.collect(session.credentials))
     present(
         session,
-        lines=lambda: ("\t".join(row).rstrip() for _, row in _rows(verdict)),
+        lines=lambda: ("\t".join(row).rstrip() for _, row in _rows(verdict, verdict.summary)),
         value=verdict.value,
         draw=lambda console: _draw(console, verdict),
     )
@@ -62,9 +62,9 @@ def doctor(session: Session, args: list[str], window: int) -> None:
         raise ReportedError(STATUSES[verdict.status])
 
 
-def _rows(verdict: Verdict) -> Iterator[tuple[Severity, tuple[str, str, str, str]]]:
+def _rows(verdict: Verdict, summary: str) -> Iterator[tuple[Severity, tuple[str, str, str, str]]]:
     """Severity, check, text and advice; the summary comes first."""
-    yield verdict.status, (verdict.status.name.lower(), "cluster", visible(verdict.summary), "")
+    yield verdict.status, (verdict.status.name.lower(), "cluster", visible(summary), "")
     for check, (severity, text, advice) in verdict.findings:
         yield severity, (severity.name.lower(), check, visible(text), visible(advice))
 
@@ -72,7 +72,7 @@ def _rows(verdict: Verdict) -> Iterator[tuple[Severity, tuple[str, str, str, str
 def _draw(console: "Console", verdict: Verdict) -> None:
     from rich.text import Text  # noqa: PLC0415
 
-    rows = [*_rows(verdict)]
+    rows = [*_rows(verdict, verdict.headline)]
     indent = max(len(cells[0]) for _, cells in rows) + 2
     for severity, (word, check, text, advice) in rows:
         head = Text(word.upper().ljust(indent), STYLES[severity])

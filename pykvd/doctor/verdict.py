@@ -15,7 +15,10 @@ class Verdict:
     members that are up were examined.
     """
 
+    #: For scripts, so its wording is fixed.
     summary: str
+    #: The same facts for a terminal and the console.
+    headline: str
     leader: str
     tolerates: int | None
     complete: bool
@@ -39,6 +42,7 @@ class Verdict:
                 {"check": check, **finding._asdict(), "severity": finding.severity.name.lower()}
                 for check, finding in self.findings
             ],
+            "headline": self.headline,
         }
 
 
@@ -49,14 +53,32 @@ def judge(facts: Facts) -> Verdict:
     up = [each for each in facts.members if facts.is_up(each)]
     leader, tolerates = _leader(facts), _tolerates(facts)
     led = any(each.has_leader for each in facts.answering)
-    parts = [f"{leader} leads" if leader else "there is a leader" if led else "no leader"]
-    parts.append(f"{len(up)} of {len(facts.members)} members {'is' if len(up) == 1 else 'are'} up")
-    if led and tolerates is not None:
-        counted = {0: "no failure", 1: "1 more failure"}.get(tolerates)
-        parts.append(f"the cluster survives {counted or f'{tolerates} more failures'}")
-    summary = "; ".join(parts) if up else "the cluster cannot be reached"
+    summary = headline = "the cluster cannot be reached"
+    if up:
+        state = leader, led, len(up), len(facts.members), tolerates
+        summary, headline = _summary(*state), _headline(*state)
     complete = facts.listed and all(each.answers for each in up)
-    return Verdict(summary, leader, tolerates, complete, findings)
+    return Verdict(summary, headline, leader, tolerates, complete, findings)
+
+
+def _summary(leader: str, led: bool, up: int, members: int, tolerates: int | None) -> str:
+    parts = [f"{leader} leads" if leader else "there is a leader" if led else "no leader"]
+    parts.append(f"{up} of {members} members {'is' if up == 1 else 'are'} up")
+    if led and tolerates is not None:
+        parts.append(f"the cluster survives {_failures(tolerates) if tolerates else 'no failure'}")
+    return "; ".join(parts)
+
+
+def _headline(leader: str, led: bool, up: int, members: int, tolerates: int | None) -> str:
+    parts = [f"leader: {leader}" if leader else "leader elected" if led else "no leader"]
+    parts.append(f"{up}/{members} members up")
+    if led and tolerates is not None:
+        parts.append(f"tolerates {_failures(tolerates)}" if tolerates else "no fault tolerance")
+    return "; ".join(parts)
+
+
+def _failures(count: int) -> str:
+    return "1 more failure" if count == 1 else f"{count} more failures"
 
 
 def _leader(facts: Facts) -> str:

@@ -14,6 +14,7 @@ from tests.integration.cluster.cluster import clustered
 from tests.integration.doctor.visits import BY_LOAD, log_in, page, texts
 from tests.integration.http.serving import get
 from tests.integration.pykvctl.runner import run_cli
+from tests.integration.pykvctl.test_terminal import on_pty
 
 
 def doctor(url, *flags):
@@ -95,6 +96,12 @@ def test_any_server_and_the_local_console(server):
             session.close()
 
     assert asyncio.run(through_the_console())["summary"] == found["summary"]
+
+
+def test_a_terminal_gets_the_headline_and_a_pipe_the_summary(server):
+    words = ["--endpoints", server.url, "doctor"]
+    assert b"1/1 members up; no fault tolerance" in on_pty(words, {}, None)
+    assert b"1 of 1 members is up; the cluster survives no failure" in run_cli(words, {})[0]
 
 
 def test_a_window_out_of_range_is_refused():

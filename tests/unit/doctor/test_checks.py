@@ -49,6 +49,20 @@ def test_only_voters_count_for_further_failures(voters, down, left):
     assert verdict(*members, member(9, learner=True))["tolerates"] == left
 
 
+@pytest.mark.parametrize(
+    ("voters", "down", "headline"),
+    [
+        (1, 0, "leader: n1; 1/1 members up; no fault tolerance"),
+        (5, 1, "leader: n1; 4/5 members up; tolerates 1 more failure"),
+        (5, 0, "leader: n1; 5/5 members up; tolerates 2 more failures"),
+        (3, 3, "the cluster cannot be reached"),
+    ],
+)
+def test_the_headline(voters, down, headline):
+    members = [member(n + 1, down=n >= voters - down) for n in range(voters)]
+    assert verdict(*members)["headline"] == headline
+
+
 def test_a_member_that_only_its_peers_reach_is_not_down():
     found = verdict(member(1, 'etcd_network_active_peers{Remote="2"} 1'), member(2, down=True))
     assert (found["summary"], found["complete"]) == ("n1 leads; 2 of 2 members are up", False)
