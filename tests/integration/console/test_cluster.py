@@ -28,14 +28,14 @@ def test_a_member_is_killed_under_the_page(browser: Browser) -> None:
             shown = page.get_by_role("region", name=re.compile(r"n\d$")).all_inner_texts()
             assert [re.findall(r"n\d", text)[0] for text in shown] == ["n2", "n1", "n3"]  # by name
             lost.kill()
-            card.get_by_text("Down: does not answer").wait_for()
+            card.get_by_text("Down: not responding").wait_for()
             banner = page.locator("#verdict")
             banner.get_by_role("status").filter(has_text="<b>n2 is down").click()
             banner.locator("code", has_text="pykvctl member remove").wait_for()
-            page.get_by_role("listitem").filter(has_text="<b>n2 does not answer").wait_for()
+            page.get_by_role("listitem").filter(has_text="<b>n2 is not responding").wait_for()
             lost.start()
             card.get_by_text("0 entries", exact=True).wait_for()
-            banner.get_by_text("3 of 3 members are up").wait_for()
+            banner.get_by_text("3/3 members up").wait_for()
             for member in cluster:
                 said = f"{member.name} elected leader {cluster.leader().name} ("
                 page.get_by_role("listitem").filter(has_text=said).first.wait_for()
@@ -44,7 +44,7 @@ def test_a_member_is_killed_under_the_page(browser: Browser) -> None:
                 card = page.get_by_role("region", name=target.name, exact=True)
                 card.get_by_role("button", name="Make leader").click()
                 page.get_by_role("button", name="Transfer leadership").click()
-                page.get_by_text(f"{target.name} leads now").wait_for()
+                page.get_by_text(f"{target.name} is now the leader").wait_for()
                 card.get_by_text("leader", exact=True).wait_for()
                 assert cluster.leader() is target
 
@@ -58,7 +58,7 @@ def test_without_a_majority_the_keys_page_says_why_it_has_none(browser: Browser)
         lost.kill()
         with console(browser, here.url) as tab:
             page = tab.open("#/keys")
-            page.locator("#lost", has_text="majority").wait_for()
+            page.locator("#lost", has_text="quorum").wait_for()
             page.locator(".side").get_by_text("--consistency=s").wait_for()
             page.locator(".pane").get_by_text("Reading …").wait_for()
             lost.start()

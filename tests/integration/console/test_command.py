@@ -103,4 +103,4 @@ def test_a_real_etcd_has_a_console_too(browser: Browser) -> None:
             page.locator(".diff td.added:not(.number)", has_text="1").wait_for()
             page = tab.open("#/cluster")
             page.get_by_text("This server keeps no metrics of the last hour").wait_for()
-            page.locator("#verdict").get_by_text("1 of 1 members is up").wait_for()
+            page.locator("#verdict").get_by_text("1/1 members up").wait_for()

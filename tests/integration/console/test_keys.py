@@ -112,7 +112,7 @@ def test_the_keyboard_is_enough(tab: Console, client: Client) -> None:
     page.keyboard.press("Escape")
     page.keyboard.press("/")
     page.keyboard.type("/walk/a")
-    page.get_by_text("1 key begins with it").wait_for()
+    page.get_by_text("1 key with this prefix").wait_for()
     page.keyboard.press("Enter")
     page.get_by_role("heading", name="/walk/a").wait_for()
 
@@ -173,7 +173,7 @@ def test_a_folder_is_deleted_with_its_count(tab: Console, client: Client) -> Non
     page.get_by_label("Type 12 to confirm").fill("12")
     client.put("/gone/12", "x")
     confirm.click()
-    page.get_by_text("Keys were written meanwhile").wait_for()
+    page.get_by_text("Keys were written concurrently").wait_for()
     page.get_by_label("Type 13 to confirm").fill("13")
     page.get_by_role("dialog").get_by_role("button", name="Delete 13 keys").click()
     page.get_by_text("13 keys deleted").wait_for()

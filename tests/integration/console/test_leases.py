@@ -104,7 +104,7 @@ def test_claims_and_delays_name_their_jobs(browser, server, client):
             f"Left by the deleted job {gone}",
         ]
         assert page.evaluate(CUT_OFF) == []
-        for job, warning in ((claimed, "may run twice"), (delayed, "free at once")):
+        for job, warning in ((claimed, "may run twice"), (delayed, "available immediately")):
             page.get_by_role("row").filter(has_text=job).get_by_role("button").click()
             assert warning in page.get_by_role("dialog").inner_text()
             page.get_by_role("button", name="Cancel").click()

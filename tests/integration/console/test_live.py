@@ -70,12 +70,12 @@ def test_changes_during_an_interruption_are_not_lost(tab: Console, client: Clien
     client.put("/cut/first", "meanwhile")
     client.put("/cut/second", "new")
     client.delete("/cut/old")
-    page.get_by_text("does not answer").wait_for()
+    page.get_by_text("not responding").wait_for()
     tab.context.set_offline(False)
     page.get_by_text("meanwhile", exact=True).wait_for()
     page.get_by_role("treeitem", name="second", exact=True).wait_for()
     page.get_by_role("treeitem", name="old", exact=True).wait_for(state="detached")
-    page.get_by_text("does not answer").wait_for(state="detached")
+    page.get_by_text("not responding").wait_for(state="detached")
     client.put("/cut/third", "new")
     page.get_by_role("treeitem", name="third", exact=True).wait_for()
 
@@ -116,7 +116,7 @@ def test_a_server_that_comes_back_is_followed_on(browser: Browser) -> None:
             watch.open("#/watch//k/").get_by_text("Waiting for changes").wait_for()
             server.kill()
             for tab in (keys, watch):
-                tab.page.locator("#lost", has_text="does not answer").wait_for()
+                tab.page.locator("#lost", has_text="not responding").wait_for()
             server.start()
             with Client(server.endpoint) as client:
                 client.put("/k/new", "meanwhile")

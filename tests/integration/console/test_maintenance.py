@@ -45,7 +45,7 @@ def test_the_way_out_of_nospace(browser: Browser) -> None:
             page.get_by_text("is full, and the cluster refuses writes").wait_for()
             page.get_by_role("button", name="1. Compact").click()
             dialog = page.get_by_role("dialog")
-            dialog.get_by_label("Keep").select_option("only what exists now")
+            dialog.get_by_label("Keep").select_option("only the current values")
             dialog.get_by_role("button", name="Compact").click()
             page.get_by_text("is gone").wait_for()
             page.get_by_role("button", name="2. Defragment").click()
@@ -83,7 +83,7 @@ def test_a_snapshot_of_a_member_without_a_leader_may_be_old(browser: Browser) ->
         cluster["n3"].kill()
         with page.expect_download():
             page.get_by_role("button", name="Save to a file").click()
-        page.get_by_text("It may be old").wait_for()
+        page.get_by_text("It may be stale").wait_for()
 
 
 @contextmanager
@@ -120,7 +120,7 @@ def test_members_are_removed_added_and_promoted(browser: Browser, tmp_path: Path
             page = tab.open("#/cluster")
             card = page.locator(".card", has_text=peer)
             add(page, peer)
-            card.get_by_text("does not answer").wait_for()
+            card.get_by_text("not responding").wait_for()
             card.get_by_role("button", name="Remove").click()
             page.get_by_role("dialog").get_by_role("button", name="Remove").click()
             card.wait_for(state="detached")
@@ -129,7 +129,7 @@ def test_members_are_removed_added_and_promoted(browser: Browser, tmp_path: Path
                 card.get_by_text("0 entries", exact=True).wait_for()
                 card.get_by_role("button", name="Promote").click()
                 page.get_by_role("button", name="Promote", exact=True).click()
-                page.get_by_text("votes now").wait_for()
+                page.get_by_text("is now a voter").wait_for()
                 card.get_by_text("follower").wait_for()
 
 

@@ -5,6 +5,7 @@ import pytest
 from pykvd import Client
 from tests.harness import PYKVD, running
 from tests.integration.console.browser import console
+from tests.integration.pykvctl.runner import run_cli
 
 pytestmark = pytest.mark.long
 
@@ -20,15 +21,16 @@ def test_set_edit_and_delete(browser):
         dialog = page.get_by_role("dialog")
         page.get_by_role("button", name="Set a quota").click()
         dialog.get_by_label("Prefix").fill("/a/")
-        dialog.get_by_label("Maximum size").fill("1.5")
+        dialog.get_by_label("Maximum size").fill("8.3")  # 8.3 * 1e6 is not exact
         dialog.get_by_role("button", name="Save").click()
-        page.get_by_text("5 bytes of 1.5 MiB").wait_for()
+        page.get_by_text("5 bytes of 8.3 MB").wait_for()
+        assert b"of 8.3 MB" in run_cli(["--endpoints", server.url, "quota", "list"], {})[0]
         page.get_by_role("button", name="Edit the quota of /a/").click()
         dialog.get_by_label("Maximum keys").fill("10")
         dialog.get_by_label("Only warn").check()
         dialog.get_by_role("button", name="Save").click()
         page.get_by_text("warns only").wait_for()
-        assert [each[:4] for each in client.quotas.list()] == [(b"/a/", 3 << 19, 10, True)]
+        assert [each[:4] for each in client.quotas.list()] == [(b"/a/", 8_300_000, 10, True)]
         page.get_by_role("button", name="Delete the quota of /a/").click()
         dialog.get_by_role("button", name="Delete").click()
         page.get_by_text("No prefix has a quota").wait_for()

@@ -10,7 +10,7 @@ const ENDLESS = (end) => end.length === 1 && end[0] === 0;
 /** A range in words. */
 function words([start, end]) {
   if (!end.length) return show(start);
-  if (ENDLESS(end)) return start.length <= 1 && !start[0] ? "all keys" : `${show(start)} and all behind it`;
+  if (ENDLESS(end)) return start.length <= 1 && !start[0] ? "all keys" : `${show(start)} and all later keys`;
   return show(prefixEnd(start)) === show(end) ? `${show(start)}*` : `${show(start)} to ${show(end)}`;
 }
 
@@ -116,7 +116,7 @@ export function mount(root) {
       h("p", {}, "Authentication is disabled: every client that reaches the server may do everything."),
       ready
         ? button("Enable authentication …", () => ask("Enable authentication?", [], "Enable", () => call("auth/enable"), ["From now on every client needs a name and a password, this page too. Be sure that you know the password of root."]).then(again))
-        : h("p", { class: "note" }, "To change that, add a user root and give it the role root first."),
+        : h("p", { class: "note" }, "To change that, add a user root and grant it the role root first."),
     );
   }
 
@@ -127,15 +127,15 @@ export function mount(root) {
       { class: "card", "aria-label": name },
       h("h3", {}, name),
       own.length
-        ? h("ul", { class: "links" }, own.map((role) => h("li", { class: "line" }, role, admin && button(`Take ${role} from ${name}`, () => call("auth/user/revoke", { name, role }).then(read).catch(fail), { symbol: "close", quiet: true }))))
+        ? h("ul", { class: "links" }, own.map((role) => h("li", { class: "line" }, role, admin && button(`Revoke ${role} from ${name}`, () => call("auth/user/revoke", { name, role }).then(read).catch(fail), { symbol: "close", quiet: true }))))
         : h("p", { class: "note" }, "no roles"),
       admin &&
         h(
           "div",
           { class: "actions" },
-          others.length > 0 && button("Give a role …", () => ask(`Give ${name} a role`, [["Role", choice(others)]], "Give", (role) => call("auth/user/grant", { user: name, role })).then(again)),
+          others.length > 0 && button("Grant a role …", () => ask(`Grant ${name} a role`, [["Role", choice(others)]], "Grant", (role) => call("auth/user/grant", { user: name, role })).then(again)),
           button("Password …", () => ask(`New password for ${name}`, [["Password", secret()]], "Change", (password) => call("auth/user/changepw", { name, password })).then(again)),
-          button("Delete …", () => ask(`Delete the user ${name}?`, [], "Delete", () => call("auth/user/delete", { name }), ["Clients that are logged in by that name are refused from now on."]).then(again)),
+          button("Delete …", () => ask(`Delete the user ${name}?`, [], "Delete", () => call("auth/user/delete", { name }), ["Clients that are logged in as this user lose access."]).then(again)),
         ),
     );
   }
@@ -155,7 +155,7 @@ export function mount(root) {
       name === "root"
         ? h("p", { class: "note" }, "may do everything")
         : lines.length
-          ? h("ul", { class: "links" }, lines.map(([told, range, kinds]) => h("li", { class: "line" }, h("span", { class: "note" }, kinds), h("code", {}, told), admin && button(`Take ${told} from ${name}`, () => call("auth/role/revoke", { role: name, key: toBase64(range[0]), range_end: toBase64(range[1]) }).then(read).catch(fail), { symbol: "close", quiet: true }))))
+          ? h("ul", { class: "links" }, lines.map(([told, range, kinds]) => h("li", { class: "line" }, h("span", { class: "note" }, kinds), h("code", {}, told), admin && button(`Revoke ${told} from ${name}`, () => call("auth/role/revoke", { role: name, key: toBase64(range[0]), range_end: toBase64(range[1]) }).then(read).catch(fail), { symbol: "close", quiet: true }))))
           : h("p", { class: "note" }, "no permissions yet"),
       admin &&
         name !== "root" &&
@@ -164,9 +164,9 @@ export function mount(root) {
           { class: "actions" },
           button("Allow …", () => {
             const prefix = h("input", { type: "checkbox", checked: true });
-            ask(`What may ${name} do?`, [["Key or prefix", h("input", { autofocus: true })], ["All keys that begin with it ", prefix], ["Right", choice([["read", "READ"], ["write", "WRITE"], ["read and write", "READWRITE"]])]], "Allow", grant).then(again);
+            ask(`What may ${name} do?`, [["Key or prefix", h("input", { autofocus: true })], ["All keys with this prefix ", prefix], ["Permission", choice([["read", "READ"], ["write", "WRITE"], ["read and write", "READWRITE"]])]], "Allow", grant).then(again);
           }),
-          button("Delete …", () => ask(`Delete the role ${name}?`, [], "Delete", () => call("auth/role/delete", { role: name }), ["All users lose it."]).then(again)),
+          button("Delete …", () => ask(`Delete the role ${name}?`, [], "Delete", () => call("auth/role/delete", { role: name }), ["It is revoked from all users."]).then(again)),
         ),
     );
   }

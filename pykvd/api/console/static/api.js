@@ -91,14 +91,14 @@ async function request(path, body, { signal, streams, waits = READS.test(path) }
       return reply;
     } catch (caught) {
       if (signal?.aborted) throw caught;
-      error = caught instanceof ApiError ? caught : new ApiError(0, UNAVAILABLE, "The server does not answer.");
+      error = caught instanceof ApiError ? caught : new ApiError(0, UNAVAILABLE, "The server is not responding.");
     }
     // A learner never answers reads, however long one waits.
     const passing = error.code === UNAVAILABLE && !error.message.includes("learner");
     // The first failure may be a network change, at which browsers drop all requests.
     if (passing && (streams || pause > PAUSE_MS)) {
-      if (error.message === NO_LEADER) reached("The server has no leader: keys can be read and written only while it reaches a majority of the members.");
-      else reached(error.status ? `The server cannot answer (${error.message}).` : error.message);
+      if (error.message === NO_LEADER) reached("The server has no leader: reads and writes need a quorum.");
+      else reached(error.status ? `The server is unavailable (${error.message}).` : error.message);
     }
     if (!waits || !passing) throw error;
     await new Promise((resolve) => setTimeout(resolve, pause));
@@ -115,7 +115,7 @@ function refusal(response, text) {
   } catch {
     // Not JSON: the text is the message.
   }
-  if (message === DENIED) message = `The roles of ${user || "this user"} do not allow this. The page Access shows what they allow.`;
+  if (message === DENIED) message = `The roles of ${user || "this user"} do not allow this. The Access page shows what they allow.`;
   return new ApiError(response.status, code, message);
 }
 
@@ -164,7 +164,7 @@ export async function call(path, body = {}, options = {}) {
     // The server's text cannot name the prefix: etcd's clients recognise it by its wording.
     const full = error.message === NO_SPACE ? await fullPrefixes(path, body) : [];
     const names = full.map((prefix) => (prefix.length ? `"${show(prefix)}"` : "all keys"));
-    if (names.length) error.message = `No room in the quota of ${names.join(" and ")}. The page Cluster shows its use.`;
+    if (names.length) error.message = `No room in the quota of ${names.join(" and ")}. The Cluster page shows the usage.`;
     throw error;
   }
 }

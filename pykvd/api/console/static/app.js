@@ -89,7 +89,7 @@ document.addEventListener("revoked", () => {
 });
 
 document.addEventListener("contact", ({ detail: why }) => {
-  lost.textContent = why && `${why} This page continues when the server answers again.`;
+  lost.textContent = why && `${why} This page retries automatically.`;
 });
 
 // A read that an event or a timer began has no caller to show its refusal.

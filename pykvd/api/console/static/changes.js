@@ -88,7 +88,7 @@ function summary({ steps, notes = [] }) {
   const split = batch(steps, 0, OPERATIONS).length < steps.length;
   return [
     h("p", { class: "answer" }, numbers.filter(([some]) => some.length).map(([some, word]) => `${counted(some.length, "key")} will be ${word}.`).join(" ")),
-    h("p", { class: "note" }, [...notes, split && "This takes several transactions; other clients see the states in between."].filter(Boolean).join(" ")),
+    h("p", { class: "note" }, [...notes, split && "This takes several transactions; other clients see the intermediate states."].filter(Boolean).join(" ")),
     h("div", { class: "scroll plan", tabindex: 0, role: "region", "aria-label": "Changes" }, list, more),
   ];
 }

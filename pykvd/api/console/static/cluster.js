@@ -131,7 +131,7 @@ export function mount(root) {
     log.dataset.state = state;
     replace(
       log,
-      (reply.silent ?? []).map((name) => h("li", { class: "note" }, `${name} does not answer`)),
+      (reply.silent ?? []).map((name) => h("li", { class: "note" }, `${name} is not responding`)),
       lines.map((each) => h("li", {}, h("time", { title: time(each.time) }, hour(each.time)), h("span", {}, h("strong", {}, each.name), ` ${each.text}`))),
     );
   }
@@ -172,7 +172,7 @@ export function mount(root) {
       }),
       plot("Write latency", moments, durations("writes"), wait),
       plot("Read latency", moments, durations("reads"), wait),
-      plot("Database size", moments, [{ name: "file", values: samples.map((each) => Number(each.db_size ?? 0)) }], { write: size, base: 2 }),
+      plot("Database size", moments, [{ name: "file", values: samples.map((each) => Number(each.db_size ?? 0)) }], { write: size }),
     );
   }
 
@@ -206,7 +206,7 @@ function card({ member, status, version, build, error, ...levels }, { here, lead
     "section",
     { class: `card ${down ? "down" : ""}`, "data-member": member.ID, "aria-label": name },
     h("h3", {}, name, member.ID === here && h("span", { class: "badge" }, "serves this page")),
-    down ? h("p", { class: "state" }, icon("warning"), "Down: does not answer") : h("p", { class: leads ? "role leads" : "role" }, role),
+    down ? h("p", { class: "state" }, icon("warning"), "Down: not responding") : h("p", { class: leads ? "role leads" : "role" }, role),
     status
       ? [
           h("dl", { class: "facts" }, [
@@ -216,7 +216,7 @@ function card({ member, status, version, build, error, ...levels }, { here, lead
             ["Database size", quota ? `${size(used)} of ${size(quota)}` : size(used)],
             ["Free in file", size(Math.max(0, used - Number(status.dbSizeInUse ?? 0)))],
           ].map(([term, value]) => h("div", {}, h("dt", {}, term), h("dd", {}, value)))),
-          quota > 0 && h("meter", { min: 0, max: quota, high: quota * 0.8, value: used, "aria-label": "Part of the quota that is used" }),
+          quota > 0 && h("meter", { min: 0, max: quota, high: quota * 0.8, value: used, "aria-label": "Quota usage" }),
         ]
       : h("p", { class: "note" }, whole ? error : "Only pykvd reports the state of the other members."),
     h("p", { class: "note" }, (member.peerURLs ?? []).join(", ")),
@@ -225,7 +225,7 @@ function card({ member, status, version, build, error, ...levels }, { here, lead
       { class: "actions" },
       whole && status && url && member.ID !== here && /^https?:/.test(url) && h("a", { href: `${url}/ui/#/cluster` }, "Open its console"),
       admin && member.isLearner && button("Promote …", () => maintenance.promote(member, again)),
-      admin && leader && !member.isLearner && !leads && (status || !whole) && button("Make leader …", () => maintenance.lead(member, again), deaf && { disabled: true, title: "etcd's leader alone can hand over: open this page for it" }),
+      admin && leader && !member.isLearner && !leads && (status || !whole) && button("Make leader …", () => maintenance.lead(member, again), deaf && { disabled: true, title: "In etcd only the leader can transfer leadership: open its console" }),
       admin && button("Remove …", () => maintenance.remove(member, again)),
     ),
   );

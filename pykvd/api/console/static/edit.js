@@ -20,7 +20,7 @@ export const unchanged = (key, modified) => ({
 /** Run operations if the key was last changed at revision `modified` (0: if there is none). */
 export async function guarded(key, modified, success) {
   const reply = await call("kv/txn", { compare: [unchanged(key, modified)], success });
-  if (!reply.succeeded) throw new ChangedError(`${show(key)} has changed meanwhile; nothing was written.`);
+  if (!reply.succeeded) throw new ChangedError(`${show(key)} was modified concurrently; nothing was written.`);
   return Number(reply.header.revision);
 }
 
@@ -92,7 +92,7 @@ export function edit({ pair = null, prefix = new Uint8Array() }) {
         replace(
           form,
           doubt && failure({ message: doubt }),
-          h("p", {}, base ? "This is what changes:" : `This makes the key ${show(key)}:`),
+          h("p", {}, base ? "This is what changes:" : `This creates the key ${show(key)}:`),
           sideBySide(comparable(base?.value ?? new Uint8Array()), comparable(bytes), ["Current", "New"]),
           h("footer", {}, button("Back", write), save),
         );
@@ -116,7 +116,7 @@ export function edit({ pair = null, prefix = new Uint8Array() }) {
             failure({
               message: base
                 ? `Another client wrote it at revision ${base.modified}. Compare with that before you save.`
-                : "Another client deleted it. Saving makes it again.",
+                : "Another client deleted it. Saving recreates it.",
             }),
           );
         }
@@ -156,7 +156,7 @@ export function consent(prefix, separator) {
   if (endsWith(prefix, separator)) return {};
   const box = h("input", { type: "checkbox", required: true });
   const name = show(prefix);
-  const text = name ? `${name} is not a folder. Include all keys that begin with it, such as those below ${name}-other${show(separator)}` : "Include the whole store";
+  const text = name ? `${name} is not a folder. Include all keys with this prefix, such as those below ${name}-other${show(separator)}` : "Include the whole store";
   return { box, label: h("label", { class: "consent" }, box, ` ${text}`) };
 }
 
@@ -195,7 +195,7 @@ export function removeAll(prefix, separator) {
         });
         if (!reply.succeeded) {
           await count();
-          form.prepend(failure({ message: "Keys were written meanwhile; nothing was deleted. This is the new number:" }));
+          form.prepend(failure({ message: "Keys were written concurrently; nothing was deleted. This is the new count:" }));
           return;
         }
         close(true);

@@ -53,7 +53,7 @@ export function showFolder(pane, heading, route, go) {
       tab("Keys", "", () => go(at())),
       revision
         ? [tab("Compare with now", "now", () => go(at({ rev: "", tab: "changes", from: revision }))), tab("Compare with another time …", "changes", compare)]
-        : [tab("Changes since …", "changes", compare), tab("Deleted keys", "deleted", () => go(at({ tab: "deleted" })), only(!plain, "etcd does not tell which keys were deleted; pykvd does"))],
+        : [tab("Changes since …", "changes", compare), tab("Deleted keys", "deleted", () => go(at({ tab: "deleted" })), only(!plain, "etcd does not list deleted keys; pykvd does"))],
     );
     replace(body);
     if (query.tab === "deleted") showDeleted(body, prefix, { signal, query });

@@ -17,12 +17,13 @@ export const counted = (value, noun) =>
 /** The ID of a lease or member, as pykvctl prints it. */
 export const hex = (id) => BigInt.asUintN(64, BigInt(id ?? 0)).toString(16);
 
+/** In decimal units, as pykvctl prints sizes. */
 export function size(bytes) {
-  const units = ["bytes", "KiB", "MiB", "GiB", "TiB"];
+  const units = ["bytes", "kB", "MB", "GB", "TB"];
   let value = Number(bytes);
   let unit = 0;
-  while (value >= 1024 && unit < units.length - 1) {
-    value /= 1024;
+  while (value >= 1000 && unit < units.length - 1) {
+    value /= 1000;
     unit += 1;
   }
   if (unit === 0 && value === 1) return "1 byte";

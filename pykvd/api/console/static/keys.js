@@ -18,7 +18,7 @@ import { Tree } from "./tree.js";
 import { views } from "./value.js";
 
 export function mount(root, route, { go }) {
-  const pane = h("section", { class: "pane", "aria-label": "Chosen key", tabindex: -1 });
+  const pane = h("section", { class: "pane", "aria-label": "Selected key", tabindex: -1 });
   const side = h("section", { class: "side", "aria-label": "All keys" });
   const page = h("div", { class: "split" }, side, pane);
   let tree = null;
@@ -32,7 +32,7 @@ export function mount(root, route, { go }) {
     value: "/",
     maxlength: 8,
     "aria-label": "Split names at",
-    title: "What separates folders in the names of keys",
+    title: "Folder separator in key names",
     onchange: () => go(addressOf(route.path, route.folder, { ...route.query, sep: separator.value === "/" ? "" : separator.value })),
   });
   const found = h("div", { class: "found", hidden: true });
@@ -87,7 +87,7 @@ export function mount(root, route, { go }) {
   );
   const banner = h("div", { class: "banner", hidden: true });
   const split = h("label", { class: "split-at" }, "split at ", separator);
-  const unread = waiting(h("span", {}, "Without a majority, ", h("code", {}, "pykvctl get --consistency=s"), " reads a member's own copy, which may be out of date."));
+  const unread = waiting(h("span", {}, "Without a quorum, ", h("code", {}, "pykvctl get --consistency=s"), " reads a member's local copy, which may be stale."));
   side.append(h("div", { class: "tools" }, icon("search"), box, split, travel), banner, found);
 
   /** Show that a past revision is displayed, and how to return to the present. */
@@ -307,7 +307,7 @@ function showKey(pane, route, go) {
   async function restore(pair) {
     try {
       await guarded(pair.key, 0, [putting(pair.key, pair.value)]);
-      tell(`${show(pair.key)} is back.`);
+      tell(`${show(pair.key)} is restored.`);
     } catch (error) {
       tell(error.message);
     }

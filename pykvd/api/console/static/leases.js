@@ -22,10 +22,10 @@ const WAITERS = 20;
 
 /** By the state of a job: what its mark is called, and what revoking the lease does. */
 const MARKS = {
-  claimed: { title: "Claim of the job", effect: "Its job goes to the next worker while this worker goes on, so the job may run twice." },
-  delayed: { title: "Delay of the job", effect: "The jobs that it delays are free at once." },
+  claimed: { title: "Claim of the job", effect: "Its job goes to the next worker while this worker keeps running, so the job may run twice." },
+  delayed: { title: "Delay of the job", effect: "The jobs that it delays become available immediately." },
   gone: { title: "Left by the deleted job" },
-  unknown: { title: "Claim or delay of the job", effect: "Its jobs are free at once, and may run twice." },
+  unknown: { title: "Claim or delay of the job", effect: "Its jobs become available immediately, and may run twice." },
 };
 
 /** The deepest folder that holds both keys. */
@@ -195,10 +195,10 @@ async function lockCard(name, found, alive, signal) {
     blocker
       ? list("role", "Blocked by another key below this name", h("li", {}, link(blocker.key)))
       : list("role leads", places === 1 ? "Held by" : `Held by ${count(holders.length)} of ${count(places)}`, holders.map(who)),
-    waiters.length ? list("role", waiting, listed.map(who)) : h("p", { class: "note" }, "No one else waits."),
+    waiters.length ? list("role", waiting, listed.map(who)) : h("p", { class: "note" }, "No waiters."),
     // Its keys are those of a lock.
     blocker && h("p", { class: "note" }, "If this is a semaphore of 1, that key does not block it, and the first client holds it."),
-    partial && h("p", { class: "note" }, "Too many keys lie below this name to read them all, so an earlier holder may be missing."),
+    partial && h("p", { class: "note" }, "This name has too many keys to read them all, so an earlier holder may be missing."),
   );
 }
 

@@ -31,7 +31,7 @@ const slowRow = (each) =>
     "tr",
     {},
     h("td", {}, since(Number(each.time_ns) / 1e6)),
-    cell("Took", seconds(Number(each.took_us ?? 0) / 1e6)),
+    cell("Duration", seconds(Number(each.took_us ?? 0) / 1e6)),
     cell("Member", visible(each.member)),
     cell("Client", h("code", {}, visible(each.address))),
     cell("User", visible(each.user)),
@@ -56,7 +56,7 @@ export function mount(root) {
       h("h1", {}, "Load"),
       state,
       h("h2", {}, "Busiest now"),
-      h("p", { class: "note" }, "Sampled on all members while this page is open. A time of 100% is one member kept busy."),
+      h("p", { class: "note" }, "Sampled on all members while this page is open. A time of 100% equals one fully busy member."),
       h("p", {}, h("label", {}, "By ", choice)),
       usage,
       h("h2", {}, "Slow requests"),
@@ -66,7 +66,7 @@ export function mount(root) {
 
   async function showSlow(signal) {
     const { requests = [] } = await call("overview/slow", { limit: 50 }, { signal });
-    const columns = ["When", "Took", "Member", "Client", "User", "Method", "Size", "Request"];
+    const columns = ["When", "Duration", "Member", "Client", "User", "Method", "Size", "Request"];
     const rows = h("tbody", {}, requests.toReversed().map(slowRow));
     replace(slow, requests.length ? table("Slow requests", "slow", columns, rows) : h("p", { class: "note" }, "There are none."));
   }
@@ -78,7 +78,7 @@ export function mount(root) {
     replace(
       usage,
       rows.length ? table("Busiest now", "usage", columns, h("tbody", {}, rows.map(usageRow))) : h("p", { class: "note" }, "No requests and no watches."),
-      silent.length > 0 && h("p", { class: "note" }, `No answer from ${visible(silent.join(", "))}.`),
+      silent.length > 0 && h("p", { class: "note" }, `No response from ${visible(silent.join(", "))}.`),
     );
   }
 

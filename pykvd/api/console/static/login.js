@@ -7,7 +7,7 @@ async function ask(expired) {
   const entered = await dialog("Log in", (close) => {
     const name = h("input", { autocomplete: "username", autofocus: true, required: true, value: session.user });
     const password = h("input", { type: "password", autocomplete: "current-password", required: true });
-    const told = h("div", {}, h("p", {}, expired ? "The session has ended." : "This server has users. Who are you?"));
+    const told = h("div", {}, h("p", {}, expired ? "The session has expired." : "This server requires authentication."));
     const send = async (event) => {
       event.preventDefault();
       try {

@@ -38,8 +38,8 @@ export const remove = (member, again) =>
   confirm(
     `Remove ${nameOf(member)}?`,
     [
-      "The member leaves the cluster for good and stops. Its data stay on its disk and cannot be used to join again.",
-      "The cluster refuses if too few members would be left for a majority, and for some seconds after one has joined.",
+      "The member leaves the cluster permanently and stops. Its data stays on disk, but cannot be used to rejoin.",
+      "The cluster refuses if it would lose quorum, and for a few seconds after a member has joined.",
     ],
     `Remove ${nameOf(member)}`,
     () => call("cluster/member/remove", { ID: member.ID }),
@@ -49,16 +49,16 @@ export const remove = (member, again) =>
 export const promote = (member, again) =>
   confirm(
     `Promote ${nameOf(member)}?`,
-    ["The learner becomes a full member: it votes, may lead, and counts for the majority. It must have caught up before."],
+    ["The learner becomes a voter: it counts toward the quorum and can be elected leader. It must have caught up first."],
     "Promote",
     () => call("cluster/member/promote", { ID: member.ID }),
-    { done: `${nameOf(member)} votes now.`, again },
+    { done: `${nameOf(member)} is now a voter.`, again },
   );
 
 export const lead = (member, again) =>
   confirm(
     `Make ${nameOf(member)} the leader?`,
-    ["The present leader hands over. Writes wait for a moment, and none is lost."],
+    ["The current leader steps down. Writes pause briefly, and none is lost."],
     "Transfer leadership",
     async () => {
       const target = { targetID: member.ID };
@@ -70,7 +70,7 @@ export const lead = (member, again) =>
         await call("maintenance/transfer-leadership", target);
       }
     },
-    { done: `${nameOf(member)} leads now.`, again },
+    { done: `${nameOf(member)} is now the leader.`, again },
   );
 
 export function add(again) {
@@ -78,13 +78,13 @@ export function add(again) {
   const learner = h("input", { type: "checkbox", checked: true });
   return confirm(
     "Add a member",
-    ["The cluster expects the new member from now on; start it then with the flags that will be shown.", "A lone member that adds a voter takes no writes until that one runs. A learner stops nothing."],
+    ["This registers the new member. Then start it with the flags shown next.", "Adding a voter to a single-member cluster blocks writes until the voter starts. Adding a learner does not."],
     "Add",
     async () => {
       const reply = await call("cluster/member/add", { peerURLs: [url.value.trim()], isLearner: learner.checked });
       const all = reply.members.flatMap((each) => (each.peerURLs ?? []).map((peer) => `${each.name || "NAME"}=${peer}`));
       dialog("Start the new member", () => [
-        h("p", {}, "With a name in place of NAME, and its own client address:"),
+        h("p", {}, "Replace NAME, and add the member's own client address:"),
         h("pre", { class: "value", tabindex: 0 }, `pykvd --name NAME --initial-cluster-state existing \\\n  --initial-cluster ${all.join(",")} \\\n  --listen-peer-urls ${url.value.trim()} \\\n  --initial-advertise-peer-urls ${url.value.trim()}`),
       ]);
       return "The member is added.";
@@ -104,13 +104,13 @@ export async function compact(again) {
   const age = h(
     "select",
     { autofocus: true },
-    [["the last day", 86400], ["the last hour", 3600], ["the last 10 minutes", 600], ["only what exists now", 0]].map(([text, value]) => h("option", { value, disabled: plain && value > 0, selected: plain && !value }, text)),
+    [["the last day", 86400], ["the last hour", 3600], ["the last 10 minutes", 600], ["only the current values", 0]].map(([text, value]) => h("option", { value, disabled: plain && value > 0, selected: plain && !value }, text)),
   );
   return confirm(
     "Compact the history",
     [
-      "Older versions of keys are forgotten on all members: they cannot be read, compared or restored any more, nor can keys that were deleted before. What exists now stays.",
-      "The space becomes free inside the files; defragmenting gives it back to the disk.",
+      "Older versions of keys are discarded on all members: they cannot be read, compared or restored any more, nor can keys that were deleted before. Current values are kept.",
+      "The store reuses the freed space; defragmenting shrinks the file.",
     ],
     "Compact",
     async () => {
@@ -123,7 +123,7 @@ export async function compact(again) {
       kind: "danger",
       fields: [
         h("label", { class: "field" }, "Keep ", age),
-        plain && h("p", { class: "note" }, "etcd does not record times, so that nothing in between can be chosen."),
+        plain && h("p", { class: "note" }, "etcd does not record times, so you cannot keep a time range."),
       ].filter(Boolean),
       again,
     },
@@ -131,11 +131,11 @@ export async function compact(again) {
 }
 
 export const defragment = async (name, again) => {
-  const meanwhile = (await isPlain()) ? "the member does not answer meanwhile" : "reads and writes continue";
+  const meanwhile = (await isPlain()) ? "the member blocks requests meanwhile" : "reads and writes continue";
   return confirm(
     `Defragment ${name}?`,
     [
-      `The file of this member is written anew without the free space inside. It takes as much room again on the disk for that time; ${meanwhile}.`,
+      `This rewrites the member's database file to reclaim free space. It temporarily needs disk space for a second copy; ${meanwhile}.`,
       "The other members are defragmented from their own consoles, or all together by pykvctl defrag --cluster.",
     ],
     "Defragment",
@@ -163,7 +163,7 @@ export const snapshot = () =>
     "Take a snapshot",
     [
       "All keys with their history, leases, users and roles of this member are written to a file. The server keeps serving meanwhile.",
-      "pykvctl snapshot restore makes a new cluster of it.",
+      "pykvctl snapshot restore creates a new cluster from it.",
     ],
     "Save to a file",
     async (told) => {
@@ -172,7 +172,7 @@ export const snapshot = () =>
       // Only a member that is up to date answers a linearizable read.
       const doubt = await call("kv/range", { key: btoa("health"), count_only: true }, { signal: AbortSignal.timeout(2000), waits: false }).then(
         () => "",
-        () => " It may be old: this member could not confirm that it is up to date.",
+        () => " It may be stale: this member could not confirm that it is up to date.",
       );
       let written = 0;
       try {
@@ -192,7 +192,7 @@ export const snapshot = () =>
         await file.drop();
         throw error;
       }
-      return `The snapshot has ${size(written)}.${doubt}`;
+      return `The snapshot's size is ${size(written)}.${doubt}`;
     },
   );
 
@@ -215,6 +215,6 @@ export function advice(alarm, name, admin, again) {
     "div",
     { class: "alarm", role: "alert" },
     h("h2", {}, `The data of ${name} differ from those of the others`),
-    h("p", {}, "The cluster refuses writes. Find the odd one with pykvctl endpoint hashkv --cluster, remove it, and add it again with an empty data directory."),
+    h("p", {}, "The cluster refuses writes. Find the diverged member with pykvctl endpoint hashkv --cluster, remove it, and add it again with an empty data directory."),
   );
 }

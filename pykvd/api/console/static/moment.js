@@ -30,7 +30,7 @@ export async function askMoment(title) {
       const number = Number(revision.value);
       if (number >= 1) close(number);
       else if (when.value) settle(() => revisionAt(new Date(when.value).getTime()));
-      else told.replaceChildren(failure({ message: "Give a time or a revision." }));
+      else told.replaceChildren(failure({ message: "Enter a time or a revision." }));
     };
     return h(
       "form",

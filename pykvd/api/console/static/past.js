@@ -72,7 +72,7 @@ export function showHistory(root, key, { chosen, signal, choose }) {
     const first = all.length;
     all.push(...found.changes);
     list.append(...found.changes.map((change, at) => item(change, first + at)));
-    if (!all.length) replace(detail, h("p", { class: "note" }, "No change of this key is held."));
+    if (!all.length) replace(detail, h("p", { class: "note" }, "No history is retained for this key."));
     else if (!first) {
       const at = Math.max(0, all.findIndex((change) => change.revision === chosen));
       await pick(at, false);
@@ -135,7 +135,7 @@ async function restore(key, old, newest) {
 /** List deleted keys below `prefix` that are not compacted yet, to choose and restore. */
 export function showDeleted(root, prefix, { signal, query }) {
   const list = h("ul", { class: "links choices" });
-  const state = h("p", { class: "note", role: "status" }, "Looking …");
+  const state = h("p", { class: "note", role: "status" }, "Searching …");
   const back = button("Restore", restoreChosen, { kind: "primary", symbol: "refresh", disabled: true });
   const all = h("input", { type: "checkbox", onchange: () => check(() => all.checked) });
   const more = button("More", () => read().catch(fail));
@@ -177,7 +177,7 @@ export function showDeleted(root, prefix, { signal, query }) {
       );
       list.append(box.item);
     }
-    state.textContent = boxes.size || next ? "They can be restored until their history is compacted." : "None that could be restored.";
+    state.textContent = boxes.size || next ? "They can be restored until their history is compacted." : "No restorable keys.";
     all.parentElement.parentElement.hidden = !boxes.size;
   }
 
@@ -226,7 +226,7 @@ export async function revisionAt(moment) {
     return revision;
   } catch (error) {
     if (!isLacking(error)) throw error;
-    throw new Error("This server does not record times; name a revision.");
+    throw new Error("This server does not record times; enter a revision.");
   }
 }
 

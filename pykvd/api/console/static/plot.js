@@ -7,10 +7,9 @@ const HEIGHT = 150;
 const LEFT = 56;
 const BOTTOM = 20;
 
-/** A round number that is not below `value`; `base` is 2 for bytes. */
-function ceiling(value, base) {
+/** A round number that is not below `value`. */
+function ceiling(value) {
   if (!(value > 0)) return 1;
-  if (base === 2) return 2 ** Math.ceil(Math.log2(value));
   const unit = 10 ** Math.floor(Math.log10(value));
   return [1, 2, 5, 10].map((each) => each * unit).find((each) => each >= value);
 }
@@ -29,11 +28,11 @@ function pieces(values) {
  * A plot of `series` (`{name, values}`) over `moments` in milliseconds. `write` turns a value into
  * text; a value is null where there is none; `marks` are moments with a meaning (`{time, text}`).
  */
-export function plot(title, moments, series, { write = String, marks = [], base = 10 } = {}) {
+export function plot(title, moments, series, { write = String, marks = [] } = {}) {
   // The letters keep their size on a phone.
   const WIDTH = innerWidth < 700 ? 340 : 640;
   const [first, last] = [moments[0] ?? 0, moments.at(-1) ?? 1];
-  const top = ceiling(Math.max(...series.flatMap(({ values }) => values), 0), base);
+  const top = ceiling(Math.max(...series.flatMap(({ values }) => values), 0));
   const x = (time) => LEFT + ((time - first) / Math.max(1, last - first)) * (WIDTH - LEFT - 8);
   const y = (value) => HEIGHT - BOTTOM - (value / top) * (HEIGHT - BOTTOM - 8);
   const seen = marks.filter(({ time }) => time >= first && time <= last);

@@ -6,7 +6,7 @@ import { button, failure, h, replace, table } from "./dom.js";
 import { count, size } from "./format.js";
 import { confirm } from "./maintenance.js";
 
-const UNITS = [["GiB", 2 ** 30], ["MiB", 2 ** 20], ["KiB", 2 ** 10], ["bytes", 1]];
+const UNITS = [["GB", 1e9], ["MB", 1e6], ["kB", 1e3], ["bytes", 1]];
 
 const nameOf = (quota) => show(fromBase64(quota.prefix)) || "all keys";
 
@@ -71,14 +71,15 @@ function edit(quota, again) {
   const warn = h("input", { type: "checkbox", checked: Boolean(quota?.warn) });
   return confirm(
     quota ? `Edit the quota of ${nameOf(quota)}` : "Set a quota",
-    ["It limits the live keys with the prefix, and the bytes of these keys and their values. Writes beyond it are refused; deleting and shrinking always pass, and existing keys may grow a little."],
+    ["It limits the live keys with the prefix, and the bytes of these keys and their values. Writes over the quota are rejected; deleting and shrinking always succeed, and existing keys may grow a little."],
     "Save",
     () => {
       const wrong = [most, keys].find((each) => !each.validity.valid);
       if (wrong) throw new Error(wrong.validationMessage);
       return call("quota/set", {
         prefix: quota ? (quota.prefix ?? "") : toBase64(fromShown(prefix.value)),
-        max_bytes: Math.ceil(most.value * unit.value),
+        // A tiny limit must not round to 0, which means no limit.
+        max_bytes: most.value > 0 ? Math.max(1, Math.round(most.value * unit.value)) : 0,
         max_keys: Number(keys.value),
         warn: warn.checked,
       });

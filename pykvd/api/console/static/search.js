@@ -35,7 +35,7 @@ async function beginning(root, text, revision, signal, query) {
   if (!found.count) return;
   replace(
     root,
-    h("h2", {}, `${counted(found.count, "key")} begin${found.count === 1 ? "s" : ""} with it`),
+    h("h2", {}, `${counted(found.count, "key")} with this prefix`),
     h("ul", { class: "links" }, found.pairs.map(({ key }) => link(key, query))),
     found.count > SHOWN && h("a", { href: addressOf(text, true, query) }, `All ${count(found.count)}`),
   );

@@ -7,7 +7,7 @@ const PAUSE_MS = 300;
 function start(left) {
   import("./app.js").catch((error) => {
     if (left) setTimeout(() => start(left - 1), PAUSE_MS);
-    else document.querySelector("main").textContent = `The page did not arrive whole; load it again. (${error.message})`;
+    else document.querySelector("main").textContent = `The page failed to load; reload it. (${error.message})`;
   });
 }
 

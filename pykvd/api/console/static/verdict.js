@@ -21,12 +21,13 @@ export function showVerdict(banner) {
   let timer = 0;
   let asked = 0;
 
-  function draw({ status, summary, findings = [] }) {
+  // Behind a gateway the verdict may come from an older member, which has no headline.
+  function draw({ status, summary, headline = summary, findings = [] }) {
     const [worst, ...others] = findings.filter(({ severity }) => severity === "warning" || severity === "critical");
-    const text = worst ? `${worst.text}${others.length ? ` (and ${others.length} more)` : ""}` : summary;
+    const text = worst ? `${worst.text}${others.length ? ` (and ${others.length} more)` : ""}` : headline;
     banner.className = status;
     replace(line, icon(status === "ok" ? "check" : "warning"), h("strong", {}, TITLES[status]), h("span", {}, text));
-    replace(list, worst && h("li", {}, summary), findings.map(finding));
+    replace(list, worst && h("li", {}, headline), findings.map(finding));
   }
 
   async function look() {
@@ -34,7 +35,7 @@ export function showVerdict(banner) {
     const own = (asked += 1);
     if (document.hidden) return;
     // An old verdict must not stay when there is no new one.
-    const found = await verdict().catch(() => ({ status: "unknown", summary: "The server gave no verdict." }));
+    const found = await verdict().catch(() => ({ status: "unknown", summary: "The server returned no health report." }));
     if (own !== asked) return;
     // Drawn only when it changes, so that a selected command stays selected.
     if (JSON.stringify(found) !== shown) draw(found);

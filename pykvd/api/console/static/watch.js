@@ -34,7 +34,7 @@ export function mount(root, route, { go }) {
         go(`#/watch/${toAddress(fromText(prefix.value))}`);
       },
     },
-    h("label", {}, "Keys that begin with ", prefix),
+    h("label", {}, "Keys with the prefix ", prefix),
     button("Watch", undefined, { type: "submit", kind: "primary" }),
     pause,
     button("Clear", () => rows.replaceChildren()),
