@@ -8,6 +8,8 @@ INSTALL := $(BIN)/python -m pip install --quiet --constraint constraints.txt
 CLIENT_URL ?= http://127.0.0.1:2379
 DATA_DIR ?= default.etcd
 FLAGS ?=
+# pykvd refuses a flag whose variable is also set.
+QUIET_LOG := $(if $(ETCD_LOG_LEVEL),,--log-level warn) $(if $(ETCD_LOG_FORMAT),,--log-format console)
 ROUNDS ?= 20
 SEED ?= 1
 FUZZ_SECONDS ?= 600
@@ -71,23 +73,24 @@ help:
 	@echo "make clean        remove what the above made, except data directories"
 
 run: $(VENV)/.run
-	@echo "A node will listen on $(CLIENT_URL) and keep its data in $(DATA_DIR). Talk to it with"
+	@echo "Starting a server on $(CLIENT_URL), with its data in $(DATA_DIR)."
+	@echo "In another terminal (etcdctl takes the same arguments):"
 	@echo "  $(BIN)/pykvctl --endpoints $(CLIENT_URL) put greeting hello"
 	@echo "  $(BIN)/pykvctl --endpoints $(CLIENT_URL) get greeting"
-	@echo "from another terminal; etcdctl takes the same words. $(CLIENT_URL)/ui shows it in a browser."
-	@echo "Ctrl-C stops it."
+	@echo "The console is at $(CLIENT_URL)/ui"
+	@echo "Ctrl-C stops it. Warnings appear below; FLAGS=--log-level=info shows more."
 	@if [ ! -d build/compiled ]; then \
-	  echo "This is the pure Python build; after 'make build/compiled' it is the faster, compiled one."; \
+	  echo "This is the pure Python build; 'make build/compiled' builds a faster one."; \
 	elif [ -n "$$(find $(SOURCES) -newer build/compiled)" ]; then \
 	  echo "The sources are newer than build/compiled: running them; 'make build/compiled' updates it."; \
 	else \
 	  echo "This is the compiled build of build/compiled."; export $(ON_COMPILED); \
 	fi; \
-	exec $(BIN)/pykvd --data-dir $(DATA_DIR) \
+	exec $(BIN)/pykvd --data-dir $(DATA_DIR) $(QUIET_LOG) \
 	  --listen-client-urls $(CLIENT_URL) --advertise-client-urls $(CLIENT_URL) $(FLAGS)
 
 cluster: $(VENV)/.run
-	@exec $(BIN)/python -m pykvd.embedded $(FLAGS)
+	@exec $(BIN)/python -m pykvd.embedded --log-level warn $(FLAGS)
 
 # Without compiled modules every process that a test starts would compile pykvd anew.
 test integration interop long full-size released dist compiled bench windows arm64: export PYTHONDONTWRITEBYTECODE =

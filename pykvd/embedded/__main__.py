@@ -26,18 +26,18 @@ INTERVAL = 0.5
 
 
 @click.command()
-@click.option("--data-dir", default="cluster.etcd", show_default=True, help="Where data are kept.")
+@click.option("--data-dir", default="cluster.etcd", show_default=True, help="Data directory.")
 @click.option(
     "--ports",
     nargs=len(PORTS),
     type=click.IntRange(1, 65535),
     default=PORTS,
     show_default=True,
-    help="The ports for clients and for peers of n1, n2 and n3, on 127.0.0.1.",
+    help="Client and peer ports of n1, n2 and n3, on 127.0.0.1.",
 )
 @click.option("--log-level", type=click.Choice(list(LEVELS)), default="info", show_default=True)
 def main(data_dir: str, ports: tuple[int, ...], log_level: str) -> None:
-    """Run three members on this machine, without TLS or users. Ctrl-C ends them."""
+    """Run three members on this machine, without TLS or users. Ctrl-C stops them."""
     if len(set(ports)) < len(ports) or not data_dir:
         raise click.UsageError("the ports must differ, and --data-dir must not be empty")
     for number in (signal.SIGINT, signal.SIGTERM):
@@ -74,10 +74,11 @@ def _name_member(record: logging.LogRecord) -> bool:
 def _welcome(cluster: BackgroundCluster, data_dir: str) -> str:
     pykvctl = Path(sys.executable).with_name("pykvctl")
     return f"""
-Three members are running, with their data in {data_dir}. In another terminal:
+Three members are running, with their data in {data_dir}.
+In another terminal:
   {pykvctl} --endpoints {",".join(cluster.endpoints)} member list -w table
 The console is at http://{cluster.endpoints[0]}/ui
-Ctrl-C ends them.
+Ctrl-C stops them.
 """
 
 
