@@ -33,7 +33,7 @@ BUILD ?= pure
 COMPILED_LONG := $(if $(filter compiled,$(BUILD)),$(COMPILED_PYTEST))
 LONG := -p tests.harness.long -n 3 --dist worksteal --hypothesis-profile=long --timeout 1800
 
-.PHONY: help run cluster test integration interop long lint format check protos twins conformance bench crash sim sim-many fuzz soak audit \
+.PHONY: help run cluster test integration interop long lint format check generate protos twins conformance bench crash sim sim-many fuzz soak audit \
 	recipes recipes-many hosts full-size released lowest dist compiled docs clean
 .PHONY: windows arm64
 
@@ -53,8 +53,9 @@ help:
 	@echo "make lint         ruff, shellcheck and mypy"
 	@echo "make check        lint, test and integration: what a change must pass"
 	@echo "make format       let ruff format the code"
-	@echo "make protos       generate pykvd/pb and the gateway's description from protos/"
-	@echo "make twins        write the blocking client's calls from those for asyncio"
+	@echo "make generate     rewrite all generated code and reference pages"
+	@echo "make protos       of those, only pykvd/pb and the OpenAPI description"
+	@echo "make twins        of those, only the blocking client"
 	@echo "make conformance  compare answers with a real etcd (needs etcd and etcdctl)"
 	@echo "make bench        compare the speed of SERVERS: pure Python, compiled, and a real etcd"
 	@echo "make crash        kill and restart a node ROUNDS times and look for lost writes"
@@ -147,6 +148,12 @@ format: $(VENV)/.dev
 	$(BIN)/ruff format .
 
 check: lint test integration
+
+# In this order, also with -j: later generators import what earlier ones write.
+generate: protos
+	$(BIN)/python scripts/twins.py
+	$(BIN)/python scripts/cli_docs.py
+	$(BIN)/python -m scripts.python_docs
 
 protos: $(VENV)/.dev
 	$(BIN)/python scripts/protos.py

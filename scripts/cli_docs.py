@@ -23,7 +23,7 @@ from pykvd.proxy.commands import gateway, grpc_proxy
 
 REFERENCE = Path(__file__).parent.parent / "docs" / "reference"
 SUMMARIES = Path(__file__).parent.parent / "pykvctl" / "options" / "summaries.py"
-GENERATED = "<!-- Written by scripts/cli_docs.py; do not edit. -->"
+GENERATED = "<!-- Written by `make generate`; do not edit. -->"
 FLAG_COLUMNS = ("flag", "default", "meaning")
 NOTES = dict.fromkeys(NO_EFFECT, " No effect.") | dict.fromkeys(REFUSED, " Refused.")
 #: Links to the earlier headings of these topics keep working.
@@ -129,7 +129,7 @@ def summaries_module() -> str:
     """The text of SUMMARIES."""
     rows = (f'    "{name}": {json.dumps(text)},\n' for name, text in sorted(leaves(ROOT)))
     return (
-        "# Written by scripts/cli_docs.py; do not edit.\n"
+        "# Written by `make generate`; do not edit.\n"
         "# ruff: noqa: E501\n"
         '"""The `short_help` of each command, so that `pykvctl --help` need not import them."""\n\n'
         f"SUMMARIES = {{\n{''.join(rows)}}}\n"

@@ -67,7 +67,7 @@ PASSAGES = {
     "watch.py": {"anext(self)": "next(self)"},
 }
 """Where the two clients differ. Each must occur once, so that a rewording is noticed."""
-NOTICE = "# Written by `make twins` from pykvd/client/aio/{name}: change that one.\n"
+NOTICE = "# Written by `make generate` from pykvd/client/aio/{name}: change that one.\n"
 RUFF = [sys.executable, "-m", "ruff"]
 
 Edit = tuple[int, int, str]

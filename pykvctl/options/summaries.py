@@ -1,4 +1,4 @@
-# Written by scripts/cli_docs.py; do not edit.
+# Written by `make generate`; do not edit.
 # ruff: noqa: E501
 """The `short_help` of each command, so that `pykvctl --help` need not import them."""
 

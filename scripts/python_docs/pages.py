@@ -28,7 +28,7 @@ from scripts.python_docs.entries import (
     types_in,
 )
 
-GENERATED = "<!-- Written by `python -m scripts.python_docs`; do not edit. -->"
+GENERATED = "<!-- Written by `make generate`; do not edit. -->"
 #: The longest signature that stays on one line.
 WIDTH = 76
 PROTOCOLS = {

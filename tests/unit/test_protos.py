@@ -20,7 +20,7 @@ def test_generated_code_is_current(tmp_path: Path) -> None:
     kept = {path.name: path.read_text() for path in GENERATED.glob("*_pb2*.py*")}
     assert fresh.keys() == kept.keys()
     stale = [name for name in sorted(fresh) if fresh[name] != kept[name]]
-    assert not stale, f"run `make protos`: {', '.join(stale)}"
+    assert not stale, f"run `make generate`: {', '.join(stale)}"
 
 
 def test_every_method_has_a_stub() -> None:

@@ -3,7 +3,7 @@
 `endpoint` is the member to call; by default any.
 """
 
-# Written by `make twins` from pykvd/client/aio/admin.py: change that one.
+# Written by `make generate` from pykvd/client/aio/admin.py: change that one.
 
 from __future__ import annotations
 

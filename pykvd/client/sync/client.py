@@ -1,6 +1,6 @@
 """The client with blocking calls."""
 
-# Written by `make twins` from pykvd/client/aio/client.py: change that one.
+# Written by `make generate` from pykvd/client/aio/client.py: change that one.
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
 """Leases that are renewed in the background while they are needed."""
 
-# Written by `make twins` from pykvd/client/aio/lease.py: change that one.
+# Written by `make generate` from pykvd/client/aio/lease.py: change that one.
 
 from __future__ import annotations
 

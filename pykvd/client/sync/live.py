@@ -1,6 +1,6 @@
 """Mirrors and registrations: what is kept up to date in the background, with blocking calls."""
 
-# Written by `make twins` from pykvd/client/aio/live.py: change that one.
+# Written by `make generate` from pykvd/client/aio/live.py: change that one.
 
 from __future__ import annotations
 

@@ -3,7 +3,7 @@
 Several threads may share an object: each use competes separately (see `recipes.acquisitions`).
 """
 
-# Written by `make twins` from pykvd/client/aio/recipes.py: change that one.
+# Written by `make generate` from pykvd/client/aio/recipes.py: change that one.
 
 from __future__ import annotations
 

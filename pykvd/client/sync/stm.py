@@ -1,6 +1,6 @@
 """Transactional memory with blocking calls."""
 
-# Written by `make twins` from pykvd/client/aio/stm.py: change that one.
+# Written by `make generate` from pykvd/client/aio/stm.py: change that one.
 
 from __future__ import annotations
 

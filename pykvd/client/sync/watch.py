@@ -1,6 +1,6 @@
 """A watch that is iterated."""
 
-# Written by `make twins` from pykvd/client/aio/watch.py: change that one.
+# Written by `make generate` from pykvd/client/aio/watch.py: change that one.
 
 from __future__ import annotations
 

@@ -29,7 +29,7 @@ def has_member(owner: str, name: str) -> bool:
 
 def test_the_pages_are_current() -> None:
     stale = [path.name for path, text in pages(find_entries()).items() if path.read_text() != text]
-    assert stale == [], "run `python -m scripts.python_docs`"
+    assert stale == [], "run `make generate`"
 
 
 def test_every_public_name_has_an_entry() -> None:

@@ -15,7 +15,7 @@ def test_generated_code_is_current(tmp_path: Path) -> None:
     made = sorted(tmp_path.iterdir())
     kept = ROOT / "pykvd" / "client" / "sync"
     stale = [path.name for path in made if path.read_text() != (kept / path.name).read_text()]
-    marked = [path.name for path in kept.glob("*.py") if "`make twins`" in path.read_text()]
+    marked = [path.name for path in kept.glob("*.py") if "`make generate`" in path.read_text()]
     assert made
     assert [path.name for path in made] == sorted(marked)
-    assert not stale, f"run `make twins`: {', '.join(stale)}"
+    assert not stale, f"run `make generate`: {', '.join(stale)}"

@@ -23,14 +23,12 @@ def test_every_command_is_in_the_catalogue() -> None:
 
 
 def test_the_reference_pages_are_those_of_today() -> None:
-    """`python scripts/cli_docs.py` writes them."""
     for path, text in pages().items():
-        assert path.read_text() == text
+        assert path.read_text() == text, "run `make generate`"
 
 
 def test_the_summaries_are_those_of_the_commands() -> None:
-    """`python scripts/cli_docs.py` writes them."""
-    assert SUMMARIES == COMMANDS
+    assert SUMMARIES == COMMANDS, "run `make generate`"
 
 
 def test_every_flag_is_on_a_reference_page() -> None:

@@ -20,7 +20,7 @@ def test_the_kept_description_is_current(tmp_path: Path) -> None:
     script = [sys.executable, str(ROOT / "scripts" / "openapi.py"), str(fresh)]
     subprocess.run(script, check=True, timeout=60, cwd=ROOT)
     kept = ROOT / "docs" / "openapi.json"
-    assert fresh.read_text() == kept.read_text(), "run python scripts/openapi.py"
+    assert fresh.read_text() == kept.read_text(), "run `make generate`"
 
 
 def test_it_is_a_valid_description() -> None:
