@@ -1,6 +1,5 @@
 """What `make run` and `make cluster` print fits a terminal, and includes warnings."""
 
-import json
 import math
 import os
 import re
@@ -8,7 +7,6 @@ import subprocess
 import sys
 from contextlib import contextmanager
 from pathlib import Path
-from urllib.request import ProxyHandler, build_opener
 
 import pytest
 
@@ -16,6 +14,7 @@ from pykvd import Client
 from tests.harness import wait_until
 from tests.harness.ports import free_port
 from tests.harness.server import is_about_slowness
+from tests.integration.pykvctl.runner import run_cli
 
 MAKEFILE = Path(__file__).parents[3] / "Makefile"
 ROWS, COLUMNS = 24, 80
@@ -48,6 +47,7 @@ def made(target, directory, flags="", **environ):
 
 
 def rows(text):
+    """The rows on a terminal, without the warnings that a busy machine can add."""
     lines = [
         each
         for each in text.splitlines()
@@ -61,11 +61,9 @@ def test_the_output_fits_the_screen_and_has_warnings(target, tmp_path):
     with made(target, tmp_path) as (url, output):
         # The typed command and the cursor take a row each.
         assert rows(output.read_text()) <= ROWS - 2
-        alarm = {"action": "ACTIVATE", "alarm": "NOSPACE", "memberID": 1}
-        build_opener(ProxyHandler({})).open(
-            f"{url}/v3/maintenance/alarm", json.dumps(alarm).encode()
-        ).close()
-        wait_until(lambda: re.search("\twarn\t.*NOSPACE", output.read_text()), "the warning")
+        for line in ("user add root:secret", "auth enable", "get greeting --user root:wrong"):
+            run_cli(["--endpoints", url, "--command-timeout=60s", *line.split()], {})
+        wait_until(lambda: re.search("\twarn\t.*request denied", output.read_text()), "the warning")
 
 
 @pytest.mark.parametrize(
