@@ -82,6 +82,12 @@ ACCEPTED[f"{_SAVING}where_warnings_are_errors_it_is_logged"] = "the warning is p
 #: For a difference in one step of a test whose other steps should run: a file, a text in it, and
 #: what to put behind that text.
 INSERTED: list[tuple[str, str, str]] = [
+    # The help omits the v2 commands that only print their replacement.
+    (
+        "tests/unit/pykvctl/test_command_line.py",
+        "for leaf in leaves",
+        ' if node.short_help != "v2: prints its replacement"',
+    ),
     # Its list of all parameters with a path lacks the new function.
     ("tests/integration/pykvctl/test_tilde.py", '"prune.place"', ', "retire.place"'),
     # Using both names of a queue in one client no longer warns; the error still has its hint.

@@ -6,6 +6,7 @@ from collections.abc import Mapping
 import pytest
 
 from pykvctl.commands import ROOT
+from pykvctl.commands.retired import Retired
 from pykvctl.dispatch import run
 from pykvctl.options.command import Command, Group
 from pykvctl.terminal.streams import Streams
@@ -171,12 +172,12 @@ def test_usage_is_no_error(words: list[str]) -> None:
     assert (err, status) == ("", 0)
 
 
-def test_usage_of_the_program_names_every_command() -> None:
+def test_usage_of_the_program_names_every_command_but_the_retired() -> None:
     out, _, _ = cli("--help")
     for name in ROOT.names():
         node = ROOT.load(name)
         leaves = [f"{name} {leaf}" for leaf in node.names()] if isinstance(node, Group) else [name]
-        assert all(f"\n\t{leaf}\t" in out for leaf in leaves)
+        assert all((f"\n\t{leaf}\t" in out) != isinstance(node, Retired) for leaf in leaves)
 
 
 def test_every_command_has_texts() -> None:
