@@ -110,7 +110,7 @@ class LogOptions(Options):
     audit_log: str = option(
         "auth",
         choice("auth", "writes"),
-        "auth logs changes of users and roles, and denied requests; writes also logs every change "
+        "auth logs changes of users and roles, and denied requests; writes also logs each change "
         "of a key.",
     )
     enable_log_rotation: Bool = option(False, BOOL, "Rotate the log file.")

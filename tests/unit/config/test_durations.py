@@ -38,8 +38,6 @@ NO_DURATIONS = {
     "auth-token",  # tests/unit/store/auth/test_options.py has its part `ttl`
     "auto-compaction-mode",
     "backup-to",
-    "max-concurrent-streams",
-    "max-learners",
 }
 #: The seconds that a bare 1 means; the other options refuse a bare number.
 UNITS = {
