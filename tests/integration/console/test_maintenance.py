@@ -69,7 +69,7 @@ def test_a_snapshot_is_a_file(tab: Console, tmp_path: Path) -> None:
     command = [sys.executable, "-m", "pykvctl", "snapshot", "status", str(path), "-w", "json"]
     told = subprocess.run(command, check=True, capture_output=True, text=True).stdout
     assert '"hash"' in told
-    assert "old" not in page.get_by_text("The snapshot has").inner_text()
+    assert "stale" not in page.get_by_text("The snapshot's size is").inner_text()
 
 
 def test_a_snapshot_of_a_member_without_a_leader_may_be_old(browser: Browser) -> None:
