@@ -77,7 +77,7 @@ def test_pictures(browser: Browser, tmp_path: Path) -> None:
                 shoot(page, "keys", ".listing time", ".tree :text('log-level')", "#verdict.ok")
                 page = tab.open("#/key//shop/config/limits?tab=history")
                 shoot(page, "history", ".diff")
-            size = SIZE | {"height": 795}
+            size = SIZE | {"height": 1010}
             with console(browser, leader.url, viewport=size, color_scheme="dark") as tab:
                 page = tab.open("#/cluster")
                 next(member for member in cluster if member is not leader).kill()
