@@ -7,12 +7,10 @@ The format is that of LMDB 0.9 on a 64-bit little-endian machine (`struct MDB_pa
 import os
 from pathlib import Path
 from struct import Struct
-from struct import error as StructError  # noqa: N812
 from typing import Final, NamedTuple
 
 from pykvd.common.system import check_machine
 from pykvd.store.mvcc.errors import StoreCutShortError, StoreDamagedError
-from pykvd.store.mvcc.record import ID_BYTES
 
 PAGE: Final = Struct("<QHHHH")  # number, padding, kind, end of the pointers, begin of the nodes
 NODE: Final = Struct("<IHH")  # size of the data, flags, size of the key
@@ -21,12 +19,6 @@ _META: Final = Struct("<II8xQ")  # magic, version, size of the map
 TREE: Final = Struct("<IHHQQQQQ")  # the fields of `Tree`
 _END: Final = Struct("<QQ")  # last page, transaction
 NUMBER: Final = Struct("<Q")
-#: A node with an id: two bytes of its size, ten that most records share, and the rest of the id.
-_RECORD: Final = Struct(">BB10sQ")
-#: Those ten bytes: a size below 64 kB, no flags, the size of an id, and a revision below 2 ** 32.
-USUAL: Final = NODE.pack(0, 0, ID_BYTES)[2:] + bytes(4)
-#: By the high byte of a value's size, what is added to the low one for the size with the id.
-_SIZES: Final = tuple(256 * high + ID_BYTES for high in range(256))
 
 _MAGIC: Final = 0xBEEFC0DE
 _VERSION: Final = 1
@@ -70,57 +62,6 @@ class Meta(NamedTuple):
     page_size: int
     free: Tree
     tables: Tree
-
-
-def usual_by_struct(page: bytes) -> Records | None:
-    """The records of a leaf; None unless all are sound, small, and have usual, ascending ids."""
-    _, _, _, lower, upper = PAGE.unpack_from(page)
-    unpack, body = _RECORD.unpack_from, page[NODE.size :]
-    limit = len(body)
-    ids: list[int] = []
-    values: list[bytes] = []
-    nodes, previous = memoryview(page)[HEAD_BYTES:lower].cast("H").tolist(), -1
-    if min(nodes) != upper:
-        return None
-    try:
-        for node in nodes:
-            low, high, shape, record_id = unpack(page, node)
-            end = node + _SIZES[high] + low
-            if shape != USUAL or end > limit or record_id <= previous:
-                return None
-            ids.append(previous := record_id)
-            values.append(body[node:end])
-    except StructError:
-        return None
-    return ids, values
-
-
-def usual_by_byte(page: bytes) -> Records | None:
-    """The same for the compiled build, in half the time; interpreted it takes four times longer."""
-    lower, upper = page[12] + 256 * page[13], page[14] + 256 * page[15]
-    ids: list[int] = []
-    values: list[bytes] = []
-    lowest, previous = len(page), -1
-    for pointer in range(HEAD_BYTES, lower, 2):
-        node = page[pointer] + 256 * page[pointer + 1]
-        start = node + 20
-        if start > len(page):
-            return None
-        lowest = min(lowest, node)
-        end = start + page[node] + 256 * page[node + 1]
-        others = page[node + 2] | page[node + 3] | page[node + 4] | page[node + 5] | page[node + 7]
-        others |= page[node + 8] | page[node + 9] | page[node + 10] | page[node + 11]
-        if others or page[node + 6] != ID_BYTES or end > len(page):
-            return None
-        record_id = 0
-        for at in range(node + 12, start):
-            record_id = record_id << 8 | page[at]
-        if record_id <= previous:
-            return None
-        previous = record_id
-        ids.append(record_id)
-        values.append(page[node + 8 : end])
-    return (ids, values) if lowest == upper else None
 
 
 def read_meta(file: Path, descriptor: int, offset: int) -> Meta:

@@ -11,9 +11,11 @@ pass with a cursor. `verify.py` compares what is read here with its checksums.
 
 import os
 from collections.abc import Callable, Iterator
-from inspect import isfunction
+from itertools import repeat
 from operator import lt
 from pathlib import Path
+from struct import Struct
+from struct import error as StructError  # noqa: N812
 from typing import Final, Protocol
 
 from pykvd.store.mvcc.errors import StoreCutShortError, StoreDamagedError
@@ -37,28 +39,31 @@ from pykvd.store.mvcc.integrity.page_format import (
     Meta,
     Records,
     Tree,
-    children_of,
     key_at,
     pages_of,
     pointers,
     span_of,
     tree_at,
-    usual_by_byte,
-    usual_by_struct,
 )
-from pykvd.store.mvcc.integrity.page_runs import appended_children, records_of_run
 from pykvd.store.mvcc.record import ID_BYTES
 
 #: The most levels that a cursor of LMDB can descend.
 _DEPTH_MAX: Final = 32
-#: A leaf may point to 200 MB of values: they are read in parts that fit the CPU's cache.
+#: Records are read in parts that fit the CPU's cache; one leaf may point to 200 MB of values.
 _PART_BYTES: Final = 256 << 10
 #: A gap between two reads up to which they count as consecutive.
 _NEAR_BYTES: Final = 32 << 10
-#: Fewer consecutive leaves are read faster one by one.
-_RUN_LEAVES_MIN: Final = 4
-#: The reader of a leaf that is faster in this build.
-_usual: Final = usual_by_struct if isfunction(usual_by_byte) else usual_by_byte
+#: The head of a record's entry: size of the value, kind (flags and size of the key), key.
+_RECORD: Final = Struct(f"<II{ID_BYTES}s")
+#: The kinds of a record whose value is in its leaf, and of one whose value has pages of its own.
+_SMALL: Final = ID_BYTES << 16
+_LARGE: Final = _SMALL | BIG_VALUE
+#: Where the key and the value begin in a record's entry.
+_KEY_AT: Final = NODE.size
+_VALUE_AT: Final = _RECORD.size
+
+#: A leaf's number and content, and the bounds that its parents give its keys; b"" is none.
+_Leaf = tuple[int, bytes, bytes, bytes]
 
 
 class Copy(Protocol):
@@ -72,16 +77,6 @@ class Copy(Protocol):
 
     def leaf(self, page: bytes) -> None:
         """Take a leaf."""
-
-    def leaves(self, pages: bytes) -> None:
-        """Take consecutive leaves of one branch, which point to no large values."""
-
-
-class _Run:
-    """The records of consecutive leaves that were checked together."""
-
-    def __init__(self, records: Records) -> None:
-        self.records = records
 
 
 class Pages:
@@ -104,11 +99,13 @@ class Pages:
         self._seen = bytearray(min(meta.last_page + 1, size // meta.page_size))
         #: Free pages that LMDB has never written, so that the file ends before them.
         self._unwritten: set[int] = set()
-        #: Pages of large values in the tree that is being read.
-        self._overflow_pages = 0
+        #: Entries and pages of large values in the tree that is being read.
+        self._entries = self._overflow_pages = 0
         #: The bytes that were read last, their offset, and how many of them were asked for.
-        self._window = memoryview(b"")
+        self._window = b""
         self._window_offset = self._window_used = 0
+        #: `_window_used` at the last read outside the window.
+        self._used_at_miss = 0
         #: Set to copy the trees that are read from then on.
         self.copy: Copy | None = None
         #: For a file that is still growing: waits until it has a size, and returns its present one.
@@ -120,8 +117,8 @@ class Pages:
     def tables(self) -> dict[str, Tree]:
         """The trees of the tables, by name."""
         found = {}
-        for number, page in self._leaves(self._meta.tables, 0):
-            for node in self._ordered_nodes(number, page, 0):
+        for number, page, low, high in self._leaves(self._meta.tables, 0):
+            for node in self._ordered_nodes(number, page, 0, low, high):
                 length, flags, _ = NODE.unpack_from(page, node)
                 if flags != TABLE_VALUE or length != TREE.size:
                     raise self._corruption(number, f"a table in page {number} is damaged")
@@ -133,8 +130,8 @@ class Pages:
         """The keys and values of a small table, whose tree must have these flags."""
         return [
             self.entry(number, page, node)
-            for number, page in self._leaves(tree, flags)
-            for node in self._ordered_nodes(number, page, flags)
+            for number, page, low, high in self._leaves(tree, flags)
+            for node in self._ordered_nodes(number, page, flags, low, high)
         ]
 
     def read_free_list(self) -> None:
@@ -160,33 +157,55 @@ class Pages:
     def records(self, tree: Tree, together: int) -> Iterator[Records]:
         """The ids of all records, ascending, and the key and value of each, joined as in a leaf.
 
-        A batch has `together` records and at most a page more, or fewer if they are large.
+        A batch has `together` records and at most a page more, or fewer if they fill `_PART_BYTES`.
         """
-        ids: list[int] = []
+        # Most of a check's time is spent here, so a record costs no call of our own.
+        unpack, page_size = _RECORD.unpack_from, self._page_size
+        keys: list[bytes] = []
         values: list[bytes] = []
         size = 0
-        for part in self._record_leaves(tree, together):
-            if isinstance(part, _Run):
-                ids += part.records[0]
-                values += part.records[1]
-                while len(ids) >= together:
-                    yield ids[:together], values[:together]
-                    del ids[:together], values[:together]
-                    size = 0
-                continue
-            number, page = part
-            whole = _usual(page)
-            for found in [whole] if whole else self._any_records(number, page):
-                ids += found[0]
-                values += found[1]
-                size += 0 if whole else sum(map(len, found[1]))
-                if len(ids) >= together or size >= _PART_BYTES:
-                    yield ids, values
-                    ids = []
-                    values = []
-                    size = 0
-        if ids:
-            yield ids, values
+        for number, page, low, high in self._record_leaves(tree):
+            nodes = pointers(page)
+            if page[nodes[0] + _KEY_AT : nodes[0] + _VALUE_AT] < low:
+                raise self._out_of_order(number)
+            # LMDB fills a page from its end: until it moves entries, each ends where the one before
+            # it begins, but for a byte of padding. Otherwise `_nodes` sorts them to look for gaps.
+            previous, limit, is_stacked = b"", page_size, True
+            for node in nodes:
+                try:
+                    length, kind, key = unpack(page, node)
+                except StructError:
+                    raise self._damaged(number, "pointers") from None
+                if key <= previous:
+                    raise self._out_of_order(number)
+                keys.append(previous := key)
+                if kind == _SMALL:
+                    end = node + _VALUE_AT + length
+                    values.append(page[node + _KEY_AT : end])
+                else:
+                    end = node + _VALUE_AT + NUMBER.size
+                    if kind != _LARGE or end > page_size:
+                        raise self._corruption(number, f"a record of page {number} is damaged")
+                    values.append(key + self._big_value(page, node + _VALUE_AT, length))
+                    size += length
+                    if size >= _PART_BYTES:
+                        yield _taken(keys, values)
+                        size = 0
+                if end != limit and end + 1 != limit and is_stacked:
+                    self._nodes(number, page)
+                    is_stacked = False
+                limit = node
+            if is_stacked and limit != page[14] + 256 * page[15]:
+                raise self._damaged(number, "pointers")
+            if high and previous >= high:
+                raise self._out_of_order(number)
+            self._entries += len(nodes)
+            size += page_size
+            if len(keys) >= together or size >= _PART_BYTES:
+                yield _taken(keys, values)
+                size = 0
+        if keys:
+            yield _taken(keys, values)
 
     def unseen(self) -> list[int]:
         """The pages in the file that are not accounted for yet."""
@@ -201,124 +220,47 @@ class Pages:
         if found != pages:
             raise StoreDamagedError(self._file, 0, f"it has {found} pages instead of {pages}")
 
-    def _any_records(self, number: int, page: bytes) -> Iterator[Records]:
-        """The records of a leaf, in parts if their values are large; raises for corrupt ones."""
-        ids: list[int] = []
-        values: list[bytes] = []
-        nodes, page_size = pointers(page), len(page)
-        filled = page[14] + 256 * page[15]
-        if min(nodes) != filled or max(nodes) + NODE.size + ID_BYTES > page_size:
-            raise self._corruption(number, f"the pointers of page {number} are damaged")
-        size, previous = 0, -1
-        for node in nodes:
-            length, flags, key_size = NODE.unpack_from(page, node)
-            start = node + NODE.size + ID_BYTES
-            end = start + (NUMBER.size if flags else length)
-            if key_size != ID_BYTES or flags > BIG_VALUE or end > page_size:
-                raise self._corruption(number, f"a record of page {number} is damaged")
-            key = page[start - ID_BYTES : start]
-            if (record_id := int.from_bytes(key)) <= previous:
-                raise self._corruption(number, f"the keys of page {number} are out of order")
-            ids.append(previous := record_id)
-            if flags:
-                values.append(key + self._big_value(page, start, length))
-            else:
-                values.append(page[start - ID_BYTES : end])
-            filled += end - node + end % 2
-            size += length
-            if size >= _PART_BYTES:
-                yield ids, values
-                ids = []
-                values = []
-                size = 0
-        if filled != page_size:  # LMDB moves entries by their sizes
-            raise self._corruption(number, f"the entries of page {number} are damaged")
-        yield ids, values
+    def _record_leaves(self, tree: Tree) -> Iterator[_Leaf]:
+        # The copies of 0.3 and older end with the list of tables, so they are whole by now.
+        if self.wait is not None and tree.root == self._meta.last_page:
+            return self._leaves_as_written(tree)
+        return self._leaves(tree, 0)
 
-    def _record_leaves(self, tree: Tree, together: int) -> Iterator[tuple[int, bytes] | _Run]:
-        """The leaves of the records, where possible in runs of about `together` records."""
-        if self.wait is not None:
-            # The copies of 0.3 and older end with the list of tables, so they are whole by now.
-            as_written = tree.root == self._meta.last_page
-            return self._leaves_as_written(tree) if as_written else self._leaves(tree, 0)
-        leaves = together * tree.leaf_pages // max(tree.entries, 1)
-        return self._walk(tree, 0, min(leaves, _PART_BYTES // self._page_size))
-
-    def _leaves(self, tree: Tree, flags: int) -> Iterator[tuple[int, bytes]]:
-        """The numbers and contents of a tree's leaves, in order; read the entries of each."""
-        for leaf in self._walk(tree, flags, 1):
-            assert not isinstance(leaf, _Run)
-            yield leaf
-
-    def _walk(self, tree: Tree, flags: int, run_max: int) -> Iterator[tuple[int, bytes] | _Run]:
-        """As `_leaves`; up to `run_max` leaves of records may come as one run."""
-        # The first of some consecutive pages, their level, and the bounds that their parents give
-        # their keys: one before each page and one after the last. b"" is none.
-        stack = [] if tree.root == NO_PAGE else [(tree.root, 1, [b"", b""])]
-        branches = leaves = entries = depth = self._overflow_pages = 0
+    def _leaves(self, tree: Tree, flags: int) -> Iterator[_Leaf]:
+        """A tree's leaves, in order; read the entries of each, and compare them with its bounds."""
+        # A page's number, its level and its bounds.
+        stack = [] if tree.root == NO_PAGE else [(tree.root, 1, b"", b"")]
+        branches = leaves = depth = self._entries = self._overflow_pages = 0
         while stack:
-            number, level, bounds = stack.pop()
-            if (length := len(bounds) - 1) > 1:
-                run = self._run(number, bounds)
-                if run is None:
-                    stack += _grouped(list(range(number, number + length)), level, bounds, 1)
-                else:
-                    leaves += length
-                    entries += len(run.records[0])
-                    depth = level
-                    yield run
-                continue
-            low, high = bounds
+            number, level, low, high = stack.pop()
             is_leaf, page = self.page(number)
             if is_leaf != (level == tree.depth) or level > _DEPTH_MAX:
                 raise self._corruption(number, f"page {number} is on the wrong level of its tree")
             if not is_leaf:
                 branches += 1
                 children, bounds = self._children(number, page, flags, low, high)
-                are_leaves = level + 1 == tree.depth <= _DEPTH_MAX
-                stack += _grouped(children, level + 1, bounds, run_max if are_leaves else 1)
+                stack += list(zip(children, repeat(level + 1), bounds, bounds[1:]))[::-1]
                 if self.copy:
                     self.copy.branch(page)
                 continue
-            first, last, count = span_of(page, flags)
-            if first < low or (high and last >= high):
-                raise self._corruption(number, f"the keys of page {number} are out of order")
             leaves += 1
-            entries += count
             depth = level
-            yield number, page
+            yield number, page, low, high
             if self.copy:
                 self.copy.leaf(page)
         padding, overflows = self._page_size if flags else 0, self._overflow_pages
         self._compare(
-            Tree(padding, flags, depth, branches, leaves, overflows, entries, tree.root), tree
+            Tree(padding, flags, depth, branches, leaves, overflows, self._entries, tree.root), tree
         )
 
-    def _run(self, first: int, bounds: list[bytes]) -> _Run | None:
-        """Check, account for and copy consecutive leaves; None if they must be read one by one."""
-        count, page_size = len(bounds) - 1, self._page_size
-        if self._seen[first : first + count] != bytearray(count):
-            return None
-        leaves = os.pread(self._descriptor, count * page_size, first * page_size)
-        if len(leaves) < count * page_size:
-            return None
-        records = records_of_run(leaves, first, bounds, _usual)
-        if records is None:
-            return None
-        self._claim(first, count)
-        if self.copy:
-            self.copy.leaves(leaves)
-        return _Run(records)
-
-    def _leaves_as_written(self, tree: Tree) -> Iterator[tuple[int, bytes]]:
+    def _leaves_as_written(self, tree: Tree) -> Iterator[_Leaf]:
         """As `_leaves`, for a tree whose pages each follow those that they point to."""
         # The trees that wait for their parent: root, depth, first key, last key.
         below: list[tuple[int, int, bytes, bytes]] = []
         branches = leaves = entries = self._overflow_pages = 0
         number = max(tree.root + 1 - pages_of(tree), 0)
         while number <= tree.root:
-            at = self._read(number, HEAD_BYTES)
-            _, _, kind, count = OVERFLOW_PAGE.unpack_from(self._window, at)
+            _, _, kind, count = OVERFLOW_PAGE.unpack(self._read(number, HEAD_BYTES))
             if kind == OVERFLOW:
                 self._window_used += count * self._page_size
                 number += max(count, 1)
@@ -327,10 +269,10 @@ class Pages:
             if is_leaf:
                 first, last, count = span_of(page, 0)
                 if below and first <= below[-1][3]:
-                    raise self._corruption(number, f"the keys of page {number} are out of order")
+                    raise self._out_of_order(number)
                 below.append((number, 1, first, last))
                 leaves, entries = leaves + 1, entries + count
-                yield number, page
+                yield number, page, b"", b""
             else:
                 branches += 1
                 self._join(number, page, below)
@@ -347,10 +289,10 @@ class Pages:
         children, bounds = self._children(number, page, 0, b"", b"")
         trees = below[-len(children) :]
         if [each[0] for each in trees] != children:
-            raise self._corruption(number, f"the entries of page {number} are damaged")
+            raise self._damaged(number, "entries")
         for (_, depth, first, last), low, high in zip(trees, bounds[:-1], bounds[1:], strict=True):
             if depth != trees[0][1] or first < low or (high and last >= high):
-                raise self._corruption(number, f"the keys of page {number} are out of order")
+                raise self._out_of_order(number)
         below[-len(children) :] = [(number, trees[0][1] + 1, trees[0][2], trees[-1][3])]
 
     def _compare(self, found: Tree, tree: Tree) -> None:
@@ -363,26 +305,29 @@ class Pages:
         self, number: int, page: bytes, flags: int, low: bytes, high: bytes
     ) -> tuple[list[int], list[bytes]]:
         """The pages below a branch, and the bounds before, between and after their keys."""
-        found = None if flags else appended_children(page)
-        if found is None:
-            self._nodes(number, page)
-            entries = children_of(page, flags)
-            # LMDB ignores the first key of a branch.
-            found = [child for _, child in entries], [key for key, _ in entries[1:]]
-        children, between = found
-        bounds = [low, *between, high]
+        children, bounds = [], []
+        for node in self._nodes(number, page):
+            low_bits, high_bits, key_size = NODE.unpack_from(page, node)
+            children.append(high_bits << 32 | low_bits)
+            key = page[node + _KEY_AT : node + _KEY_AT + key_size]
+            bounds.append(key[::-1] if flags else key)
+        # LMDB ignores the first key of a branch.
+        bounds = [low, *bounds[1:], high]
         keys = bounds if high else bounds[:-1]
         # LMDB aborts at a table's branch with one child.
         if not all(map(lt, keys, keys[1:])) or not (flags or len(children) > 1):
-            raise self._corruption(number, f"the keys of page {number} are out of order")
+            raise self._out_of_order(number)
         return children, bounds
 
-    def _ordered_nodes(self, number: int, page: bytes, flags: int) -> list[int]:
-        """As `_nodes`, for a leaf, whose keys must ascend."""
+    def _ordered_nodes(
+        self, number: int, page: bytes, flags: int, low: bytes, high: bytes
+    ) -> list[int]:
+        """As `_nodes`, for a leaf, whose keys must ascend within its bounds."""
         nodes = self._nodes(number, page)
         keys = [key_at(page, node, flags) for node in nodes]
-        if not keys[0] or keys != sorted(set(keys)):
-            raise self._corruption(number, f"the keys of page {number} are out of order")
+        if not keys[0] or keys != sorted(set(keys)) or keys[0] < low or (high and keys[-1] >= high):
+            raise self._out_of_order(number)
+        self._entries += len(nodes)
         return nodes
 
     def _nodes(self, number: int, page: bytes) -> list[int]:
@@ -390,34 +335,43 @@ class Pages:
         _, _, kind, _, end = PAGE.unpack_from(page)
         nodes = pointers(page)
         if max(nodes) + NODE.size > len(page):
-            raise self._corruption(number, f"the pointers of page {number} are damaged")
+            raise self._damaged(number, "pointers")
         for node in sorted(nodes):
             length, flags, key_size = NODE.unpack_from(page, node)
             if node != end or key_size > KEY_BYTES_MAX:
-                raise self._corruption(number, f"the entries of page {number} are damaged")
+                raise self._damaged(number, "entries")
             length = 0 if kind == BRANCH else NUMBER.size if flags == BIG_VALUE else length
             end += NODE.size + key_size + length
             end += end % 2
         if end != len(page):
-            raise self._corruption(number, f"the entries of page {number} are damaged")
+            raise self._damaged(number, "entries")
         return nodes
 
     # Single pages
 
     def page(self, number: int) -> tuple[bool, bytes]:
         """Whether a page of a tree is a leaf, and its content."""
-        at = self._read(number, self._page_size)
-        page = self._window[at : at + self._page_size].tobytes()
-        _, _, kind, lower, upper = PAGE.unpack_from(page)
-        if not HEAD_BYTES < lower <= upper <= len(page) or lower % 2 or kind not in (BRANCH, LEAF):
+        size = self._page_size
+        at = number * size - self._window_offset
+        # `_read` and `_claim` are written out, because this runs for every page.
+        if at >= 0 and len(page := self._window[at : at + size]) == size:
+            self._window_used += size
+        else:
+            page = self._read_file(number, size)[:size]
+        stored, _, kind, lower, upper = PAGE.unpack_from(page)
+        if stored != number:
+            raise self._misplaced(number, stored)
+        if not HEAD_BYTES < lower <= upper <= size or lower % 2 or kind not in (LEAF, BRANCH):
             raise self._corruption(number, f"the head of page {number} is damaged")
-        self._claim(number, 1)
+        if self._seen[number]:
+            raise self._used_twice(number)
+        self._seen[number] = 1
         return kind == LEAF, page
 
     def entry(self, number: int, page: bytes, node: int) -> tuple[bytes, bytes]:
         """Key and value of an entry of a leaf."""
         if node + NODE.size > len(page):
-            raise self._corruption(number, f"the pointers of page {number} are damaged")
+            raise self._damaged(number, "pointers")
         length, flags, key_size = NODE.unpack_from(page, node)
         start = node + NODE.size + key_size
         end = start + (NUMBER.size if flags == BIG_VALUE else length)
@@ -430,8 +384,8 @@ class Pages:
         """A value that has pages of its own."""
         first: int = NUMBER.unpack_from(leaf, pointer)[0]
         # A corrupt length must not decide how much memory is taken.
-        at = self._read(first, HEAD_BYTES + (length if length <= _PART_BYTES else 0))
-        _, _, kind, count = OVERFLOW_PAGE.unpack_from(self._window, at)
+        content = self._read(first, HEAD_BYTES + (length if length <= _PART_BYTES else 0))
+        _, _, kind, count = OVERFLOW_PAGE.unpack_from(content)
         if kind != OVERFLOW or count * self._page_size < HEAD_BYTES + length:
             raise self._corruption(first, f"the head of page {first} is damaged")
         if first + count > len(self._seen):
@@ -439,25 +393,25 @@ class Pages:
         self._claim(first, count)
         self._overflow_pages += count
         if length > _PART_BYTES:
-            at = self._read(first, HEAD_BYTES + length)
-        value = self._window[at + HEAD_BYTES : at + HEAD_BYTES + length]
+            content = self._read(first, HEAD_BYTES + length)
+        value = content[HEAD_BYTES:]
         if self.copy:
             self.copy.value(pointer, value, count)
         return value
 
-    def _read(self, number: int, size: int) -> int:
-        """Have `size` bytes from a page in the window, and return where; checks its number."""
-        at = number * self._page_size - self._window_offset
-        if at < 0 or at + size > len(self._window):
-            self._move_window(number, size)
-            at = 0
-        self._window_used += size
-        stored: int = NUMBER.unpack_from(self._window, at)[0]
+    def _read(self, number: int, size: int) -> memoryview:
+        """The first `size` bytes from a page on; checks its number."""
+        content, at = self._window, number * self._page_size - self._window_offset
+        if 0 <= at <= len(content) - size:
+            self._window_used += size
+        else:
+            content, at = self._read_file(number, size), 0
+        stored: int = NUMBER.unpack_from(content, at)[0]
         if stored != number:
-            raise self._corruption(number, f"this should be page {number}, and says it is {stored}")
-        return at
+            raise self._misplaced(number, stored)
+        return memoryview(content)[at : at + size]
 
-    def _move_window(self, number: int, size: int) -> None:
+    def _read_file(self, number: int, size: int) -> bytes:
         """Read from a page on, and further ahead the more of the last window was of use.
 
         Each call gives up the interpreter lock, and getting it back can take longer than reading.
@@ -468,15 +422,17 @@ class Pages:
         ahead = min(2 * self._window_used, _PART_BYTES) if is_near else 0
         if self.wait:
             end = min(end, self.wait(min(offset + size, end)))
-        self._window = memoryview(
-            os.pread(self._descriptor, min(size + ahead, end - offset), offset)
-        )
-        self._window_offset, self._window_used = offset, 0
-        if len(self._window) < size:
+        content = os.pread(self._descriptor, min(size + ahead, end - offset), offset)
+        if len(content) < size:
             self._check_exists((offset + size - 1) // self._page_size)
             raise StoreCutShortError(
                 self._file, self._offset_of(number), "the file is cut short while it is read"
             )
+        # A branch or a large value may lie elsewhere, so one miss does not move the window.
+        if is_near or self._window_used == self._used_at_miss:
+            self._window, self._window_offset, self._window_used = content, offset, size
+        self._used_at_miss = 0 if is_near else self._window_used
+        return content
 
     def _check_exists(self, number: int) -> None:
         last = self._meta.last_page
@@ -496,7 +452,7 @@ class Pages:
             return
         twice = self._seen.find(1, first, first + count)
         if twice >= 0:
-            raise self._corruption(twice, f"page {twice} is used twice, or both used and free")
+            raise self._used_twice(twice)
         self._seen[first : first + count] = b"\1" * count
 
     def _claim_free(self, number: int) -> None:
@@ -507,6 +463,18 @@ class Pages:
         else:
             self._unwritten.add(number)
 
+    def _misplaced(self, number: int, stored: int) -> StoreDamagedError:
+        return self._corruption(number, f"this should be page {number}, and says it is {stored}")
+
+    def _used_twice(self, number: int) -> StoreDamagedError:
+        return self._corruption(number, f"page {number} is used twice, or both used and free")
+
+    def _out_of_order(self, number: int) -> StoreDamagedError:
+        return self._corruption(number, f"the keys of page {number} are out of order")
+
+    def _damaged(self, number: int, parts: str) -> StoreDamagedError:
+        return self._corruption(number, f"the {parts} of page {number} are damaged")
+
     def _corruption(self, number: int, reason: str) -> StoreDamagedError:
         return StoreDamagedError(self._file, self._offset_of(number), reason)
 
@@ -514,19 +482,8 @@ class Pages:
         return number * self._page_size if number <= self._meta.last_page else -1
 
 
-def _grouped(
-    numbers: list[int], level: int, bounds: list[bytes], run_max: int
-) -> list[tuple[int, int, list[bytes]]]:
-    """Pages for the stack of `Pages._walk`, the last one first; consecutive ones form runs."""
-    gaps = [at for at in range(1, len(numbers)) if numbers[at] != numbers[at - 1] + 1]
-    groups = []
-    start = 0
-    for end in [*gaps, len(numbers)]:
-        # A leaf after a gap stands alone: the gap often holds its large values, which no run takes.
-        length = 1
-        while start < end:
-            groups.append((numbers[start], level, bounds[start : start + length + 1]))
-            start += length
-            length = min(end - start, run_max)
-            length = length if length >= _RUN_LEAVES_MIN else 1
-    return groups[::-1]
+def _taken(keys: list[bytes], values: list[bytes]) -> Records:
+    """Empty the lists into a batch."""
+    batch = list(map(int.from_bytes, keys)), values.copy()
+    del keys[:], values[:]
+    return batch

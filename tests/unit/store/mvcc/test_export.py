@@ -216,18 +216,17 @@ def test_one_that_is_cancelled_before_it_begins_holds_nothing(disk: Disk) -> Non
 
 
 @pytest.mark.parametrize("sizes", [[1900], [40, 900] * 30 + [9000]], ids=["equal", "mixed"])
-def test_runs_of_leaves_are_copied_like_single_ones(tmp_path, monkeypatch, sizes) -> None:
+def test_a_copy_has_all_records_and_no_trace_of_removed_ones(tmp_path, sizes) -> None:
     records = [(each, b"k" * sizes[each % len(sizes)]) for each in range(1, 1500)]
     records[1000::5] = removed = [(each, b"erased!" * 40) for each, _ in records[1000::5]]
     with closing(Environment(tmp_path, sync=False)) as store:
-        # In one commit, so that the leaves with removals stay consecutive.
         store.write(records, [each for each, _ in removed], {("meta", b"format"): b"3"})
         with closing(store.export()) as export:
-            in_runs = export.open().read()
-            monkeypatch.setattr("pykvd.store.mvcc.integrity.pages.records_of_run", lambda *_: None)
-            assert export.open().read() == in_runs
+            (tmp_path / "copy").write_bytes(export.open().read())
+    with closing(Environment(tmp_path / "copy", readonly=True)) as copy:
+        assert list(copy.scan(0, 1500)) == sorted(set(records) - set(removed))
     assert b"erased!" in (tmp_path / "data.mdb").read_bytes()
-    assert b"erased!" not in in_runs
+    assert b"erased!" not in (tmp_path / "copy").read_bytes()
 
 
 def writing(content: bytes, error: Exception | None) -> Pipe:

@@ -11,8 +11,6 @@ import pytest
 
 from pykvd.store.mvcc.backend.environment import Environment
 from pykvd.store.mvcc.errors import StoreDamagedError
-from pykvd.store.mvcc.integrity.page_format import usual_by_byte as usual_compiled
-from pykvd.store.mvcc.integrity.page_format import usual_by_struct as usual
 from pykvd.store.mvcc.integrity.verify import check_file, read_records
 
 if TYPE_CHECKING:
@@ -150,17 +148,3 @@ def test_records_of_every_size_and_with_high_ids(tmp_path: Path) -> None:
     slices = list(environment.slices(1000))
     environment.close()
     assert [pair for each in slices for pair in zip(*each, strict=True)] == records
-
-
-def test_both_builds_read_a_leaf_alike(file: Path) -> None:
-    """Each has a loop of its own. The bits are those of a pointer and of the last record."""
-    content = file.read_bytes()
-    leaves = (content[at : at + PAGE] for at in range(0, len(content), PAGE))
-    leaf = next(page for page in leaves if page[10] == 2 and page[12] > 100 and usual(page))
-    results = []
-    for at in (16, 17, *range(PAGE - 40, PAGE)):
-        for bit in range(8):
-            page = leaf[:at] + bytes([leaf[at] ^ 1 << bit]) + leaf[at + 1 :]
-            results.append(usual(page))
-            assert usual_compiled(page) == results[-1]
-    assert 150 < results.count(None) < 200
