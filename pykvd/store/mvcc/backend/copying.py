@@ -93,29 +93,20 @@ class _Copy:
         for pointer, first in self._values:
             leaf[pointer : pointer + 8] = first.to_bytes(8, "little")
         self._values.clear()
-        self._link(self._add(leaf))
-
-    def leaves(self, pages: bytes) -> None:
-        self._link(self._add(bytearray(pages)))
-
-    def _link(self, first: int) -> None:
-        """Point the lowest branch to the pages from `first` on; add branches that are complete."""
+        self._add(leaf)
+        # Point the lowest branch to the newest page, and add the branches that are complete.
         while self._branches:
             branch, waiting = self._branches[-1]
-            for number in range(first, self._next):
-                _CHILD.pack_into(branch, waiting.pop(), number & 0xFFFFFFFF, number >> 32)
+            number = self._next - 1
+            _CHILD.pack_into(branch, waiting.pop(), number & 0xFFFFFFFF, number >> 32)
             if waiting:
                 return
-            first = self._add(self._branches.pop()[0])
+            self._add(self._branches.pop()[0])
 
-    def _add(self, pages: bytearray) -> int:
-        """Add pages of a tree; returns the new number of the first."""
-        first = self._next
-        view = memoryview(pages)
-        for at in range(0, len(pages), self._page_size):
-            NUMBER.pack_into(view, at, self._next)
-            _, _, _, lower, upper = PAGE.unpack_from(view, at)
-            view[at + lower : at + upper] = bytes(upper - lower)  # what is left of removed entries
-            self._next += 1
-        self._pieces.append(pages)
-        return first
+    def _add(self, page: bytearray) -> None:
+        """Add a page of a tree."""
+        NUMBER.pack_into(page, 0, self._next)
+        _, _, _, lower, upper = PAGE.unpack_from(page)
+        page[lower:upper] = bytes(upper - lower)  # what is left of removed entries
+        self._pieces.append(page)
+        self._next += 1
