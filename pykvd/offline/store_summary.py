@@ -12,9 +12,6 @@ from pykvd.store.mvcc.integrity.verify import CHECKED_TOGETHER, read_records
 from pykvd.store.mvcc.record import ID_BYTES, TOMBSTONE, keys_of
 from pykvd.store.mvcc.tables import RECORD_TABLE, SMALL_TABLES
 
-#: The values of an id's last byte that do not mark a tombstone.
-_OF_PUTS = bytes(byte for byte in range(256) if not byte & TOMBSTONE)
-
 
 class StoreSummary:
     """Computes what `hash_all` does, which takes the tables in the order of their names."""
@@ -59,10 +56,6 @@ class StoreSummary:
         parts = packed_ids + records
         parts[::2], parts[1::2] = packed_ids, records
         self._hash(RECORD_TABLE, b"".join(parts))
-        tombstones = b"".join(packed_ids)[ID_BYTES - 1 :: ID_BYTES].translate(None, _OF_PUTS)
-        if not tombstones:
-            self.live.update(keys)
-            return
         for record_id, key in zip(ids, keys, strict=True):
             if record_id & TOMBSTONE:
                 self.live.discard(key)

@@ -30,8 +30,7 @@ Page = tuple[list[bytes], list[LiveEntry]]
 Resume = tuple[bytes, bytes]
 
 #: Records in order: their ids, their keys, and their entries for `live` (the id, for a tombstone).
-#: The entries are None if every record created a key.
-Slice = tuple[list[int], list[bytes], list[LiveEntry] | None]
+Slice = tuple[list[int], list[bytes], list[LiveEntry]]
 
 #: Bytes of the keys of a page, unless it has only one.
 PAGE_BYTES: Final = STEP * ITEM_BYTES
@@ -58,9 +57,6 @@ class Index:
         record_id = 0
         for ids, keys, entries in slices:
             record_id = ids[-1]
-            if entries is None:
-                live.update(zip(keys, ids, strict=True))
-                continue
             for each, key, entry in zip(ids, keys, entries, strict=True):
                 old = live.setdefault(key, entry)
                 if old != entry:

@@ -9,7 +9,7 @@ from pykvd.store.mvcc.backend.written_ids import WrittenIds
 from pykvd.store.mvcc.index import Index, LiveEntry, Slice
 from pykvd.store.mvcc.integrity.page_format import Records
 from pykvd.store.mvcc.integrity.verify import CHECKED_TOGETHER, read_records
-from pykvd.store.mvcc.record import FRESH, LEASED, MAIN_SHIFT, TOMBSTONE, are_fresh, keys_of
+from pykvd.store.mvcc.record import FRESH, LEASED, MAIN_SHIFT, TOMBSTONE, keys_of
 
 
 class Loaded:
@@ -50,10 +50,7 @@ class Loaded:
         for ids, records in batches:
             keys = keys_of(records)
             self.revision = ids[-1] >> MAIN_SHIFT
-            if are_fresh(ids):
-                yield ids, keys, None
-            else:
-                yield ids, keys, self._entries(ids, keys, records)
+            yield ids, keys, self._entries(ids, keys, records)
 
     def _entries(self, ids: list[int], keys: list[bytes], records: list[bytes]) -> list[LiveEntry]:
         """Build the index entries; parse the records whose ids are not enough, and note leases."""
@@ -81,5 +78,5 @@ def _chosen(slices: Iterable[Slice], wanted: Callable[[bytes], bool]) -> Iterato
         leased.update(key for each, key in zip(ids, keys, strict=True) if each & LEASED)
         chosen = [key in leased or wanted(key) for key in keys]
         if any(chosen):
-            some = entries and list(compress(entries, chosen))
+            some = list(compress(entries, chosen))
             yield list(compress(ids, chosen)), list(compress(keys, chosen)), some

@@ -11,8 +11,7 @@ stored bytes. A tombstone has a KeyValue with only the key, as in etcd.
 """
 
 from collections.abc import Sequence
-from inspect import isfunction
-from operator import add, itemgetter
+from operator import add
 from typing import Final
 
 from pykvd.common.etcd.protowire import KEY_VALUE, LOW_VARINTS, SMALL_VARINTS, read_varint, varint
@@ -32,18 +31,11 @@ ID_BYTES: Final = 12
 _VALUE_TAG: Final = 0x2A
 #: A key and value below this size make a record whose size is in `SMALL_VARINTS`.
 _SHORT: Final = (1 << 14) - 64
-#: From this many records on, it pays to look whether their keys are all at one place.
-_MANY: Final = 50
 
 
 def record_name(record_id: int) -> str:
     """A record in messages: its revision, and its place in that."""
     return f"record {record_id >> MAIN_SHIFT}.{(record_id & (1 << MAIN_SHIFT) - 1) >> SUB_SHIFT}"
-
-
-def are_fresh(ids: list[int]) -> bool:
-    """Whether every record only created a key."""
-    return {each & FLAGS for each in ids} == {FRESH}
 
 
 def encode_key_value(
@@ -130,12 +122,6 @@ def key_of(framed: bytes) -> bytes:
 
 def keys_of(records: list[bytes]) -> list[bytes]:
     """`key_of` for many records; the usual sizes, varints of one or two bytes, are read inline."""
-    # A shortcut for records of one layout. In the compiled build the loop below is faster.
-    if len(records) >= _MANY and len(records[0]) == len(records[-1]) and isfunction(key_of):
-        length, start = read_varint(records[0], read_varint(records[0], 1)[1] + 1)
-        # A prefix of both the lowest and the highest record is a prefix of every record.
-        if min(records)[:start] == max(records)[:start]:
-            return list(map(itemgetter(slice(start, start + length)), records))
     return [
         framed[4 : 4 + framed[3]]
         if framed[1] < 128

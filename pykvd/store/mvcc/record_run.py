@@ -18,8 +18,6 @@ _LENGTHS: Final = bytes([_ETCD_KEY_BYTES + (byte & TOMBSTONE) for byte in range(
 #: The bits that a shift by SUB_SHIFT leaves in a byte, and those that it moves to the next byte.
 _SHIFTED: Final = bytes([byte >> SUB_SHIFT for byte in range(256)])
 _CARRIED: Final = bytes([(byte << 8 >> SUB_SHIFT) % 256 for byte in range(256)])
-#: Bytes that are copied for one call of the CRC.
-_PIECE_BYTES: Final = 16 << 10
 #: More bytes than any record has.
 _WHOLE: Final = 1 << 40
 
@@ -51,14 +49,9 @@ class RecordRun:
 
     def hashed(self, crc: int) -> int:
         """Extend a CRC-32C by the records as etcd stores them (`hash.py`)."""
-        ids = b"".join(self.keys)
-        lengths = ids[ID_BYTES - 1 :: ID_BYTES].translate(_LENGTHS)
-        has_tombstones = _ETCD_KEY_BYTES + 1 in lengths
-        if self._checksums and not has_tombstones and _have_one_size(self._values):
-            return _extend_in_pieces(crc, _etcd_rows(ids, self._values))
         end = -CHECKSUM_BYTES if self._checksums else _WHOLE
         parts = self.keys * 2
-        parts[::2] = _etcd_keys(ids, lengths)
+        parts[::2] = _etcd_keys(b"".join(self.keys))
         parts[1::2] = [
             each[2:end] if each[1] < 128 else each[3:end] if each[2] < 128 else body_of(each)[:end]
             for each in self._values
@@ -72,35 +65,9 @@ def run_of(records: list[tuple[int, bytes]]) -> RecordRun:
     return RecordRun(keys, [each[1] for each in records], checksums=False)
 
 
-def _have_one_size(values: list[bytes]) -> bool:
-    """Whether there are several, all of one length."""
-    return len(values) > 1 and len(values[0]) == len(values[-1]) and len(set(map(len, values))) == 1
-
-
-def _etcd_rows(ids: bytes, stored: list[bytes]) -> memoryview:
-    """The keys and values that etcd has for puts of one size, joined, without an object for each.
-
-    Each key is written over the checksum of the record before, a gap, and its own record's frame.
-    """
-    frame = len(stored[0]) - len(body_of(stored[0]))
-    gap = _ETCD_KEY_BYTES - CHECKSUM_BYTES - frame
-    table = bytearray(gap).join([bytes(CHECKSUM_BYTES), *stored])
-    del table[-CHECKSUM_BYTES:]
-    width = gap + len(stored[0])
-    for at, column in enumerate(_key_columns(ids)):
-        table[at::width] = column
-    return memoryview(table)
-
-
-def _extend_in_pieces(crc: int, data: memoryview) -> int:
-    """`extend` takes only bytes, and a copy of all would need fresh memory for each run."""
-    for start in range(0, len(data), _PIECE_BYTES):
-        crc = extend(crc, data[start : start + _PIECE_BYTES].tobytes())
-    return crc
-
-
-def _etcd_keys(ids: bytes, lengths: bytes) -> tuple[bytes, ...]:
+def _etcd_keys(ids: bytes) -> tuple[bytes, ...]:
     """`hash.record_key` for each of the joined ids."""
+    lengths = ids[ID_BYTES - 1 :: ID_BYTES].translate(_LENGTHS)
     width = len(_ETCD_KEY)
     table = bytearray(_ETCD_KEY * len(lengths))
     for at, column in enumerate([lengths, *_key_columns(ids)]):

@@ -1,4 +1,4 @@
-"""Records of one layout give their keys together."""
+"""The keys of many records, with lengths that take one, two or three bytes."""
 
 import pytest
 
