@@ -18,6 +18,9 @@ from pykvd.offline.snapshot_file import (
 )
 from pykvd.store.etcdfiles.bolt.reader import is_etcd
 
+#: Bytes of one read and write: few enough to stay in the CPU's cache between the two.
+_COPIED_BYTES = PIECE_BYTES // 8
+
 
 def fill_from_snapshot(
     snapshot: Path, directory: Path, progress: Progress, *, skip_hash_check: bool
@@ -50,7 +53,8 @@ def _copy(source: BinaryIO, size: int, digest: bytes, file: Path, progress: Prog
     source.seek(0)
     with file.open("x+b") as copy, comparing_digest(copy, digest) as grown:
         for offset in range(0, size, PIECE_BYTES):
-            copy.write(source.read(min(PIECE_BYTES, size - offset)))
+            for at in range(offset, min(offset + PIECE_BYTES, size), _COPIED_BYTES):
+                copy.write(source.read(min(_COPIED_BYTES, size - at)))
             copy.flush()
             grown(copy.tell())
             start_writeback(copy.fileno(), offset)
