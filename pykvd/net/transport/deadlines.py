@@ -88,4 +88,8 @@ class DeadlineWheel:
                     self.add(call, call.deadline, now)
         for call in late:
             call.deadline_passed()
+        # Most calls end in time, and their slots need no wake-up.
+        while self._ticks and not self._slots[self._ticks[0]]:
+            del self._slots[heapq.heappop(self._ticks)]
+            self._last_end = 0.0
         return self._ticks[0] / TICKS_PER_SECOND if self._ticks else None

@@ -95,3 +95,16 @@ def test_timer_is_armed_only_when_the_earliest_slot_moves() -> None:
     for deadline in (5.0, 6.0, 4.0, 4.001):
         wheel.add(Entry(deadline), deadline, 0.0)
     assert armed == [5.01, 4.01]
+
+
+def test_calls_that_end_in_time_cause_no_further_wake_ups() -> None:
+    armed: list[float] = []
+    wheel = DeadlineWheel(armed.append)
+    entries = [Entry(seconds) for seconds in (1.0, 2.0, 3.0, 4.0)]
+    for entry in entries:
+        wheel.add(entry, entry.deadline, 0.0)
+    for entry in entries[:3]:
+        del entry.slot[entry]
+    assert wheel.expire(armed.pop()) == 4.01
+    wheel.add(Entry(2.0), 2.0, 1.5)
+    assert armed == [2.01]
