@@ -1,10 +1,10 @@
 """Renewals that the leader can answer from memory, for its own clients and those of followers."""
 
 import asyncio
-import json
 from collections import deque
 from contextlib import suppress
-from typing import NamedTuple
+from struct import Struct
+from typing import Final, NamedTuple
 
 from pykvd.api.v3.access import Caller
 from pykvd.cluster.node.local_member import LocalMember
@@ -16,13 +16,16 @@ from pykvd.common.tasks import Tasks
 from pykvd.store.apply.applier import Applier
 from pykvd.store.auth.identity import Identity
 
-#: The peer call: a JSON list of lease ids with their callers; the response has a TTL or null each.
-RENEW_BATCH = "lease-renew-batch"
+#: The peer call: lease ids, each followed by its caller. The response has a TTL for each.
+RENEW_BATCH: Final = "lease-renew-batch"
+_INT64: Final = Struct(">q")
+#: The caller while auth is off, and the TTL of a renewal that needs a request of its own.
+_NOBODY: Final = Identity("", 0)
+_DECLINED: Final = -1
 
 
 class _Queued(NamedTuple):
-    lease_id: int
-    caller: Caller
+    request: bytes
     ttl: asyncio.Future[int | None]
 
 
@@ -59,7 +62,7 @@ class Renewals:
         if not self._local.leader or self._local.is_leader:
             return None
         ttl: asyncio.Future[int | None] = self._loop.create_future()
-        self._queue.append(_Queued(lease_id, caller, ttl))
+        self._queue.append(_Queued(_INT64.pack(lease_id) + (caller or _NOBODY).encode(), ttl))
         if self._next_batch is None:
             self._next_batch = self._loop.call_soon(self._start_batch)
         return await ttl
@@ -76,10 +79,10 @@ class Renewals:
     async def _send(self, batch: list[_Queued]) -> None:
         ttls: list[int | None] = [None] * len(batch)
         try:
-            request = json.dumps([(each.lease_id, each.caller) for each in batch]).encode()
+            request = b"".join([each.request for each in batch])
             with suppress(RpcError):  # also from releases before 0.10.0, which lack this call
                 if response := await self._peers.try_at_leader(RENEW_BATCH, request):
-                    ttls = json.loads(response)
+                    ttls = [None if n == _DECLINED else n for (n,) in _INT64.iter_unpack(response)]
         finally:
             for each, ttl in zip(batch, ttls, strict=True):
                 if not each.ttl.done():
@@ -87,16 +90,18 @@ class Renewals:
         self._start_batch()
 
     async def _answer(self, request: bytes) -> bytes:
-        ttls = [
-            self.renew_here(lease_id) if self._may(caller and Identity(*caller), lease_id) else None
-            for lease_id, caller in json.loads(request)
-        ]
-        return json.dumps(ttls).encode()
+        ttls, offset = [], 0
+        while offset < len(request):
+            (lease_id,) = _INT64.unpack_from(request, offset)
+            caller, offset = Identity.decode(request, offset + _INT64.size)
+            ttl = self.renew_here(lease_id) if self._may_renew(caller, lease_id) else None
+            ttls.append(_INT64.pack(_DECLINED if ttl is None else ttl))
+        return b"".join(ttls)
 
-    def _may(self, caller: Caller, lease_id: int) -> bool:
+    def _may_renew(self, caller: Identity, lease_id: int) -> bool:
         """Check the permission again: the follower may lag, and not know the lease's keys."""
         auth = self._applier.auth
-        if caller is None:
+        if caller == _NOBODY:
             return not auth.enabled
         if caller.revision != auth.revision or not self._reads.is_caught_up:
             return False

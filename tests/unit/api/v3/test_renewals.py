@@ -1,7 +1,6 @@
 """A follower's renewals share a request, and the leader answers only those that need no waiting."""
 
 import asyncio
-import json
 from types import SimpleNamespace
 
 import pytest
@@ -33,7 +32,7 @@ class Follower:
         pass
 
     async def try_at_leader(self, kind, request):
-        self.sizes.append(len(json.loads(request)))
+        self.sizes.append(request.count(b"user"))
         await self.link.wait()
         if self.error:
             raise self.error
