@@ -24,6 +24,9 @@ from pykvd.store.mvcc.store import Store
 REMEMBERED = 10
 #: A slice ends after this many bytes of records: about a millisecond of the store's thread.
 SLICE_BYTES = 1 << 20
+#: etcd pauses once for a batch of records. Here they are hashed, taken from the index and removed
+#: in three passes, so the hash takes its share of that pause.
+PAUSE_SHARE = 1 / 3
 
 _log = get_logger("compaction")
 
@@ -39,14 +42,14 @@ class CompactionHash(NamedTuple):
 class CompactionHashes:
     """The hashes of compactions since the start.
 
-    After each `batch` of records or keys it pauses for `pause` seconds.
+    After each `batch` of records or keys it pauses for PAUSE_SHARE of `pause` seconds.
     """
 
     def __init__(self, store: Store, committer: Committer, *, batch: int, pause: float) -> None:
         self._store = store
         self._committer = committer
         self._batch = abs(batch)  # the flag may be negative
-        self._pause = pause
+        self._pause = pause * PAUSE_SHARE
         self._hashes: dict[int, CompactionHash] = {}
 
     def get(self, revision: int) -> CompactionHash | None:

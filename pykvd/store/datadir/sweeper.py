@@ -28,8 +28,8 @@ _log = get_logger("compaction")
 class Sweeper:
     """One sweep at a time; a newer compaction starts it over.
 
-    After each `batch` of keys it pauses for `pause` seconds. If the sweep before was complete, the
-    records are hashed before any is removed.
+    After each `batch` of keys, and each commit of removals, it pauses for `pause` seconds. If the
+    sweep before was complete, the records are hashed before any is removed.
     """
 
     def __init__(
@@ -80,7 +80,8 @@ class Sweeper:
         """Continue a sweep that was unfinished in an earlier process, or on another member."""
         self.stop()
         self._compacted, self._removed = self._store.compact_revision, -1
-        self._complete = self._compacted < 0 or not self._store.index.past
+        has_history = self._store.index.past or self._store.unindexed
+        self._complete = self._compacted < 0 or not has_history
         if not self._complete:
             self.start()
 
@@ -125,14 +126,18 @@ class Sweeper:
             more = REMOVALS_PER_RECORD * backend.pending_records
             return min(slices.size + more, PENDING_REMOVALS_MAX)
 
+        def room() -> int:
+            return max(1, limit() - backend.pending_removals)
+
         with backend.environment.scanning:
-            for _ in self._store.sweep(self._batch, revision, limit):
+            for has_removed in self._store.sweep(self._batch, revision, room):
                 self.batch_milliseconds.observe((clocks.monotonic() - resumed) * 1000)
-                if backend.pending_removals >= limit():
+                is_full = backend.pending_removals >= limit()
+                if is_full:
                     slices.took(await self._commit_removals())
                 elif backend.uncommitted_bytes > PENDING_BYTES_MAX:
                     await self._committer.flush()
-                await asyncio.sleep(self._pause)
+                await asyncio.sleep(0 if has_removed and not is_full else self._pause)
                 resumed = clocks.monotonic()
         self._removed = revision
         if backend.pending_removals:

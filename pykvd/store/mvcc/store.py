@@ -16,6 +16,8 @@ from bisect import bisect_left
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
+from heapq import heappop, heappush
+from itertools import repeat
 from pathlib import Path
 
 from pykvd.common.steps import ITEM_BYTES, STEP
@@ -43,8 +45,12 @@ from pykvd.store.mvcc.tables import COMPACT_KEY, META_TABLE
 
 #: A Range is answered at once if its records take no more than this many steps to copy.
 SMALL_STEPS = 4
-#: Records that a sweep removes in a step, if keys have many versions.
+#: Records that a step of a sweep takes from the index, if keys have many versions.
 SWEPT_TOGETHER = 5000
+#: A sweep sorts the records of so many steps before it frees any space.
+SORTED_STEPS = 100
+#: Most records that a step then removes.
+REMOVED_TOGETHER = 2000
 
 
 class Event:
@@ -120,6 +126,8 @@ class Store:
         self.compact_revision = -1
         #: Records that only earlier revisions need may have been removed.
         self.swept_revision = -1
+        #: A heap of the records that a sweep has taken from the index, and has yet to remove.
+        self.unindexed: list[int] = []
         self._held: dict[object, int] = {}
         #: Called when a long read begins to hold a revision; the simulation notes the time.
         self.held: Callable[[], object] = lambda: None
@@ -185,6 +193,7 @@ class Store:
         """Use what was read from the backend's file."""
         self.index, self.lease_of = loaded.index, loaded.lease_of
         self.backend.written_ids = loaded.ids
+        self.unindexed = []
         self.key_runs = KeyRuns()
         for key, value in self.backend.table(META_TABLE):
             if key == COMPACT_KEY:
@@ -443,44 +452,54 @@ class Store:
 
     def sweep(
         self, batch: int, revision: int | None = None, records: Callable[[], int] | None = None
-    ) -> Iterator[None]:
-        """Remove the records of the last compaction; yields after `batch` keys or `records()`.
+    ) -> Iterator[bool]:
+        """Remove the records of the last compaction, in steps.
 
+        Yields False after `batch` keys of the index, and True after up to `records()` removals.
         With an earlier `revision` it removes only what a compaction at that one would.
         """
         if revision is None:
             revision = self.compact_revision
         self.swept_revision = max(self.swept_revision, revision)
-        past = self.index.past
-        removed: list[int] = []
-        together = _swept_together(records)
+        yield from self._remove_unindexed(records)  # left by a sweep that was stopped
+        for step, _ in enumerate(self._compact_index(batch, revision), 1):
+            yield False
+            if step % SORTED_STEPS == 0:
+                yield from self._remove_unindexed(records)
+        yield from self._remove_unindexed(records)
+
+    def _compact_index(self, batch: int, revision: int) -> Iterator[None]:
+        """Move the compacted records to `unindexed`; yields after each step."""
+        past, moved = self.index.past, 0
         for position, key in enumerate(list(past), 1):
             # A sweep may stop at any yield, so each part is a complete compaction at an earlier
             # revision.
-            while (ids := past.get(key)) and len(ids) > together:
-                earlier = ids[together] >> MAIN_SHIFT
-                if earlier >= revision or not (some := self.index.compact_key(key, earlier)):
+            while (ids := past.get(key)) and len(ids) > SWEPT_TOGETHER:
+                earlier = ids[SWEPT_TOGETHER] >> MAIN_SHIFT
+                if earlier >= revision or not self._compact_key(key, earlier):
                     break
-                removed += some
-                self._remove(removed)
                 yield
-                together = _swept_together(records)
-            removed += self.index.compact_key(key, revision)
-            if position % batch == 0 or len(removed) >= together:
-                self._remove(removed)
+            moved += self._compact_key(key, revision)
+            if position % batch == 0 or moved >= SWEPT_TOGETHER:
+                moved = 0
                 yield
-                together = _swept_together(records)
-        self._remove(removed)
 
-    def _remove(self, ids: list[int]) -> None:
-        """Remove records that have left the index; empties the list."""
-        self.compacted_records += len(ids)
-        self.backend.remove(ids)
-        ids.clear()
+    def _compact_key(self, key: bytes, revision: int) -> int:
+        """Returns the number of records that have left the index."""
+        ids = self.index.compact_key(key, revision)
+        for record_id in ids:
+            heappush(self.unindexed, record_id)
+        return len(ids)
 
-
-def _swept_together(records: Callable[[], int] | None) -> int:
-    return SWEPT_TOGETHER if records is None else min(records(), SWEPT_TOGETHER)
+    def _remove_unindexed(self, records: Callable[[], int] | None) -> Iterator[bool]:
+        """Oldest first: a page is then rewritten once, and no value outlives its tombstone."""
+        while self.unindexed:
+            most = REMOVED_TOGETHER if records is None else min(records(), REMOVED_TOGETHER)
+            ids = list(map(heappop, repeat(self.unindexed, min(most, len(self.unindexed)))))
+            self.compacted_records += len(ids)
+            self.backend.remove(ids)
+            if len(ids) == most:
+                yield True
 
 
 def is_by_key_unfiltered(request: RangeRequest) -> bool:
