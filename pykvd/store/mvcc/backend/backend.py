@@ -390,7 +390,7 @@ class Backend:
                 self._recent.pop(record_id, None)
 
     async def defragment(self) -> None:
-        """Rewrite the data file without its free pages, check the new one, and switch to it."""
+        """Rewrite the data file without its free space, check the new one, and switch to it."""
         self._refuse_if_altered()
         if self._earlier_files() >= EARLIER_FILES:
             await self.spills.spill_all()

@@ -350,7 +350,7 @@ class Environment:
             self._remove()
 
     def copy_to(self, path: Path) -> None:
-        """Write a compacted copy to the new directory `path`, synced and checked.
+        """Write a copy with full pages to the new directory `path`, synced and checked.
 
         Nothing may be written meanwhile. Raises OSError, lmdb.Error.
         """

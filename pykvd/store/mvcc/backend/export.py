@@ -21,6 +21,7 @@ from pykvd.common.pacing import Pacer
 from pykvd.common.system import sync_file
 from pykvd.store.mvcc.backend.contents import Contents
 from pykvd.store.mvcc.backend.copying import copy_of
+from pykvd.store.mvcc.backend.packing import PackedCopy
 from pykvd.store.mvcc.backend.spool import EvictedError
 from pykvd.store.mvcc.errors import StoreDamagedError
 from pykvd.store.mvcc.integrity.page_format import META_PAGES, Meta, current_meta
@@ -46,7 +47,7 @@ class ExportInTheWayError(ExportEndedError):
 def measure(
     environment: lmdb.Environment, tables: Iterable[lmdb._Database], transaction: lmdb.Transaction
 ) -> tuple[int, int]:
-    """`(bytes of the file, bytes of it in use)`; a compacted copy has the latter."""
+    """`(bytes of the file, bytes of it in use)`; an export has the latter."""
     main = environment.stat()
     used = main["branch_pages"] + main["leaf_pages"] + main["overflow_pages"]
     for table in tables:
@@ -66,7 +67,7 @@ def _ended(_: Exception | None) -> OSError:
 
 
 class Pipe(io.BufferedIOBase):
-    """The bytes of `pieces` as a file; every copy goes through one.
+    """The bytes of `pieces` as a file; every export is read through one.
 
     `read` gives out the last of them only if there are exactly `size` and `pieces` has ended.
     Otherwise it raises what `failed` makes of their error, or of None for another size.
@@ -211,14 +212,27 @@ class Export:
         return Pipe(pieces, self.size, self._failed)
 
     def save(self, file: Path, before_write: Callable[[int], None]) -> None:
-        """Write it to a new file, synced; `before_write` gets each size. Raises OSError."""
-        with self.open() as source, file.open("xb") as target:
+        """Write it to a new file, with full pages and synced; `before_write` gets each size.
+
+        Raises OSError.
+        """
+        source = self._file.fileno()
+        copy = PackedCopy(self._contents.file, source, os.fstat(source).st_size, self._meta)
+        with file.open("xb") as target:
             pacer = Pacer(target.fileno(), target.write)
-            while piece := source.read(PIPE_BYTES):
+            for piece in self._pieces_of(copy):
                 before_write(len(piece))
                 pacer.write(piece)
+            target.seek(0)
+            target.write(copy.head())
             target.flush()
             sync_file(target.fileno())
+
+    def _pieces_of(self, copy: PackedCopy) -> Iterator[bytes]:
+        try:
+            yield from copy.pieces()
+        except Exception as error:  # noqa: BLE001 - `_failed` makes an OSError of it
+            raise self._failed(error) from None
 
     def _failed(self, error: Exception | None) -> ExportEndedError:
         if isinstance(error, EvictedError):
