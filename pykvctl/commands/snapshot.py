@@ -49,6 +49,8 @@ snapshot = Group(
 )
 
 _CALLER = "pykvctl/commands/snapshot.py"
+#: Bytes that are gathered for one write; a message has only 32 KiB.
+_WRITE_BYTES = 1 << 20
 
 
 @snapshot.command(
@@ -194,6 +196,14 @@ def fetch(session: Session, client: "Client", file: "SupportsWrite[bytes]") -> s
     version = ""
     size = 0
     checksum = Checksum()
+    blobs: list[bytes] = []
+
+    def write_blobs() -> None:
+        block = b"".join(blobs)
+        blobs.clear()
+        file.write(block)
+        checksum.add(block)
+
     # The file grows with the store, so only an explicit timeout applies.
     timeout_s = session.timeout_s if "command_timeout" in session.given else None
     try:
@@ -210,11 +220,12 @@ def fetch(session: Session, client: "Client", file: "SupportsWrite[bytes]") -> s
                     _log(session, "opened snapshot stream; downloading", logger="client")
                     _log(session, "fetching snapshot", endpoint=endpoint.text)
                 version = version or piece.version
-                blob = piece.blob  # each access copies it
-                file.write(blob)
-                checksum.add(blob)
-                size += len(blob)
+                blobs.append(piece.blob)
+                size += len(blobs[-1])
+                if size - checksum.size >= _WRITE_BYTES:
+                    write_blobs()
                 progress(size, size + piece.remaining_bytes if piece.remaining_bytes else 0)
+            write_blobs()
     except RequestError as error:
         text = "streamer failed to create ClientStream"
         session.log("error", text, logger="client", caller=_CALLER, error=error.grpc_text)
