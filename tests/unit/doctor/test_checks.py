@@ -261,6 +261,14 @@ def test_keys_are_deleted_only_if_nothing_else_ends_nospace(size, in_use, is_com
     assert size < 2048 or given["quota"].startswith(advice)
 
 
+@pytest.mark.parametrize("compacted", [0, 7])
+def test_holes_that_a_compaction_has_left_come_before_deleting_keys(compacted):
+    metrics = f"pykvd_store_keys_with_history 0\netcd_debugging_mvcc_compact_revision {compacted}\n"
+    sizes = dict.fromkeys(("dbSize", "dbSizeInUse", "dbSizeQuota"), 2 << 30)
+    given = {e["check"]: e["advice"] for e in verdict(member(1, metrics, **sizes))["findings"]}
+    assert ("defragment first" in given["quota"]) == bool(compacted)
+
+
 @pytest.mark.parametrize(
     ("quota", "size", "in_use", "advice"),
     [
