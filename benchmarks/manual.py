@@ -36,7 +36,7 @@ class Part(NamedTuple):
 
 
 PARTS = {
-    "steady": Part("steady", "--seconds 0.2", "CPU|median"),
+    "steady": Part("steady --seconds 2", "--seconds 0.2", "CPU|median"),
     "etcd-tool": Part(
         "etcd-tool --only 'put(-1|-10k)?|stm|cluster-(put-1|put|get)'", "--scale 0.02"
     ),
@@ -45,19 +45,15 @@ PARTS = {
     "embedded": Part("embedded"),
     "slow-links": Part("slow-links --only leader --seconds 2", "--seconds 0.5", "mean latency, "),
     "bulk": Part("bulk --keys 50000", "--keys 1000"),
-    "lone-caller": Part("bulk --keys 50000 --lone-caller", "--keys 1000", "p99"),
     "history": Part("history", "--revisions 500"),
     "lists": Part("lists", "--megabytes 1"),
     "many-keys": Part("many-keys --keys 500000 --value-bytes 64", "--keys 1000"),
     "many-clients": Part(
         "many-clients --connections 2000 --watches 20000", "--connections 50 --watches 500"
     ),
-    "large-values": Part(
-        "large-values --gigabytes 0.2 --idle 0", "--gigabytes 0.002", "time|longest"
-    ),
     "idle": Part("idle --keys 10000 --seconds 6", "--keys 100 --seconds 1", "CPU|memory with"),
     "commands": Part(
-        "commands --only '(?!get-(fields|protobuf)|transfer-(json|yaml)$).*'",
+        "commands --only '(?!get-(json|fields|protobuf)|transfer-(json|yaml)$).*'",
         "--keys 1000",
         "start|size",
     ),

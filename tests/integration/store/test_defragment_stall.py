@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
     from pathlib import Path
 
-#: Mebibytes of the store; the figure in docs/reference/benchmarks.md is for 1024.
+#: Mebibytes of the store.
 SIZE = int(os.environ.get("PYKVD_DEFRAGMENT_MIB", "256"))
 VALUE = os.urandom(64 << 10)
 #: A machine that does other things too stalls by itself: this is far above what is measured alone.
