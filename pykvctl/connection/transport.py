@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 from pykvctl.connection.dialling import reworded
 from pykvctl.errors import CommandError
 from pykvd.client.core.failures import kind_of
-from pykvd.client.errors import NoSpace
+from pykvd.client.errors import AuthOldRevision, NoSpace
 from pykvd.client.inputs.arguments import MAX_SECONDS
 from pykvd.client.transport import CallError
 from pykvd.client.wire.limits import Times
@@ -18,6 +18,8 @@ from pykvd.common.status import CANNOT_CONNECT, Code
 from pykvd.pb.writes_pb2 import WriteRequest
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from pykvctl.connection.endpoints import Endpoint
     from pykvctl.options.global_flags import GlobalFlags
     from pykvd.client.transport import Metadata, Stream, Transport
@@ -51,6 +53,7 @@ class FlagTransport:
         self._endpoint = endpoint
         self._limit = flags.max_recv_bytes
         self._metadata: Metadata = (API_VERSION,)
+        self._has_fixed_token = bool(flags.auth_jwt_token)
         if flags.auth_jwt_token:
             self._metadata += (("token", flags.auth_jwt_token),)
         self._inner = _transport(endpoint, flags, router)
@@ -66,7 +69,7 @@ class FlagTransport:
                 if path in PLAIN:
                     path, request = PLAIN[path], WriteRequest.FromString(request).request
                 self._out_of_space[path] = request
-            raise reworded(failure, self._endpoint) from None
+            raise self._translate(failure) from None
         _check_size(reply, self._limit)
         return reply
 
@@ -75,13 +78,17 @@ class FlagTransport:
         try:
             stream = self._usable().stream(path, _finite(deadline), self._metadata + metadata)
         except CallError as failure:
-            raise reworded(failure, self._endpoint) from None
-        return FlagStream(stream, self._endpoint, self._limit)
+            raise self._translate(failure) from None
+        return FlagStream(stream, self._endpoint, self._limit, self._translate)
 
     def close(self) -> None:
         """End all calls."""
         if not isinstance(self._inner, str):
             self._inner.close()
+
+    def _translate(self, failure: CallError) -> CallError:
+        failure.permanent |= self._has_fixed_token and kind_of(failure) is AuthOldRevision
+        return reworded(failure, self._endpoint)
 
     def _usable(self) -> Transport:
         if isinstance(self._inner, str):
@@ -93,8 +100,15 @@ class FlagTransport:
 class FlagStream:
     """See `pykvd.client.transport.Stream`."""
 
-    def __init__(self, stream: Stream, endpoint: Endpoint, limit: int) -> None:
+    def __init__(
+        self,
+        stream: Stream,
+        endpoint: Endpoint,
+        limit: int,
+        translate: Callable[[CallError], CallError],
+    ) -> None:
         self.endpoint = endpoint
+        self._translate = translate
         self._stream = stream
         self._limit = limit
         self.send, self.interrupt, self.close = stream.send, stream.interrupt, stream.close
@@ -104,7 +118,7 @@ class FlagStream:
         try:
             message = self._stream.receive(deadline)
         except CallError as failure:
-            raise reworded(failure, self.endpoint) from None
+            raise self._translate(failure) from None
         _check_size(message or b"", self._limit)
         return message
 

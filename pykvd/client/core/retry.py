@@ -59,7 +59,8 @@ def judge(failure: CallError, *, repeatable: bool, has_login: bool, alone: bool)
         return Verdict.LOGIN
     if _is_local_refusal(failure):
         return Verdict.RAISE if alone else Verdict.AGAIN
-    if not failure.sent:
+    # Any change of auth fails the requests that it overtakes, also those with a certificate.
+    if not failure.sent or kind_of(failure) is errors.AuthOldRevision:
         return Verdict.AGAIN
     if repeatable and failure.code in _GAVE_UP:
         return Verdict.AGAIN

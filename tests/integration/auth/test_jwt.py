@@ -1,5 +1,7 @@
 """JSON web tokens: signed here, judged anywhere that has the key, of one auth revision."""
 
+import subprocess
+import sys
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -124,3 +126,15 @@ def test_a_member_that_can_only_check(keys: Path) -> None:
         claims = {"username": ANN, "revision": 8}
         token = jwt.encode(claims, (keys / "private").read_bytes(), algorithm="ES256")
         assert put(client, (("token", token),)) is None
+
+
+def test_pykvctl_does_not_retry_a_token_that_it_cannot_replace(keys: Path) -> None:
+    option = f"--auth-token=jwt,sign-method=ES256,priv-key={keys}/private"
+    with running(PYKVD, (*FLAGS, option)) as server, Client(server.endpoint) as client:
+        enable_auth(client)
+        flags = f"--auth-jwt-token={as_ann(client)[0][1]}", f"--endpoints={server.endpoint}"
+        client.call(methods.ROLE_ADD, rpc.AuthRoleAddRequest(name="new"), as_root(client))
+        for words in (("put", OWN, "v"), ("get", OWN, "--prefix")):
+            command = sys.executable, "-m", "pykvctl", *flags, "--command-timeout=1h", *words
+            done = subprocess.run(command, capture_output=True, check=False, timeout=60)
+            assert b"Error: etcdserver: revision of auth store is old" in done.stderr

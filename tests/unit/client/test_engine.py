@@ -298,6 +298,15 @@ def test_a_login_that_does_not_help_is_not_repeated(
     assert len(network.sent) == 4
 
 
+@pytest.mark.parametrize("login", [None, ("user", "password")])
+def test_a_write_that_changes_of_auth_overtake_is_retried(make, clock, login):
+    old = CallError(Code.INVALID_ARGUMENT, errors.AuthOldRevision.text)
+    responses = (_token("one"), old, _token("two"), old, b"") if login else (old, old, b"")
+    network = Network(*responses)
+    play(make(login=login).call(methods.PUT, rpc.PutRequest(key=b"k")), network, clock)
+    assert len(network.sent) == len(responses)
+
+
 def test_a_call_logs_in_again_after_each_restart(make: Callable[..., Engine], clock: Clock) -> None:
     down = CallError(Code.UNAVAILABLE, "connection refused", sent=False)
     network = Network(_token("one"), STALE, _token("two"), down, STALE, _token("three"), b"")
