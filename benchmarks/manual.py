@@ -63,7 +63,7 @@ PARTS = {
 
 def _single_figures(parts: dict[str, Tables]) -> dict[str, float]:
     """What the README quotes."""
-    figures = {}
+    figures: dict[str, float] = {}
     if "etcd-tool" in parts:
         puts = parts["etcd-tool"][RATE]["Put, 100 callers"]
         figures |= {f"puts-{name}": rate for name, rate in puts.items()}
