@@ -66,7 +66,10 @@ class KeepAliveStream:
             self._request = message
         lease_id = self._lease_id
         start = self._applier.present_header() + self._identity
-        caller = self._permit(lease_id) if self._applier.auth.enabled else None
+        caller: Caller = None
+        if self._applier.auth.enabled:
+            # A follower may lag, so it leaves the permission to the leader.
+            caller = self._permit(lease_id) if self._local.is_leader else self._user()
         ttl = self._from_memory.renew_here(lease_id)
         if ttl is not None:
             answer = start + _lasting(ttl)
@@ -99,9 +102,12 @@ class KeepAliveStream:
             if not self._unasked:
                 self._stream.resume_reading()
 
+    def _user(self) -> Caller:
+        return self._access.require_user(self._stream, "lease_keep_alive")
+
     def _permit(self, lease_id: int) -> Caller:
         """Check that the caller may write the lease's keys, which a renewal keeps alive."""
-        self._access.require_user(self._stream, "lease_keep_alive")
+        self._user()
         check = self._applier.permissions.check_lease_writes
         return self._access.permit(self._stream, "lease_keep_alive", check, lease_id)
 
@@ -120,8 +126,8 @@ class KeepAliveStream:
     async def _renew_singly(self, lease_id: int, deadline: float) -> int:
         seconds = self._peers.time_left(deadline)
         auth = self._applier.auth
-        if auth.enabled and not auth.is_admin(self._permit(lease_id)):
-            # The leader does not learn who renews, so this member must know the lease's keys.
+        if auth.enabled and not auth.is_admin(self._user()):
+            # This request does not name the caller, so this member must know the lease's keys.
             await self._reads.read_barrier()
             self._permit(lease_id)
         request = rpc.LeaseKeepAliveRequest(ID=lease_id).SerializeToString()

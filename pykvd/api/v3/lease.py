@@ -76,7 +76,7 @@ class LeaseService:
         self._now = asyncio.get_running_loop().time
         self._tasks = CallTasks()
         self._read_scheduler = ReadScheduler(local.machine.stopwatch)
-        self._renewals = Renewals(local, applier, peers, reads)
+        self.renewals = Renewals(local, applier, peers, reads)
         peers.serve(TIME_TO_LIVE, self._answer_time_to_live)
         peers.serve(KEEP_ALIVE, self._answer_keep_alive)
 
@@ -275,7 +275,7 @@ class LeaseService:
             self._peers,
             self._reads,
             self._access,
-            self._renewals,
+            self.renewals,
             stream,
         )
 

@@ -47,6 +47,7 @@ class Renewals:
         self._queue: deque[_Queued] = deque()
         self._tasks = Tasks()
         self._next_batch: asyncio.Handle | None = None
+        self._stopped = False
         peers.serve(RENEW_BATCH, self._answer)
 
     def renew_here(self, lease_id: int) -> int | None:
@@ -59,13 +60,19 @@ class Renewals:
 
     async def forward(self, lease_id: int, caller: Caller) -> int | None:
         """Have another member that leads do the same. Renewals during a request share the next."""
-        if not self._local.leader or self._local.is_leader:
+        if self._stopped or not self._local.leader or self._local.is_leader:
             return None
         ttl: asyncio.Future[int | None] = self._loop.create_future()
         self._queue.append(_Queued(_INT64.pack(lease_id) + (caller or _NOBODY).encode(), ttl))
         if self._next_batch is None:
             self._next_batch = self._loop.call_soon(self._start_batch)
         return await ttl
+
+    def stop(self) -> None:
+        """End the requests to the leader."""
+        self._stopped = True
+        self._queue.clear()
+        self._tasks.cancel()
 
     def _start_batch(self) -> None:
         if self._next_batch is not None:
@@ -99,7 +106,7 @@ class Renewals:
         return b"".join(ttls)
 
     def _may_renew(self, caller: Identity, lease_id: int) -> bool:
-        """Check the permission again: the follower may lag, and not know the lease's keys."""
+        """Whether the caller, as the follower identified it, may write the lease's keys."""
         auth = self._applier.auth
         if caller == _NOBODY:
             return not auth.enabled

@@ -59,6 +59,7 @@ class Services:
     passwords: Passwords
     space: Space
     watch: WatchService
+    lease: LeaseService
 
     @property
     def overdue(self) -> dict[str, tuple[int, str]]:
@@ -70,6 +71,7 @@ class Services:
         """Stop the background work of the services."""
         self.guard.stop()
         self.passwords.stop()
+        self.lease.renewals.stop()
 
 
 def make_services(
@@ -115,7 +117,9 @@ def make_services(
     # Outside the guard: reflection and tickets need neither a leader nor permissions.
     reflection = _reflection((*unary, *streams))
     unary = guard.unary(unary) | ({} if config.discovery_only else {WRITES_BEGIN: writes.begin})
-    return Services(unary, guard.streams(streams) | reflection, guard, passwords, space, watch)
+    return Services(
+        unary, guard.streams(streams) | reflection, guard, passwords, space, watch, lease
+    )
 
 
 def make_answers(node: Node, scratch: Path, budget: MemoryBudget) -> PacedAnswers:

@@ -96,7 +96,7 @@ class Offered:
         self._unary = guard.unary(unary) | {WRITES_BEGIN: writes.begin}
         self._streams = guard.streams(lease.streams() | kv.streams())
         passwords: Any = None
-        self._overdue = Services(unary, {}, guard, passwords, space, watch).overdue
+        self._overdue = Services(unary, {}, guard, passwords, space, watch, lease).overdue
 
     def listener(self, scheduler: Scheduler) -> Server:
         """The real transport in front of the services."""

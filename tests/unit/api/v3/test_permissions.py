@@ -342,6 +342,19 @@ async def test_renewing_a_lease_that_is_not_applied_yet(
         await expect(empty, "user", calls("Lease", "LeaseKeepAlive", ID=LEASE), expected)
 
 
+async def test_a_follower_that_lags_denies_no_renewal(member, monkeypatch):
+    async def catch_up():
+        for key in LEASED:
+            member.node.applier.lessor.detach(LEASE, key)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(type(member.node.local), "is_leader", False)
+        patch.setattr(member.node.local, "renews_leases", lambda _: False)
+        patch.setattr(member.node.reads, "read_barrier", catch_up)
+        patch.setattr(member.node.peers, "repeat_at_leader", AsyncMock(return_value=b"600"))
+        await expect(member, "user", calls("Lease", "LeaseKeepAlive", ID=LEASE), OK)
+
+
 async def test_no_password_is_hashed_for_other_users_than_root(empty, monkeypatch):
     monkeypatch.setattr(passwords.Passwords, "hash", hashing := AsyncMock(return_value=""))
     await expect(empty, "user", calls("Auth", "UserAdd", name="new", password="new"), DENIED)

@@ -24,9 +24,8 @@ class Follower:
         self.link = asyncio.Event()
         self.link.set()
         self.user = Identity("user", leader.node.applier.auth.revision)
-        self.forward = Renewals(
-            SimpleNamespace(leader=2, is_leader=False), None, self, None
-        ).forward
+        self.renewals = Renewals(SimpleNamespace(leader=2, is_leader=False), None, self, None)
+        self.forward = self.renewals.forward
 
     def serve(self, *_):
         pass
@@ -91,6 +90,14 @@ async def test_a_recorded_time_has_to_leave_the_log_first(follower):
 async def test_an_older_leader_is_asked_for_each_renewal(follower):
     follower.error = RpcError(Code.UNIMPLEMENTED, "pykvd: unknown peer call")
     assert await follower.renew(OWN, OWN) == [None, None]
+
+
+async def test_no_request_outlives_the_member(follower):
+    follower.link.clear()
+    renewed = follower.renew(OWN)
+    await turn()
+    follower.renewals.stop()
+    assert await renewed == await follower.renew(OWN) == [None]
 
 
 async def test_a_slow_response_and_a_caller_that_leaves_hold_back_no_other_renewal(follower):
