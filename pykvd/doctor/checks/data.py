@@ -114,8 +114,9 @@ def _way_to_room(member: MemberFacts) -> str:
     compacted = member.metrics.value("etcd_debugging_mvcc_compact_revision")
     if compacted == revision or member.metrics.value("pykvd_store_keys_with_history") == 0:
         # The holes that a compaction leaves in pages count as in use.
-        holes = " (defragment first, unless you have since the last one)" * ((compacted or 0) > 0)
-        return f"live keys fill the store, so a compaction frees nothing{holes}: {LIVE_KEYS}"
+        first = "defragment first, unless you have since the last compaction; only then "
+        advice = first + LIVE_KEYS if (compacted or 0) > 0 else LIVE_KEYS
+        return f"live keys fill the store, so a compaction frees nothing: {advice}"
     return (
         f"drop all history with `pykvctl compaction --physical {revision or 'REVISION'}`, then "
         f"{defragment} (if you still have a deletion to undo, compact only to the revision before "
