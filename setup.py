@@ -23,7 +23,6 @@ COMPILED = [
     "pykvd/api/v3/kv.py",
     "pykvd/api/v3/lease.py",
     "pykvd/api/v3/observer.py",
-    "pykvd/api/v3/renewals.py",
     "pykvd/api/v3/watch.py",
     "pykvd/api/v3/writes.py",
     "pykvd/cluster/node/write/apply_queue.py",
