@@ -118,7 +118,7 @@ auth init
 #: Commands that go on or draw, and a part of what they show.
 ON_A_TERMINAL = {
     "--help": "doctor",
-    "doctor": "default leads",
+    "doctor": "leader: default",
     "top": "default",
     "watch k --rev=1": "PUT",
     "elect e candidate": "candidate",
