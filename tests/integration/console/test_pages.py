@@ -87,10 +87,10 @@ def test_every_page_fits_a_phone(browser: Browser, server: Server) -> None:
 def test_every_page_has_the_verdict(tab: Console) -> None:
     for address in ADDRESSES:
         banner = tab.open(address).locator("#verdict")
-        banner.get_by_text("default leads").wait_for(state="attached")
+        banner.get_by_text("leader: default").wait_for(state="attached")
     banner.click()
     # Findings about the machine's load come and go, so the page gets a verdict that stays.
-    verdict = get(tab.url.split("/")[2], "/doctor").json | {"summary": "a steady verdict"}
+    verdict = get(tab.url.split("/")[2], "/doctor").json | {"headline": "a steady verdict"}
     tab.page.route("**/doctor", lambda route: route.fulfill(json=verdict))
     tab.page.evaluate("document.dispatchEvent(new Event('contact'))")
     banner.get_by_text("a steady verdict").wait_for(state="attached")
