@@ -56,7 +56,7 @@ class FastElection:
         self._raft = raft
         self._connected: set[int] = set()
         #: Ticks for which the election of this term may still be in progress.
-        self._electing = 0
+        self._electing = raft.config.election_ticks if _has_missed_two_terms(raft) else 0
         #: None while this member is unfit to lead.
         self.priority: int | None = None
         #: Whether the leader's heartbeats allow replacing it before the random timeout.
@@ -217,6 +217,14 @@ class FastElection:
     def _is_majority(self, others: set[int]) -> bool:
         votes = dict.fromkeys((self._raft.id, *others), True)
         return self._raft.vote_result(votes) is VoteResult.WON
+
+
+def _has_missed_two_terms(raft: Raft) -> bool:
+    """Whether a member starts without having applied anything of this term or the one before.
+
+    One in a crash loop does. If it polled at each start, the others would never time out.
+    """
+    return (raft.log.term(raft.log.applied) or 0) < raft.term - 1
 
 
 def _rank(request: Message) -> list[int]:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import errno
+
 import pytest
 
 from pykvd.pb import rpc_pb2 as rpc
@@ -176,6 +178,35 @@ def test_a_poll_yields_to_a_member_of_0_4_that_asks_at_the_same_time():
             old = script.world.members[3]
             old.loop.run(lambda node=old.node: (node.raft.campaign(), node.driver.process()))
             next_election(script)
+
+
+@pytest.mark.in_ci("1-*")
+@pytest.mark.parametrize("previous", [(), (2,), (2, 3)])
+@pytest.mark.parametrize("writes", [1, 2])  # the second puts the first one's commit into the log
+@pytest.mark.parametrize("seed", range(5))
+def test_a_leader_in_a_crash_loop_leaves_the_election_to_the_others(seed, writes, previous):
+    with cluster(seed=seed, previous=previous) as script:
+        broken, healthy = settled(script), script.followers[0]
+        script.world.faults.heal()  # from now on a failed member restarts within the timeout
+        broken.disk.error = errno.ENOSPC, ("store",)
+        for _ in range(writes):
+            script.put(broken, b"k1")
+        script.run(6 * ELECTION_SECONDS)
+        term, life = healthy.node.raft.term, broken.life
+        script.run(2 * ELECTION_SECONDS)
+        assert healthy.node.raft.term == term
+        assert broken.life > life + 2
+        script.put(healthy, b"k2")
+
+
+def test_a_crash_of_all_just_after_an_election_is_no_crash_loop():
+    with cluster() as script:
+        settled(script).kill()
+        for process in script.members:
+            process.disk.hung.add("store")
+        script.put(script.leader, b"k1")
+        restart(*script.members)
+        assert next_election(script)[0] < AT_ONCE
 
 
 # False evidence
