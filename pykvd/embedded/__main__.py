@@ -23,6 +23,7 @@ from pykvd.store.wal import WalError
 PORTS = (2379, 2380, 22379, 22380, 32379, 32380)
 #: Seconds between looks for members that have ended by themselves.
 INTERVAL = 0.5
+SIGNALS = (signal.SIGINT, signal.SIGTERM)
 
 
 @click.command()
@@ -40,16 +41,19 @@ def main(data_dir: str, ports: tuple[int, ...], log_level: str) -> None:
     """Run three members on this machine, without TLS or users. Ctrl-C stops them."""
     if len(set(ports)) < len(ports) or not data_dir:
         raise click.UsageError("the ports must differ, and --data-dir must not be empty")
-    for number in (signal.SIGINT, signal.SIGTERM):
-        signal.signal(number, signal.default_int_handler)
+    for number in SIGNALS:
+        signal.signal(number, _interrupt_once)
     pairs = list(zip(ports[::2], ports[1::2], strict=True))
     cluster = BackgroundCluster(len(pairs), Config(), Path(data_dir), ports=pairs)
+    started = False
     try:
         # The log ends first: members that are ended together would complain of each other.
         with open_log(log_level, "console", background=True):
             for handler in logging.getLogger(ROOT).handlers:
+                handler.addFilter(lambda record: started or not _is_early_dial(record, cluster))
                 handler.addFilter(_name_member)
             cluster.start()
+            started = True
             click.echo(_welcome(cluster, data_dir))
             _wait(cluster)
     except KeyboardInterrupt:
@@ -63,6 +67,19 @@ def main(data_dir: str, ports: tuple[int, ...], log_level: str) -> None:
         cluster.close()
 
 
+def _interrupt_once(*_: object) -> None:
+    """A signal to the process group comes twice, because make passes it on."""
+    for number in SIGNALS:
+        signal.signal(number, lambda *_: None)
+    raise KeyboardInterrupt
+
+
+def _is_early_dial(record: logging.LogRecord, cluster: BackgroundCluster) -> bool:
+    """Whether a member does not listen yet; if it never does, `start` raises the reason."""
+    refusals = [f"{each.config.listen_peer_urls[0]}: connection refused" for each in cluster]
+    return isinstance(record.msg, Event) and record.msg.fields.get("error") in refusals
+
+
 def _name_member(record: logging.LogRecord) -> bool:
     """Begin a line's text with the member whose thread writes it."""
     thread, _, name = (record.threadName or "").partition(" ")
@@ -73,10 +90,12 @@ def _name_member(record: logging.LogRecord) -> bool:
 
 def _welcome(cluster: BackgroundCluster, data_dir: str) -> str:
     pykvctl = Path(sys.executable).with_name("pykvctl")
+    if pykvctl.parent.parent.is_relative_to(Path.cwd()):
+        pykvctl = pykvctl.relative_to(Path.cwd())
     return f"""
 Three members are running, with their data in {data_dir}.
 In another terminal:
-  {pykvctl} --endpoints {",".join(cluster.endpoints)} member list -w table
+  {pykvctl} --endpoints {cluster.endpoints[0]} member list -w table
 The console is at http://{cluster.endpoints[0]}/ui
 Ctrl-C stops them.
 """

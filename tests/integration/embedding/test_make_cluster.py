@@ -36,11 +36,44 @@ def test_three_members_with_one_log_until_ctrl_c(tmp_path: Path) -> None:
                     client.put(f"run/{run}", "x")
                     assert client.count("run/", prefix=True) == run + 1
                 process.send_signal(ending)
+                process.send_signal(signal.SIGTERM)  # make passes on what the group got
                 assert process.wait(60) == 0
             finally:
                 process.kill()
         assert set(re.findall(r"\t(n\d): ", log.read_text())) == {"n1", "n2", "n3"}
-        assert "Traceback" not in log.read_text()
+        assert not re.search("Traceback|peer is unreachable", log.read_text())
+
+
+#: Runs `make cluster`'s module; n3 starts only when the others have dialled it and elected.
+LATE_MEMBER = """
+from pykvd.embedded.__main__ import BackgroundCluster, main
+
+def start(cluster, start=BackgroundCluster.start):
+    cluster[0].begin()
+    cluster[1].start()
+    start(cluster)
+
+BackgroundCluster.start = start
+main()
+"""
+
+
+def test_a_member_that_starts_last_is_not_unreachable_but_an_absent_one_is(tmp_path: Path) -> None:
+    absent, *ports = (str(free_port()) for _ in range(7))
+    line, log = [sys.executable, "-c", LATE_MEMBER, "--ports", *ports], tmp_path / "log"
+    with (
+        log.open("w") as file,
+        subprocess.Popen(line, cwd=tmp_path, stdout=file, stderr=file) as process,
+    ):
+        try:
+            wait_until(lambda: "Ctrl-C" in log.read_text(), "the cluster", pause=0.05)
+            with Client(f"127.0.0.1:{ports[0]}", timeout=60) as client:
+                client.cluster.add([f"http://127.0.0.1:{absent}"], learner=True)
+            warning = re.compile(r"peer is unreachable.*:(\d+): connection refused")
+            wait_until(lambda: absent in warning.findall(log.read_text()), "the warning")
+        finally:
+            process.kill()
+    assert set(warning.findall(log.read_text())) == {absent}
 
 
 def test_a_port_in_use_is_named(tmp_path: Path) -> None:
