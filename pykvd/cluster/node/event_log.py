@@ -119,7 +119,7 @@ class EventLog:
         _log.info(
             self._kept(f"{_DONE[change.action]} {self.name(member.id)}"),
             peer_urls=member.peer_urls,
-            votes=not member.is_learner,
+            votes=member in self._membership.voters,
         )
 
     def leaderless(self, network: Network | None) -> str:

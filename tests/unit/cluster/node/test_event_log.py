@@ -45,6 +45,7 @@ def test_members_that_come_and_go_are_named(told: pytest.LogCaptureFixture) -> N
         "promoted member http://n12:2380 (c)",
         "removed member n11 (b)",
     ]
+    assert [each.msg.fields["votes"] for each in told.records] == [False, True, False]
     assert [line.text for line in event_log.lines] == messages(told)
 
 
