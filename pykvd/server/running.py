@@ -377,12 +377,14 @@ class RunningMember:
         from pykvd.cluster.peer import PeerLimits, PeerNetwork  # noqa: PLC0415
 
         local = handler.local
+        # A lost connection starts an election, so silence must not end one before the timeout.
+        timeout = max(PeerLimits().keepalive_timeout, local.config.election_timeout)
         self._network = (self._network_type or PeerNetwork)(
             member_id=local.member_id,
             cluster_id=local.cluster_id,
             handler=handler,
             scratch=local.directory / "incoming",
-            limits=PeerLimits(max_connections=connections(is_peer=True)),
+            limits=PeerLimits(max_connections=connections(is_peer=True), keepalive_timeout=timeout),
             tls=(self._tls or _member_tls(self._config, self.directory)).dialler,
         )
         self._closing.push_async_callback(self._network.close)

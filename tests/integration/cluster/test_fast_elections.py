@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import subprocess
 import sys
+import time
 
 import pytest
 
 from pykvd.client import Client
+from pykvd.cluster.peer import PeerLimits
 from tests.harness import wait_until
 from tests.integration.cluster.cluster import clustered
 
@@ -31,6 +33,16 @@ def test_clients_of_a_killed_leader_go_on(cluster):
         flags = [f"--endpoints={','.join(endpoints)}", f"--command-timeout={PATIENCE}s"]
         subprocess.run([sys.executable, "-m", "pykvctl", *flags, "put", "key", "after"], check=True)
         assert client.get("key").value == b"after"
+
+
+def test_a_leader_that_answers_no_ping_keeps_its_whole_election_timeout(cluster):
+    leader, limits = cluster.leader(), PeerLimits()
+    leader.pause()
+    time.sleep(1.5 * (limits.keepalive_interval + limits.keepalive_timeout))
+    leader.resume()
+    with Client(leader.endpoint, timeout=PATIENCE) as client:
+        client.put("key", "after")
+    assert cluster.leader() is leader
 
 
 def test_a_restarted_majority_elects_and_logs_its_connections(cluster):
