@@ -90,6 +90,8 @@ class Life:
         print(kind, [pod.name for pod in some], "beside", survivor.name)
         if kind == "shrink":
             remove(survivor, some[0].id)
+            wait_until(lambda: not some[0].running, "the removed member's end")
+            (some[0].data / "member" / "left").unlink()  # or it stays out
             return
         if kind == "cut":
             self.cut(some)
