@@ -164,9 +164,9 @@ def verify(session: Session, args: list[str], key_file: str) -> None:
     "retire",
     usage="retire [options] <url>",
     short_help="Retires a timeline whose store is permanently gone",
-    help="Accepts the loss of the timeline's data: restores use it only with --timeline, and the\n"
-    "successor's retention policy applies to it. The command deletes nothing. If the store\n"
-    "resumes its backups, its timeline is no longer retired.",
+    help="Accepts the loss of what the successor lacks of the timeline's data. Restores choose\n"
+    "the successor by default, and its retention policy applies to both. The command deletes\n"
+    "nothing. If the store resumes its backups, its timeline is no longer retired.",
 )
 @flag("--timeline", type=STRING, default="", help="The timeline whose store is gone")
 @flag("--successor", type=STRING, default="", help="The timeline of the store that is in use")

@@ -151,7 +151,7 @@ def _run(session: Session, job: Revert, prefix: bytes, *, dry_run: bool, keys_on
         for line in _summary(job.result(), dry_run=dry_run):
             session.streams.line(line)
         if back := take_back():
-            session.streams.line(f"`{back}` takes this back, and all later writes")
+            session.streams.line(f"`{back}` undoes this and all later writes")
 
 
 def _command(session: Session, prefix: bytes, revision: int, *, prune: bool) -> str:

@@ -227,7 +227,7 @@ class Revert:
         back = spell(self._prefix, self._start, prune=True)
         return (
             f"at least {self._writer.written} keys are reverted; `{rest}` does the rest while that "
-            f"revision is not compacted, and `{back}` takes this back"
+            f"revision is not compacted, and `{back}` undoes this"
         )
 
 

@@ -179,7 +179,7 @@ class Catalog:
         whole = [each for each in histories if not all(e.keys_only for e in found[each])]
         rest = [each for each in histories if found[each] and each not in whole]
         if rest and not whole:
-            return f"{' or '.join(map(self.describe, rest))}, for only the keys"
+            return f"{' or '.join(map(self.describe, rest))} (keys only)"
         partly = (self.describe(each, "keys only, ") for each in rest)
         return " or ".join([*map(self.describe, whole), *partly])
 
@@ -188,7 +188,7 @@ class Catalog:
         since, until = show_time(history.oldest.until), show_time(history.newest.until)
         origin = self.succession.origin(history)
         if self.succession.was_shared(history):
-            origin += ", continued by the original or a copy"
+            origin += ", its last writes may be a clone's"
         return (
             f"{history.id.short} ({remark}cluster {history.id.cluster_id:x}, revision "
             f"{history.newest.last} at {until}) [since {since}, {origin}]"

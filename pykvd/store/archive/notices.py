@@ -54,9 +54,9 @@ def of_kept(catalog: Catalog, history: RestorableHistory, place: str) -> Notice 
     if not kept:
         return None
     return Notice(
-        f"timeline {history.id.short} does not prune those of stores that may still run: "
+        f"the retention policy of timeline {history.id.short} skips timelines that may be in use: "
         f"{' and '.join(map(catalog.describe, kept))}",
-        f"if such a store is gone for good, run {_retire(history, kept, place)}",
+        f"if their store is permanently gone, run {_retire(history, kept, place)}",
     )
 
 

@@ -131,7 +131,7 @@ def test_a_compaction_names_backups_and_the_way_back(make, own_server, monkeypat
         with pytest.raises(errors.Compacted, match="backup restore --into") as stop:
             db.revert("", revision=good)
     assert set(values(db).values()) == {b"good", b"bad"}
-    back = re.search(r"revision=(\d+), prune=True\)` takes this back", stop.value.__notes__[-1])
+    back = re.search(r"revision=(\d+), prune=True\)` undoes this", stop.value.__notes__[-1])
     db.revert("", revision=int(back[1]), prune=True)
     with pytest.raises(errors.Compacted, match="backup restore --into"):
         db.revert("", revision=good)

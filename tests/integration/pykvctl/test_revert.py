@@ -50,7 +50,7 @@ newer keys that stay: 1; --prune deletes them
 keys that have or had a lease, neither changed nor put back: 1
 """
     assert cli(*words, "--dry-run") == report.replace("reverted", "would revert")
-    back = f"`pykvctl revert /a/ --rev {start} --prune` takes this back, and all later writes\n"
+    back = f"`pykvctl revert /a/ --rev {start} --prune` undoes this and all later writes\n"
     assert warned(cli, *words) == (report + back, "", 0)
     found = json.loads(cli(*words, "--prune", "-w", "json"))
     assert [each["type"] for each in found["changes"]] == ["removed"]
@@ -68,7 +68,7 @@ def test_the_named_command_takes_it_back(client, server, prefix):
     flags = f"--endpoints={server.endpoint}", f"--rev={good}", "--prune", "--any-prefix"
     out, _, status = run_cli(["revert", *flags, "--", os.fsdecode(prefix)], {})
     assert (status, values(client)) == (0, then)
-    back = named(out.decode(), " takes this back")
+    back = named(out.decode(), " undoes this")
     assert server.endpoint in back
     assert (run_cli(back, {})[2], values(client)) == (0, before)
 
@@ -85,7 +85,7 @@ def test_after_a_stop_it_goes_on_or_back(client, cli, monkeypatch, failure):
     assert f"at least {list(values(app).values()).count(b'good')} keys are reverted" in err
     cli(*named(err, " does the rest"))
     assert values(app) == MANY
-    cli(*named(err, " takes this back"))
+    cli(*named(err, " undoes this"))
     assert values(app) == dict.fromkeys(MANY, b"bad")
 
 
