@@ -22,7 +22,9 @@ theme:
     - navigation.sections
 
 plugins:
-  - search
+  - search:
+      # By default, punctuation counts as part of the word beside it.
+      separator: '[\s\-,:;()"]+|\.(?!\w)'
   - offline
 
 hooks: [scripts/site_hooks.py]
