@@ -178,8 +178,6 @@ class Catalog:
         found = {each: [*filter(includes, self._alone(each))] for each in histories}
         whole = [each for each in histories if not all(e.keys_only for e in found[each])]
         rest = [each for each in histories if found[each] and each not in whole]
-        if rest and not whole:
-            return f"{' or '.join(map(self.describe, rest))} (keys only)"
         partly = (self.describe(each, "keys only, ") for each in rest)
         return " or ".join([*map(self.describe, whole), *partly])
 
