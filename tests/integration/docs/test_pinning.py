@@ -37,8 +37,14 @@ def version_file(tmp_path: Path) -> str:
 
 def test_the_changelog_names_the_commit_of_each_release() -> None:
     changelog = (ROOT / "CHANGELOG.md").read_text()
-    assert dict(re.findall(r"(?m)^\| ([\d.]+) \| `(\w+)` \|$", changelog)) == RELEASES
-    _newest, *earlier = re.findall(r"(?m)^## \[(.*?)]", changelog)  # no commit can name itself
+    commits = dict(re.findall(r"(?m)^\| ([\d.]+) \| `(\w+)` \|$", changelog))
+    newest, *earlier = re.findall(r"(?m)^## \[(.*?)]", changelog)
+    # No commit can name itself, so the newest release gets its row afterwards.
+    if commit := commits.pop(newest, None):
+        command = ["git", "show", f"{commit}:CHANGELOG.md"]
+        named = subprocess.check_output(command, cwd=ROOT, text=True)
+        assert re.search(rf"(?m)^## \[{newest}] - \d", named)
+    assert commits == RELEASES
     assert set(earlier) <= RELEASES.keys()
 
 
