@@ -224,11 +224,17 @@ class StoreMachine(RuleBasedStateMachine):
         self.disk.commit()
         self.committed = self.model.copy()
         before = self.disk.store.index
+        # What a sweep has taken from the index, but not yet from the file, is indexed again.
+        past = dict(before.past)
+        for record_id, framed in self.disk.backend.scan(0, (1 << 96) - 1):
+            if record_id in self.disk.store.unindexed:
+                key = parse(framed).key
+                past[key] = sorted([*past.get(key, ()), record_id])
         self.disk.close()
         self.disk.open()
         self.sweeping = None
         after = self.disk.store.index
-        assert (after.live, after.past) == (before.live, before.past)
+        assert (after.live, after.past) == (before.live, past)
 
     @rule(really=st.sampled_from((True, False, False)))
     def crash(self, really: bool) -> None:
