@@ -10,6 +10,7 @@ FOUND_SOON = (
     "empty page ends stream",
     "progress before start",
     "old id given again",
+    "sweep beside reads",
 )
 SOON = 20
 

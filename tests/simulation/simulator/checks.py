@@ -29,6 +29,7 @@ class Checks:
         self.raft = RaftChecks()
         self.truth = Truth()
         self.commands = CommandChecks(world)
+        self._swept: dict[int, tuple[object, int]] = {}
         self._reached: dict[int, int] = {}
 
     def opened(self, process: Process, storage: Storage) -> None:
@@ -96,6 +97,19 @@ class Checks:
         altered = process.serving and process.node.store.backend.altered
         if altered and process is not self._world.rot.victim:
             raise Violation(f"m{process.id} takes its intact store for corrupt: {altered}")
+        if process.serving:
+            self._check_sweep(process)
+
+    def _check_sweep(self, process: Process) -> None:
+        """No sweep passes a held revision. Few reads last long enough to show it themselves."""
+        store = process.node.store
+        index, before = self._swept.get(process.id, (None, 0))
+        self._swept[process.id] = store.index, store.swept_revision
+        # A store from a snapshot has another index, and may lack what is held.
+        if index is store.index and any(
+            before <= held < store.swept_revision for held in store._held.values()
+        ):
+            raise Violation(f"m{process.id} sweeps a revision that a read holds")
 
     def loaded(self, process: Process) -> None:
         """A member read its store's file; it must hold what others had at its applied index."""
