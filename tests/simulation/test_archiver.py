@@ -25,6 +25,7 @@ from tests.harness.excuses import assert_few_skip
 from tests.harness.models import new_seeds, seeds
 from tests.simulation.simulator.archive_catching_up import run_slow
 from tests.simulation.simulator.archive_checks import EXCUSED
+from tests.simulation.simulator.archive_clocks import SECOND, Jump
 from tests.simulation.simulator.archive_world import (
     CALM,
     LAG_SECONDS,
@@ -85,6 +86,19 @@ def test_a_compaction_drops_times_before_a_restarted_leader_has_archived_them():
         at(12.0, reader.close)
         run_world(world)
     assert world.counts["covered time that its writer could not date"]
+
+
+def run_with_a_corrected_clock() -> ArchiveWorld:
+    """A leader's clock is an hour behind until it is set right; few seeds draw just that."""
+    with archiving():
+        world = ArchiveWorld(0, calm=replace(CALM, size=1, seconds=12.0))
+        world.jumping.jumps.append(Jump(0, -3600 * SECOND, 0.0, 5.0, one_write=False))
+        run_world(world)
+    return world
+
+
+def test_the_times_that_a_clock_skips_restore_no_wrong_state() -> None:
+    assert run_with_a_corrected_clock().counts["restored"]
 
 
 def test_a_leader_archives_nothing_until_a_majority_has_its_mark() -> None:
@@ -241,6 +255,7 @@ def test_a_planted_fault_is_found(
 ) -> None:
     plant(monkeypatch)
     with pytest.raises(SeedFailed, match="Violation") as found:  # noqa: PT012
+        run_with_a_corrected_clock()
         for seed in range(200):
             run_archive(seed)
     print(str(found.value).splitlines()[0][:200])
