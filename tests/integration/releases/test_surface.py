@@ -15,6 +15,7 @@ ADDED_NONE = {
     "0.7.0": {"flag", "route"},
     "0.8.0": {"route"},
     "0.9.0": {"route"},
+    "0.10.0": {"route"},
 }
 
 
