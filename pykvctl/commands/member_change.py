@@ -50,10 +50,14 @@ def add(session: Session, args: list[str], peer_urls: str, learner: bool) -> Non
 def remove(session: Session, args: list[str]) -> None:
     """Remove a member."""
     member_id = _named(session, args)
+    # Afterwards no member can tell whether it was running.
+    before = survey(session, min(session.timeout_s, advice.SURVEY_S) / 2)
 
     request = rpc.MemberRemoveRequest(ID=member_id)
     with _changing(session, MEMBER_REMOVE, request, session.timeout_s) as answer:
         session.printer.member_change(member_id, "removed from", answer)
+    for text in advice.after_removing(member_id, before):
+        session.warn(text)
 
 
 @command("leave", usage="leave", short_help="Removes the member at the endpoint from the cluster")

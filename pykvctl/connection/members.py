@@ -5,7 +5,7 @@ from contextlib import suppress
 from io import BytesIO
 from typing import Any
 
-from pykvctl.connection.client import Client
+from pykvctl.connection.client import Client, seconds
 from pykvctl.connection.endpoints import Endpoint
 from pykvctl.errors import BadArgumentsError, CommandError, ReportedError, RequestError
 from pykvctl.session import Session
@@ -45,10 +45,10 @@ def known_members(client: Client, timeout_s: float) -> list[rpc.Member]:
     return list(next(found, rpc.MemberListResponse()).members)
 
 
-def survey(session: Session) -> list[pb.MemberStatus]:
+def survey(session: Session, timeout_s: float = advice.SURVEY_S) -> list[pb.MemberStatus]:
     """All members with their statuses, for advice; empty if the server cannot tell."""
     client = session.client
-    return client.run(advice.survey(client.engine, client.engine.deadline(advice.SURVEY_S)))
+    return client.run(advice.survey(client.engine, client.engine.deadline(seconds(timeout_s))))
 
 
 def find_member(session: Session, word: str, refusal: Callable[[ValueError], str] = str) -> int:

@@ -178,6 +178,17 @@ def after_adding(answer: rpc.MemberAddResponse, name: str = "") -> Iterator[str]
             )
 
 
+def after_removing(member_id: int, before: Sequence[pb.MemberStatus]) -> Iterator[str]:
+    """A warning if the member was down, and so has not recorded its removal."""
+    for each in before:
+        if member_id == each.member.ID and each.member.name and _is_down(each):
+            yield (
+                f"{visible(each.member.name)} is down. If it starts again with --join, it rejoins "
+                "as a new member. To keep it out, disable its service, or keep its data and make "
+                "an empty file member/left in its --data-dir"
+            )
+
+
 # Space and alarms
 
 
