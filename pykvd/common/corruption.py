@@ -33,3 +33,7 @@ class DamagedError(Exception):
 
     def __str__(self) -> str:
         return f"{self.text}; way out: {self.way_out}"
+
+
+class StaleError(DamagedError):
+    """The member lacks what it has acknowledged to the others, as after a rollback of its disk."""

@@ -164,7 +164,7 @@ HINTS = {
         "another --initial-cluster or token, or from a backup. If it is new, stop it, move its "
         "data directory away, and start it with the settings that `pykvctl member add` prints"
     ),
-    "the data-dir used by this member must be removed": (
+    "the data-dir used by this member must be removed(?!;)": (
         "to rejoin it, move its data directory away and start it; without --join, with the "
         "settings that `pykvctl member add` prints"
     ),

@@ -18,6 +18,7 @@ from pykvd.config.urls import format_urls
 
 DEFAULT_INITIAL_CLUSTER = f"{DEFAULT_NAME}={format_urls(DEFAULT_PEER_URLS)}"
 
+DEFAULT_TOKEN = "etcd-cluster"  # noqa: S105 - no secret
 _CLIENT = "discovery-config.client."
 
 
@@ -41,7 +42,7 @@ class ClusterOptions(Options):
         "new", choice("new", "existing"), "Form a new cluster, or join an existing one."
     )
     initial_cluster_token: str = option(
-        "etcd-cluster", TEXT, "Token that distinguishes clusters with the same addresses."
+        DEFAULT_TOKEN, TEXT, "Token that distinguishes clusters with the same addresses."
     )
     join: Strings = option(
         (),

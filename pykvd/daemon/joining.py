@@ -83,13 +83,15 @@ def _was_written(storage: Storage) -> bool:
 
 
 def separation(member: RunningMember, directory: str) -> OpenError | None:
-    """The error of a lone member whose `Config` reaches another cluster."""
+    """The error of a member that was always alone, and whose `Config` reaches another cluster."""
     node = member.node
-    if not node or len(node.local.membership.members) > 1 or not node.event_log.other_clusters:
+    if not node or not node.event_log.joinable:
+        return None
+    if len(node.local.membership.members) > 1 or node.local.membership.removed:
         return None
     option = node.event_log.listing_flag.removeprefix("--").replace("-", "_")
     return OpenError(
         f"it has a store of its own, and {option} reaches another cluster at "
-        f"{', '.join(node.event_log.other_clusters)}; stores are never merged. To join, stop its "
+        f"{', '.join(node.event_log.joinable)}; stores are never merged. To join, stop its "
         f"users and move {directory} away; `pykvctl export` and `import` can copy its keys"
     )

@@ -198,7 +198,7 @@ class _Daemon:
             if node := server._node:
                 node.feature_level.hold(holds=self._holds_level)
                 # Allow a few checks, so that of two lone stores the one that is starting gives up.
-                separate = separate + 1 if node.event_log.other_clusters else 0
+                separate = separate + 1 if node.event_log.joinable else 0
                 if separate > SEPARATE_CHECKS:
                     self._fails_if_separate(server)
 

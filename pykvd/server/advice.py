@@ -12,7 +12,7 @@ from threading import Thread
 from typing import TYPE_CHECKING
 
 from pykvd.cluster.autopilot.startup_policy import Cause
-from pykvd.common.corruption import FORCE_ADVICE
+from pykvd.common.corruption import FORCE_ADVICE, StaleError
 from pykvd.common.formats import BUMP_REVISION, NewerFormatError
 from pykvd.server.bootstrap import ForgottenError, directory_of
 from pykvd.store.archive import ArchiveError
@@ -34,7 +34,7 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
     from pathlib import Path
 
-    from pykvd.cluster.autopilot.startup_policy import MemberState
+    from pykvd.cluster.autopilot.reports import MemberState
     from pykvd.common.corruption import DamagedError
     from pykvd.config import Config
     from pykvd.store.datadir.directory import Directory
@@ -43,6 +43,10 @@ if TYPE_CHECKING:
 LISTING_S = 10.0
 _BUMP = (f"--bump-revision={BUMP_REVISION}", "--mark-compacted")
 SALVAGE = "to save what is intact in its store as a snapshot, with a list of what is not"
+_FROM_SURVIVOR = (
+    "if the majority is lost for good, first choose the running member with the highest raft "
+    f"index, {FORCE_ADVICE}"
+)
 
 
 def advise(config: Config, error: DamagedError, members: Sequence[Member] = ()) -> None:
@@ -59,6 +63,9 @@ def advise(config: Config, error: DamagedError, members: Sequence[Member] = ()) 
     if not members and store:
         members, is_sound = _read_members(store), is_sound and _is_sound(store)
     own = _member_id(directory, members, _own_urls(config))
+    if isinstance(error, StaleError) and len(members) > 1:
+        error.way_out = f"{_replacing(config, members, own)}; {_FROM_SURVIVOR}"
+        return
     aside, moved = _aside(directory)
     kept = str(moved / store.relative_to(directory.member)) if store else ""
     if is_sound and members:
@@ -92,7 +99,8 @@ def advise(config: Config, error: DamagedError, members: Sequence[Member] = ()) 
             f"member only, since each restore makes a cluster: `{restore}`; start it, and let the "
             "others join it without data"
         )
-    error.way_out = f"{_replacing(config, members, own)}; if the majority is lost for good, {steps}"
+    replacing = _replacing(config, members, own)
+    error.way_out = f"{replacing}; {_FROM_SURVIVOR}; only if no member is sound, {steps}"
 
 
 def _after_stop(config: Config, error: ForgottenError) -> str:
@@ -111,9 +119,17 @@ def _after_stop(config: Config, error: ForgottenError) -> str:
         own = _listed(config, [each for each in members if each != other])
         steps = _entering(config, members, own, update)
         return f"leave {other.name} as it is, and add this member to it: {steps}"
-    otherwise = (
-        f"if the majority is lost for good, first choose one of the running members, {FORCE_ADVICE}"
-    )
+    if error.cause is Cause.CLONE:
+        return (
+            f"to add this machine as a new member, with a --name of its own: "
+            f"{_entering(config, members, None)}; to make it a separate cluster, {FORCE_ADVICE}"
+        )
+    otherwise = _FROM_SURVIVOR
+    if error.cause is Cause.OLD_COPY:
+        otherwise += (
+            "; only to keep this member's data instead, and lose what the others have: stop them, "
+            "do that here, and add them without data"
+        )
     if error.cause is Cause.RESTORED:
         memory = OldCopy if OldCopy(directory.member).path.exists() else KnownCluster
         forget = _typed("rm", str(memory(directory.member).path))
@@ -166,6 +182,19 @@ def beside_cluster(config: Config, other: MemberState, *, has_keys: bool) -> dic
         "likely": f"this member {causes} --initial-cluster or --initial-cluster-token",
         "way_out": steps,
     }
+
+
+def beside_successor(config: Config, other: MemberState) -> str:
+    """Says that the cluster of `other` has removed this member by force, and both ways out."""
+    directory = directory_of(config)
+    kept, _ = directory.paths_aside()
+    back = f" (if --join has set them aside, first move {kept} back)" if config.join else ""
+    return (
+        f"{other.describe()} has forced a new cluster; way out: to keep that cluster, and lose "
+        f"the writes that it lacks: stop this member, {_entering(config, other.members, None)}; to "
+        "keep this member's cluster instead: stop the members of the other, and start those of "
+        f"this one on their data{back}"
+    )
 
 
 def _listed(config: Config, members: Sequence[Member]) -> Member | None:

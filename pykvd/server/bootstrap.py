@@ -8,14 +8,15 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from pykvd.cluster.autopilot import startup_policy
 from pykvd.cluster.autopilot.bootstrap import BootstrapMember
+from pykvd.cluster.autopilot.reports import MemberState, PeerReports
 from pykvd.common.corruption import DamagedError
 from pykvd.common.logs import get_logger
 from pykvd.config.urls import URL
 from pykvd.config.values import quote
 from pykvd.server.etcd_directory import conversion_advice
 from pykvd.server.peer_urls import missing_from, resolve, same_listeners, spelled
-from pykvd.server.rejoining import was_set_aside
-from pykvd.store.datadir.directory import Directory, State
+from pykvd.server.rejoining import removal_marks, was_set_aside
+from pykvd.store.datadir.directory import Directory, State, record_leaving
 from pykvd.store.datadir.known_cluster import KnownCluster
 from pykvd.store.datadir.storage import Bootstrap, Identity
 from pykvd.store.membership import Member, cluster_id, member_id
@@ -65,7 +66,8 @@ class ForgottenError(BootstrapError, DamagedError):
     """
 
     def __init__(self, stop: startup_policy.Stop) -> None:
-        super().__init__(f"member {stop.member.id:x} {stop.cause.value}")
+        text = f"member {stop.member.id:x} {stop.cause.value}"
+        super().__init__(f"{text} (according to {stop.witness.describe()})")
         self.cause = stop.cause
         self.member = stop.member
         self.witness = stop.witness
@@ -86,6 +88,8 @@ def refusal_of(stop: startup_policy.Stop, memory: KnownCluster) -> BootstrapErro
     names = ", ".join(each.name for each in stop.witness.members if each.started)
     with suppress(OSError):
         memory.note(f"the cluster has gone on with {names or 'other members'}")
+        if stop.cause is startup_policy.Cause.CLONE:
+            record_leaving(memory.path.parent)  # or it would rejoin once its original is removed
     return ForgottenError(stop)
 
 
@@ -161,6 +165,8 @@ async def _join_or_bootstrap(
     acceptor = BootstrapAcceptor(own, config.initial_cluster_token, member / PROMISES, config.join)
     if was_set_aside(config):
         acceptor.known_cluster.note("it was a member, and has set its data aside")
+    for mark in removal_marks(member.parent):
+        acceptor.removed_from = mark.read_text(errors="replace")
     unary: dict[str, UnaryHandler] = {
         wire.MEET: acceptor.serve,
         wire.MEMBERS: acceptor.refuse_members,
@@ -184,14 +190,12 @@ async def ask_others(
 ) -> startup_policy.Decision:
     """Ask all other members once whether they have seen this one run; one alone may lag behind."""
     number, identity = bootstrap.identity
-    own = startup_policy.MemberState(identity, tuple(bootstrap.members), member_id=number)
-    heard = startup_policy.PeerReports({})
+    own = MemberState(identity, tuple(bootstrap.members), member_id=number)
+    heard = PeerReports({})
     if urls := [url for each in own.members if each.id != number for url in each.peer_urls]:
         from pykvd.cluster.discovery.survey import Survey  # noqa: PLC0415 - one without others starts sooner
 
-        heard = startup_policy.PeerReports(
-            await Survey(None, tls, timeout=ASKING_TIMEOUT).ask_all(None, urls)
-        )
+        heard = PeerReports(await Survey(None, tls, timeout=ASKING_TIMEOUT).ask_all(None, urls))
     return startup_policy.decide(
         startup_policy.Data(own, is_blank=True, remembered=remembered), heard
     )

@@ -9,7 +9,8 @@ from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, TypeAlias
 
-from pykvd.common.corruption import DamagedError
+from pykvd.cluster.autopilot.startup_policy import Cause
+from pykvd.common.corruption import DamagedError, StaleError
 from pykvd.common.etcd.errors import RpcError
 from pykvd.common.files import durable, pinned_paths
 from pykvd.common.files.oserrors import opening
@@ -19,8 +20,8 @@ from pykvd.common.tasks import shield
 from pykvd.common.timer_coalescing import sleep_on_beat
 from pykvd.config.paths import check_data_dir
 from pykvd.raft import InvariantError
-from pykvd.server.bootstrap import MismatchError, directory_of
-from pykvd.server.rejoining import may_rejoin, set_aside, stay_out
+from pykvd.server.bootstrap import ForgottenError, MismatchError, directory_of
+from pykvd.server.rejoining import mark_removed, may_rejoin, removal_marks, set_aside, stay_out
 from pykvd.server.running import (
     FORCE_ONCE,
     OthersLostError,
@@ -128,7 +129,7 @@ class Lifecycle:
         # A loss may first show as another error, even as corruption.
         error = self._pins.loss() or error
         if isinstance(error, InvariantError):
-            error = DamagedError(f"the log does not fit what the other members have: {error}")
+            error = StaleError(f"the log does not fit what the other members have: {error}")
         if isinstance(error, DamagedError):
             from pykvd.server.advice import advise  # noqa: PLC0415 - sound members start without
 
@@ -161,6 +162,8 @@ class Lifecycle:
         pinned_paths.verify(member.parent)
         self._record_forcing()
         (member / LEFT).unlink(missing_ok=True)  # still a member, so a request to leave failed
+        for mark in removal_marks(member.parent):
+            mark.unlink()
         self.serving = True
         if not self.up.done():
             self.up.set_result(None)
@@ -178,18 +181,22 @@ class Lifecycle:
             durable.sync(directory)
 
     def _rejoins(self, error: BaseException) -> bool:
+        if isinstance(error, ForgottenError) and error.cause is Cause.CLONE:
+            return False  # it never was a member
         removed_before = isinstance(error, RemovedError) and not self.serving
         unusable = removed_before or isinstance(error, DamagedError)
         return unusable and may_rejoin(self._config, error)
 
     async def _replace(self, error: BaseException) -> None:
         self.serving = False
+        identity = self.member.node.local.identity if self.member.node else ""
         self._closing = asyncio.create_task(self.member.stop(None))
         await shield(self._closing)
         directory = self.member.directory
         if isinstance(error, RemovedError):
             self.member.waiting_for = f"it has left its cluster; delete {directory.member / LEFT}"
             await stay_out(directory)
+            mark_removed(directory, identity)
         if isinstance(error, OthersLostError):
             self._config = replace(self._config, force_new_cluster=True)
         else:

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 from pykvd.common.corruption import DamagedError
 from pykvd.common.files import durable, owners, pinned_paths
 from pykvd.common.logs import get_logger
-from pykvd.store.datadir.directory import ASIDE, LEFT, Directory
+from pykvd.store.datadir.directory import ASIDE, LEFT, WAS_REMOVED, Directory
 from pykvd.store.wal import DataDirLock
 from pykvd.store.wal.log import segment_paths
 
@@ -77,6 +77,16 @@ def set_aside(directory: Directory, reason: BaseException) -> None:
         kept_as=kept,
         reason=reason.text if isinstance(reason, DamagedError) else str(reason),
     )
+
+
+def mark_removed(directory: Directory, identity: str) -> None:
+    """Record which cluster has removed the member, before its data are set aside."""
+    durable.write_file(directory.member / WAS_REMOVED, identity.encode())
+
+
+def removal_marks(data_dir: Path) -> list[Path]:
+    """The files that say that this member was removed, and has not been in a cluster since."""
+    return sorted(data_dir.glob(f"member*/{WAS_REMOVED}"))
 
 
 def was_set_aside(config: Config) -> bool:

@@ -371,7 +371,9 @@ class RunningMember:
 
     def _report_removal(self) -> None:
         is_connected = self.node and (self.node.local.leader or self.node.local.removed)
-        self._on_failure((RemovedWhileConnectedError if is_connected else RemovedError)(REMOVED))
+        replaced = self.node and self.node.event_log.replaced
+        text = f"{REMOVED}; {replaced}" if replaced else REMOVED
+        self._on_failure((RemovedWhileConnectedError if is_connected else RemovedError)(text))
 
     def _make_network(self, handler: PeerEvents) -> PeerNetwork:
         from pykvd.cluster.peer import PeerLimits, PeerNetwork  # noqa: PLC0415
@@ -386,6 +388,7 @@ class RunningMember:
             scratch=local.directory / "incoming",
             limits=PeerLimits(max_connections=connections(is_peer=True), keepalive_timeout=timeout),
             tls=(self._tls or _member_tls(self._config, self.directory)).dialler,
+            token=self._config.initial_cluster_token,
         )
         self._closing.push_async_callback(self._network.close)
         return self._network

@@ -1,17 +1,20 @@
 """Applies `startup_policy` to a member with data: before it votes or leads, and while it runs.
 
-The member asks the addresses of --join, without a leader also the members that it knows, and while
-it has always been alone those of --initial-cluster. Its questions tell members without data that
-the cluster exists and where; the answers tell it where the others have moved.
+The member asks the addresses of --join, the members that it cannot connect to (all of them while it
+has no leader), and while it has always been alone those of --initial-cluster. Its questions tell
+members without data that the cluster exists and where; the answers tell it where others have moved.
 """
 
 from __future__ import annotations
 
 import asyncio
 import json
+from contextlib import suppress
 from typing import TYPE_CHECKING, NamedTuple
 
-from pykvd.cluster.autopilot import startup_policy
+from pykvd.cluster.autopilot import relations, startup_policy
+from pykvd.cluster.autopilot.contacts import Contacts
+from pykvd.cluster.autopilot.reports import MemberState, PeerReports
 from pykvd.common.etcd.errors import Code, Failure, RpcError
 from pykvd.common.files import durable
 from pykvd.common.hints import hint_field
@@ -21,11 +24,11 @@ from pykvd.common.timer_coalescing import on_beat
 from pykvd.server.addresses import advertised
 from pykvd.server.bootstrap import ASKING_TIMEOUT, refusal_of
 from pykvd.store.datadir.directory import RESTORED_ALONE
-from pykvd.store.datadir.known_cluster import KnownCluster, OldCopy
+from pykvd.store.datadir.known_cluster import KnownCluster, KnownCopies, OldCopy
 from pykvd.store.datadir.storage import BOOTSTRAP_ENTRY
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
+    from collections.abc import Awaitable, Callable, Sequence
 
     from pykvd.cluster.discovery.survey import Survey
     from pykvd.cluster.node.event_log import EventLog
@@ -60,6 +63,7 @@ class Controls(NamedTuple):
     """Sends what Raft has ready."""
     leave: Callable[[], None]
     fail: Callable[[BaseException], None]
+    replace_identity: Callable[[], Awaitable[None]]
 
 
 class SplitBrainGuard:
@@ -95,9 +99,13 @@ class SplitBrainGuard:
         self._begun = self._now()
         self._survey: Survey | None = None
         self._task: asyncio.Task[None] | None = None
-        self._heard: startup_policy.PeerReports | None = None
-        # What each member of this cluster's id said last: its going away does not unsay it.
-        self._known: dict[int, startup_policy.MemberState] = {}
+        self._splitting: asyncio.Task[None] | None = None
+        self._has_asked = False
+        self._contacts = Contacts()
+        self._copies = KnownCopies(local.directory)
+        recorded = local.membership.members.get(local.member_id)
+        here = set(advertised(config))
+        self._has_moved = bool(here and recorded and here.isdisjoint(recorded.peer_urls))
         self._is_blank = self._raft.log_state().last == BOOTSTRAP_ENTRY
         # --force-new-cluster has only taken effect once the log is applied up to here.
         self._first_commit = self._raft.status().commit
@@ -121,8 +129,10 @@ class SplitBrainGuard:
         deadline, own = self._now() + patience, self._standing()
         while True:
             await self._ask(logged_urls)
-            self._heard = None  # so that `start` still waits for a round of its own
-            if any(startup_policy.would_expel(own, each) for each in self._known.values()):
+            self._has_asked = False  # so that `start` still waits for a round of its own
+            if any(
+                relations.would_expel(own, each) for _, each in self._contacts.reports().standings
+            ):
                 return False
             if self._now() >= deadline:
                 return True
@@ -161,21 +171,22 @@ class SplitBrainGuard:
         """Keep the member from campaigning until the rule allows it; call before its start."""
         if self._peers.network:
             has_others = self._config.join or self._recorded_urls() or self._unmet_urls()
-            if self._heard is None and has_others:
+            if not self._has_asked and has_others:
                 self._abstain(_ASKING)
             self._task = asyncio.get_running_loop().create_task(self._run())
 
     def stop(self) -> None:
         """Stop asking."""
-        if self._task:
-            self._task.cancel()
-            self._task = None
+        for task in filter(None, (self._task, self._splitting)):
+            task.cancel()
+        self._task = self._splitting = None
 
     async def _run(self) -> None:
         asked = self._now()
         while True:
             begun = self._now()
-            if not (self._local.leader and self._heard) or self._is_due(self._heard, asked):
+            self._contacts.expire(begun)
+            if not (self._local.leader and self._has_asked) or self._is_due(asked):
                 asked = begun
                 await self._ask()
             self._follow_rule()
@@ -188,21 +199,22 @@ class SplitBrainGuard:
             self._follow_rule()
         await asyncio.sleep(max(0.0, until - self._now()))
 
-    def _is_due(self, heard: startup_policy.PeerReports, asked: float) -> bool:
+    def _is_due(self, asked: float) -> bool:
         """Whether anything may have changed at the addresses since the round at `asked`."""
-        if self._unmet_urls():
+        if self._unmet_urls() or self._missing_urls() or self._event_log.warning():
+            return True
+        if self._contacts.has_others:
             return True
         if not (self._config.join and self._survey and self._peers.network):
             return False
         members = self._local.membership.members.keys()
         connected = map(self._peers.connected_since, members - {self._local.member_id})
-        answers = (heard.answers[url] for url in self._survey.listed)
+        answers = (self._contacts.answers[url] for url in self._survey.listed)
         return (
             self._now() - asked >= CALM_INTERVAL
             or any(since is None or since > asked for since in connected)
             or not all(
-                isinstance(each, startup_policy.MemberState) and each.member_id in members
-                for each in answers
+                isinstance(each, MemberState) and each.member_id in members for each in answers
             )
         )
 
@@ -213,6 +225,12 @@ class SplitBrainGuard:
             each for each in self._local.membership.in_order() if each.id != self._local.member_id
         )
         return [url for each in others for url in each.peer_urls]
+
+    def _missing_urls(self) -> list[str]:
+        """Those of the members that are not connected: one may have forced a new cluster."""
+        members, connected = self._local.membership.members, self._peers.connected_since
+        missing = (e for e in members if e != self._local.member_id and connected(e) is None)
+        return [url for each in missing for url in members[each].peer_urls]
 
     def _initial_urls(self) -> list[str]:
         """Those of the others in --initial-cluster, which a restored store may not list."""
@@ -226,32 +244,47 @@ class SplitBrainGuard:
         membership = self._local.membership
         return [] if len(membership.members) != 1 or membership.removed else self._initial_urls()
 
+    def _further_urls(self, more_urls: Sequence[str]) -> list[str]:
+        """The URLs to ask beside those of --join."""
+        if self._local.leader:
+            return [*self._missing_urls(), *self._unmet_urls()]
+        urls = [*self._recorded_urls(), *more_urls, *self._unmet_urls()]
+        if (urls or self._config.join) and self._local.identity:
+            urls += self._contacts.twin_urls(self._standing())
+        return urls
+
     async def _ask(self, more_urls: Sequence[str] = ()) -> None:
-        unmet = self._unmet_urls()
-        further = unmet if self._local.leader else [*self._recorded_urls(), *more_urls, *unmet]
-        if not (self._config.join or further):
-            self._heard = startup_policy.PeerReports({})
+        further = self._further_urls(more_urls)
+        if not (self._config.join or further or self._survey):
+            self._has_asked = True
             return
         from pykvd.cluster.discovery.survey import TIMEOUT, Survey  # noqa: PLC0415 - a lone member starts without it
 
         timeout = TIMEOUT if self._config.join else ASKING_TIMEOUT
         self._survey = self._survey or Survey(self._config, self._tls, self._answer, timeout)
-        answers = await self._survey.ask_all(self._standing(), further)
-        self._heard = heard = startup_policy.PeerReports(answers)
-        own = self._standing()
-        for _, other in heard.standings:
+        self._contacts.answers = await self._survey.ask_all(self._standing(), further)
+        self._has_asked = True
+        own, heard = self._standing(), PeerReports(self._contacts.answers)
+        for other in heard.answering:
             self._note(own, other)
-        self._event_log.other_clusters = [
-            url
-            for url, other in heard.standings
-            if url in (*self._survey.listed, *unmet)
-            and startup_policy.is_another_cluster(own, other)
-        ]
-        self._event_log.unanswered = dict(self._survey.reasons)
-        if not self._config.join and (unmet or not own.has_data):
-            self._advise(startup_policy.cluster_in_place(own, heard))
+        # Only now: in older answers a survivor would still run as a member, beside itself.
+        with suppress(OSError):
+            self._copies.note(relations.copies(own, self._contacts.reports()))
+        self._report(self._survey)
+        if not self._config.join and (self._unmet_urls() or not own.has_data):
+            self._advise(relations.cluster_in_place(own, heard))
 
-    def _advise(self, other: startup_policy.MemberState | None) -> None:
+    def _report(self, survey: Survey) -> None:
+        """Tell the log, /health and the metrics of other clusters."""
+        own, log = self._standing(), self._event_log
+        listed = self._contacts.other_clusters(own, [*survey.listed, *self._unmet_urls()])
+        calling = (e for e in self._contacts.calling_copies(own) if e not in listed.values())
+        log.other_clusters = list(listed)
+        log.joinable = [url for url, each in listed.items() if relations.is_joinable(own, each)]
+        log.calling_clusters = sorted({url for each in calling for url in each.urls} - set(listed))
+        log.unanswered = dict(survey.reasons)
+
+    def _advise(self, other: MemberState | None) -> None:
         """Say how to join the cluster that was found in place of this member's own."""
         if other and self._repeats.wants(cluster := f"{other.cluster_id:x}"):
             from pykvd.server.advice import beside_cluster  # noqa: PLC0415
@@ -259,14 +292,11 @@ class SplitBrainGuard:
             fields = beside_cluster(self._config, other, has_keys=self._has_keys())
             _log.warn(ANOTHER_CLUSTER, remote_cluster_id=cluster, **fields)
 
-    def _note(self, own: startup_policy.MemberState, other: startup_policy.MemberState) -> None:
-        if other.cluster_id != own.cluster_id:
-            return
-        self._known[other.member_id] = other
-        if self._peers.network and not startup_policy.is_another_cluster(own, other):
+    def _note(self, own: MemberState, other: MemberState) -> None:
+        is_ours = self._contacts.note(own, other, self._now())
+        if is_ours and self._peers.network:
             for member_id, urls in other.addresses:
-                # A member knows best where it is.
-                said = dict(self._known.get(member_id, other).addresses).get(member_id, ())
+                said = self._contacts.urls_of(member_id)  # a member knows best where it is
                 self._peers.network.hint(member_id, sorted({*urls, *said}))
 
     async def _serve(self, request: bytes) -> bytes:
@@ -292,20 +322,16 @@ class SplitBrainGuard:
 
         return json.dumps(as_json(self._standing())).encode()
 
-    def _standing(self) -> startup_policy.MemberState:
+    def _standing(self) -> MemberState:
         # Half of --force-new-cluster would pass for a change that the old cluster has committed.
         is_replaying = self._committer.index < self._first_commit
         return self._at_start if is_replaying else self._present()
 
-    def _present(self) -> startup_policy.MemberState:
+    def _present(self) -> MemberState:
         members = self._local.membership.members
-        addresses = {
-            each: urls
-            for each, other in self._known.items()
-            if each in members and (urls := dict(other.addresses).get(each))
-        }
+        addresses = {each: urls for each in members if (urls := self._contacts.urls_of(each))}
         addresses[self._local.member_id] = advertised(self._config)
-        return startup_policy.MemberState(
+        return MemberState(
             cluster_id=self._local.cluster_id,
             members=tuple(self._local.membership.in_order()),
             addresses=tuple(addresses.items()),
@@ -315,6 +341,11 @@ class SplitBrainGuard:
             removed=frozenset(self._local.membership.removed),
             applied=self._raft.log_state().applied,
             leader=self._local.leader,
+            token=self._config.initial_cluster_token,
+            nonce=self._local.first_number,
+            has_moved=self._has_moved,
+            has_served=bool(self._local.leader_changes),
+            copies=self._copies.identities,
         )
 
     # Deciding
@@ -332,11 +363,7 @@ class SplitBrainGuard:
             name=self._config.name,
             was_restored_alone=self._was_restored_alone or self._is_lone_restore(),
         )
-        known = {f"{each:x}": other for each, other in self._known.items()}
-        answers = self._heard.answers if self._heard else {}
-        return startup_policy.decide(
-            disk, startup_policy.PeerReports(answers, known, self._now() - self._begun)
-        )
+        return startup_policy.decide(disk, self._contacts.reports(self._now() - self._begun))
 
     def _follow_rule(self) -> None:
         if self._committer.index < self._first_commit:
@@ -348,11 +375,33 @@ class SplitBrainGuard:
                 self._controls.fail(error)
         elif isinstance(decision, startup_policy.Wait):
             self._abstain(decision.reason)
-        elif self._heard and self._event_log.abstaining:
+            self._tell_doubt(decision)
+        elif self._has_asked:
+            self._take_part()
+            if isinstance(decision, startup_policy.Split) and not self._splitting:
+                self._splitting = asyncio.create_task(self._split(decision.clone))
+
+    def _take_part(self) -> None:
+        if self._event_log.abstaining:
             self._abstain("")
             if len(self._local.membership.voters) == 1 and not self._local.is_learner:
                 self._controls.campaign()
             self._controls.process()
+
+    def _tell_doubt(self, wait: startup_policy.Wait) -> None:
+        has_listened = self._now() - self._begun >= startup_policy.LISTEN
+        if wait.successor and has_listened and self._repeats.wants(wait.successor.identity):
+            from pykvd.server.advice import beside_successor  # noqa: PLC0415
+
+            text = "another cluster may have replaced this member's; starting no election"
+            _log.warn(text, reason=beside_successor(self._config, wait.successor))
+
+    async def _split(self, clone: MemberState) -> None:
+        text = "another server runs on a copy of the same data; this one becomes another cluster"
+        _log.warn(text, other=clone.describe())
+        with suppress(RpcError):  # the member stops
+            await self._controls.replace_identity()
+        self._splitting = None
 
     def _abstain(self, reason: str) -> None:
         self._event_log.abstaining = reason
@@ -362,5 +411,9 @@ class SplitBrainGuard:
         """Leave, if the member was removed; else return its error, which it remembers."""
         if stop.cause is not startup_policy.Cause.REMOVED:
             return refusal_of(stop, self._memory)
+        if relations.descends_from(stop.witness, self._standing()):
+            from pykvd.server.advice import beside_successor  # noqa: PLC0415
+
+            self._event_log.replaced = beside_successor(self._config, stop.witness)
         self._controls.leave()
         return None

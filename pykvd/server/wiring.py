@@ -92,7 +92,13 @@ def make_split_brain_guard(
         raft=node.raft,
         committer=node.committer,
         event_log=node.event_log,
-        controls=Controls(node.ticker.campaign, node.driver.process, node.leave, node.failed),
+        controls=Controls(
+            node.ticker.campaign,
+            node.driver.process,
+            node.leave,
+            node.failed,
+            node.publisher.replace_identity,
+        ),
         is_fresh=is_fresh,
         has_keys=lambda: node.store.revision > 1,
     )

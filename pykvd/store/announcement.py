@@ -28,8 +28,6 @@ class Announcement(NamedTuple):
     """Whether its store on disk has its own name, which proves that it was in a cluster."""
     peer_started: bool = False
     """Whether the peer has published its name in this member's cluster."""
-    former: tuple[str, ...] = ()
-    """The identities that its cluster had before --force-new-cluster; not sent."""
 
     @property
     def is_silent(self) -> bool:
@@ -43,11 +41,8 @@ class Announcement(NamedTuple):
 
 
 def is_foreign(own: Announcement, other: Announcement) -> bool:
-    """Whether `other` belongs to a cluster that shares no history with ours."""
-    return bool(own.identity and other.identity) and other.identity not in (
-        own.identity,
-        *own.former,
-    )
+    """Whether `other` belongs to a cluster with another identity."""
+    return bool(own.identity and other.identity) and own.identity != other.identity
 
 
 def refusal(receiver: Announcement, sender: Announcement) -> str:
@@ -58,7 +53,7 @@ def refusal(receiver: Announcement, sender: Announcement) -> str:
                 f"pykvd: the {role} is too old for this cluster, which is at feature level "
                 f"{new.level}: its release can apply level {old.highest}. Upgrade it"
             )
-    if receiver.identity and sender.identity and receiver.identity != sender.identity:
+    if is_foreign(receiver, sender):
         return (
             f"pykvd: cluster identity mismatch, {sender.identity} calls {receiver.identity}: "
             + _LEFT_OVER

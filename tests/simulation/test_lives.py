@@ -29,7 +29,7 @@ def test_all_lives(size, part):
     [
         ("LISTEN", 0.0, MACHINES, "bootstraps beside a cluster|could have heard"),
         ("_with_entries", lambda *_: startup_policy.Serve(), 2, "could have heard"),
-        ("_knows_more", lambda *_: False, 2, "leads alone"),
+        ("knows_more", lambda *_: False, 2, "leads alone"),
         ("_has_removed", lambda *_: True, 2, "has lost nothing"),
     ],
 )

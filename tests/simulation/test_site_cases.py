@@ -129,6 +129,10 @@ def test_a_copy_of_the_first_member_does_not_lead_alone(heard):
         assert site.checks.forked == ({copy.identity} if heard == "later" else set())
         if heard == "calling":
             m3.start(forced=True)
+        else:  # it was removed, and the member that has its name may only be restarting
+            site.wait(15.0)
+            assert not m0.disk.has_data
+            lose(site, m0)
         serve(site, *site.machines)
         assert m0.node.local.identity == m4.node.local.identity
 

@@ -34,8 +34,11 @@ def families(
     )
     yield gauges(
         "pykvd_join_other_cluster",
-        "Addresses of --join at which a member of another cluster answers.",
-        ((labels(address=url), 1) for url in event_log.other_clusters),
+        "Addresses of --join at which another cluster answers, and of copies that call.",
+        (
+            (labels(address=url), 1)
+            for url in (*event_log.other_clusters, *event_log.calling_clusters)
+        ),
     )
     if network is None:
         return

@@ -169,18 +169,31 @@ class MembershipPlanner:
         return [each for since, each in sorted(gone) if now - since > seconds]
 
     def plan_removals(
-        self, members: Sequence[MemberHealth], newcomer: BootstrapMember, now: float
+        self,
+        members: Sequence[MemberHealth],
+        newcomer: BootstrapMember,
+        now: float,
+        *,
+        was_removed: bool = False,
     ) -> list[int]:
         """The members to remove, in order, before a new one without data is added as a learner.
 
         These are dead learners in its way, then those that it replaces. Raises Refused unless
-        every step is possible, the addition included.
+        every step is possible, the addition included. One that `was_removed` displaces no other.
         """
+        for each in members if was_removed else ():
+            if reason := displaces(newcomer, each.id, each.name, each.urls):
+                raise Refused(reason)
         replaced = to_replace(members, newcomer)
         learners = [each for each in members if not each.voter and each.id not in replaced]
         surplus = max(0, len(learners) + 1 - self._policy.max_learners)
         grace = max(LEARNER_GRACE, self._policy.stabilization_time)
-        dead = self._gone_for(grace, learners, now)[:surplus]
+        gone = self._gone_for(grace, learners, now)
+        if was_removed:
+            gone = [each for each in gone if not each.name]
+            if any(not each.name and each not in gone for each in learners):
+                raise Refused("a learner is starting, and may have this member's name")
+        dead = gone[:surplus]
         if len(dead) < surplus:
             names = ", ".join(map(_described, learners)) or "none"
             limit = self._policy.max_learners
@@ -217,6 +230,21 @@ def to_replace(members: Sequence[MemberHealth], newcomer: BootstrapMember) -> li
             raise Refused(f"member {_described(member)} is running")
         _check_removal(members, member)
     return [member.id for member in lost]
+
+
+def displaces(removed: BootstrapMember, member: int, name: str, urls: Sequence[str]) -> str:
+    """Why a removed member must not return beside this one; empty if it may.
+
+    With both its name and its address it is the same host, which has run on another disk.
+    """
+    has_name, has_address = name == removed.name, not set(urls).isdisjoint(removed.urls)
+    if not name or has_name == has_address:
+        return ""
+    return (
+        f"this member was removed, and {name} at {','.join(urls)} has its "
+        f"{'name' if has_name else 'address'} now: stop this member. Only if that one is gone for "
+        f"good, run `pykvctl member remove {member:x}`"
+    )
 
 
 def _check_removal(members: Sequence[MemberHealth], member: MemberHealth) -> None:

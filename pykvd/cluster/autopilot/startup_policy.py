@@ -10,48 +10,31 @@ from enum import Enum
 from typing import TYPE_CHECKING, NamedTuple
 
 from pykvd.cluster.autopilot.bootstrap import BootstrapMember, electorate, split_value
+from pykvd.cluster.autopilot.changes import displaces
+from pykvd.cluster.autopilot.relations import (
+    OTHER_TOKEN,
+    copies,
+    descends_from,
+    has_token,
+    is_another_cluster,
+    is_clone,
+    is_in_place,
+    is_stranger,
+    is_twin,
+    knows_more,
+    running_members,
+)
+from pykvd.cluster.autopilot.reports import MemberState, Newcomer, PeerReports
 from pykvd.store.membership import Member, cluster_id, member_id
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping, Sequence
+    from collections.abc import Iterator, Mapping, Sequence
 
 #: Seconds in which every running member with data calls the addresses of --join at least once.
 LISTEN = 3.0
 
 HAS_SEEN = "it has seen a cluster with data, and bootstraps no other"
 BESIDE_MAJORITY = "another cluster lists this member, and has a majority"
-
-
-class Newcomer(NamedTuple):
-    """What a member without data says of itself."""
-
-    member: BootstrapMember
-    nonce: str
-    has_seen_cluster: bool = False
-    is_old: bool = False
-    """Whether it runs 0.2.0, which derives the cluster's id from the initial members' URLs."""
-
-
-class MemberState(NamedTuple):
-    """What a member with data says of itself. Releases before 0.4.0 tell the first three only."""
-
-    cluster_id: int
-    members: tuple[Member, ...]
-    addresses: tuple[tuple[int, tuple[str, ...]], ...] = ()
-    """The URLs at which members are now, by id."""
-    member_id: int = 0
-    identity: str = ""
-    former: tuple[str, ...] = ()
-    """The identities that its cluster had before --force-new-cluster."""
-    removed: frozenset[int] = frozenset()
-    applied: tuple[int, int] = (0, 0)
-    """Index and term of the last entry that it has applied, which is committed."""
-    leader: int = 0
-
-    @property
-    def has_data(self) -> bool:
-        """Whether its cluster may have acknowledged a write."""
-        return bool(self.identity) or any(each.started for each in self.members)
 
 
 class Empty(NamedTuple):
@@ -65,6 +48,8 @@ class Empty(NamedTuple):
     is_chosen: bool = False
     remembered: str = ""
     """Why it must not bootstrap, from what it has heard at any time."""
+    removed_from: str | None = None
+    """The identity of the cluster that has removed it, if it has set its data aside for that."""
 
 
 class Data(NamedTuple):
@@ -88,23 +73,6 @@ class Data(NamedTuple):
     """Whether it began as a restored cluster of one, although its flags named others."""
 
 
-class PeerReports(NamedTuple):
-    """What a member knows of the others."""
-
-    answers: Mapping[str, Newcomer | MemberState | None]
-    """The last answers by URL, those of --join in its order; None for silence."""
-    others: Mapping[str, MemberState] = {}
-    """Members that have called, or have answered before."""
-    seconds: float = 0.0
-    """For how long the others could call it."""
-
-    @property
-    def standings(self) -> list[tuple[str, MemberState]]:
-        """All members with data, by URL."""
-        pairs = (*self.answers.items(), *self.others.items())
-        return [(url, each) for url, each in pairs if isinstance(each, MemberState)]
-
-
 class Bootstrapped(NamedTuple):
     """A new cluster that this member is an initial member of."""
 
@@ -125,8 +93,21 @@ class Join(NamedTuple):
     urls: Sequence[str]
 
 
+class Added(NamedTuple):
+    """Start as this member of the cluster of `witness`, to which `member add` has added it."""
+
+    member: Member
+    witness: MemberState
+
+
 class Serve(NamedTuple):
     """Take part in full, and lead if elected."""
+
+
+class Split(NamedTuple):
+    """Serve under a new identity, because `clone` serves under the present one."""
+
+    clone: MemberState
 
 
 class Wait(NamedTuple):
@@ -134,6 +115,8 @@ class Wait(NamedTuple):
 
     reason: str
     """Empty while too few members without data have answered."""
+    successor: MemberState | None = None
+    """A member of the cluster that may have replaced this one's."""
 
 
 class Cause(Enum):
@@ -147,6 +130,7 @@ class Cause(Enum):
     DUPLICATE = "already runs at another address: both were restored as the same member"
     RESTORED = "was restored alone, but its cluster still has a majority"
     OLD_COPY = "has an old copy of its data, from when it was the only voter"
+    CLONE = "already runs in its cluster, and this directory is a copy of its data"
     REMEMBERED = "has been refused before"
 
 
@@ -158,7 +142,7 @@ class Stop(NamedTuple):
     witness: MemberState
 
 
-Decision = Bootstrap | Join | Serve | Wait | Stop
+Decision = Bootstrap | Join | Added | Serve | Split | Wait | Stop
 
 LISTENING = Wait("listening for members that have data")
 
@@ -169,52 +153,136 @@ def decide(disk: Empty | Data, heard: PeerReports) -> Decision:
         return _without_data(disk, heard)
     own = disk.standing
     same_id = [each for _, each in heard.standings if each.cluster_id == own.cluster_id]
-    decision = _blank(disk, heard, same_id) if disk.is_blank else _with_entries(disk, same_id)
+    decision: Decision
+    if disk.is_blank:
+        decision = _blank(disk, heard, same_id)
+    else:
+        decision = _strictest(
+            *_beside_forced(own, heard),
+            *_beside_clones(own, heard),
+            _with_entries(disk, [each for each in same_id if not is_clone(own, each)]),
+        )
     if disk.was_restored_alone and len(own.members) == 1 and not own.removed:
         predecessor = _in_working_cluster(disk, heard)
         # A cluster that has never seen it run is a new one, without the data.
         if predecessor and predecessor[0].started:
             return Stop(Cause.RESTORED, *predecessor)
     if disk.remembered and not isinstance(decision, Stop):
-        return Stop(Cause.REMEMBERED, _itself(own), own)
+        return Stop(Cause.REMEMBERED, own.itself, own)
     # Its twins from the same restore may be starting too.
     has_others = disk.joins or (disk.is_blank and disk.was_restored_alone)
     must_listen = has_others and not disk.is_fresh and heard.seconds < LISTEN
-    return LISTENING if must_listen and isinstance(decision, Serve) else decision
+    return LISTENING if must_listen and isinstance(decision, Serve | Split) else decision
+
+
+def _strictest(*decisions: Decision) -> Decision:
+    return min(decisions, key=lambda each: (Stop, Wait, Split, Serve).index(type(each)))
 
 
 # Without data
 
 
 def _without_data(disk: Empty, heard: PeerReports) -> Decision:
-    own, expected = disk.newcomer, disk.expected
-    accepted = cluster_of(disk.accepted, own.member, disk.token)
-    if accepted and disk.is_chosen:
+    own = disk.newcomer.member
+    accepted = cluster_of(disk.accepted, own, disk.token)
+    # If that cluster runs, the "chosen" message was lost.
+    cluster_ids = {each.cluster_id for _, each in heard.standings}
+    if accepted and (disk.is_chosen or accepted.cluster_id in cluster_ids):
         return Bootstrap(accepted)
-    if running := sorted(heard.standings, key=lambda pair: not pair[1].leader):
-        # A member without entries cannot tell that its cluster has seen this one run.
-        is_new = not (disk.remembered or any(each.has_data for _, each in running))
-        for _, each in running:
-            if accepted and each.cluster_id == accepted.cluster_id:
-                return Bootstrap(accepted)  # the "chosen" message was lost
-            if is_new and (initial_members := _awaited(own.member, each, disk.token)):
-                return Bootstrap(Bootstrapped(initial_members, each.cluster_id))
-        return Join(list(dict.fromkeys(url for url, _ in running)))
-    newcomers = {url: each for url, each in heard.answers.items() if isinstance(each, Newcomer)}
-    warned = [f"{url}: {HAS_SEEN}" for url, each in newcomers.items() if each.has_seen_cluster]
-    if expected and (disk.remembered or warned):
-        return Wait(disk.remembered or warned[0])
-    # A member with several addresses takes one place.
-    first = {each.nonce: url for url, each in reversed(newcomers.items())}
-    places = [url for url in heard.answers if url not in newcomers or url in first.values()]
-    voters = {url: newcomers[url] for url in places[: electorate(expected)] if url in newcomers}
-    if not expected or len(voters) < expected:
+    if running := [pair for pair in heard.standings if _may_join(disk, pair[1])]:
+        return _as_awaited(disk, [each for _, each in running]) or _joining(disk, running)
+    if any(is_stranger(e, disk.token) and e.member_at(own.urls) for e in heard.answering):
+        return Wait(f"a cluster lists this member, but {OTHER_TOKEN}")
+    return _held_back(disk, heard) or _founding(disk, heard)
+
+
+def _may_join(disk: Empty, other: MemberState) -> bool:
+    if is_stranger(other, disk.token):
+        return False
+    if not disk.removed_from or other.identity in ("", disk.removed_from):
+        return True
+    # A removed member may wait for months, and at some moment hear only another cluster.
+    may_be_successor = disk.removed_from in other.former or has_token(other, disk.token)
+    return may_be_successor and other.identity not in other.copies
+
+
+def _as_awaited(disk: Empty, running: list[MemberState]) -> Bootstrap | None:
+    # A member without entries cannot tell that its cluster has seen this one run.
+    if disk.remembered or any(each.has_data for each in running):
+        return None
+    for each in running:
+        if initial_members := _awaited(disk.newcomer.member, each, disk.token):
+            return Bootstrap(Bootstrapped(initial_members, each.cluster_id))
+    return None
+
+
+def _joining(disk: Empty, running: list[tuple[str, MemberState]]) -> Decision:
+    own, cluster = disk.newcomer.member, _one_cluster(running, disk.token)
+    newest = max(cluster.values(), key=lambda each: each.applied)
+    if added := _second_voter(newest):
+        if added == newest.member_at(own.urls):
+            return Added(added, newest)
+        return Wait(
+            f"the cluster has no majority until the member that was added as "
+            f"{','.join(added.peer_urls)} runs, with that --initial-advertise-peer-urls"
+        )
+    # The leader checks this too, unless it runs a release before 0.11.0.
+    for each in newest.members if disk.removed_from is not None else ():
+        if reason := displaces(own, each.id, each.name, each.peer_urls):
+            return Wait(reason)
+    return Join(list(cluster))
+
+
+def _one_cluster(running: list[tuple[str, MemberState]], token: str) -> dict[str, MemberState]:
+    """The members to ask, by URL. A refusal or an election there must not lead to another one."""
+    known_copies = {identity for _, each in running for identity in each.copies}
+
+    def rank(pair: tuple[str, MemberState]) -> tuple[bool, ...]:
+        _, each = pair
+        return not has_token(each, token), each.identity in known_copies, not each.leader
+
+    ranked = sorted(running, key=rank)
+    return {url: each for url, each in ranked if not is_another_cluster(ranked[0][1], each)}
+
+
+def _second_voter(lone: MemberState) -> Member | None:
+    """The voter that a lone member has added and waits for. No leader can replace that id.
+
+    Taking it is safe even after a lost disk: of two voters, each has all that is committed.
+    """
+    others = [lone.member(each) for each in lone.voters - {lone.member_id}]
+    is_waiting = lone.itself.started and len(lone.voters) == 2 and len(others) == 1
+    return others[0] if is_waiting and not others[0].started else None
+
+
+def _held_back(disk: Empty, heard: PeerReports) -> Wait | None:
+    if not disk.expected:
+        return Wait("")
+    if disk.remembered:
+        return Wait(disk.remembered)
+    for url, each in heard.answers.items():
+        if isinstance(each, Newcomer) and each.has_seen_cluster:
+            return Wait(f"{url}: {HAS_SEEN}")
+    return None
+
+
+def _founding(disk: Empty, heard: PeerReports) -> Decision:
+    voters = _acceptors(heard, disk.expected)
+    if len(voters) < disk.expected:
         return Wait("")
     if len({each.member.name for each in voters.values()}) < len(voters):
         return Wait("several members without data have the same --name")
-    if all(each.nonce != own.nonce for each in voters.values()):
+    if all(each.nonce != disk.newcomer.nonce for each in voters.values()):
         return Wait("no address of --join is this member, so others must bootstrap the cluster")
     return LISTENING if heard.seconds < LISTEN else Bootstrap(None, voters)
+
+
+def _acceptors(heard: PeerReports, expected: int) -> dict[str, Newcomer]:
+    newcomers = {url: each for url, each in heard.answers.items() if isinstance(each, Newcomer)}
+    # A member with several addresses takes one place.
+    first = {each.nonce: url for url, each in reversed(newcomers.items())}
+    places = [url for url in heard.answers if url not in newcomers or url in first.values()]
+    return {url: newcomers[url] for url in places[: electorate(expected)] if url in newcomers}
 
 
 def cluster_of(
@@ -245,14 +313,9 @@ def _awaited(own: BootstrapMember, running: MemberState, token: str) -> tuple[Bo
 # With data
 
 
-def _itself(own: MemberState) -> Member:
-    unlisted = Member(own.member_id, "", ())
-    return next((each for each in own.members if each.id == own.member_id), unlisted)
-
-
 def _blank(disk: Data, heard: PeerReports, same_id: list[MemberState]) -> Decision:
     """A member that lost its disk must not vote again, and only the others can tell that it did."""
-    own = _itself(disk.standing)
+    own = disk.standing.itself
     if decision := _among_duplicates(disk, same_id):
         return decision
     predecessor = None if disk.is_fresh else _in_working_cluster(disk, heard)
@@ -284,11 +347,12 @@ def _in_working_cluster(disk: Data, heard: PeerReports) -> tuple[Member, MemberS
     here = set(dict(own.addresses).get(own.member_id, ()))
     others = [each for _, each in heard.standings if each.cluster_id != own.cluster_id]
     for other in others:
-        voters = {each.id for each in other.members if not each.is_learner}
+        voters = other.voters
+        name = "" if is_stranger(other, own.token) else disk.name
         running = {each.member_id for each in others if each.cluster_id == other.cluster_id}
         if other.has_data and (other.leader or 2 * len(voters & running) > len(voters)):
             for each in other.members:
-                is_own = here & set(each.peer_urls) or (each.name and each.name == disk.name)
+                is_own = here & set(each.peer_urls) or (name and each.name == name)
                 if is_own and each.id not in running:
                     return each, other
     return None
@@ -303,32 +367,31 @@ def _among_duplicates(disk: Data, same_id: list[MemberState]) -> Decision | None
     decision = None
     for other in same_id:
         there = dict(other.addresses).get(own.member_id, here)
-        is_twin = other.member_id == own.member_id and there != here
-        known = _itself(other._replace(member_id=own.member_id))
+        is_elsewhere = other.member_id == own.member_id and there != here
+        known = other.member(own.member_id)
         # The others know the twin by its name, also while it is down.
-        if known.started and (is_twin or disk.name not in ("", known.name)):
+        if known.started and (is_elsewhere or disk.name not in ("", known.name)):
             return Stop(Cause.DUPLICATE, known, other)
-        if is_twin and there < here:
+        if is_elsewhere and there < here:
             decision = Wait(f"{', '.join(there)} was restored as the same member")
     return decision
 
 
 def _with_entries(disk: Data, same_id: list[MemberState]) -> Decision:
     own, (last_index, last_term) = disk.standing, disk.last
-    voters = [each.id for each in own.members if not each.is_learner]
-    is_alone = voters == [own.member_id] and not disk.is_changing
+    is_alone = own.voters == {own.member_id} and not disk.is_changing
     decision: Decision = Serve()
     for other in same_id:
         if _has_removed(other, own):
-            return Stop(Cause.REMOVED, _itself(own), other)
+            return Stop(Cause.REMOVED, own.itself, other)
         if not other.identity or own.identity not in ("", other.identity):
             continue
         # In one history, whatever is committed is in the log of every member that can be elected.
         index, term = other.applied
-        lacks_entry = (index > last_index or term > last_term) and not _knows_more(own, other)
-        lacks_change = _knows_more(other, own) and not disk.is_changing
+        lacks_entry = (index > last_index or term > last_term) and not knows_more(own, other)
+        lacks_change = knows_more(other, own) and not disk.is_changing
         if is_alone and (lacks_entry or lacks_change):
-            return Stop(Cause.OLD_COPY, _itself(own), other)
+            return Stop(Cause.OLD_COPY, own.itself, other)
         if (lacks_entry or lacks_change) and not is_another_cluster(own, other):
             decision = Wait(f"member {other.member_id:x} has entries that this member lacks")
     return decision
@@ -339,44 +402,44 @@ def _has_removed(other: MemberState, own: MemberState) -> bool:
         return False
     if own.member_id in own.removed and own.leader == own.member_id:
         return False  # it leads until a majority knows that
-    # What has gone on by itself since --force-new-cluster there is a cluster of its own.
-    if own.identity in other.former:
-        return not _knows_more(own, other)
     return not (own.identity and other.identity) or own.identity == other.identity
 
 
-def _stages(standing: MemberState) -> dict[int, int]:
-    """How far each id has come on its one way: learner, voter, removed."""
-    stages = {each.id: 1 if each.is_learner else 2 for each in standing.members}
-    return stages | dict.fromkeys(standing.removed, 3)
+def _beside_forced(own: MemberState, heard: PeerReports) -> Iterator[Decision]:
+    """A recovery and its rehearsal on a clone both say that they have removed this member."""
+    for _, other in heard.standings:
+        if not descends_from(other, own) or own.member_id not in other.removed:
+            continue
+        if is_in_place(own, other, heard):
+            yield Stop(Cause.REMOVED, own.itself, other)
+        elif _goes_on_beside(own, other, heard):
+            yield Serve()
+        elif other in heard.answering and heard.seconds >= LISTEN and _has_names(own, other):
+            yield Stop(Cause.REMOVED, own.itself, other)
+        else:
+            yield Wait(f"{other.describe()} may have replaced this member's cluster", other)
 
 
-def _knows_more(one: MemberState, other: MemberState) -> bool:
-    """Whether `one` has applied a change of the membership that `other` has not."""
-    stages = _stages(other)
-    return any(stage > stages.get(each, 0) for each, stage in _stages(one).items())
+def _goes_on_beside(own: MemberState, other: MemberState, heard: PeerReports) -> bool:
+    has_quorum = 2 * len(running_members(own, heard) & own.voters) > len(own.voters)
+    is_electing = own.has_served and has_quorum
+    return is_electing or other.identity in copies(own, heard) or knows_more(own, other)
 
 
-def cluster_in_place(own: MemberState, heard: PeerReports) -> MemberState | None:
-    """A member of another cluster with data, if that answers where this one's majority would."""
-    others = [each for _, each in heard.standings if each.has_data]
-    for other in others:
-        ids = {each.member_id for each in others if each.cluster_id == other.cluster_id}
-        if other.cluster_id != own.cluster_id and 2 * len(ids) >= len(own.members):
-            return other
-    return None
+def _has_names(own: MemberState, other: MemberState) -> bool:
+    """Whether the members that both know have the same names in both clusters."""
+    return all(own.member(each.id).name in ("", each.name) for each in other.members)
 
 
-def would_expel(own: MemberState, other: MemberState) -> bool:
-    """Whether --force-new-cluster here would cut off `other` and its data."""
-    is_ours = other.cluster_id == own.cluster_id and other.identity not in own.former
-    return is_ours and other.has_data and other.member_id not in {own.member_id, *own.removed}
-
-
-def is_another_cluster(own: MemberState, other: MemberState) -> bool:
-    """Whether two members have different histories, even if their clusters began as one."""
-    if own.cluster_id != other.cluster_id:
-        return True
-    if not (own.identity and other.identity):
-        return False
-    return own.identity != other.identity or (_knows_more(own, other) and _knows_more(other, own))
+def _beside_clones(own: MemberState, heard: PeerReports) -> Iterator[Decision]:
+    """One id has one process in a cluster. Two lone ones become two clusters."""
+    if len(own.members) == 1:
+        for _, other in heard.standings:
+            is_original = (own.has_moved, own.nonce) < (other.has_moved, other.nonce)
+            if is_clone(own, other) and (knows_more(other, own) or not is_original):
+                yield Split(other)
+    # A clone of the only voter elects itself, so its leader proves nothing to the original.
+    elif not own.leader and (own.has_moved or len(own.voters) > 1):
+        for other in heard.answering:
+            if is_twin(own, other) and other.leader and not knows_more(own, other):
+                yield Stop(Cause.CLONE, own.itself, other)

@@ -17,7 +17,9 @@ from pykvd.cluster.autopilot.bootstrap import (
     BootstrapMember,
     as_bootstrap_members,
 )
-from pykvd.cluster.autopilot.startup_policy import HAS_SEEN, Empty, MemberState, Newcomer
+from pykvd.cluster.autopilot.relations import OTHER_TOKEN, has_token, is_stranger
+from pykvd.cluster.autopilot.reports import MemberState, Newcomer
+from pykvd.cluster.autopilot.startup_policy import HAS_SEEN, Empty
 from pykvd.cluster.discovery.survey import Caller, caller_of
 from pykvd.cluster.peer import wire
 from pykvd.common.etcd.errors import Code, RpcError
@@ -48,6 +50,8 @@ class BootstrapAcceptor:
         #: Members with data that have called and can be asked to add this one, by URL.
         self.callers: dict[str, MemberState] = {}
         self.token = token
+        #: As `Empty.removed_from`.
+        self.removed_from: str | None = None
         self._join = set(join)
         self._path = file
         self.acceptor = self._read()
@@ -68,7 +72,15 @@ class BootstrapAcceptor:
         """What this member has promised and seen, for the rule."""
         own, value = Newcomer(self.initial_member, self.nonce), self.acceptor.vote.initial_members
         refusal = self.known_cluster.refusal()
-        return Empty(own, expected, self.token, self.chosen or value, bool(self.chosen), refusal)
+        return Empty(
+            own,
+            expected,
+            self.token,
+            self.chosen or value,
+            bool(self.chosen),
+            refusal,
+            self.removed_from,
+        )
 
     def request(self, kind: str, **fields: object) -> bytes:
         """Encode a request to another member without data."""
@@ -92,7 +104,8 @@ class BootstrapAcceptor:
     def refuse_stream(self, stream: Stream) -> NoReturn:
         """Refuse a member that mistakes this one for its peer (`StreamHandler` of `Stream`)."""
         handshake = wire.Handshake.parse(stream.metadata)
-        if handshake.announcement.has_data:
+        # A member with another token says hello too, which tells whether it is a stranger.
+        if handshake.announcement.has_data and handshake.token in ("", self.token):
             self.known_cluster.note(f"member {handshake.sender:x} of it has called")
         raise RpcError(Code.UNIMPLEMENTED, "this member has no data")
 
@@ -104,6 +117,10 @@ class BootstrapAcceptor:
 
     def _called_by(self, caller: Caller) -> None:
         standing = caller.standing
+        # With the default token on one side, only the same --join shows that they belong together.
+        is_related = has_token(standing, self.token) or self._join == set(caller.join)
+        if is_stranger(standing, self.token) or not is_related:
+            return
         if standing.has_data:
             self.known_cluster.note(f"member {standing.member_id:x} of it has called")
         # One with another --join has come to an address that a member of its own once had.
@@ -118,7 +135,7 @@ class BootstrapAcceptor:
                 self._called_by(caller)
             return {"level": HIGHEST, "has_seen_cluster": bool(self.known_cluster.refusal())}
         if request["token"] != self.token:
-            raise RpcError(Code.FAILED_PRECONDITION, "the --initial-cluster-token differs")
+            raise RpcError(Code.FAILED_PRECONDITION, OTHER_TOKEN)
         if kind == "chosen":
             self.chosen = as_bootstrap_members(request["founders"])
             self.woken.set()

@@ -20,6 +20,8 @@ from pykvd.cluster.autopilot.bootstrap import (
     split_value,
     to_propose,
 )
+from pykvd.cluster.autopilot.relations import OTHER_TOKEN, is_stranger
+from pykvd.cluster.autopilot.reports import Newcomer, PeerReports
 from pykvd.cluster.discovery.survey import NotServedError, Survey
 from pykvd.cluster.peer import wire
 from pykvd.common.hints import hint_field
@@ -93,21 +95,26 @@ class JoinLoop:
                 async with asyncio.timeout(PAUSE):
                     await self._acceptor.woken.wait()
 
-    async def _hear(self) -> startup_policy.PeerReports:
+    async def _hear(self) -> PeerReports:
         acceptor = self._acceptor
         answers = {} if acceptor.initial_member in acceptor.chosen else await self._survey.ask_all()
-        for url, each in answers.items():
-            if isinstance(each, startup_policy.MemberState) and each.has_data:
+        for url, each in PeerReports(answers).standings:
+            if is_stranger(each, acceptor.token):
+                self._survey.reasons[url] = OTHER_TOKEN
+            elif each.has_data:
                 acceptor.known_cluster.note(f"a member of it answered at {url}")
         callers, acceptor.callers = acceptor.callers, {}
         seconds = 0.0 if self._complete is None else self._now() - self._complete
-        return startup_policy.PeerReports(answers, callers, seconds)
+        return PeerReports(answers, callers, seconds)
 
     async def _act(
         self, decision: startup_policy.Decision
     ) -> Joined | startup_policy.Bootstrapped | None:
         if isinstance(decision, startup_policy.Bootstrap):
             return decision.chosen or await self._bootstrap(decision.voters)
+        if isinstance(decision, startup_policy.Added):
+            members = [each.encode() for each in decision.witness.members]
+            return Joined(decision.member.id, decision.witness.cluster_id, members)
         if decision != startup_policy.LISTENING:
             self._complete, self._rounds_ready = None, 0
         elif self._complete is None:
@@ -119,7 +126,14 @@ class JoinLoop:
 
     async def _join(self, url: str) -> Joined | None:
         own, nonce = self._acceptor.initial_member, self._acceptor.nonce
-        request = self._acceptor.request("join", name=own.name, urls=own.urls, nonce=nonce)
+        was_removed = self._acceptor.removed_from is not None
+        request = self._acceptor.request(
+            "join",
+            name=own.name,
+            urls=own.urls,
+            nonce=nonce,
+            was_removed=was_removed,
+        )
         with suppress(NotServedError):
             return await self._survey.call(url, wire.JOIN, request, _joined, JOIN_TIMEOUT)
         self._survey.reasons[url] = "its version does not support --join"
@@ -128,7 +142,7 @@ class JoinLoop:
     # Bootstrapping a new cluster
 
     async def _bootstrap(
-        self, voters: Mapping[str, startup_policy.Newcomer]
+        self, voters: Mapping[str, Newcomer]
     ) -> startup_policy.Bootstrapped | None:
         """Propose initial members to the other members without data, if it is our turn."""
         own = self._acceptor.initial_member
@@ -137,9 +151,7 @@ class JoinLoop:
             return None
         return startup_policy.cluster_of(await self._propose(voters), own, self._acceptor.token)
 
-    async def _propose(
-        self, voters: Mapping[str, startup_policy.Newcomer]
-    ) -> tuple[BootstrapMember, ...]:
+    async def _propose(self, voters: Mapping[str, Newcomer]) -> tuple[BootstrapMember, ...]:
         """Run one ballot; returns its value if a quorum accepts it."""
         acceptor = self._acceptor
         seen = max(self._highest_round, acceptor.acceptor.promised.round)
@@ -157,7 +169,7 @@ class JoinLoop:
         return value
 
     async def _poll(
-        self, voters: Mapping[str, startup_policy.Newcomer], kind: str, **fields: object
+        self, voters: Mapping[str, Newcomer], kind: str, **fields: object
     ) -> dict[BootstrapMember, Vote]:
         """Send a request to the voters; returns the votes of those that agreed."""
         request = self._acceptor.request(kind, **fields)
@@ -182,14 +194,12 @@ class JoinLoop:
             return await self._survey.call(url, wire.MEET, request, read)
         return None
 
-    def _tell(self, heard: startup_policy.PeerReports, decision: startup_policy.Decision) -> None:
+    def _tell(self, heard: PeerReports, decision: startup_policy.Decision) -> None:
         """Log at growing intervals what this member is waiting for."""
         now = self._now()
         expected = self._expected
         silent = self._survey.reasons
-        newcomers = {
-            each for each in heard.answers.values() if isinstance(each, startup_policy.Newcomer)
-        }
+        newcomers = {each for each in heard.answers.values() if isinstance(each, Newcomer)}
         here = sorted(each.member.name for each in newcomers)
         reason = decision.reason if isinstance(decision, startup_policy.Wait) else ""
         if not expected and len(here) == len(heard.answers) > 1:

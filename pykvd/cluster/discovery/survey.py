@@ -14,7 +14,7 @@ from ipaddress import ip_address
 from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 
 from pykvd.cluster.autopilot.bootstrap import BootstrapMember
-from pykvd.cluster.autopilot.startup_policy import MemberState, Newcomer
+from pykvd.cluster.autopilot.reports import MemberState, Newcomer
 from pykvd.cluster.discovery.srv import LookupFailed, lookup
 from pykvd.cluster.peer import ask, wire
 from pykvd.common.etcd import methods
@@ -70,9 +70,9 @@ class Survey:
         self._addresses = {each.url: each for each in found}
         self.listed = list(self._addresses)
         join = self._config.join if self._config else ()
-        hello = json.dumps({"kind": "hello", "join": join, "standing": own and as_json(own)})
+        hello = _hello(own, join)
         urls = list(dict.fromkeys((*self.listed, *further)))
-        answers = await asyncio.gather(*(self._look(url, hello.encode()) for url in urls))
+        answers = await asyncio.gather(*(self._look(url, hello) for url in urls))
         return dict(zip(urls, answers, strict=True))
 
     async def _look(self, url: str, hello: bytes) -> Newcomer | MemberState | None:
@@ -124,11 +124,21 @@ class Caller(NamedTuple):
     join: Sequence[str]
 
 
+def _hello(own: MemberState | None, join: Sequence[str]) -> bytes:
+    hello: dict[str, object] = {"kind": "hello", "join": join, "standing": None}
+    if own:
+        # Releases before 0.11.0 end if they find their identity in a caller's `former`.
+        hello |= {"standing": as_json(own._replace(former=())), "former": own.former}
+    return json.dumps(hello).encode()
+
+
 def caller_of(hello: dict[str, Any]) -> Caller | None:
     """The sender of a hello, if it has data. Raises ValueError, KeyError, TypeError."""
     if not hello.get("standing"):
         return None
-    return Caller(_standing(hello["standing"]), _texts(hello["join"]))
+    standing = _standing(hello["standing"])
+    former = _texts(hello.get("former", standing.former))
+    return Caller(standing._replace(former=former), _texts(hello["join"]))
 
 
 def as_json(standing: MemberState) -> dict[str, object]:
@@ -149,6 +159,11 @@ def _standing(fields: dict[str, Any]) -> MemberState:
         removed=frozenset(map(int, fields["removed"])),
         applied=(index, term),
         leader=int(fields["leader"]),
+        token=str(fields.get("token", "")),
+        nonce=int(fields.get("nonce", 0)),
+        has_moved=bool(fields.get("has_moved")),
+        has_served=bool(fields.get("has_served")),
+        copies=_texts(fields.get("copies", ())),
     )
 
 

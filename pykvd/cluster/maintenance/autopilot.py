@@ -20,6 +20,8 @@ from pykvd.cluster.autopilot.changes import (
     Policy,
     Refused,
 )
+from pykvd.cluster.autopilot.relations import OTHER_TOKEN, is_stranger
+from pykvd.cluster.autopilot.reports import MemberState
 from pykvd.cluster.maintenance.periodic import PeriodicTask
 from pykvd.common.etcd.errors import Code, Failure, RpcError
 from pykvd.common.logs import get_logger
@@ -78,6 +80,7 @@ class Autopilot(PeriodicTask):
         self._reconfigurer = reconfigurer
         self._leader = leader
         self._tls = tls
+        self._token = config.initial_cluster_token
         self._wants_vote = bool(config.join)
         self._policy = Policy(
             stabilization_time=config.stabilization_time,
@@ -236,14 +239,18 @@ class Autopilot(PeriodicTask):
             request = json.loads(payload)
             newcomer = BootstrapMember(str(request["name"]), tuple(map(str, request["urls"])))
             nonce = str(request["nonce"])
+            token, was_removed = str(request.get("token", "")), bool(request.get("was_removed"))
         except (ValueError, KeyError, TypeError) as error:
             raise RpcError(Code.INVALID_ARGUMENT, f"peer: malformed request: {error}") from None
         if not self._local.is_leader:
             raise Failure.NO_LEADER.error()
+        members = tuple(self._local.membership.in_order())
+        if is_stranger(MemberState(self._local.cluster_id, members, token=self._token), token):
+            raise RpcError(Code.FAILED_PRECONDITION, OTHER_TOKEN)
         async with self._changing:
-            return await self._add(newcomer, nonce)
+            return await self._add(newcomer, nonce, was_removed=was_removed)
 
-    async def _add(self, newcomer: BootstrapMember, nonce: str) -> bytes:
+    async def _add(self, newcomer: BootstrapMember, nonce: str, *, was_removed: bool) -> bytes:
         """Add a learner under a new id, after removing the members that it replaces."""
         from pykvd.cluster.peer import wire  # noqa: PLC0415 - a lone member starts without it
 
@@ -251,7 +258,9 @@ class Autopilot(PeriodicTask):
 
         def plan() -> list[int]:
             try:
-                return self._planner.plan_removals(self._seen(), newcomer, self._now())
+                return self._planner.plan_removals(
+                    self._seen(), newcomer, self._now(), was_removed=was_removed
+                )
             except Refused as error:
                 raise RpcError(Code.FAILED_PRECONDITION, f"pykvd: {error}") from None
 

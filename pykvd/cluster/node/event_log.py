@@ -81,6 +81,12 @@ class EventLog:
         #: The addresses at which another cluster answers, and the flag that lists them.
         self.other_clusters: list[str] = []
         self.listing_flag = "--join"
+        #: Those of them that this member would join if it had no data.
+        self.joinable: list[str] = []
+        #: Further addresses, from which a copy of this cluster or its original calls.
+        self.calling_clusters: list[str] = []
+        #: Which cluster has replaced this member's by force, and the ways out.
+        self.replaced = ""
         #: Why addresses did not answer the last question, which precedes all connections.
         self.unanswered: Mapping[str, str] = {}
         self._split = _Lasting()
@@ -142,8 +148,12 @@ class EventLog:
 
     def warning(self) -> str:
         """Describe the other clusters; usually empty."""
-        urls, flag = ", ".join(self.other_clusters), self.listing_flag
-        return urls and f"{flag} reaches another cluster at {urls}; way out: {TWO_CLUSTERS}"
+        texts = []
+        if urls := ", ".join(self.other_clusters):
+            texts.append(f"{self.listing_flag} reaches another cluster at {urls}")
+        if urls := ", ".join(self.calling_clusters):
+            texts.append(f"another cluster at {urls} began with the same data, and calls this one")
+        return "; ".join((*texts, f"way out: {TWO_CLUSTERS}")) if texts else ""
 
     def unreachable_seconds(self) -> dict[int, float]:
         """For how long each unreachable member has been so, at most since this member's start."""
@@ -171,7 +181,7 @@ class EventLog:
             self.name(member.id)  # Remember the name: a removed member has none any more.
         if network:
             self._look_for_members(now, leader, network)
-        if not self.other_clusters:
+        if not (self.other_clusters or self.calling_clusters):
             self._split = _Lasting()
         elif self._split.is_due(now):
             _log.warn(self._kept(self.warning()))

@@ -64,7 +64,6 @@ class FeatureLevel:
             identity=state.identity,
             started=self.started,
             peer_started=self._has_started(to),
-            former=state.former,
         )
 
     def hold(self, *, holds: bool) -> None:

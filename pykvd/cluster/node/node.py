@@ -46,6 +46,7 @@ from pykvd.cluster.node.ticker import Ticker
 from pykvd.cluster.node.write.backlog import Backlog
 from pykvd.cluster.node.write.writes import Writes
 from pykvd.common import memory
+from pykvd.common.corruption import DamagedError
 from pykvd.common.etcd.errors import Failure, RpcError
 from pykvd.common.formats import NewerFormatError
 from pykvd.common.logs import get_logger
@@ -186,7 +187,7 @@ class Node:
         self.ticker = Ticker(
             local, driver, leadership, timings.loop_steps, self._tick, self._is_idle
         )
-        self._publisher = publisher(local, writes.proposals, committer, self.feature_level)
+        self.publisher = publisher(local, writes.proposals, committer, self.feature_level)
         self._connect(make_network, inspector)
         self._memory = MemoryWatch(self.failed, config.election_timeout)
 
@@ -244,8 +245,8 @@ class Node:
         self.ticker.every(LOOK_INTERVAL, self._look)
         self.sweeper.resume()
         self.ticker.call_first_election()
-        await self._publisher.offer_identity()
-        await self._publisher.publish_name()
+        await self.publisher.offer_identity()
+        await self.publisher.publish_name()
 
     async def update_log_format(self) -> None:
         """Make the log's file for a level that has just risen, instead of at the next write."""
@@ -330,7 +331,9 @@ class Node:
             error = MemoryError(memory.ENDED)
         try:
             self._halt(why)
-            _log.error("the member has failed and stops", error=str(error))
+            # The advice that fits this member is added later; the general one may lose data.
+            text = error.text if isinstance(error, DamagedError) else str(error)
+            _log.error("the member has failed and stops", error=text)
         finally:  # these need memory too
             self._on_failure(error)
 

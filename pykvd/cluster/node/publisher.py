@@ -42,6 +42,12 @@ class Publisher:
             # Peers refuse a member that has published its name and lacks the identity.
             await self._committer.flush()
 
+    async def replace_identity(self) -> None:
+        """Make a lone member's cluster another one than that of its clone."""
+        identity = random_identity(self._local.machine.rng)
+        await self._publish(identity_request(identity, replaces=True))
+        await self._committer.flush()
+
     async def publish_name(self) -> None:
         """Publish our name and client URLs."""
         local, config = self._local, self._local.config

@@ -63,13 +63,11 @@ class PeerValidator:
         if handshake.cluster_id != self._cluster_id:
             raise RpcError(Code.FAILED_PRECONDITION, "etcdserver: cluster ID mismatch")
         own, theirs = self._handler.announcement(handshake.sender), handshake.announcement
-        is_ours = handshake.to == self._member_id
-        # In another cluster the same id is another member, which was not removed. One that went on
-        # without this member, after --force-new-cluster here, is not told to end either.
-        if not is_foreign(own, theirs) and (is_ours or theirs.identity not in own.former):
+        # Whether another cluster has replaced the sender's is for its `startup_policy` to decide.
+        if not is_foreign(own, theirs):
             self.check_member(handshake.sender)
         self.check_announcement(handshake.sender, theirs)
-        if not is_ours:
+        if handshake.to != self._member_id:
             raise RpcError(
                 Code.FAILED_PRECONDITION,
                 "etcdserver: member ID mismatch: "

@@ -69,6 +69,7 @@ class PeerNetwork:
         limits: PeerLimits | None = None,
         rng: random.Random | None = None,
         tls: TlsClient | None = None,
+        token: str = "",
     ) -> None:
         """`scratch` is the directory of incoming snapshots; `tls` is for URLs that ask for it."""
         self.member_id = member_id
@@ -79,6 +80,7 @@ class PeerNetwork:
         self.snapshot_seconds = Histogram(exponential(0.1, 2, 10))
         """How long sending a snapshot took, installing it included."""
         self._handler = handler
+        self._token = token
         self._own_urls: tuple[str, ...] = ()
         self._advertised: tuple[str, ...] = ()
         self._peers: dict[int, Peer] = {}
@@ -203,7 +205,7 @@ class PeerNetwork:
     def _handshake(self, to: int) -> wire.Handshake:
         announcement = self._handler.announcement(to)
         urls = tuple(dict.fromkeys((*self._own_urls, *self._advertised)))
-        return wire.Handshake(self.cluster_id, self.member_id, to, urls, announcement)
+        return wire.Handshake(self.cluster_id, self.member_id, to, urls, announcement, self._token)
 
     def announce(self) -> None:
         """The handler's announcement has changed: tell the peers, and check theirs again."""

@@ -208,8 +208,7 @@ class Peer(Batcher):
                 await self._open_stream(self._channel)
             except RpcError as status:
                 self._failed(status.message, refused=status.code in REFUSALS)
-                if status.code == REMOVED:
-                    self._context.removed()
+                self._check_removal(url, status.code)
             except (OSError, ValueError) as error:
                 told = reason(error) if isinstance(error, OSError) else str(error)
                 self._failed(f"{url}: {told or NO_ANSWER}", refused=False)
@@ -261,6 +260,11 @@ class Peer(Batcher):
             if self._repeats.wants(text):
                 _log.warn("peer is unreachable", **self.fields(), error=text, **hint_field(text))
 
+    def _check_removal(self, url: str, code: int) -> None:
+        # At another URL a clone may answer, which --force-new-cluster has made remove all others.
+        if code == REMOVED and url in self.urls:
+            self._context.removed()
+
     def fields(self) -> dict[str, str]:
         """The peer, as fields of a log line."""
         return peer_fields(self._context.name_of, self.member_id)
@@ -292,6 +296,5 @@ class Peer(Batcher):
         self._failed(stream.text, refused=stream.code in REFUSALS)
         self._stream = None
         self.totals.connected_since = None
-        if stream.code == REMOVED:
-            self._context.removed()
+        self._check_removal(self.url, stream.code)
         channel.close()

@@ -28,6 +28,7 @@ import hashlib
 import struct
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
+from urllib.parse import quote, unquote
 
 from google_crc32c import extend
 from google_crc32c import value as crc32c
@@ -190,6 +191,7 @@ class Handshake:
     """The metadata of every stream and call except `Members`.
 
     `urls` are the sender's peer URLs, at which a member can answer that does not know it yet.
+    `token` is its --initial-cluster-token, for a member without data; sent since 0.11.0.
     """
 
     cluster_id: int
@@ -197,6 +199,7 @@ class Handshake:
     to: int
     urls: tuple[str, ...] = ()
     announcement: Announcement = _SILENT
+    token: str = ""
 
     def metadata(self) -> list[tuple[str, str]]:
         """As request headers; ids in lower-case hex, as logs print them."""
@@ -206,6 +209,7 @@ class Handshake:
             ("pykvd-from", f"{self.sender:x}"),
             ("pykvd-to", f"{self.to:x}"),
             ("pykvd-urls", ",".join(self.urls)),
+            ("pykvd-token", quote(self.token, errors="replace")),
         ]
 
     @classmethod
@@ -218,6 +222,7 @@ class Handshake:
                 to=int(str(metadata["pykvd-to"]), 16),
                 urls=tuple(filter(None, str(metadata.get("pykvd-urls", "")).split(","))),
                 announcement=parse_announcement(metadata),
+                token=unquote(str(metadata.get("pykvd-token", ""))),
             )
         except (KeyError, ValueError):
             raise RpcError(Code.INVALID_ARGUMENT, "peer: malformed handshake") from None

@@ -119,7 +119,7 @@ def clusters(facts: Facts) -> Iterator[Finding]:
     for each in facts.members:
         found = each.metrics.each("pykvd_join_other_cluster")
         if urls := ", ".join(labels.get("address", "") for labels, _ in found):
-            text = f"the --join of {each.name} reaches another cluster at {urls}"
+            text = f"the --join of {each.name} reaches another cluster at {urls}, or the reverse"
             yield Finding(Severity.WARNING, text, TWO_CLUSTERS)
 
 

@@ -1,4 +1,4 @@
-"""Remembers that a member has seen a live cluster, so that it starts no other beside it."""
+"""Remembers the clusters that a member has seen, for `startup_policy` at later starts."""
 
 from pathlib import Path
 
@@ -47,3 +47,23 @@ class OldCopy(KnownCluster):
         "that it joins as a new member. Only if all newer data are gone for good, "
         f"{FORCE_ADVICE}"
     )
+
+
+class KnownCopies:
+    """The identities of clusters that began as a copy, one a line in the file `member/copies`."""
+
+    #: The newest are kept; a copy that still runs is soon noted again.
+    LIMIT = 64
+
+    def __init__(self, member: Path) -> None:
+        self._path = member / "copies"
+        try:
+            self.identities = tuple(self._path.read_text(errors="replace").split())
+        except FileNotFoundError:
+            self.identities = ()
+
+    def note(self, identities: set[str]) -> None:
+        """Remember these too. Raises OSError if that is only until the next start."""
+        if new := sorted(identities.difference(self.identities)):
+            self.identities = (*self.identities, *new)[-self.LIMIT :]
+            durable.write_file(self._path, "\n".join(self.identities).encode(errors="replace"))

@@ -300,6 +300,20 @@ async def test_a_removed_member_learns_it_from_the_successor_of_its_peer(build: 
     await eventually(lambda: removed.handler.removed == 1, "the news")
 
 
+async def test_a_removal_counts_only_from_a_recorded_url(build: Builder) -> None:
+    one, original, clone = await build(1), await build(3), await build(2)
+    one.network.set_peer(1, [one.url])
+    one.network.set_peer(2, [original.url])
+    one.network.hint(2, [clone.url])
+    await eventually(lambda: one.network.connected_since(2), "the connection to the clone")
+    clone.network.removed.add(1)
+    clone.network.remove_peer(1)
+    await eventually(lambda: "removed" in one.network.statistics().peers[2].rejected, "its word")
+    assert not one.handler.removed
+    one.network.set_peer(2, [clone.url])
+    await eventually(lambda: one.handler.removed == 1, "the news")
+
+
 async def test_an_unknown_member_of_the_cluster_is_answered(build: Builder) -> None:
     """A member that lags behind must be able to hear a leader that joined meanwhile."""
     behind, leader = await build(1), await build(2)

@@ -273,7 +273,9 @@ def _give_old_ids(patch: pytest.MonkeyPatch) -> None:
 @fault("dead learner stays", "a dead learner keeps a member with a lost disk from being replaced")
 def _replace_without_a_plan(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(
-        MembershipPlanner, "plan_removals", lambda _, members, new, _now: to_replace(members, new)
+        MembershipPlanner,
+        "plan_removals",
+        lambda _, members, new, _now, **_kinds: to_replace(members, new),
     )
 
 

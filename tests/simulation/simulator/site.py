@@ -93,6 +93,8 @@ class Site:
         #: When each machine last had a write acknowledged, and by which cluster.
         self._served: dict[Machine, tuple[float, str]] = {}
         self.machines = [Machine(self, number) for number in range(self.layout.size)]
+        #: Machines on the same network that no client uses.
+        self.visitors: list[Machine] = []
         self.listed = self.machines[: self.layout.listed or None]
         self.join = (
             tuple(each.name for each in self.listed) if self.layout.listed else ("all.test",)
@@ -111,14 +113,14 @@ class Site:
 
     def at(self, url: str) -> Machine | None:
         host = url[len("http://") : -len(":2380")]
-        for each in self.machines:
+        for each in (*self.machines, *self.visitors):
             if each.is_on and host in (each.address, each.name, f"[fd00::{each.number}]"):
                 return each
         return None
 
     def _resolve(self, name: str, *_: object, **__: object) -> list[tuple[tuple[str]]]:
         """As `socket.getaddrinfo`."""
-        named = [each for each in self.machines if name in (each.name, "all.test")]
+        named = [e for e in (*self.machines, *self.visitors) if name in (e.name, "all.test")]
         hosts = [each.address for each in named]
         if self.layout.by_name:
             is_own = named == [asyncio.get_running_loop().owner]
@@ -377,8 +379,7 @@ class Site:
             exits.enter_context(quiet_logs())
             for name, value in self._patches().items():
                 exits.enter_context(patch(name, value))
-            for machine in self.machines:
-                exits.callback(machine.stop)
+            exits.callback(lambda: [each.stop() for each in (*self.machines, *self.visitors)])
             self._use()
             yield
 
@@ -422,13 +423,13 @@ def run_site(seed: int) -> Counter[str]:
     return site.counts
 
 
-def main(first: int, number: int) -> int:
+def main(first: int, number: int, run: Callable[[int], Counter[str]] = run_site) -> int:
     """Run so many seeds; returns the exit status. A single one shows its last events."""
     total: Counter[str] = Counter()
     failed = 0
     for done, seed in enumerate(range(first, first + number), 1):
         try:
-            total += run_site(seed)
+            total += run(seed)
         except SeedFailed as failure:
             failed += 1
             print(failure if number == 1 else str(failure).splitlines()[0])

@@ -171,7 +171,9 @@ class SiteChecks:
 
     def serves(self, machine: Machine, node: Node) -> None:
         before, machine.disk.identity = machine.disk.identity, node.local.identity
-        if not node.local.identity or before not in ("", node.local.identity):
+        # A lone member that meets its clone takes a new identity.
+        split = node.local.former[:1] if self._site.visitors and node.local.alone else ()
+        if not node.local.identity or before not in ("", node.local.identity, *split):
             raise Violation(
                 f"m{machine.number} of {before:.6} now serves {node.local.identity!r:.7}"
             )

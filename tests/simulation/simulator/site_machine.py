@@ -23,6 +23,7 @@ from pykvd.server.addresses import Addresses
 from pykvd.server.bootstrap import BootstrapError, ForgottenError, bootstrap_member
 from pykvd.server.running import node_config
 from pykvd.server.wiring import make_autopilot, make_split_brain_guard
+from pykvd.store.datadir.directory import LEFT, WAS_REMOVED
 from tests.simulation.simulator.disk import Disk, SimulatedWalWriter
 from tests.simulation.simulator.loop import ProcessLoop
 from tests.simulation.simulator.site_network import SiteNetwork
@@ -65,10 +66,10 @@ class SiteInspector:
 
     def role_changed(self, state: SoftState) -> None:
         if state.role is Role.LEADER:
-            self.host.site.checks.elected(self.host, self.node)
+            self.host.checks.elected(self.host, self.node)
 
     def applied(self, entry: Any) -> None:
-        self.host.site.checks.applied(self.node, entry.index, entry.term)
+        self.host.checks.applied(self.node, entry.index, entry.term)
 
     def installed(self, _snapshot: object) -> None:
         pass
@@ -86,6 +87,11 @@ class Machine:
         #: Disks that were taken out or copied, and may come back.
         self.shelf: list[SiteDisk] = []
         self.joins = site.layout.joins
+        self.checks = site.checks
+        #: Settings that differ from the site's.
+        self.options: dict[str, Any] = {}
+        #: Why its process has exited, each time.
+        self.endings: list[str] = []
         self.is_on = False
         self.loop = self._new_loop()
         self.network: SiteNetwork | None = None
@@ -109,8 +115,8 @@ class Machine:
         site = self.site
         listed = ",".join(f"m{each.number}={each.url}" for each in site.machines)
         joining = {"join": site.join, "bootstrap_expect": site.expected, "max_learners": 2}
+        options = joining if self.joins else {"initial_cluster": listed}
         return Config(
-            name=f"m{self.number}",
             data_dir=str(self.disk.directory),
             listen_peer_urls=(URL.parse(f"http://{self.address}:2380"),),
             initial_advertise_peer_urls=(URL.parse(self.url),),
@@ -120,7 +126,7 @@ class Machine:
             snapshot_count=site.snapshot_count,
             snapshot_catchup_entries=5,
             force_new_cluster=forced,
-            **(joining if self.joins else {"initial_cluster": listed}),
+            **{"name": f"m{self.number}", **options, **self.options},
         )
 
     # Life
@@ -165,10 +171,12 @@ class Machine:
         def restart() -> None:
             if self.loop is not loop or not self.is_on:
                 return
-            if sets_aside:
+            if sets_aside and not (self.disk.directory / "member" / LEFT).exists():
                 self.stop()
-                self.disk = self.site.new_disk()
-                (self.disk.directory / "member.set-aside-1").mkdir(parents=True)
+                identity, self.disk = self.disk.identity, self.site.new_disk()
+                (kept := self.disk.directory / "member.set-aside-1").mkdir(parents=True)
+                if reason == "removed":
+                    (kept / WAS_REMOVED).write_text(identity)
             self.start()
 
         def exit_() -> None:
@@ -177,6 +185,7 @@ class Machine:
                 self.is_on = True
 
         self.site.note("m%d ends: %s", self.number, reason)
+        self.endings.append(reason)
         self.serving, self.node = False, None
         self.site.scheduler.after(0.05, exit_)
         self.site.scheduler.after(2.0, restart)
@@ -184,7 +193,7 @@ class Machine:
     def _failed(self, error: BaseException) -> None:
         """Members with --join have --on-damage=rejoin."""
         if isinstance(error, InvariantError | ForgottenError):
-            self.site.checks.damaged(self, error)
+            self.checks.damaged(self, error)
             self._end(str(error)[:90], sets_aside=self.joins)
         else:
             self.loop.fail(error)
@@ -203,12 +212,12 @@ class Machine:
         disk, loop, rng = self.disk, self.loop, self.site.rng
         disk.bootstrap = await bootstrap_member(config, None, self._answering)
         if disk.bootstrap:
-            self.site.checks.bootstrapped(self, disk.bootstrap)
+            self.checks.bootstrapped(self, disk.bootstrap)
         storage = disk.open(loop)
         disk.member_id = storage.identity.member_id
         if config.force_new_cluster:
             expel_others(storage, random_identity(rng))
-            self.site.checks.forced(disk)
+            self.checks.forced(disk)
         inspector = SiteInspector(self)
         node = inspector.node = Node(
             node_config(config, {}),

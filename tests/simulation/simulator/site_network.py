@@ -65,7 +65,12 @@ class SiteNetwork:
         node = self.node
         urls = (*self._recorded.get(node.local.member_id, ()), *self._advertised)
         return wire.Handshake(
-            node.local.cluster_id, node.local.member_id, to, urls, node.peer_events.announcement(to)
+            node.local.cluster_id,
+            node.local.member_id,
+            to,
+            urls,
+            node.peer_events.announcement(to),
+            self._machine.options.get("initial_cluster_token", "etcd-cluster"),
         )
 
     def _dial(self) -> None:
@@ -94,7 +99,8 @@ class SiteNetwork:
         try:
             target.validator.check(dict(handshake.metadata()))
         except RpcError as error:
-            if error.code == Code.PERMISSION_DENIED:
+            recorded = map(machine.site.at, self._recorded.get(peer, ()))
+            if error.code == Code.PERMISSION_DENIED and machine in recorded:
                 self._loop.call_soon(self.node.peer_events.removed_from_cluster)
             elif "earlier cluster" in error.message or "cluster ID" in error.message:
                 machine.site.counts["old disk refused"] += 1

@@ -221,3 +221,30 @@ def test_every_step_of_a_plan_is_possible(marks: list[str], learners: int) -> No
         seen = [each for each in seen if each.id != member]
     assert sum(not each.voter for each in seen) < learners
     assert "n3" not in [each.name for each in seen]
+
+
+@pytest.mark.parametrize(
+    ("name", "host", "learner", "outcome"),
+    [
+        ("n3", "n3", None, [3]),
+        ("n9", "n9", None, []),
+        ("n3", "n9", None, "has its name"),
+        ("n9", "n3", None, "has its address"),
+        ("n9", "n9", ("n4", False), "no further learner"),
+        ("n9", "n9", ("", False), [4]),
+        ("n9", "n9", ("", True), "a learner is starting"),
+    ],
+)
+def test_a_removed_member_displaces_only_its_own_host(name, host, learner, outcome):
+    seen, planner = members("1 2 3-"), MembershipPlanner(Policy())
+    if learner:
+        seen.append(
+            MemberHealth(4, learner[0], ("http://n4:1",), voter=False, connected=learner[1])
+        )
+    planner.next_change(seen, 0.0)
+    removed = BootstrapMember(name, (f"http://{host}:1",))
+    if isinstance(outcome, list):
+        assert planner.plan_removals(seen, removed, 60.0, was_removed=True) == outcome
+    else:
+        with pytest.raises(Refused, match=outcome):
+            planner.plan_removals(seen, removed, 60.0, was_removed=True)

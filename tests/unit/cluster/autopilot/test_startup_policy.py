@@ -3,25 +3,24 @@
 import pytest
 
 from pykvd.cluster.autopilot.bootstrap import BootstrapMember
+from pykvd.cluster.autopilot.relations import is_another_cluster, would_expel
+from pykvd.cluster.autopilot.reports import MemberState, Newcomer, PeerReports
 from pykvd.cluster.autopilot.startup_policy import (
     BESIDE_MAJORITY,
     HAS_SEEN,
     LISTENING,
+    Added,
     Bootstrap,
     Bootstrapped,
     Cause,
     Data,
     Empty,
     Join,
-    MemberState,
-    Newcomer,
-    PeerReports,
     Serve,
+    Split,
     Stop,
     Wait,
     decide,
-    is_another_cluster,
-    would_expel,
 )
 from pykvd.store.membership import Member, cluster_id, member_id
 
@@ -227,3 +226,77 @@ def test_one_that_has_served_since_its_restore_yields_only_to_its_old_cluster():
         assert decide(disk._replace(standing=grown), heard(b=old)) == Serve()
     for other in (old._replace(leader=0), old._replace(members=blank("b").members)):
         assert decide(disk, heard(b=other)) == Serve()
+
+
+def own(voters="abc", learners="", **fields):
+    return Data(running("a", voters, learners, **fields), (10, 2))
+
+
+FORCED = running("c", "c", removed="ab", identity="x", former=("ours",), leader=ID["c"])
+COPY = FORCED._replace(copies=("x",))
+RENAMED = FORCED._replace(members=(Member(ID["c"], "z", ("z",)),))
+TWIN = running("a", nonce=1, leader=ID["b"])
+LONE_TWIN = running("a", "a", nonce=1, applied=(11, 3), leader=ID["a"])
+GROWN = running("d", members=(Member(ID["a"], "z", ("z",)), Member(ID["d"], "d", ("d",))))
+WAITING = running("b", members=(Member(9, "", ("a",)), Member(ID["b"], "b", ("b",))))
+MOVED_ON = running("b", members=(Member(9, "a", ("z",)),))
+RESTORED = running("b", members=(Member(member_id(("b",), "t"), "b", ("b",)),), token="u")
+SECOND_CLUSTER = {
+    "forced in place": (own(leader=1), heard(0, c=FORCED), Cause.REMOVED),
+    "in the place of one that moved": (own(), heard(c=FORCED, z=running("c")), Serve),
+    "forced, answers": (own(), heard(b=running("b"), z=FORCED), Cause.REMOVED),
+    "forced, answers early": (own(), heard(2.99, z=FORCED), Wait),
+    "forced, renamed": (own(), heard(z=RENAMED), Wait),
+    "forced, claims the place": (own(), heard(calling={"c": FORCED}), Wait),
+    "forced, beside a leader": (own(leader=1), heard(z=FORCED), Serve),
+    "forced, beside its original": (own(), heard(c=running("c"), z=FORCED), Serve),
+    "forced, in an election": (own(has_served=True), heard(b=running("b"), z=FORCED), Serve),
+    "forced, beside a minority": (own(has_served=True), heard(z=FORCED), Cause.REMOVED),
+    "forced, a known copy": (own(copies=("x",)), heard(z=FORCED), Serve),
+    "forced, another copy known": (own(copies=("y",)), heard(z=FORCED), Cause.REMOVED),
+    "forced, says it is a copy": (own(), heard(z=COPY), Serve),
+    "forced before a change": (own("abcd"), heard(z=FORCED), Serve),
+    "the twin has the leader": (own(), heard(z=TWIN), Cause.CLONE),
+    "this one has the leader": (own(leader=1), heard(z=TWIN), Serve),
+    "neither has": (own(), heard(z=TWIN._replace(leader=0)), Serve),
+    "the twin is an old image": (own(), heard(z=LONE_TWIN), Serve),
+    "the twin elects itself": (
+        own("a", "b"),
+        heard(z=running("a", "a", "b", nonce=1, leader=1)),
+        Serve,
+    ),
+    "lone, the original": (own("a", nonce=2), heard(z=LONE_TWIN._replace(has_moved=True)), Serve),
+    "lone, the clone": (own("a", has_moved=True), heard(z=LONE_TWIN), Split),
+    "lone, its clone has grown": (own("a", has_served=True), heard(d=GROWN), Split),
+    "lone, boots after a move": (own("a"), heard(d=GROWN), Cause.OLD_COPY),
+    "lone, rolled back": (own("a", has_served=True), heard(b=running("b")), Cause.OLD_COPY),
+    "two tokens": (empty(1, token="t"), heard(a=A, b=running("b", "b", token="u")), Bootstrap),
+    "two tokens, listed": (empty(1, token="t"), heard(a=A, b=running("b", token="u")), Wait),
+    "the default here": (empty(token="etcd-cluster"), heard(b=running("b", token="u")), Join),
+    "the default there": (empty(token="t"), heard(b=running("b", token="etcd-cluster")), Join),
+    "an older release": (empty(token="t"), heard(b=running("b")), Join),
+    "the token of the restore": (empty(token="t"), heard(b=RESTORED), Join),
+    "added to a lone member": (empty(), heard(b=WAITING), Added),
+    "added long ago": (empty(), heard(b=WAITING, c=AHEAD._replace(removed=frozenset({9}))), Join),
+    "removed, its name is taken": (empty(removed_from="ours"), heard(b=MOVED_ON), Wait),
+    "removed, on its own host": (empty(removed_from="ours"), heard(b=SUCCEEDED), Join),
+    "removed by force": (empty(removed_from="ours", token="t"), heard(c=FORCED), Join),
+    "removed, hears a copy": (empty(removed_from="ours"), heard(c=COPY), Wait),
+    "removed by that copy": (empty(removed_from="x"), heard(c=COPY), Join),
+    "removed, hears a stranger": (empty(removed_from="x"), heard(b=RESTORED), Wait),
+    "removed before a restore": (empty(removed_from="x", token="u"), heard(b=RESTORED), Join),
+    "a replacement": (empty(), heard(b=MOVED_ON), Join),
+}
+
+
+@pytest.mark.parametrize(("disk", "news", "expected"), SECOND_CLUSTER.values(), ids=SECOND_CLUSTER)
+def test_beside_a_second_cluster(disk, news, expected):
+    decision = decide(disk, news)
+    assert (decision.cause if isinstance(decision, Stop) else type(decision)) is expected
+
+
+def test_a_stranger_with_the_same_name_stops_no_restored_member():
+    alone = Data(blank("a", "a")._replace(token="t"), is_blank=True, name="a")
+    other = MOVED_ON._replace(cluster_id=1, leader=1)
+    assert decide(alone, heard(b=other)).cause is Cause.RESTORED
+    assert decide(alone, heard(b=other._replace(token="u"))) == Serve()

@@ -1,0 +1,82 @@
+"""What a member with data has heard from those with its cluster's id, in answers and calls."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from pykvd.cluster.autopilot.relations import (
+    descends_from,
+    is_another_cluster,
+    is_apart,
+)
+from pykvd.cluster.autopilot.reports import MemberState, Newcomer, PeerReports
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping, Sequence
+
+#: Seconds for which the word of a clone or of another cluster counts: several of its rounds.
+APART_SECONDS = 10.0
+
+
+class Contacts:
+    """Keeps the members of this cluster apart from their copies, which have the same ids."""
+
+    def __init__(self) -> None:
+        #: The answers to the last round of questions, by URL.
+        self.answers: Mapping[str, Newcomer | MemberState | None] = {}
+        # What each member said last: its going away does not unsay it.
+        self._members: dict[int, MemberState] = {}
+        # The same of the others, with the time, by id and URLs.
+        self._apart: dict[str, tuple[float, MemberState]] = {}
+
+    @property
+    def has_others(self) -> bool:
+        """Whether a clone or another cluster was heard lately."""
+        return bool(self._apart)
+
+    def note(self, own: MemberState, other: MemberState, now: float) -> bool:
+        """Record an answer or a call; returns whether it is from this member's cluster."""
+        if other.cluster_id != own.cluster_id:
+            return False
+        if is_apart(own, other):
+            self._apart[f"{other.member_id:x} {other.urls}"] = now, other
+            return False
+        self._members[other.member_id] = other
+        return not is_another_cluster(own, other)
+
+    def expire(self, now: float) -> None:
+        """Forget the clones and other clusters that have fallen silent."""
+        self._apart = {k: v for k, v in self._apart.items() if now - v[0] < APART_SECONDS}
+
+    def reports(self, seconds: float = 0.0) -> PeerReports:
+        """All of it, for the rule; `seconds` is for how long the others could call."""
+        members = {f"{each:x}": other for each, other in self._members.items()}
+        apart = {key: other for key, (_, other) in self._apart.items()}
+        return PeerReports(self.answers, members | apart, seconds)
+
+    def urls_of(self, member_id: int) -> tuple[str, ...]:
+        """Where a member has said that it is."""
+        other = self._members.get(member_id)
+        return dict(other.addresses).get(member_id, ()) if other else ()
+
+    def twin_urls(self, own: MemberState) -> list[str]:
+        """The other URLs that its cluster has for this member, where a second process may run."""
+        states = (
+            each for each in PeerReports(self.answers).answering if each.identity == own.identity
+        )
+        urls = {url for each in (own, *states) for url in each.member(own.member_id).peer_urls}
+        return sorted(urls.difference(own.urls))
+
+    def other_clusters(self, own: MemberState, urls: Sequence[str]) -> dict[str, MemberState]:
+        """The members of other clusters that have answered at some of these URLs."""
+        answers = PeerReports(self.answers).standings
+        return {url: e for url, e in answers if url in urls and is_another_cluster(own, e)}
+
+    def calling_copies(self, own: MemberState) -> list[MemberState]:
+        """The members of copies of this cluster, or of the original of this copy."""
+        return [
+            other
+            for _, other in self._apart.values()
+            for copy, original in ((other, own), (own, other))
+            if descends_from(copy, original) and copy.identity in own.copies
+        ]

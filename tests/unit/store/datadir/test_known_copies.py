@@ -1,0 +1,11 @@
+"""The file `member/copies`."""
+
+from pykvd.store.datadir.known_cluster import KnownCopies
+
+
+def test_only_the_newest_of_many_rehearsals_are_kept(tmp_path):
+    identities = [f"{each:032x}" for each in range(KnownCopies.LIMIT + 3)]
+    for each in identities:
+        KnownCopies(tmp_path).note({each})
+    KnownCopies(tmp_path).note({identities[-2]})
+    assert [*KnownCopies(tmp_path).identities] == identities[3:]
