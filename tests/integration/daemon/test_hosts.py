@@ -62,6 +62,50 @@ def test_an_unwritten_store_joins_a_dead_host_shows_and_a_written_store_raises(p
         assert stored(path / "own") == {}
 
 
+def test_the_manual_leads_from_three_hosts_down_to_one(path):
+    hosts, three = [path / name for name in "abc"], configs(3)
+    page = (REPOSITORY / "docs" / "embedding.md").read_text()
+    listing, *removals = re.findall(r"(?m)^ +pykvctl --endpoints app.pykvd (member [^#\n]*)", page)
+    with ExitStack() as stack:
+        dbs = open_all(stack, hosts, three)
+        dbs[2].put("k", "three")
+        listed = pykvctl("--endpoints", hosts[0], *listing.split()).stdout
+        for removal, config in zip(removals, three[:0:-1], strict=True):
+            number = re.search(rf"(?m)^(\w+),.* {config.listen_peer_urls[0]},", listed)[1]
+            done = pykvctl("--endpoints", hosts[0], *re.sub(r"ID\w*", number, removal).split())
+            assert (done.returncode, "Warning" in done.stdout) == (0, False), done.stdout
+        wait_until(lambda: all((each / "member/left").exists() for each in hosts[1:]), "their end")
+    for each in dbs:
+        each.wait_stopped()
+    with pykvd.open(hosts[0], three[0], timeout=60) as db:
+        assert db.get("k").value == b"three"
+        db.put("k", "one")
+        assert len(db.cluster.members()) == 1
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("neighbour", ["clone", "stranger"])
+def test_a_lone_store_goes_on_beside_a_cluster_that_it_would_not_join(path, neighbour):
+    own, other = configs(2, initial_cluster_token="app", bootstrap_expect=1)
+    with pykvd.open(path / "a", own, timeout=60) as db:
+        db.put("k", "v")
+    db.wait_stopped()
+    if neighbour == "clone":
+        shutil.copytree(path / "a", path / "b")
+    else:
+        other = replace(
+            other,
+            join=other.join[1:],
+            initial_advertise_peer_urls=other.join[1],
+            initial_cluster_token="other",
+        )
+    with pykvd.open(path / "b", other) as second, pykvd.open(path / "a", own) as db:
+        wait_until(lambda: log_of(path / "a").count("reaches another cluster") > 1, "warnings", 90)
+        second.put("k", "second")
+        assert db.get("k").value == b"v"
+        assert "a store of its own" not in log_of(path / "a") + log_of(path / "b")
+
+
 def named_pair():
     urls = {name: f"http://127.0.0.1:{free_port()}" for name in "ab"}
     both = ",".join(f"{name}={url}" for name, url in urls.items())

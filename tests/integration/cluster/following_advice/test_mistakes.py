@@ -5,6 +5,7 @@ and checks the cause that it names. Afterwards the cluster must work, with all a
 """
 
 import re
+import shutil
 from pathlib import Path
 from typing import NamedTuple
 
@@ -16,7 +17,14 @@ from tests.harness import free_port, wait_until
 from tests.harness.certificates import CertificateAuthority
 from tests.harness.server import memory_directory
 from tests.integration.cluster.cluster import ending
-from tests.integration.cluster.following_advice.site import JOIN, STATE, STATIC, Site, certificate
+from tests.integration.cluster.following_advice.site import (
+    JOIN,
+    STATE,
+    STATIC,
+    Host,
+    Site,
+    certificate,
+)
 from tests.integration.pykvctl.runner import run_cli
 
 TASKS = ("founding", "adding", "removing", "replacing", "restoring")
@@ -262,6 +270,41 @@ def a_needless_member_add(site, _):
     site.add(site["n3"])
 
 
+@mistake("adding", JOIN, "--join finds the cluster by itself", "leave out")
+def member_add_on_a_lone_server(site, hear):
+    site.found(1)
+    site.add(site["n2"])
+    host = start_with(site["n2"], {STATE: "existing"})
+    site.correct(host, hear(host), STATE)
+
+
+@mistake("adding", JOIN, "until the member that was added as")
+def member_add_on_a_lone_server_with_another_url(site, hear):
+    site.found(1)
+    site.add(site["n2"])
+    host = start_with(site["n2"], {ADVERTISE: nowhere()})
+    site.correct(host, hear(host), ADVERTISE)
+
+
+@mistake("adding", JOIN, f"the {TOKEN} differs")
+def the_token_of_another_cluster(site, hear):
+    for host in site:
+        host.usual[TOKEN] = "production"
+    site.found(2)
+    host = start_with(site["n3"], {TOKEN: "staging"})
+    site.correct(host, hear(host), TOKEN)
+
+
+@mistake("adding", BOTH, "this directory is a copy of its data", "according to n2 of cluster")
+def a_clone_of_a_member(site, hear):
+    site.found(2)
+    site["n2"].stop()
+    shutil.copytree(site["n2"].data, site["n3"].data)
+    site["n2"].start()
+    hear(host := start_with(site["n3"], {"--on-damage": "rejoin"} if site.way == JOIN else {}))
+    site.follow(host, host.says("way out"))
+
+
 # Removing
 
 
@@ -309,6 +352,50 @@ def lose(site):
     host.kill()
     site.write(site["n1"])
     return host, old
+
+
+@mistake("replacing", JOIN, "has its name now", "stop this member")
+def the_replaced_host_boots(site, hear):
+    old, _ = lose(site)
+    new = site.by_name["n3"] = Host("n3", site.home / "successor")
+    new.usual = old.usual
+    site.assert_works()
+    number = new.id
+    new.stop()
+    try:
+        for _ in range(2):  # at the second start it has no data
+            hear(start_with(old, {}))
+            old.stop()
+    finally:
+        old.kill()
+    new.start()
+    assert new.id == number
+
+
+@mistake("replacing", BOTH, "does not fit what the other members have")
+def a_rolled_back_disk_and_a_lost_majority(site, hear):
+    for host in site:  # a new leader would not know what the member had acknowledged
+        host.flags += ("--election-timeout=3000",)
+    site.found()
+    survivor, (host, lost) = site.leader(), site.followers()
+    host.stop()
+    image = shutil.copytree(host.data, host.home / "image")
+    host.start()
+    site.write(host)
+    site.wait_equal()
+    host.kill()
+    host.wipe()
+    image.rename(host.data)
+    said = hear(start_with(host, {}))
+    assert "restore" not in said
+    for each in (host, lost):
+        each.kill()
+        each.wipe()
+    (survivor.data / re.search(r"empty file (\S+)", said)[1]).touch()
+    survivor.stop()
+    survivor.start()
+    for each in (host, lost):
+        start_with(each, {STATIC: None, STATE: None, JOIN: survivor.peer_url})
 
 
 @mistake("replacing", STATIC, EMPTY, "its data are gone, or")

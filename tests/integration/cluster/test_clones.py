@@ -1,0 +1,137 @@
+"""Copies of a member's directory, as processes beside their cluster."""
+
+import json
+import re
+import shutil
+from contextlib import contextmanager
+
+import pytest
+
+from tests.harness import wait_until
+from tests.harness.releases import released
+from tests.harness.server import memory_directory
+from tests.integration.cluster.cluster import ending
+from tests.integration.cluster.following_advice.site import JOIN, STATIC, Host, Site
+from tests.integration.cluster.requests import get, put
+from tests.integration.cluster.test_two_clusters import page
+
+
+@pytest.fixture
+def site(request):
+    with memory_directory() as home, ending(site := Site(home, getattr(request, "param", JOIN))):
+        yield site
+
+
+@contextmanager
+def clone_of(site, original):
+    """A host with its data and flags; both are stopped."""
+    clone = Host("clone", site.home / "clone")
+    clone.usual = original.usual
+    original.stop()
+    shutil.copytree(original.data, clone.data)
+    try:
+        yield clone
+    finally:
+        clone.kill()
+
+
+def force(host):
+    (host.data / "force-new-cluster").touch()
+    host.start()
+
+
+def warns_of(host, other):
+    return other.peer_url in json.loads(page(host, "/health")).get("warning", "")
+
+
+@pytest.mark.parametrize(
+    "old", ["", *(pytest.param(each, marks=pytest.mark.long) for each in ("cluster", "clone"))]
+)
+def test_a_rehearsal_while_the_original_is_stopped_leaves_the_cluster_alone(site, old):
+    release = old and released("0.10.0", site.home / "old")
+    for host in site if old == "cluster" else ():
+        host.kind = release
+    site.found()
+    ids = set(site.member_list(site["n1"]))
+    with clone_of(site, site["n3"]) as clone:
+        clone.kind = release if old == "clone" else clone.kind
+        site.leader()
+        force(clone)
+        wait_until(lambda: warns_of(clone, site["n1"]), "the clone's warning")
+        if old != "cluster":
+            site["n1"].says(f"another cluster at {clone.peer_url}")
+            assert f'cluster{{address="{clone.peer_url}"}} 1' in page(site["n1"], "/metrics")
+        put(clone, b"rehearsed", b"yes")
+        site["n1"].stop()
+        site.run(site["n1"], site["n3"])
+        site.assert_works()
+        assert set(site.member_list(site["n1"])) == ids
+        assert get(site["n1"], b"rehearsed") is None
+
+
+@pytest.mark.long
+def test_a_lone_server_starts_beside_its_clone_which_has_written_more(site):
+    site.found(1)
+    original = site["n1"]
+    with clone_of(site, original) as clone:
+        clone.start()
+        put(clone, b"clone", b"yes")
+        original.start()
+        wait_until(lambda: warns_of(original, clone) and warns_of(clone, original), "warnings")
+        site.assert_works()
+        put(clone, b"clone", b"still")
+        assert get(original, b"clone") is None
+    wait_until(lambda: not warns_of(original, clone), "the warning to end", pause=0.5)
+
+
+@pytest.mark.parametrize("site", [STATIC], indirect=True)
+@pytest.mark.parametrize("kept", ["new", pytest.param("old", marks=pytest.mark.long)])
+def test_an_old_member_names_the_forced_cluster_and_both_ways_work(site, kept):
+    site.found()
+    survivor, *others = site
+    for host in site:
+        host.kill()
+    force(survivor)
+    for host in others:
+        host.spawn()
+        assert host.wait_exit() == 0
+        said = host.says("has forced a new cluster")
+        assert re.search(rf"n1 of cluster \w+ at {survivor.peer_url}", said)
+        assert "to rejoin it" not in said
+        if kept == "new":
+            site.follow(host, said.partition("to keep this member's cluster")[0])
+    if kept == "new":
+        site.assert_works()
+    else:
+        survivor.stop()
+        site.run(*others)
+        assert get(others[0], b"key0") == b"value"
+
+
+def test_member_add_grows_a_lone_server_and_member_remove_says_how_to_keep_a_member_out(site):
+    site.found(1)
+    site.add(site["n2"])
+    site.assert_works()
+    stopped, number = site["n3"], site["n3"].id
+    stopped.stop()
+    warning = site.ctl(f"member remove {number:x}")
+    (stopped.data / re.search(r"Warning: n3 is down.* empty file (\S+)", warning)[1]).touch()
+    stopped.spawn()
+    stopped.says("stays out")
+    (stopped.data / "member/left").unlink()
+    site.assert_works()
+    assert not [*stopped.data.glob("*/was-removed")]
+    assert "Warning" not in site.ctl(f"member remove {site['n2'].id:x}")
+
+
+@pytest.mark.long
+def test_the_leader_refuses_an_older_release_with_another_token(site):
+    for host in site:
+        host.usual["--initial-cluster-token"] = "production"
+    site.found(1)
+    old = site["n2"]
+    old.kind = released("0.10.0", site.home / "old")
+    old.typed["--initial-cluster-token"] = "staging"
+    old.spawn()
+    site.correct(old, old.says("token differs"), "--initial-cluster-token")
+    site.assert_works()

@@ -1,0 +1,184 @@
+"""A sound cluster of `site` beside clones, forced clones, strangers and a host that it replaced.
+
+The rule: a cluster that has a quorum keeps its members, its data and its service, whatever a copy
+or a stranger says. Nothing is excused. Of what ADR 9 says cannot be known, nothing is drawn.
+"""
+
+from __future__ import annotations
+
+import sys
+from random import Random
+from typing import TYPE_CHECKING
+from unittest.mock import Mock
+
+from tests.simulation.simulator.raft_checks import Violation
+from tests.simulation.simulator.site import SERVING_SECONDS, Layout, Site, main, site_of
+from tests.simulation.simulator.site_machine import Machine
+
+if TYPE_CHECKING:
+    from collections import Counter
+
+#: Long enough for a machine to start, to meet the others, and to do harm.
+VISIT_SECONDS = 8.0
+VISITS = ("clone", "forced_clone", "cold_forced_clone", "stranger", "replaced_host")
+
+
+class Production:
+    """The first `size` machines of a site. The others are off, and --join may list them."""
+
+    def __init__(self, site: Site, size: int, token: str = "etcd-cluster") -> None:
+        self.site = site
+        site.machines, site.visitors = site.machines[:size], site.machines[size:]
+        self.members, self._spare = site.machines, [*site.visitors]
+        #: The visitors that must serve, and of those the ones that began as a copy.
+        self.serving: list[Machine] = []
+        self.copies: list[Machine] = []
+        for machine in self.members:
+            machine.options["initial_cluster_token"] = token
+            machine.start()
+        self.settle()
+        self.identity = self.members[0].node.local.identity
+
+    def settle(self) -> None:
+        self.site.await_one_cluster()
+        self.site.wait(90.0, lambda: all(map(self._has_all_voters, self.members)))
+        self.site.wait(1.0)
+
+    def _has_all_voters(self, machine: Machine) -> bool:
+        voters = machine.node.local.membership.voters if machine.node else ()
+        return sorted(e.peer_urls for e in voters) == sorted((e.url,) for e in self.members)
+
+    # Visitors
+
+    def _visitor(self, **options: object) -> Machine:
+        site = self.site
+        if self._spare:
+            visitor = self._spare.pop(0)
+        else:
+            visitor = Machine(site, len(site.machines) + len(site.visitors))
+            site.visitors.append(visitor)
+        visitor.checks, visitor.options = Mock(), options
+        return visitor
+
+    def copy_of(self, original: Machine) -> Machine:
+        """A machine with the same data and settings, but its own name and address. Both are off."""
+        copy = self._visitor(**original.options)
+        copy.disk = original.copy_disk()
+        return copy
+
+    def clone(self, original: Machine, *, forced: bool = False) -> Machine:
+        copy = self.copy_of(original)
+        original.start()
+        self.settle()
+        if self.site.rng.random() < 0.3:
+            copy.options["name"] = f"m{original.number}"
+        copy.start(forced=forced)
+        if forced or len(self.members) == 1:
+            self.copies.append(copy)
+        return copy
+
+    def forced_clone(self, original: Machine) -> Machine:
+        return self.clone(original, forced=True)
+
+    def cold_forced_clone(self, original: Machine) -> Machine:
+        """It serves before any member starts, and the original comes last."""
+        for machine in self.members:
+            machine.stop()
+        copy = self.copy_of(original)
+        copy.start(forced=True)
+        self.copies.append(copy)
+        for machine in sorted(self.members, key=lambda each: each is original):
+            self.site.wait(5.0)
+            machine.start()
+        return copy
+
+    def stranger(self, _: Machine | None = None) -> Machine:
+        visitor = self._visitor(bootstrap_expect=1)
+        visitor.options |= {"join": (visitor.name,), "initial_cluster_token": visitor.name}
+        visitor.start()
+        self.serving.append(visitor)
+        return visitor
+
+    def replaced_host(self, member: Machine) -> Machine | None:
+        """The member gets a new machine, and then its old one boots."""
+        if len(self.members) < 3:
+            return None
+        old = self.copy_of(member)
+        old.options["name"] = f"m{member.number}"
+        self.wipe(member)
+        old.start()
+        return old
+
+    # What happens in any cluster
+
+    def restart(self, *machines: Machine) -> None:
+        for machine in machines:
+            machine.stop()
+        for machine in machines:
+            self.site.wait(self.site.rng.uniform(0.0, 5.0))
+            machine.start()
+
+    def restart_all(self, _: Machine | None = None) -> None:
+        everyone = [each for each in (*self.members, *self.site.visitors) if each.is_on]
+        self.restart(*self.site.rng.sample(everyone, len(everyone)))
+
+    def cut_off(self, member: Machine) -> None:
+        """The member reaches only the visitors, and restarts meanwhile."""
+        self.site.cut([member, *self.site.visitors])
+        self.restart(member)
+        self.site.wait(VISIT_SECONDS)
+        self.site.cut([])
+
+    def wipe(self, member: Machine) -> None:
+        if len(self.members) >= 3:
+            member.stop()
+            member.disk = self.site.new_disk()
+            member.start()
+            self.settle()
+
+    def check(self) -> None:
+        """The site's clients check the data."""
+        self.site.wait(VISIT_SECONDS)
+        self.site.wait(SERVING_SECONDS, lambda: not self._fault())
+        if fault := self._fault():
+            raise Violation(fault)
+        self.site.await_one_cluster()
+
+    def _fault(self) -> str:
+        for each in self.members:
+            if each.endings:
+                return f"m{each.number} has ended: {each.endings[0]}"
+            if not self._has_all_voters(each) or each.node.local.identity != self.identity:
+                return f"m{each.number} has other members than before"
+            if self.copies and each in self.site.listed and not each.node.event_log.warning():
+                return f"m{each.number} is silent about a copy"
+        for each in self.site.visitors:
+            if each.serving != (each in (*self.serving, *self.copies)):
+                return f"m{each.number} {'serves' if each.serving else 'does not serve'}"
+            if each.serving and each.node.local.identity == self.identity:
+                return f"m{each.number} serves as the first cluster"
+            if each in self.copies and not each.node.event_log.warning():
+                return f"m{each.number} is silent about the first cluster"
+        return ""
+
+
+def run_second_cluster(seed: int) -> Counter[str]:
+    """Run one seed; returns what happened how often. Raises SeedFailed."""
+    rng = Random(f"{seed}/second")
+    size = rng.choice((1, 3, 3, 5))
+    listed = rng.choice((min(size, 3), size + 1, size + 2))
+    layout = Layout(max(size, listed), True, listed, rng.random() < 0.3, size == 1)
+    with site_of(seed, layout) as site:
+        production = Production(site, size, rng.choice(("etcd-cluster", "production")))
+        for visit in rng.choices(VISITS, k=2):
+            for event in (visit, *rng.sample(("restart", "restart_all", "cut_off", "wipe"), 2)):
+                member = rng.choice(production.members)
+                site.note("%s m%d", event, member.number)
+                site.counts[event] += 1
+                getattr(production, event)(member)
+                production.check()
+    return site.counts
+
+
+if __name__ == "__main__":
+    sys.exit(main(*map(int, sys.argv[1:]), run_second_cluster))

@@ -1,0 +1,166 @@
+"""A cluster beside copies and strangers, and old members beside a real recovery (ADR 9)."""
+
+from collections import Counter
+from contextlib import contextmanager
+
+import pytest
+
+from tests.harness.models import new_seed
+from tests.simulation.simulator.second_cluster import VISITS, Production, run_second_cluster
+from tests.simulation.simulator.site import Layout, site_of
+from tests.simulation.test_site_cases import lose, serve
+
+TOKENS = ("etcd-cluster", "production")
+
+
+@contextmanager
+def production(size=3, listed=3, token=TOKENS[0]):
+    with site_of(layout=Layout(max(size, listed), listed=listed, grows=size == 1)) as site:
+        yield Production(site, size, token)
+
+
+@pytest.mark.long
+@pytest.mark.timeout(3600)
+def test_new_runs_hold():
+    first = new_seed()
+    counts = sum(map(run_second_cluster, range(first, first + 60)), Counter())
+    assert all(counts[each] for each in VISITS)
+
+
+@pytest.mark.parametrize("visit", VISITS)
+@pytest.mark.parametrize(
+    ("size", "listed"), [(1, 2), (3, 4), pytest.param(3, 3, marks=pytest.mark.long)]
+)
+def test_the_cluster_goes_on_beside_two_visitors_and_through_restarts(size, listed, visit):
+    with production(size, listed) as first:
+        for event in (visit, visit, "restart", "restart_all"):
+            getattr(first, event)(first.members[-1])
+            first.check()
+
+
+def test_a_copy_is_remembered_when_all_restart_without_its_original():
+    with production(listed=4) as first:
+        *others, original = first.members
+        copy = first.forced_clone(original)
+        first.check()
+        original.stop()
+        first.restart(copy, *others)
+        serve(first.site, *others)
+        original.start()
+        first.check()
+
+
+def test_a_clone_that_was_refused_stays_out_when_its_original_is_replaced():
+    with production() as first:
+        first.clone(first.members[0]).options["name"] = "clone"
+        first.check()
+        first.wipe(first.members[0])
+        first.check()
+
+
+def test_a_replaced_host_that_is_cut_off_joins_no_other_cluster():
+    with production(listed=5) as first:
+        for visit in (first.stranger, first.forced_clone, first.replaced_host):
+            visit(first.members[0])
+            first.check()
+        first.site.cut(first.site.visitors)
+        first.site.wait(8.0)
+        first.site.cut([])
+        first.check()
+
+
+def test_a_wiped_leader_waits_for_the_election_instead_of_joining_another_cluster():
+    with production(listed=5) as first:
+        first.forced_clone(first.members[0])
+        first.stranger()
+        first.check()
+        first.wipe(next(each for each in first.members if each.node.local.is_leader))
+        first.check()
+
+
+@pytest.mark.parametrize("grown", ["original", "clone", "clone, unseen"])
+def test_a_lone_server_and_its_clone_go_on_when_one_grows(grown):
+    with production(size=1) as first:
+        site, (original,) = first.site, first.members
+        copy, added = first.clone(original), site.visitors[1]
+        added.checks = copy.checks
+        if "unseen" not in grown:
+            first.check()
+        site.cut([original if grown == "original" else copy, added])
+        added.start()
+        site.wait(30.0, lambda: added.serving and not added.node.local.is_learner)
+        site.cut([])
+        site.wait(8.0)
+        first.restart(original, copy)
+        site.wait(15.0)
+        assert all(each.serving and not each.endings for each in (original, copy, added))
+        assert original.node.local.identity != copy.node.local.identity
+
+
+@pytest.mark.parametrize("token", TOKENS)
+def test_a_stranger_serves_at_the_address_of_a_dead_member(token):
+    with production(token=token) as first:
+        dead = first.members[-1]
+        dead.stop()
+        stranger = first.stranger()
+        stranger.address = dead.address
+        stranger.start()
+        first.site.wait(10.0)
+        assert stranger.serving
+        assert stranger.node.local.alone
+
+
+def test_two_tokens_separate_members_that_have_the_same_join():
+    with production(token="production") as first:
+        member = first.members[0]
+        lose(first.site, member)
+        member.options |= {"initial_cluster_token": "staging", "bootstrap_expect": 1}
+        member.start()
+        first.site.wait(15.0)
+        assert not member.disk.has_data
+        member.options["initial_cluster_token"] = TOKENS[0]
+        member.start()
+        first.check()
+
+
+def recover(site, *, moves):
+    """The last machine is forced while the others are off; then they boot, and are a quorum."""
+    *old, survivor = site.machines
+    serve(site, *site.machines)
+    for machine in site.machines:
+        machine.stop()
+    if moves:
+        survivor.address = site.new_address()
+    survivor.start(forced=True)
+    serve(site, survivor)
+    begun = site.scheduler.now
+    for machine in old:
+        machine.start()
+    site.wait(12.0)
+    assert set(site.serving_since(begun).values()) == {survivor.node.local.identity}
+    return old, survivor
+
+
+@pytest.mark.parametrize(("joins", "moves"), [(False, False), (True, False), (True, True)])
+def test_old_members_stop_after_a_real_recovery(joins, moves):
+    with site_of(layout=Layout(3, joins, by_name=not joins)) as site:
+        old, _ = recover(site, moves=moves)
+        assert [each.endings[0] for each in old] == ["removed"] * 2
+
+
+@pytest.mark.parametrize("joins", [False, True])
+def test_a_member_that_is_forced_in_its_place_expels_a_working_majority(joins):
+    with site_of(layout=Layout(3, joins, by_name=True)) as site:
+        serve(site, *site.machines)
+        forced, *others = sorted(site.machines, key=lambda each: each.node.local.is_leader)
+        forced.start(forced=True)
+        site.wait(4.0)
+        assert [each.endings[0] for each in others] == ["removed"] * 2
+
+
+def test_old_members_wait_while_a_survivor_calls_that_may_be_a_clone():
+    with site_of(layout=Layout(3, listed=2, grows=True)) as site:
+        old, survivor = recover(site, moves=True)
+        assert all("may have replaced" in each.node.event_log.abstaining for each in old)
+        survivor.stop()
+        serve(site, *old)
