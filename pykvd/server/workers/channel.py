@@ -63,7 +63,8 @@ END: Final = 32
 #: Unsent bytes above which a channel is congested.
 CONGESTED_BYTES: Final = 1 << 20
 
-_TABLE = "I"
+#: Numbers are never used twice, and a busy worker would run through 32 bits in days.
+_TABLE = "Q"
 _COLUMNS: Final = 4
 _HEAD = Struct("=QI")
 

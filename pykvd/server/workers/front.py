@@ -33,7 +33,6 @@ MAX_HEADS = 4096
 CONSUMED_BYTES = 32 << 10
 #: Seconds for which reads bypass the cache after the main process has denied reading it.
 REFUSED_S = 1.0
-_LAST_NUMBER = (1 << 32) - 1
 
 
 _Read: TypeAlias = "tuple[Call, bytes, bytes]"
@@ -90,7 +89,7 @@ class Front:
         return dict.fromkeys(paths, self._open)
 
     def _next(self) -> int:
-        self._number = self._number % _LAST_NUMBER + 1
+        self._number += 1
         return self._number
 
     def _head(self, call: Call | Stream) -> int:

@@ -108,5 +108,5 @@ class ReadCache:
         """Drop all copies; returns the new epoch."""
         self._copies.clear()
         self._held = 0
-        self.epoch = self.epoch % 0xFFFFFFFF + 1
+        self.epoch += 1
         return self.epoch
