@@ -1,11 +1,11 @@
 """The TLS flags as settings of `pykvd.client`; unusable files are refused as by etcdctl."""
 
 import os
-import ssl
 
 from pykvctl.errors import BadArgumentsError
 from pykvctl.options.global_flags import GlobalFlags
 from pykvd.client.wire.tls import TLS
+from pykvd.common.certificates.contexts import new_client_context
 from pykvd.common.certificates.pem import DER, PemError, load_ca, load_key_pair
 from pykvd.common.files.oserrors import opening
 
@@ -16,7 +16,7 @@ def check_files(flags: GlobalFlags) -> None:
         raise BadArgumentsError(
             f"KeyFile and CertFile must both be present[key: {flags.key}, cert: {flags.cert}]"
         )
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context = new_client_context()
     try:
         if flags.cacert:
             load_ca(context, flags.cacert)

@@ -57,11 +57,12 @@ class FallbackProxy:
         """Ask the members for all client addresses; the first answer is enough."""
         for peer_url in self._peer_urls:
             try:
+                tls = verifying_context(self._config.peer_trusted_ca_file)
                 async with asyncio.timeout(_TIMEOUT):
-                    page = await fetch("GET", f"{peer_url}/members", tls=verifying_context())
+                    page = await fetch("GET", f"{peer_url}/members", tls=tls)
                 members = json.loads(page.body)
                 urls = [URL.parse(url) for each in members for url in each.get("clientURLs", ())]
-            except (WebError, TimeoutError, ValueError, TypeError, AttributeError) as error:
+            except (WebError, OSError, ValueError, TypeError, AttributeError) as error:
                 _log.warn("the members have no client URLs", url=peer_url, error=error)
                 continue
             if found := [(url.host, url.port or 0) for url in urls if not url.is_unix]:

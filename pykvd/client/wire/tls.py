@@ -1,6 +1,8 @@
 """TLS: its settings, and an in-memory session for transports that own their socket."""
 
+import os
 import ssl
+import sys
 from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -17,22 +19,16 @@ ALPN = "h2"
 def verifying_context(ca: str | Path | None = None) -> ssl.SSLContext:
     """A client's context that trusts the CAs in a PEM file, or else the system's.
 
-    As in Go an intermediate CA may be trusted by itself, and certificates need not have all
-    fields of RFC 5280; Python 3.13 is stricter by default. Unlike in Go the Common Name counts if
-    there is no DNS name, as programs may rely on that. Raises OSError, PemError.
+    Unlike in Go the Common Name counts if there is no DNS name, as programs may rely on that.
+    Raises OSError, PemError.
     """
-    if ca:
-        context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-        pem.load_ca(context, ca)
-    else:
-        context = ssl.create_default_context()
-    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
-    context.verify_flags &= ~ssl.VERIFY_X509_STRICT
-    from pykvd.common.certificates.certificate_names import accept_names_like_go  # noqa: PLC0415
-    from pykvd.common.certificates.keyusage import accept_usage_like_go  # noqa: PLC0415 - only with TLS
+    from pykvd.common.certificates import contexts  # noqa: PLC0415 - only with TLS
 
-    accept_usage_like_go(context)
-    accept_names_like_go(context)
+    context = contexts.new_client_context()
+    contexts.trust(context, ca)
+    key_log = os.environ.get("SSLKEYLOGFILE")
+    if key_log and not ca and not sys.flags.ignore_environment:  # as Python's default context
+        context.keylog_filename = key_log
     return context
 
 

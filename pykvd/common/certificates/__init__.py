@@ -1,1 +1,1 @@
-"""Loads certificates, and judges them as Go does. Read `pem` first."""
+"""Loads certificates, and judges them as Go does. Read `contexts` first."""

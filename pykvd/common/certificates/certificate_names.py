@@ -5,11 +5,10 @@ OpenSSL refuses `pod.service` for `*.service`, a final dot, and an underscore un
 
 import ipaddress
 import re
-import ssl
 from collections.abc import Iterable
 from typing import Any, Final
 
-from pykvd.common.certificates.tls_checks import Connection, add_check, refusal
+from pykvd.common.certificates.tls_checks import Connection, refusal
 
 #: From OpenSSL's x509_vfy.h.
 _HOSTNAME_MISMATCH, _IP_ADDRESS_MISMATCH = 62, 64
@@ -47,37 +46,8 @@ def _lower(name: str) -> bytes:
     return name.encode(errors="surrogatepass").lower()
 
 
-def accept_names_like_go(context: ssl.SSLContext) -> None:
-    """Replace OpenSSL's check of the server's name with Go's, in a client's context.
-
-    `check_hostname` and `hostname_checks_common_name` keep their meaning.
-    """
-    add_check(context, _check_name)
-    context.check_hostname = False
-    context.__class__ = _Context
-
-
-class _Context(ssl.SSLContext):
-    #: Hides OpenSSL's switch, which stays off.
-    check_hostname = True
-
-    def wrap_bio(
-        self,
-        incoming: ssl.MemoryBIO,
-        outgoing: ssl.MemoryBIO,
-        server_side: bool = False,
-        server_hostname: Any = None,
-        session: ssl.SSLSession | None = None,
-    ) -> ssl.SSLObject:
-        # Go's servers refuse a handshake that names them with a final dot (RFC 6066, section 3).
-        has_dot = isinstance(server_hostname, str) and server_hostname.endswith(".")
-        name = server_hostname[:-1] if has_dot else server_hostname
-        connection = super().wrap_bio(incoming, outgoing, server_side, name, session)
-        vars(connection)["final_dot"] = "." if has_dot else ""
-        return connection
-
-
-def _check_name(connection: Connection) -> None:
+def check_name(connection: Connection) -> None:
+    """Raise OpenSSL's own error unless the server's certificate has the name that was dialled."""
     if not connection.context.check_hostname:
         return
     host = (connection.server_hostname or "") + getattr(connection, "final_dot", "")

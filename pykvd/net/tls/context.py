@@ -1,4 +1,4 @@
-"""Makes `ssl.SSLContext`s from settings: versions, cipher suites, certificates, CAs."""
+"""Applies settings to TLS contexts: versions, cipher suites, certificates, CAs."""
 
 from __future__ import annotations
 
@@ -6,8 +6,7 @@ import ssl
 from typing import TYPE_CHECKING
 
 from pykvd.common.certificates import pem
-from pykvd.common.certificates.certificate_names import accept_names_like_go
-from pykvd.common.certificates.keyusage import accept_usage_like_go
+from pykvd.common.certificates.contexts import new_client_context, new_server_context, trust
 from pykvd.config.values import quote
 from pykvd.net.tls.errors import TlsError
 from pykvd.net.tls.reloading import file_errors
@@ -55,24 +54,23 @@ def server_context(settings: TlsSettings) -> ssl.SSLContext:
     Sessions are never resumed, so that each handshake verifies the client again; connections last
     long enough.
     """
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context = new_server_context()
     _set_versions(context, settings)
     context.options |= ssl.OP_NO_TICKET | ssl.OP_NO_RENEGOTIATION
     context.num_tickets = 0
     with file_errors(settings.cert_file):
         pem.load_key_pair(context, settings.cert_file, settings.key_file)
     if settings.verifies_clients:
-        context.verify_mode = ssl.CERT_REQUIRED
-        _trust(context, settings.trusted_ca_file, ssl.Purpose.CLIENT_AUTH)
+        with file_errors(settings.trusted_ca_file):
+            trust(context, settings.trusted_ca_file)
     context.set_alpn_protocols(["h2", "http/1.1"])
     return context
 
 
 def client_context(settings: TlsSettings) -> ssl.SSLContext:
     """Make the context of a client. Raises TlsError."""
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context = new_client_context()
     _set_versions(context, settings)
-    context.options |= ssl.OP_NO_RENEGOTIATION
     context.hostname_checks_common_name = False
     certificate, key = client_key_pair(settings)
     if certificate:
@@ -82,8 +80,8 @@ def client_context(settings: TlsSettings) -> ssl.SSLContext:
         context.check_hostname = False
         context.verify_mode = ssl.CERT_NONE
     else:
-        _trust(context, settings.trusted_ca_file, ssl.Purpose.SERVER_AUTH)
-        accept_names_like_go(context)
+        with file_errors(settings.trusted_ca_file):
+            trust(context, settings.trusted_ca_file)
     context.set_alpn_protocols(["h2"])
     return context
 
@@ -93,17 +91,6 @@ def client_key_pair(settings: TlsSettings) -> tuple[str, str]:
     if settings.client_cert_file:
         return settings.client_cert_file, settings.client_key_file
     return settings.cert_file, settings.key_file
-
-
-def _trust(context: ssl.SSLContext, path: str, purpose: ssl.Purpose) -> None:
-    """Trust the CAs in a file, also intermediate ones as in Go, or else the system's."""
-    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
-    accept_usage_like_go(context)
-    if not path:
-        context.load_default_certs(purpose)
-        return
-    with file_errors(path):
-        pem.load_ca(context, path)
 
 
 def _set_versions(context: ssl.SSLContext, settings: TlsSettings) -> None:
