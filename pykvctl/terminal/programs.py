@@ -30,7 +30,10 @@ def run_program(
     """
     words = [find_program(program[0]), *program[1:]]
     try:
-        with subprocess.Popen(words, stdin=subprocess.DEVNULL, env=environ) as process:
+        # It gets the shell's descriptors, as for `<(...)`. Python makes ours close at the exec.
+        with subprocess.Popen(
+            words, stdin=subprocess.DEVNULL, env=environ, close_fds=False
+        ) as process:
             status = _wait(process, stop)
     except FileNotFoundError:
         return 1, f"exec: {quote(program[0])}: executable file not found in $PATH"

@@ -2,6 +2,7 @@
 
 import os
 import subprocess
+import sys
 from pathlib import Path
 
 import pytest
@@ -40,6 +41,23 @@ def test_txn_may_end_after_a_request(server, end):
     text = f"""ver("none") = "0"\n\nput here '{{"a": {len(end)}}}'{end}"""
     assert run_cli(["txn"], environment(server), text.encode()) == (b"SUCCESS\n\nOK\n", b"", 0)
     assert run_cli(["get", "here"], environment(server))[0] == b'here\n{"a": %d}\n' % len(end)
+
+
+DESCRIPTORS = """
+import os
+print([number for number in range(256) if os.path.exists(f"/dev/fd/{number}")])
+"""
+
+
+@pytest.mark.in_ci("pykvd")
+def test_the_command_of_a_lock_gets_the_shell_s_descriptors_and_no_others(server):
+    script = """
+        "$0" -m pykvctl lock shell -- "$0" -c "$1" 7>/dev/null
+        "$0" -m pykvctl lock shell -- cat <(echo settings)
+    """
+    command = ["bash", "-ec", script, sys.executable, DESCRIPTORS]
+    printed = subprocess.check_output(command, env=os.environ | environment(server), timeout=120)
+    assert printed == b"[0, 1, 2, 7]\nsettings\n"
 
 
 @pytest.mark.parametrize("how", ["lease revoke", "del"])
