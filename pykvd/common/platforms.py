@@ -78,7 +78,7 @@ def socket_error(code: int) -> OSError:
 
 
 class _Select:
-    """`select.poll` for Windows, whose `select` has no limit on a socket's number."""
+    """`select.poll` for Windows and eventlet, whose `select` has no limit on a socket's number."""
 
     def __init__(self) -> None:
         self._wanted: dict[int, int] = {}
@@ -100,7 +100,7 @@ class _Select:
 
 def new_poll() -> select.poll | _Select:
     """An object that waits for sockets, by their numbers."""
-    return _Select() if WINDOWS else select.poll()
+    return _Select() if WINDOWS or not hasattr(select, "poll") else select.poll()
 
 
 @contextmanager

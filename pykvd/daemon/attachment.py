@@ -415,7 +415,9 @@ def _parse(line: bytes) -> Answer | str | None:
 
 def _is_open(connection: socket.socket) -> bool:
     """After `ready` a connection becomes readable only when its daemon ends or hands over."""
-    poll = select.poll()
+    # eventlet removes `poll`, and its `select` refuses a socket that another greenlet waits for.
+    patcher = sys.modules.get("eventlet.patcher")
+    poll = patcher.original("select").poll() if patcher else select.poll()
     try:
         poll.register(connection, select.POLLIN)
     except ValueError:  # another thread has closed it

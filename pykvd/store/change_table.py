@@ -106,7 +106,11 @@ def receive(connection: socket.socket, size: int) -> tuple[bytes, ChangeTable | 
     """As `connection.recv`, with the table that comes with these bytes, if it can be used."""
     # Not `socket.recv_fds`, which ignores its flags.
     control_bytes, flags = socket.CMSG_LEN(_DESCRIPTOR.size), getattr(socket, "MSG_CMSG_CLOEXEC", 0)
-    data, attached, _, _ = connection.recvmsg(size, control_bytes, flags)
+    try:
+        data, attached, _, _ = connection.recvmsg(size, control_bytes, flags)
+    except BlockingIOError:  # under eventlet only `recv` waits
+        connection.recv(1, socket.MSG_PEEK)
+        data, attached, _, _ = connection.recvmsg(size, control_bytes, flags)
     for level, kind, content in attached:
         if (level, kind) == (socket.SOL_SOCKET, socket.SCM_RIGHTS) and content:
             with suppress(OSError, ValueError):

@@ -31,20 +31,35 @@ _real_threads: set[int] = set()
 _spares: list[_Spare] = []
 
 
-def _is_patched() -> bool:
-    ask = getattr(sys.modules.get("gevent.monkey"), "is_module_patched", None)
+def _has_patched(module: str, question: str) -> bool:
+    ask = getattr(sys.modules.get(module), question, None)
     return bool(ask and ask("select"))
 
 
+def under_eventlet() -> bool:
+    """Whether eventlet has patched the process."""
+    return _has_patched("eventlet.patcher", "is_monkey_patched")
+
+
+def _is_patched() -> bool:
+    if "greenlet" not in sys.modules:  # quicker, and every call of a client asks
+        return False
+    return _has_patched("gevent.monkey", "is_module_patched") or under_eventlet()
+
+
 def in_greenlet() -> bool:
-    """Whether the caller is on the side of gevent."""
+    """Whether the caller is on the side of gevent or eventlet."""
     return _is_patched() and threading.get_native_id() not in _real_threads
 
 
 def in_hub() -> bool:
-    """Whether the caller runs in gevent's event loop, where nothing may wait."""
-    gevent = sys.modules.get("gevent.hub")
-    return bool(gevent and in_greenlet() and isinstance(gevent.getcurrent(), gevent.Hub))
+    """Whether the caller runs in the event loop of gevent or eventlet, where nothing may wait."""
+    if not in_greenlet():
+        return False
+    current = sys.modules["greenlet"].getcurrent()
+    if under_eventlet():
+        return current is sys.modules["eventlet.hubs"].get_hub().greenlet
+    return isinstance(current, sys.modules["gevent.hub"].Hub)
 
 
 def make_thread(work: Callable[[], None], name: str = "pykvd-client") -> threading.Thread:

@@ -9,7 +9,7 @@ from queue import Empty, SimpleQueue
 
 import grpc
 
-from pykvd.client.runtime.threads import in_greenlet
+from pykvd.client.runtime.threads import in_greenlet, under_eventlet
 from pykvd.client.transport import CallError, Metadata
 from pykvd.client.wire.carrying import ours
 from pykvd.client.wire.endpoint import Endpoint
@@ -86,6 +86,8 @@ class GrpcioTransport:
         """Open a stream; a server that cannot be reached fails the first `receive`."""
         if in_greenlet() and "grpc.experimental.gevent" not in sys.modules:  # it would hang
             text = "under gevent, grpcio's streams need grpc.experimental.gevent.init_gevent()"
+            if under_eventlet():
+                text = "under eventlet, grpcio opens no streams"
             warn_caller(text, may_raise=False)  # waits take the error for an outage
             raise CallError(Code.UNAVAILABLE, text, sent=False)
         try:

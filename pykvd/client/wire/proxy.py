@@ -64,7 +64,7 @@ class Router:
         from pykvd.client.wire.fallback import FallbackTransport  # noqa: PLC0415 - seldom used
 
         unsafe = _inherits_grpcio(os.getpid()) or in_greenlet()
-        objection = "grpcio is not safe after a fork or under gevent" if unsafe else ""
+        objection = "grpcio is not safe after a fork or in a greenlet" if unsafe else ""
         dial_s = in_seconds((times or Times()).dial)
         return FallbackTransport(direct, proxied, dial_s, objection, self._warn_once)
 

@@ -16,6 +16,7 @@ import pytest
 
 from pykvd.client import AsyncClient, Client, EtcdError
 from tests.harness import PYKVD, eventually, running
+from tests.integration.client.test_eventlet import EVENTLET
 
 pytestmark = pytest.mark.filterwarnings("error::pytest.PytestUnraisableExceptionWarning")
 
@@ -321,10 +322,17 @@ STOPPED_UNDER_GEVENT = (
         "signal.signal(signal.SIGALRM, stop), signal.setitimer(signal.ITIMER_REAL, 0.5)",
     )
 )
+STOPPED_UNDER_EVENTLET = STOPPED_UNDER_GEVENT.replace(
+    "from gevent import monkey; monkey.patch_all()", EVENTLET
+)
 
 
 @pytest.mark.parametrize("then", ["", "sys.exit()", "db.close()", "db.close(), sys.exit()"])
-@pytest.mark.parametrize("program", [STOPPED_BY_A_SIGNAL, STOPPED_UNDER_GEVENT], ids=["", "gevent"])
+@pytest.mark.parametrize(
+    "program",
+    [STOPPED_BY_A_SIGNAL, STOPPED_UNDER_GEVENT, STOPPED_UNDER_EVENTLET],
+    ids=["", "gevent", "eventlet"],
+)
 def test_a_handler_s_endings_are_finished_before_the_exit(server, program, then):
     command = [sys.executable, "-c", program.format(then=then), server.endpoint]
     result = subprocess.run(command, capture_output=True, timeout=60, check=False)

@@ -23,6 +23,7 @@ from pykvd.common.steps import STEP
 from tests.harness import free_port, wait_until
 from tests.harness.certificates import CertificateAuthority
 from tests.harness.releases import released
+from tests.integration.client import test_eventlet
 from tests.integration.daemon.processes import (
     daemon,
     http_get,
@@ -275,6 +276,11 @@ while not db.get("green"):
     before = ranges(shared[0])
     output(*python(code, shared[0]))
     assert ranges(shared[0]) == before + 2
+
+
+def test_so_do_those_of_eventlet(path):
+    opening = "import sys, pykvd; db = pykvd.open(sys.argv[1], timeout=60)\n"
+    test_eventlet.run(test_eventlet.EVENTLET + opening + test_eventlet.WORK, path)
 
 
 def test_a_fork_sees_changes_also_after_its_parent_has_closed(shared):
