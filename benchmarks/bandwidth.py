@@ -26,12 +26,15 @@ from tests.integration.bandwidth.jobs import FLAGS, JOBS, Site, putting
 @only(JOBS)
 @amount("--megabytes", 150, "In the store.")
 @amount("--rate", 50.0, "Of each disk, in MB/s.")
-def command(name: str, rows: list[str], megabytes: int, rate: float) -> Readings:
+@click.option("--varying", is_flag=True, help="Each sync takes 4 to 30 ms more.")
+def command(name: str, rows: list[str], megabytes: int, rate: float, varying: bool) -> Readings:
     with (
         fresh_cluster(name, 3, FLAGS) as cluster,
         closing(Site(cluster, tool_of(name, "etcdctl"), rate * 1e6)) as site,
     ):
         site.fill(megabytes)
+        for disk in site.disks.values():
+            disk.state.varies = varying
         for row in rows:
             work, leader = JOBS[row](site), cluster.leader()
             term, begin = leader.call(STATUS).raftTerm, time.monotonic()

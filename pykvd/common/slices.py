@@ -1,20 +1,39 @@
 """Sizes the slices of bulk work, so that each keeps the disk only for a short time."""
 
-import math
+from collections import deque
+
+#: Slices of the least size measure the disk's latency: so many first, and then one in so many.
+FIRST_PROBES, PROBE_EVERY = 3, 16
+#: Only the newest of those count.
+PROBES_KEPT = 5
+#: The most seconds that a varying latency adds to a slice.
+JITTER_MAX_S = 0.03
 
 
 class Slices:
     """`size` goes from `least` to `most` units, and aims at slices that take `seconds`."""
 
     def __init__(self, least: int, most: int, seconds: float) -> None:
-        self.size = min(least, most)
-        self._least, self._most, self._seconds = least, most, seconds
-        self._quickest = math.inf
+        self.size = self._full_size = self._least = min(least, most)
+        self._most, self._seconds = most, seconds
+        self._latencies: deque[float] = deque(maxlen=PROBES_KEPT)
+        self._count = 0
 
     def took(self, seconds: float) -> None:
         """Note how long a slice of `size` has taken."""
-        self._quickest = min(self._quickest, seconds)
-        # Where every sync is slow, smaller slices would cost throughput and spare nobody a wait.
-        aim = max(self._seconds, 2 * self._quickest)
-        factor = aim / max(seconds, aim / 2)
-        self.size = min(self._most, max(self._least, int(self.size * factor)))
+        self._count += 1
+        if self.size == self._least:
+            self._latencies.append(seconds)
+        if self.size == self._full_size and self._count >= FIRST_PROBES:
+            aim = self._aim()
+            factor = aim / max(seconds, aim / 2)
+            self._full_size = min(self._most, max(self._least, int(self.size * factor)))
+        self.size = self._full_size if self._count % PROBE_EVERY else self._least
+
+    def _aim(self) -> float:
+        """Where syncs are slow or vary, smaller slices would cost throughput and spare no wait."""
+        latencies = sorted(self._latencies)
+        usual = latencies[(len(latencies) - 1) // 2]
+        # Taken from the quick side, because a slow sync may have waited for another file.
+        jitter = min(3 * (usual - latencies[0]), JITTER_MAX_S)
+        return max(self._seconds, 2 * usual + jitter)

@@ -12,7 +12,10 @@
 #include <unistd.h>
 
 // As `State` in disk.py.
-static struct { _Atomic long rate, hangs, written, burst, busy_until_ns; } *disk;
+static struct { _Atomic long rate, varies, syncs, hangs, written, burst, busy_until_ns; } *disk;
+// The latencies of a disk that `varies`, in turn.
+static const long latency_ms[] = {14, 4, 21, 8, 30, 12, 17, 6, 25, 10, 15};
+#define LATENCIES (sizeof latency_ms / sizeof *latency_ms)
 // By inode, since a file may be synced through another descriptor.
 #define FILES 1000003
 static _Atomic long unsynced[FILES];
@@ -45,6 +48,8 @@ static void drain(int fd) {
     long now = at.tv_sec * 1000000000 + at.tv_nsec, busy = disk->busy_until_ns, end;
     do end = (busy > now ? busy : now) + (long)(1e9 * size / rate);
     while (!atomic_compare_exchange_weak(&disk->busy_until_ns, &busy, end));
+    long turn = disk->syncs++;
+    if (disk->varies) end += 1000000 * latency_ms[turn % LATENCIES];
     at = (struct timespec){end / 1000000000, end % 1000000000};
     while (clock_nanosleep(CLOCK_MONOTONIC, TIMER_ABSTIME, &at, 0)) {}
 }

@@ -11,6 +11,8 @@ class State(ctypes.Structure):
 
     _fields_ = (
         ("rate", ctypes.c_long),  # bytes a second; 0 for no limit
+        ("varies", ctypes.c_long),  # with a rate, each sync takes 4 to 30 ms more
+        ("syncs", ctypes.c_long),  # made while there was a rate
         ("hangs", ctypes.c_long),
         ("written", ctypes.c_long),
         ("burst", ctypes.c_long),  # the most unsynced bytes of a file, which the log may wait for

@@ -7,6 +7,7 @@ from contextlib import closing
 
 import pytest
 
+from pykvd.common.pacing import SLICE_BYTES_MIN
 from pykvd.pb import rpc_pb2 as rpc
 from tests.harness import methods, wait_until
 from tests.integration.bandwidth.jobs import FLAGS, JOBS, Site, defragment, putting
@@ -46,6 +47,18 @@ def run(site, work, rate=RATE, **load):
 @pytest.mark.parametrize("job", JOBS)
 def test_a_job_writes_a_little_at_a_time(site, job):
     run(site, JOBS[job](site))
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("job", ["defragment", "save"])
+def test_a_lucky_sync_does_not_keep_the_slices_small(site, job):
+    work, disk = JOBS[job](site), site.disks[site.cluster.leader()]
+    disk.state.varies = True
+    site.throttle(200e6)
+    work()
+    written, syncs = disk.state.written, disk.state.syncs
+    assert written > MEGABYTES * 1e6 / 2
+    assert written / syncs > 2 * SLICE_BYTES_MIN
 
 
 @pytest.mark.long

@@ -1,6 +1,8 @@
 """A large file keeps its disk only for a short time at once, and still gets most of its speed."""
 
 import os
+from random import Random
+from statistics import mean
 
 import pytest
 
@@ -9,12 +11,26 @@ from pykvd.common.slices import Slices
 from pykvd.store.archive.stores import DirectoryStore
 
 
+def new_slices():
+    return Slices(pacing.SLICE_BYTES_MIN, pacing.SLICE_BYTES_MAX, pacing.SLICE_S)
+
+
+def copy(slices, size, rate, latency):
+    """The seconds of each slice."""
+    times = []
+    while size > 0:
+        times.append(latency() + min(size, slices.size) / rate)
+        size -= slices.size
+        slices.took(times[-1])
+    return times
+
+
 @pytest.mark.parametrize(
     ("latency", "rate", "longest"),
     [(0.0001, 3e9, 0.01), (0.001, 50e6, 0.013), (0.02, 150e6, 0.05), (0.001, 10e6, 0.06)],
 )
 def test_slices_follow_the_disk(latency, rate, longest):
-    slices = Slices(pacing.SLICE_BYTES_MIN, pacing.SLICE_BYTES_MAX, pacing.SLICE_S)
+    slices = new_slices()
     for _ in range(20):
         slices.took(seconds := latency + slices.size / rate)
         assert seconds < longest
@@ -23,10 +39,36 @@ def test_slices_follow_the_disk(latency, rate, longest):
 
 def test_they_grow_slowly_and_shrink_at_once():
     slices, sizes = Slices(10, 50, 1), []
-    for seconds in (0, 0, 0, 2, 100):
+    for seconds in (0, 0, 0, 0, 0, 2, 100):
         slices.took(seconds)
         sizes.append(slices.size)
-    assert sizes == [20, 40, 50, 25, 10]
+    assert sizes == [10, 10, 20, 40, 50, 25, 10]
+
+
+@pytest.mark.parametrize("size", [64e6, 2e9])
+def test_syncs_that_vary_at_most_double_the_time_of_a_copy(size):
+    random = Random(1)
+    runs = [copy(new_slices(), size, 200e6, lambda: random.uniform(0.004, 0.03)) for _ in range(20)]
+    in_largest_slices = size / 200e6 + size / pacing.SLICE_BYTES_MAX * 0.017
+    assert mean(map(sum, runs)) < 2 * in_largest_slices
+    assert max(map(max, runs)) < 0.12
+
+
+@pytest.mark.parametrize(("before", "after"), [(0.001, 0.03), (0.03, 0.001)])
+def test_an_earlier_latency_is_forgotten(before, after):
+    times = []
+    for first in (before, after):
+        slices = new_slices()
+        copy(slices, 100e6, 50e6, lambda first=first: first)
+        times.append(max(copy(slices, 500e6, 50e6, lambda: after)[-20:]))
+    assert times[0] == pytest.approx(times[1], rel=0.01)
+
+
+@pytest.mark.parametrize("position", range(20))
+def test_one_stall_makes_no_slice_larger(position):
+    latencies = iter([0.001] * position + [1.0])
+    times = copy(new_slices(), 50e6, 50e6, lambda: next(latencies, 0.001))
+    assert sorted(times)[-2] < 0.013
 
 
 @pytest.fixture
