@@ -45,6 +45,8 @@ class Backlog:
 
     async def spill(self, spool: Spool) -> None:
         """Move the logs out of memory. Raises SpoolError."""
+        if all(each.content.in_memory for each in self.logs):  # the last backlog is over
+            self._largest_store = 0
         # The store may have shrunk since the snapshot that they wait for.
         self._largest_store = max(self._largest_store, self._backend.size)
         size = sum(max(each.content.size, LEAST_BYTES) for each in self.logs)

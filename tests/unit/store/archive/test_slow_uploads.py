@@ -4,6 +4,7 @@ import asyncio
 import os
 import threading
 from contextlib import asynccontextmanager
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
@@ -164,6 +165,19 @@ async def test_a_snapshot_ends_the_gap_of_a_lost_backlog(tmp_path, monkeypatch, 
         await member.archived()
         assert len(store.paths("snapshot")) == 2
         assert restore(member.archive, Moment(), tmp_path).revision == 22
+
+
+async def test_the_limit_of_a_backlog_forgets_the_store_of_an_earlier_one():
+    backend = AsyncMock(size=1 << 40)
+    waiting = backlog.Backlog(backend)
+    await waiting.spill(Mock())
+    backend.size = 0
+    content = Mock(size=2 * backlog.SLACK_BYTES, in_memory=False)
+    waiting.logs.append(Mock(content=content))
+    await waiting.spill(Mock())
+    content.in_memory = True
+    with pytest.raises(spool.SpoolError, match="larger than a snapshot"):
+        await waiting.spill(Mock())
 
 
 async def test_changes_are_not_archived_without_their_snapshot(tmp_path):
