@@ -165,6 +165,10 @@ class MaintenanceTasks:
             self._exchange = asyncio.create_task(self._marks.exchange())
         self.metrics.start()
 
+    async def resume(self) -> None:
+        """Compact the history that fell due before the member was stopped."""
+        await self._compactor.resume()
+
     async def catch_up(self) -> None:
         """Compact the history that fell due while the member was stopped."""
         await self._compactor.catch_up()

@@ -173,6 +173,8 @@ class RunningMember:
         await self._join(node, maintenance, guard)
         if unattended:
             await unattended.start()
+        else:  # a daemon knows whether watches will resume, and calls `catch_up` if not
+            await maintenance.resume()
         await self._listen_to_clients(node, maintenance)
         if config.hold_level and node.local.level == Level.BASE:
             self.warning = HELD_AT_BASE

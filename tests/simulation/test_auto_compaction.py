@@ -1,5 +1,7 @@
 """When compaction by age runs and what it keeps, on virtual time."""
 
+import asyncio
+from contextlib import contextmanager
 from types import SimpleNamespace
 
 import pytest
@@ -7,25 +9,53 @@ import pytest
 from pykvd.cluster.maintenance.autocompaction import AutoCompactor
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.store.apply.commands import Command
+from pykvd.store.mvcc.timeline import Timeline
 from tests.simulation.simulator.loop import ProcessLoop, Scheduler
+
+HOUR = 3600
+#: The wall clock at the start, in seconds.
+START = 1_000_000
 
 
 class WrittenEverySecond:
-    """A leader whose revision is 1 plus the seconds that have passed; it plays all parts."""
+    """A leader whose revision grows by 1 a second; it plays all parts.
+
+    An earlier run was written to every minute for `earlier` seconds, and ended `down` seconds ago.
+    """
 
     is_leader = True
     migration = SimpleNamespace(active=False)
 
-    def __init__(self, scheduler: Scheduler) -> None:
-        self._scheduler = scheduler
+    def __init__(self, earlier: int = 0, down: int = 0) -> None:
+        self._scheduler = Scheduler()
+        self._loop = ProcessLoop(self._scheduler, rate=1.0, offset=0.0, stepped=lambda: None)
         self.compactions: list[tuple[int, int]] = []
+        self.machine, self.timeline, self.clock_error = self, Timeline(), 0
+        self._first = 1 + earlier // 60
+        for minute in range(1, self._first):
+            self.timeline.note((START - down - earlier + 60 * minute) * 10**9, minute)
 
     @property
     def store(self) -> SimpleNamespace:
-        return SimpleNamespace(revision=1 + round(self._scheduler.now), compact_revision=0)
+        return SimpleNamespace(
+            revision=self._first + round(self._scheduler.now),
+            compact_revision=self.compactions[-1][1] if self.compactions else 0,
+        )
+
+    def time_ns(self) -> int:
+        return round(START + self._scheduler.now + self.clock_error) * 10**9
 
     async def execute(self, _command: Command, request: rpc.CompactionRequest) -> None:
         self.compactions.append((round(self._scheduler.now), request.revision))
+
+    @contextmanager
+    def running(self, retention: int, **options):
+        """Yields a function that runs it up to a second after its start."""
+        compactor = AutoCompactor(self, self, self, "periodic", retention, **options)
+        self._loop.run(compactor.start)
+        self._loop.run(lambda: asyncio.create_task(compactor.resume()))
+        yield self._scheduler.run
+        self._loop.kill()
 
 
 @pytest.mark.parametrize(
@@ -33,16 +63,52 @@ class WrittenEverySecond:
     [
         (600, [(600, 1), (1200, 601), (1800, 1201)]),
         (7200, [(7200, 1), (10800, 3601), (14400, 7201)]),
+        (3700, [(7200, 3241)]),
     ],
-    ids=["every period", "at least hourly"],
+    ids=["every period", "at least hourly", "between two samples"],
 )
 def test_it_begins_after_one_period_and_keeps_a_period(
     retention: int, expected: list[tuple[int, int]]
 ) -> None:
-    scheduler = Scheduler()
-    node = WrittenEverySecond(scheduler)
-    loop = ProcessLoop(scheduler, rate=1.0, offset=0.0, stepped=lambda: None)
-    loop.run(AutoCompactor(node, node, node, "periodic", retention).start)
-    scheduler.run(expected[-1][0] + 1)
-    loop.kill()
+    node = WrittenEverySecond()
+    with node.running(retention) as run:
+        run(expected[-1][0] + 1)
     assert node.compactions == expected
+
+
+def test_it_goes_on_after_a_restart():
+    node = WrittenEverySecond(earlier=5 * HOUR)
+    with node.running(2 * HOUR) as run:
+        run(2 * HOUR + 1)
+    assert node.compactions == [(0, 180), (360, 186), (HOUR, 240), (2 * HOUR, 301)]
+
+
+@pytest.mark.parametrize(
+    ("is_full", "expected"), [(False, [(0, 240), (360, 301)]), (True, [(0, 301)])]
+)
+def test_after_a_long_stop_watches_have_time_to_resume(is_full, expected):
+    node = WrittenEverySecond(earlier=5 * HOUR, down=24 * HOUR)
+    with node.running(HOUR, is_urgent=lambda: is_full) as run:
+        run(HOUR - 1)
+    assert node.compactions == expected
+
+
+def test_a_member_that_leads_later_does_not_wait_for_a_period():
+    node = WrittenEverySecond(earlier=5 * HOUR)
+    node.is_leader = False
+    with node.running(HOUR) as run:
+        run(1000)
+        node.is_leader = True
+        run(2000)
+    assert node.compactions == [(1080, 258)]
+
+
+@pytest.mark.parametrize(("at_start", "later"), [(0, 24), (0, -24), (24, 0), (-24, 0)])
+def test_a_clock_that_is_set_drops_nothing_young(at_start, later):
+    node = WrittenEverySecond(earlier=HOUR)
+    node.clock_error = at_start * HOUR
+    with node.running(3 * HOUR) as run:
+        run(1)
+        node.clock_error = later * HOUR
+        run(3 * HOUR + 1)
+    assert node.compactions == [(3 * HOUR, 61)]

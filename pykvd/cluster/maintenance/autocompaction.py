@@ -4,6 +4,7 @@ import asyncio
 from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
+from math import ceil
 
 from pykvd.cluster.maintenance.periodic import PeriodicTask
 from pykvd.cluster.node.local_member import LocalMember
@@ -63,29 +64,54 @@ class AutoCompactor(PeriodicTask):
 
     async def catch_up(self) -> None:
         """Compact at once; the stored times of revisions replace the samples that a start lacks."""
-        if not self._retention:
+        await self._compact(self._expired_at(self._local.machine.time_ns()))
+
+    async def resume(self) -> None:
+        """Compact what was due at the last write, as this run may end before its first check.
+
+        What fell due since then stays until that check unless space is short: watches that
+        resume need it, and the clock of a machine that has just booted may be wrong.
+        """
+        if self._is_urgent():
+            await self.catch_up()
             return
+        now = self._local.machine.time_ns()
+        written = self._applier.timeline.time_of(self._applier.store.revision, now)
+        await self._compact(self._expired_at(min(now, written or 0)))
+
+    def _expired_at(self, time_ns: int) -> int:
+        """The revision to compact to at that time, by the stored times; at most 0 for none."""
+        if not self._retention:
+            return 0
         newest, now = self._applier.store.revision, self._local.machine.time_ns()
         if self._mode != "periodic":
-            await self._compact(newest - int(self._retention))
-            return
+            return newest - int(self._retention)
         with suppress(UncertainTimeError):
-            then = max(0, now - int(self._retention * 1e9))
+            then = max(0, time_ns - int(self._retention * 1e9))
             revision = self._applier.timeline.revision_at(then, newest, now)
             if revision and revision > EMPTY:
-                await self._compact(revision)
+                return revision
+        return 0
 
     async def _periodic(self) -> None:
         """Compact every retention period, at most hourly, to the revision of a retention ago."""
         interval = min(self._retention, HOUR) / SAMPLES
-        samples: deque[int] = deque(maxlen=round(self._retention / interval))
-        ticks = 0
+        # Rounded up, so that the oldest sample is never younger than the retention.
+        samples: deque[int] = deque(maxlen=ceil(round(self._retention / interval, 6)))
+        clock = self._local.machine.time_ns
+        started, ticks, has_led = clock(), 0, False
         while True:
             samples.append(self._applier.store.revision)
             await asyncio.sleep(interval)
             ticks += 1
-            if len(samples) == samples.maxlen and self._is_due(ticks):
-                await self._compact(samples[0])
+            if len(samples) == samples.maxlen:
+                if self._is_due(ticks):
+                    await self._compact(samples[0])
+            elif self._is_due(ticks) or not has_led:
+                has_led = self._local.is_leader
+                # Setting the clock forward ages nothing, and all of this run is too young.
+                now = min(clock(), started + int(ticks * interval * 1e9))
+                await self._compact(min(self._expired_at(now), samples[0]))
 
     async def _by_revision(self) -> None:
         ticks = 0

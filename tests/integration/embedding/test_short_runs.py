@@ -1,0 +1,27 @@
+"""A server compacts although each of its runs is shorter than the retention."""
+
+import pytest
+
+import pykvd
+from pykvd.client.errors import Compacted
+from pykvd.cluster.node.clock import ClusterClock
+
+
+@pytest.mark.parametrize(("mode", "retention"), [("periodic", "1h"), ("revision", "2")])
+def test_a_start_compacts_what_the_retention_does_not_keep(tmp_path, monkeypatch, mode, retention):
+    config = pykvd.Config(
+        data_dir=str(tmp_path), auto_compaction_mode=mode, auto_compaction_retention=retention
+    )
+
+    def later_clock(own_ns, elapsed_ns):
+        return ClusterClock(lambda: own_ns() + minute * 60 * 10**9, elapsed_ns)
+
+    monkeypatch.setattr("pykvd.cluster.node.node.ClusterClock", later_clock)
+    revisions = {}
+    for minute in (0, 40, 80, 120):
+        with pykvd.serve(config) as server, server.client() as client:
+            revisions[minute] = client.put("minute", str(minute)).revision
+    with pykvd.serve(config) as server, server.client() as client:
+        assert client.get("minute", revision=revisions[40]).value == b"40"
+        with pytest.raises(Compacted):
+            client.get("minute", revision=revisions[0])
