@@ -80,16 +80,16 @@ def test_it_goes_on_after_a_restart():
     node = WrittenEverySecond(earlier=5 * HOUR)
     with node.running(2 * HOUR) as run:
         run(2 * HOUR + 1)
-    assert node.compactions == [(0, 180), (360, 186), (HOUR, 240), (2 * HOUR, 301)]
+    assert node.compactions == [(0, 180), (HOUR, 240), (2 * HOUR, 301)]
 
 
 @pytest.mark.parametrize(
-    ("is_full", "expected"), [(False, [(0, 240), (360, 301)]), (True, [(0, 301)])]
+    ("is_full", "expected"), [(False, [(0, 240), (HOUR, 301)]), (True, [(0, 301)])]
 )
 def test_after_a_long_stop_watches_have_time_to_resume(is_full, expected):
     node = WrittenEverySecond(earlier=5 * HOUR, down=24 * HOUR)
     with node.running(HOUR, is_urgent=lambda: is_full) as run:
-        run(HOUR - 1)
+        run(HOUR + 1)
     assert node.compactions == expected
 
 
@@ -100,7 +100,7 @@ def test_a_member_that_leads_later_does_not_wait_for_a_period():
         run(1000)
         node.is_leader = True
         run(2000)
-    assert node.compactions == [(1080, 258)]
+    assert node.compactions == [(1080, 240)]
 
 
 @pytest.mark.parametrize(("at_start", "later"), [(0, 24), (0, -24), (24, 0), (-24, 0)])

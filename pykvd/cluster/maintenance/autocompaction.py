@@ -55,6 +55,8 @@ class AutoCompactor(PeriodicTask):
         self._interval = interval
         self._is_urgent = is_urgent
         self._mode = mode
+        #: After `resume`: the revision to compact to by the stored times, once this member leads.
+        self._overdue: int | None = None
 
     def start(self) -> None:
         """Start the compaction task, unless the retention is 0."""
@@ -67,17 +69,15 @@ class AutoCompactor(PeriodicTask):
         await self._compact(self._expired_at(self._local.machine.time_ns()))
 
     async def resume(self) -> None:
-        """Compact what was due at the last write, as this run may end before its first check.
+        """Compact what was due at the last write, and use the stored times for the first retention.
 
-        What fell due since then stays until that check unless space is short: watches that
-        resume need it, and the clock of a machine that has just booted may be wrong.
+        What fell due since then stays for one period unless space is short: watches that resume
+        need it, and the clock of a machine that has just booted may be wrong.
         """
-        if self._is_urgent():
-            await self.catch_up()
-            return
         now = self._local.machine.time_ns()
         written = self._applier.timeline.time_of(self._applier.store.revision, now)
-        await self._compact(self._expired_at(min(now, written or 0)))
+        self._overdue = self._expired_at(now if self._is_urgent() else min(now, written or 0))
+        await self._compact(self._overdue)
 
     def _expired_at(self, time_ns: int) -> int:
         """The revision to compact to at that time, by the stored times; at most 0 for none."""
@@ -99,7 +99,7 @@ class AutoCompactor(PeriodicTask):
         # Rounded up, so that the oldest sample is never younger than the retention.
         samples: deque[int] = deque(maxlen=ceil(round(self._retention / interval, 6)))
         clock = self._local.machine.time_ns
-        started, ticks, has_led = clock(), 0, False
+        started, ticks = clock(), 0
         while True:
             samples.append(self._applier.store.revision)
             await asyncio.sleep(interval)
@@ -107,11 +107,12 @@ class AutoCompactor(PeriodicTask):
             if len(samples) == samples.maxlen:
                 if self._is_due(ticks):
                     await self._compact(samples[0])
-            elif self._is_due(ticks) or not has_led:
-                has_led = self._local.is_leader
-                # Setting the clock forward ages nothing, and all of this run is too young.
-                now = min(clock(), started + int(ticks * interval * 1e9))
-                await self._compact(min(self._expired_at(now), samples[0]))
+            elif self._overdue is not None:
+                if self._is_due(ticks):
+                    # Setting the clock forward ages nothing, and all of this run is too young.
+                    now = min(clock(), started + int(ticks * interval * 1e9))
+                    self._overdue = min(self._expired_at(now), samples[0])
+                await self._compact(self._overdue)
 
     async def _by_revision(self) -> None:
         ticks = 0
