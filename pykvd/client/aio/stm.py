@@ -4,34 +4,39 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, TypeVar
 
+from pykvd.client.inputs.requests import put_request
+
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
     from pykvd.client.aio.runner import Runner
     from pykvd.client.inputs.arguments import Data, HasId
-    from pykvd.client.recipes.stm import Memory
+    from pykvd.client.recipes.stm import Memory, Run
     from pykvd.common.clocks import Duration
 
 T = TypeVar("T")
 
 
 class STM:
-    """The argument through which the function given to `AsyncClient.stm` reads and writes."""
+    """The argument through which the function given to `AsyncClient.stm` reads and writes.
 
-    def __init__(self, runner: Runner, memory: Memory) -> None:
+    A write after the function has ended raises RuntimeError.
+    """
+
+    def __init__(self, runner: Runner, run: Run) -> None:
         self._runner = runner
-        self._memory = memory
+        self._run = run
 
     def __repr__(self) -> str:
-        return f"<STM of {self._memory.engine.pool}>"
+        return f"<STM of {self._run.memory.engine.pool}>"
 
     async def get(self, key: Data) -> bytes | None:
         """The value of a key; None if there is none."""
-        return await self._runner.run(self._memory.get(key))
+        return await self._runner.run(self._run.get(key))
 
     async def revision(self, key: Data) -> int:
         """The revision that changed a key last; 0 if there is none."""
-        return await self._runner.run(self._memory.revision(key))
+        return await self._runner.run(self._run.revision(key))
 
     def put(
         self,
@@ -40,19 +45,27 @@ class STM:
         *,
         lease: HasId | int | None = None,
         ttl: Duration | None = None,
+        ignore_lease: bool = False,
     ) -> None:
-        """Put a key at the commit; `lease` and `ttl` are as for the client's `put`."""
-        self._memory.put(key, value, lease, ttl)
+        """Put a key at the commit; the options are as for the client's `put`."""
+        request = put_request(key, value, lease=lease, ttl=ttl, ignore_lease=ignore_lease)
+        self._run.put(request, ignore_lease=ignore_lease)
 
     def delete(self, key: Data) -> None:
         """Delete a key at the commit."""
-        self._memory.delete(key)
+        self._run.delete(key)
 
 
 async def run(runner: Runner, memory: Memory, function: Callable[[STM], Awaitable[T]]) -> T:
     """Call the function until its changes can be committed; returns its result."""
     while True:
-        await runner.run(memory.begin())
-        result = await function(STM(runner, memory))
-        if await runner.run(memory.commit()):
+        current = await runner.run(memory.begin())
+        try:
+            result = await function(STM(runner, current))
+        except Exception:
+            if not current.is_compacted:  # the function may have wrapped that error
+                raise
+        finally:
+            current.has_ended = True
+        if await runner.run(memory.commit(current)):
             return result

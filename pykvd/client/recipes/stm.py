@@ -13,10 +13,10 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final, Literal, NamedTuple, get_args
 
+from pykvd.client import errors
 from pykvd.client.core import retry
 from pykvd.client.core.steps import Pause
 from pykvd.client.inputs import arguments
-from pykvd.client.inputs.requests import put_request
 from pykvd.client.recipes.waiting import only
 from pykvd.client.txn import Draft, commit, delete, get, mod_revision
 from pykvd.client.values import KeyValue, RangeResult, TxnResult
@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 
     from pykvd.client.core.engine import Engine
     from pykvd.client.core.steps import Plan
-    from pykvd.client.inputs.arguments import Data, HasId
+    from pykvd.client.inputs.arguments import Data
     from pykvd.common.clocks import Duration
 
 Isolation = Literal["serializable_snapshot", "serializable", "repeatable_reads", "read_committed"]
@@ -42,7 +42,6 @@ Isolation = Literal["serializable_snapshot", "serializable", "repeatable_reads",
 
 Within a run a key that was read stays the same at every level.
 """
-MAX_REVISION: Final = arguments.INT64_MAX
 PATIENCE: Final = 3
 """After every so many pauses, a caller gets one more immediate run before its next pause."""
 
@@ -61,7 +60,7 @@ class Read(NamedTuple):
 
 
 class Memory:
-    """What one run of the function has read and written."""
+    """The runs of one function: begins each, commits it, and pauses after a conflict."""
 
     def __init__(
         self,
@@ -73,63 +72,55 @@ class Memory:
         """Raises TypeError or ValueError that names the argument."""
         arguments.choice("isolation", isolation, get_args(Isolation))
         self.engine = engine
-        self._snapshot = isolation in {"serializable_snapshot", "serializable"}
+        self.is_snapshot = isolation in {"serializable_snapshot", "serializable"}
         self._checks_reads = isolation != "read_committed"
         self._checks_writes = isolation == "serializable_snapshot"
         self._prefetch = arguments.keys("prefetch", prefetch)
         self._timeout = timeout
-        self._reads: dict[bytes, Read] = {}
-        self._writes: dict[bytes, tuple[bytes | None, rpc.RequestOp]] = {}
         self._known: dict[bytes, Read] = {}
         """The keys that the last run read, as of the revision at which its commit was refused."""
         self._began = 0.0
         self._pauses = self._runs_at_once = 0
 
-    def begin(self) -> Plan[None]:
+    def begin(self) -> Plan[Run]:
         """Start a run: prefetch keys in one request."""
         self._began = self.engine.clock()
+        run = Run(self, self._known)
         if self._known:
-            self._reads.update((key, self._known[key]) for key in self._prefetch)
+            run.keep({key: self._known[key] for key in self._prefetch})
         elif self._prefetch:
-            yield from self._fetch(self._prefetch)
+            run.keep((yield from self.fetch(self._prefetch)))
+        return run
 
-    def get(self, key: Data) -> Plan[bytes | None]:
-        """The value as this run sees it; None if there is no such key."""
-        name = arguments.key("key", key)
-        written = self._writes.get(name)
-        if written is not None:
-            return written[0]
-        found = (yield from self._read(name)).found
-        return found.value if found else None
+    def fetch(self, keys: list[bytes], at: int = 0) -> Plan[dict[bytes, Read]]:
+        """Read keys as of a revision; 0 for now.
 
-    def revision(self, key: Data) -> Plan[int]:
-        """The revision that changed the stored key last; 0 if there is no such key."""
-        return (yield from self._read(arguments.key("key", key))).changed
+        Snapshot reads are linearizable: a member's local state may not have that revision yet.
+        """
+        reads = (get(key, revision=at, serializable=not self.is_snapshot) for key in keys)
+        done = yield from self._send(Draft().then(*reads))
+        return dict(zip(keys, _reads(done, at), strict=True))
 
-    def put(self, key: Data, value: Data, lease: HasId | int | None, ttl: Duration | None) -> None:
-        """Write a key, at the commit."""
-        request = put_request(key, value, lease=lease, ttl=ttl)
-        self._writes[request.key] = request.value, rpc.RequestOp(request_put=request)
+    def commit(self, run: Run) -> Plan[bool]:
+        """Write everything; False, ready for another run, if a client or compaction interfered."""
+        self._known = {}
+        if not run.is_compacted:
+            reads = run.reads.copy()  # a read that the function has left behind may still arrive
+            if done := (yield from self._send(self._draft(run, reads))):
+                return True
+            self._known = dict(zip(reads, _reads(done), strict=True))
+        yield from self._back_off()
+        return False
 
-    def delete(self, key: Data) -> None:
-        """Delete a key, at the commit."""
-        self._writes[arguments.key("key", key)] = None, delete(key)
-
-    def commit(self) -> Plan[bool]:
-        """Write everything; False, ready for another run, if another client interfered."""
-        draft = Draft().then(*(operation for _, operation in self._writes.values()))
+    def _draft(self, run: Run, reads: dict[bytes, Read]) -> Draft:
+        draft = Draft().then(*(operation for _, operation in run.writes.values()))
         if self._checks_reads:
-            draft.when(*(mod_revision(key) == read.changed for key, read in self._reads.items()))
-            draft.otherwise(*(get(key) for key in self._reads))
+            draft.when(*(mod_revision(key) == read.changed for key, read in reads.items()))
+            draft.otherwise(*(get(key) for key in reads))
         if self._checks_writes:
-            first = min((read.revision for read in self._reads.values()), default=MAX_REVISION - 1)
-            draft.when(*(mod_revision(key) < first + 1 for key in self._writes))
-        done = yield from self._send(draft)
-        if not done.succeeded:
-            self._known = dict(zip(self._reads, _reads(done), strict=True))
-            self._reads, self._writes = {}, {}
-            yield from self._back_off()
-        return done.succeeded
+            after = run.snapshot + 1 if run.snapshot else arguments.INT64_MAX
+            draft.when(*(mod_revision(key) < after for key in run.writes if key not in reads))
+        return draft
 
     def _back_off(self) -> Plan[None]:
         if self._runs_at_once:
@@ -139,27 +130,77 @@ class Memory:
         self._runs_at_once, self._known = self._pauses // PATIENCE, {}
         yield Pause(retry.after_conflict(2 * self._pauses, self.engine.clock() - self._began))
 
-    def _read(self, key: bytes) -> Plan[Read]:
-        if key not in self._reads:
-            known = self._known.get(key)
-            at = next(iter(self._reads.values())).revision if self._reads and self._snapshot else 0
-            if known is not None and at in {0, known.revision}:
-                self._reads[key] = known
-            else:
-                yield from self._fetch([key], at)
-        return self._reads[key]
-
-    def _fetch(self, keys: list[bytes], at: int = 0) -> Plan[None]:
-        """Read keys as of a revision; 0 for now.
-
-        Snapshot reads are linearizable: a member's local state may not have that revision yet.
-        """
-        reads = (get(key, revision=at, serializable=not self._snapshot) for key in keys)
-        done = yield from self._send(Draft().then(*reads))
-        self._reads.update(zip(keys, _reads(done, at), strict=True))
-
     def _send(self, draft: Draft) -> Plan[TxnResult]:
         return commit(self.engine, draft.request, self._timeout)
+
+
+class Run:
+    """What one call of the function has read and written. Its reads may overlap."""
+
+    def __init__(self, memory: Memory, known: dict[bytes, Read]) -> None:
+        self.memory = memory
+        self._known = known
+        self.reads: dict[bytes, Read] = {}
+        self.writes: dict[bytes, tuple[bytes | None, rpc.RequestOp]] = {}
+        self.snapshot = 0
+        """The revision of all reads; 0 before the first answer, and at the weaker levels."""
+        self.is_compacted = False
+        """Whether a read has found that revision compacted."""
+        self.has_ended = False
+
+    def get(self, key: Data) -> Plan[bytes | None]:
+        """The value as this run sees it; None if there is no such key."""
+        name = arguments.key("key", key)
+        found = None if name in self.writes else (yield from self._read(name)).found
+        if name in self.writes:  # also if another task has written it during the read
+            return self.writes[name][0]
+        return found.value if found else None
+
+    def revision(self, key: Data) -> Plan[int]:
+        """The revision that changed the stored key last; 0 if there is no such key."""
+        return (yield from self._read(arguments.key("key", key))).changed
+
+    def put(self, request: rpc.PutRequest, *, ignore_lease: bool) -> None:
+        """Write a key, at the commit."""
+        self._check_running()
+        if ignore_lease and request.key in self.writes:  # the server never sees the earlier write
+            value, earlier = self.writes[request.key]
+            if value is None:
+                raise errors.KeyNotFound
+            request.lease = earlier.request_put.lease
+            request.ignore_lease = earlier.request_put.ignore_lease
+        self.writes[request.key] = request.value, rpc.RequestOp(request_put=request)
+
+    def delete(self, key: Data) -> None:
+        """Delete a key, at the commit."""
+        self._check_running()
+        self.writes[arguments.key("key", key)] = None, delete(key)
+
+    def keep(self, reads: dict[bytes, Read]) -> None:
+        """Record answers. The first fixes the snapshot, and the first for a key its value."""
+        for key, read in reads.items():
+            if self.memory.is_snapshot and not self.snapshot:
+                self.snapshot = read.revision
+            if self.snapshot in {0, read.revision}:
+                self.reads.setdefault(key, read)
+
+    def _read(self, key: bytes) -> Plan[Read]:
+        if key in self._known:
+            self.keep({key: self._known[key]})
+        try:
+            while key not in self.reads:  # twice if another read fixes the snapshot meanwhile
+                self.keep((yield from self.memory.fetch([key], self.snapshot)))
+        except errors.Compacted:
+            self.is_compacted = True
+            raise
+        return self.reads[key]
+
+    def _check_running(self) -> None:
+        if self.has_ended:
+            raise RuntimeError(
+                "the function of stm has ended, so this write would be lost; it must not be a "
+                "generator or leave tasks behind, and a coroutine function needs AsyncClient"
+            )
 
 
 def _reads(done: TxnResult, at: int = 0) -> Iterator[Read]:

@@ -913,13 +913,14 @@ class Client:
     ) -> T:
         """Call a function whose reads and writes become one transaction, and return its result.
 
-        It is called again whenever another client changed what it has read or written.
+        It is called again whenever another client changed what it has read or written, or the
+        revision that it reads is compacted.
 
         Args:
             function: reads and writes with its argument, and has no other effects.
             isolation: which changes of others it may see (see `pykvd.client.Isolation`).
             prefetch: keys that it always reads, to be read in one request.
-            timeout: seconds for each of the calls.
+            timeout: seconds for each request; the runs together have no limit.
 
         """
         if not callable(function):

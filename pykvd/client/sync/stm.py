@@ -6,11 +6,13 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, TypeVar
 
+from pykvd.client.inputs.requests import put_request
+
 if TYPE_CHECKING:
     from collections.abc import Callable
 
     from pykvd.client.inputs.arguments import Data, HasId
-    from pykvd.client.recipes.stm import Memory
+    from pykvd.client.recipes.stm import Memory, Run
     from pykvd.client.sync.runner import Runner
     from pykvd.common.clocks import Duration
 
@@ -18,22 +20,25 @@ T = TypeVar("T")
 
 
 class STM:
-    """The argument through which the function given to `Client.stm` reads and writes."""
+    """The argument through which the function given to `Client.stm` reads and writes.
 
-    def __init__(self, runner: Runner, memory: Memory) -> None:
+    A write after the function has ended raises RuntimeError.
+    """
+
+    def __init__(self, runner: Runner, run: Run) -> None:
         self._runner = runner
-        self._memory = memory
+        self._run = run
 
     def __repr__(self) -> str:
-        return f"<STM of {self._memory.engine.pool}>"
+        return f"<STM of {self._run.memory.engine.pool}>"
 
     def get(self, key: Data) -> bytes | None:
         """The value of a key; None if there is none."""
-        return self._runner.run(self._memory.get(key))
+        return self._runner.run(self._run.get(key))
 
     def revision(self, key: Data) -> int:
         """The revision that changed a key last; 0 if there is none."""
-        return self._runner.run(self._memory.revision(key))
+        return self._runner.run(self._run.revision(key))
 
     def put(
         self,
@@ -42,19 +47,27 @@ class STM:
         *,
         lease: HasId | int | None = None,
         ttl: Duration | None = None,
+        ignore_lease: bool = False,
     ) -> None:
-        """Put a key at the commit; `lease` and `ttl` are as for the client's `put`."""
-        self._memory.put(key, value, lease, ttl)
+        """Put a key at the commit; the options are as for the client's `put`."""
+        request = put_request(key, value, lease=lease, ttl=ttl, ignore_lease=ignore_lease)
+        self._run.put(request, ignore_lease=ignore_lease)
 
     def delete(self, key: Data) -> None:
         """Delete a key at the commit."""
-        self._memory.delete(key)
+        self._run.delete(key)
 
 
 def run(runner: Runner, memory: Memory, function: Callable[[STM], T]) -> T:
     """Call the function until its changes can be committed; returns its result."""
     while True:
-        runner.run(memory.begin())
-        result = function(STM(runner, memory))
-        if runner.run(memory.commit()):
+        current = runner.run(memory.begin())
+        try:
+            result = function(STM(runner, current))
+        except Exception:
+            if not current.is_compacted:  # the function may have wrapped that error
+                raise
+        finally:
+            current.has_ended = True
+        if runner.run(memory.commit(current)):
             return result

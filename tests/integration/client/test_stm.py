@@ -6,14 +6,16 @@ script serves both clients. What others do in the middle of a run is done by a c
 
 from __future__ import annotations
 
+import asyncio
 import inspect
 from collections.abc import Callable, Generator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any, get_args
 
 import pytest
 
-from pykvd.client import STM, Client, put
+from pykvd.client import STM, AsyncClient, Client, errors, put
 from pykvd.client.recipes.stm import Isolation
 
 if TYPE_CHECKING:
@@ -237,6 +239,100 @@ def test_what_a_run_wrote_it_reads(runs: Runs, other: Client, name: str) -> None
     found = other.get(name)
     assert found is not None
     assert (found.value, found.version) == (b"at last", 2)
+
+
+@pytest.mark.parametrize("level", LEVELS)
+async def test_a_read_in_flight_sees_the_writes_of_its_run(server, other, name, level):
+    async def take(stm):
+        stm.put(name, str(int(await stm.get(name)) - 1))
+
+    other.put(name, "10")
+    async with AsyncClient(server.endpoint) as client:
+        await client.stm(lambda stm: asyncio.gather(*map(take, [stm] * 3)), isolation=level)
+    assert number(other, name) == 7
+
+
+@pytest.mark.parametrize("fails", [False, True])
+def test_a_write_after_the_function_raises(client, make, name, fails):
+    kept = []
+
+    def keep(stm):
+        kept.append(stm)
+        if fails:
+            raise ZeroDivisionError
+        return asyncio.sleep(0) if make.kind == "async" else None
+
+    with suppress(ZeroDivisionError):
+        client.stm(keep)
+    with pytest.raises(RuntimeError, match="has ended"):
+        kept[0].put(name, "late")
+    with pytest.raises(RuntimeError, match="has ended"):
+        kept[0].delete(name)
+
+
+def test_a_generator_may_only_read(other, name):
+    def reserve(stm):
+        yield stm.get(name)
+        stm.put(name, "alice")
+
+    steps = other.stm(reserve)
+    assert next(steps) is None
+    with pytest.raises(RuntimeError, match="generator"):
+        next(steps)
+
+
+def test_ignore_lease_keeps_the_expiry_that_the_run_sees(client, make, name):
+    def update(before):
+        def function(stm):
+            before(stm)
+            stm.put(name, "new", ignore_lease=True)
+            return asyncio.sleep(0) if make.kind == "async" else None
+
+        client.put(name, "old", ttl=600)
+        client.stm(function)
+        assert client.get_text(name) == "new"
+        return client.ttl(name)
+
+    assert 300 < update(lambda _: None) <= 600
+    assert 600 < update(lambda stm: stm.put(name, "", ttl=9000)) <= 9000
+    with pytest.raises(errors.KeyNotFound):
+        update(lambda stm: stm.delete(name))
+
+
+@pytest.mark.parametrize("level", SNAPSHOTS)
+def test_a_compaction_repeats_the_run(runs, other, name, level):
+    def read():
+        yield "get", name + "a"
+        if runs.count == 1:
+            other.compact(other.put(name + "b", "new").revision)
+        return (yield "get", name + "b")
+
+    assert (runs(read, isolation=level), runs.count) == (b"new", 2)
+
+
+def test_a_compaction_repeats_a_run_that_has_caught_its_error(other, name):
+    def read(stm):
+        if not stm.get(name):
+            other.compact(other.put(name, "new").revision)
+        try:
+            return stm.get(name + "b")
+        except errors.Compacted as error:
+            raise ExceptionGroup("as from a TaskGroup", [error]) from None
+
+    assert other.stm(read) is None
+    with pytest.raises(errors.Compacted):  # not a read of the run
+        other.stm(lambda _: other.get(name, revision=1))
+
+
+def test_a_run_updates_as_many_keys_as_a_transaction(runs, other, name):
+    keys = [f"{name}{index}" for index in range(128)]
+
+    def update():
+        for key in keys:
+            yield "put", key, (yield "get", key) or "new"
+
+    runs(update, prefetch=keys)
+    assert other.count(name, prefix=True) == 128
 
 
 def test_wrong_arguments(runs: Runs, name: str) -> None:

@@ -111,6 +111,10 @@ class AsyncActor(Actor):
         """Await `work()` in a helper task, which then ends."""
         return await asyncio.ensure_future(work())
 
+    async def gather(self, *works):
+        """The results of coroutine functions that run at once; raises when all have ended."""
+        return _results(await asyncio.gather(*(work() for work in works), return_exceptions=True))
+
     def function(self, work):
         """A coroutine function as the client takes it."""
         return work
@@ -166,6 +170,13 @@ class AsyncActor(Actor):
                 pass
 
 
+def _results(outcomes):
+    for each in outcomes:
+        if isinstance(each, BaseException):
+            raise each
+    return outcomes
+
+
 def _drive(work):
     try:
         work.send(None)
@@ -203,6 +214,13 @@ class BlockingActor(Actor):
         while sum(not each.is_busy for each in pool) < POOL:
             pool.append(_PoolThread(self._world.threads))
         return self._rng.choice([each for each in pool if not each.is_busy]).submit(work()).result()
+
+    async def gather(self, *works):
+        futures = [Future() for _ in works]
+        for future, work in zip(futures, works, strict=True):
+            target = partial(_settle, future, work())
+            Thread(self._world.threads, target=target, daemon=True).start()
+        return _results([future.exception() or future.result() for future in futures])
 
     def function(self, work):
         return lambda *arguments: _drive(work(*arguments))

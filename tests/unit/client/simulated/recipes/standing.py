@@ -70,7 +70,10 @@ class Registering(Scenario):
 
 
 class Counting(Scenario):
-    """Each `stm` that returns has counted once, and one that fails at most once."""
+    """Each `stm` that returns has counted once, and one that fails at most once.
+
+    It writes the count to two keys. Its reads may overlap, and still keep the level of isolation.
+    """
 
     method = "stm"
     ways = BARE
@@ -84,13 +87,30 @@ class Counting(Scenario):
         """The count has to stay, so its key is only rewritten."""
         await self.rewrite(operator)
 
-    async def round(self, actor):
-        async def count(stm):
-            number = int(await actor.do(partial(stm.get, "n")) or 0) + 1
-            stm.put("n", str(number))
-            return number
+    def roles(self):
+        """There is always a second writer."""
+        return [self.round] * max(self.plan.workers, 3 - len(self.plan.clients))
 
-        count_once = partial(self.make, actor, actor.function(count), timeout=self.timeout())
+    async def round(self, actor):
+        level = self.rng.choice(["serializable_snapshot", "serializable", "repeatable_reads"])
+        keys = self.rng.choice([["n"], ["n", "copy", "n"]])
+
+        async def read(stm, key):
+            await actor.sleep(self.rng.uniform(0, self.plan.latency))
+            return int(await actor.do(partial(stm.get, key)) or 0)
+
+        async def count(stm):
+            reads = [partial(read, stm, key) for key in keys]
+            seen = await actor.gather(*reads) if reads[1:] else [await reads[0]()]
+            require(seen[0] == seen[-1], f"a key has changed within a run: {seen}")
+            is_snapshot = len(set(seen)) == 1
+            require(is_snapshot or level == "repeatable_reads", f"a run has no snapshot: {seen}")
+            for key in ("n", "copy"):
+                stm.put(key, str(seen[0] + 1))
+            return seen[0] + 1
+
+        options = {"isolation": level, "timeout": self.timeout()}
+        count_once = partial(self.make, actor, actor.function(count), **options)
         try:
             self._results.append(await actor.call(count_once))
         except (GaveUp, errors.EtcdError) as error:
@@ -107,4 +127,4 @@ class Counting(Scenario):
         require(0 <= unknown <= self._doubtful, f"{unknown} more have counted than were told so")
 
     def keeps(self, kv):
-        return kv.key == self._key
+        return kv.key in {self._key, self.base + b"copy"}
