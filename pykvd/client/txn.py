@@ -13,11 +13,13 @@ from __future__ import annotations
 
 import copy
 from operator import methodcaller
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, Self, overload
+from typing import TYPE_CHECKING, Final, NamedTuple, Self
 
 from pykvd.client import errors
 from pykvd.client.core import methods
 from pykvd.client.core.engine import prefix_of
+from pykvd.client.core.misuse import quoted
+from pykvd.client.core.origins import origin_of, set_origin
 from pykvd.client.core.steps import mapped
 from pykvd.client.inputs import arguments, requests
 from pykvd.client.services import expiring
@@ -26,8 +28,6 @@ from pykvd.common.caller_warnings import warn_caller
 from pykvd.pb import rpc_pb2 as rpc
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
-
     from pykvd.client.core.engine import Engine
     from pykvd.client.core.steps import Plan
     from pykvd.client.inputs.arguments import Data, HasId
@@ -53,8 +53,8 @@ _RESPONSES: Final[dict[str | None, str]] = {
 def _always_true(_: Condition) -> bool:
     # Still true, because `if guard: txn.when(guard)` must not drop a guard.
     warn_caller(
-        "a condition is always true in Python: give it to txn().when(); for what the client "
-        "knows, test lock.locked or election.leading"
+        "a condition is always true in Python: give it to txn().when(), and join several with "
+        "commas instead of `and`; for what the client knows, test lock.locked or election.leading"
     )
     return True
 
@@ -123,7 +123,7 @@ def mod_revision(key: Data, end: Data | None = None, *, prefix: bool = False) ->
 
 
 def value(key: Data, end: Data | None = None, *, prefix: bool = False) -> Operand:
-    """The key's value; no comparison holds for a key that does not exist."""
+    """The key's value, compared as bytes; no comparison holds for a key that does not exist."""
     return Operand(rpc.Compare.VALUE, key, end, prefix=prefix)
 
 
@@ -202,8 +202,11 @@ def delete(
 
 
 def nested(txn: Draft) -> Operation:
-    """A transaction inside of another; its response is a TxnResult."""
-    return rpc.RequestOp(request_txn=txn.request)
+    """A transaction inside of another, whose namespace it uses; its response is a TxnResult."""
+    operation = rpc.RequestOp(request_txn=txn.request)
+    if (namespace := txn._namespace()) is not None:
+        set_origin(operation, namespace)
+    return operation
 
 
 class ItemPut(NamedTuple):
@@ -224,6 +227,9 @@ class Draft:
     """
 
     _engine: Engine | None = None
+    #: Without an engine, the namespace of the first operation that has one.
+    _adopted: bytes | None = None
+    _is_committed = False
 
     def __init__(self) -> None:
         self.request = rpc.TxnRequest()
@@ -241,7 +247,12 @@ class Draft:
 
     def when(self, *conditions: Condition) -> Self:
         """Add conditions, which all have to hold."""
-        self.request.compare.extend(_checked("when", conditions, rpc.Compare))
+        if self._is_committed:
+            self._warn_of_repeat()
+        for item in conditions:
+            if not isinstance(item, rpc.Compare):
+                raise TypeError(f"when: expected a condition, got {type(item).__name__}")
+        self.request.compare.extend(conditions)
         return self
 
     def then(self, *operations: Operation | ItemPut) -> Self:
@@ -255,25 +266,50 @@ class Draft:
         return self
 
     def _operations(self, field: str, given: tuple[Operation | ItemPut, ...]) -> list[Operation]:
-        found = list(given)
-        for at, item in enumerate(given):
-            if type(item) is ItemPut:
+        if self._is_committed:
+            self._warn_of_repeat()
+        found = []
+        for item in given:
+            if isinstance(item, rpc.RequestOp):
+                if item.HasField("request_txn"):
+                    self._check_origin(origin_of(item))
+                found.append(item)
+            elif type(item) is ItemPut:
                 if self._engine and item.namespace != prefix_of(self._engine):
                     raise ValueError(f"{field}: the queue of {item.key!r} is in another namespace")
-                found[at] = item.operation
-        return _checked(field, found, rpc.RequestOp)
+                self._check_origin(item.namespace)
+                found.append(item.operation)
+            else:
+                raise TypeError(f"{field}: expected an operation, got {type(item).__name__}")
+        return found
 
+    def _namespace(self) -> bytes | None:
+        return prefix_of(self._engine) if self._engine else self._adopted
 
-@overload
-def _checked(field: str, given: Sequence[object], kind: type[Condition]) -> list[Condition]: ...
-@overload
-def _checked(field: str, given: Sequence[object], kind: type[Operation]) -> list[Operation]: ...
-def _checked(field: str, given: Sequence[object], kind: type[Any]) -> list[Any]:
-    for item in given:
-        if not isinstance(item, kind):
-            what = "a condition" if kind is rpc.Compare else "an operation"
-            raise TypeError(f"{field}: expected {what}, got {type(item).__name__}")
-    return list(given)
+    def _check_origin(self, origin: bytes | None) -> None:
+        if (own := self._namespace()) is None:
+            self._adopted = origin
+        elif origin is not None and origin != own:
+            warn_caller(
+                f"a nested transaction is of the namespace {quoted(origin)}, but its keys are used "
+                f"in {quoted(own)}: make both transactions from the same namespace"
+            )
+
+    def _warn_of_repeat(self) -> None:
+        if not reads_only(self.request):
+            warn_caller(
+                "a transaction that is extended after its commit repeats its earlier writes: "
+                "call txn() anew for each commit"
+            )
+        self._is_committed = False
+
+    def _commit(self, engine: Engine, timeout: Duration | None) -> Plan[TxnResult]:
+        request = rpc.TxnRequest()
+        request.CopyFrom(self.request)  # the program may extend it before the answer comes
+        if not engine.namespace:  # a namespace needs the marks of `origins`, and removes them
+            request.DiscardUnknownFields()
+        self._is_committed = True
+        return commit(engine, request, timeout)
 
 
 def reads_only(request: rpc.TxnRequest) -> bool:

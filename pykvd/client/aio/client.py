@@ -21,7 +21,7 @@ from pykvd.client.inputs import arguments, formats, requests, settings
 from pykvd.client.recipes.session import Session
 from pykvd.client.recipes.stm import Memory
 from pykvd.client.services import batches, calls, conditional, counters, leases, touching
-from pykvd.client.txn import Draft, commit
+from pykvd.client.txn import Draft
 from pykvd.client.wire.endpoint import IN_PROCESS
 
 if TYPE_CHECKING:
@@ -950,4 +950,4 @@ class Txn(Draft):
 
     async def commit(self, *, timeout: Duration | None = None) -> TxnResult:
         """Commit the transaction; as with `put`, it may be repeated but is applied at most once."""
-        return await self._runner.run(commit(self._engine, self.request, timeout))
+        return await self._runner.run(self._commit(self._engine, timeout))

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from pykvd.client.core.origins import origin_of
 from pykvd.common.etcd.keyrange import FROM_KEY, prefix_end
 
 if TYPE_CHECKING:
@@ -48,11 +49,15 @@ class Namespace:
         """Add the prefix to the key of a Put."""
         request.key = self.enter(request.key)
 
-    def enter_txn(self, request: rpc.TxnRequest) -> None:
-        """Add the prefix to all keys of a transaction."""
-        for compare in request.compare:
-            self.enter_range(compare)
-        for operation in (*request.success, *request.failure):
+    def enter_txn(self, request: rpc.TxnRequest, *, skip_guards: bool = False) -> None:
+        """Add the prefix to all keys of a transaction.
+
+        `skip_guards` spares those of `held()`, which are complete. A proxy must not allow that.
+        """
+        for compare in request.compare[:]:
+            if not skip_guards or origin_of(compare) is None:
+                self.enter_range(compare)
+        for operation in request.success[:] + request.failure[:]:
             match operation.WhichOneof("request"):
                 case "request_range":
                     self.enter_range(operation.request_range)
@@ -61,7 +66,7 @@ class Namespace:
                 case "request_put":
                     self.enter_put(operation.request_put)
                 case "request_txn":
-                    self.enter_txn(operation.request_txn)
+                    self.enter_txn(operation.request_txn, skip_guards=skip_guards)
 
     def leave(self, pairs: Iterable[kvpb.KeyValue | pb.DeletedKey]) -> None:
         """Remove the prefix."""

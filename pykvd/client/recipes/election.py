@@ -114,7 +114,8 @@ class Candidacy(Generic[L]):
     def held(self) -> Condition:
         """A condition that holds while this candidate leads."""
         leads = self.acquired and not self.session.inherited
-        return self._entry.exists() if self._entry and leads else never(self._prefix)
+        condition = self._entry.exists() if self._entry and leads else never(self._prefix)
+        return self.session.guard(condition)
 
     def leader(self) -> Plan[KeyValue]:
         """The current leader; raises ElectionNoLeader."""

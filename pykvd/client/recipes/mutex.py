@@ -126,7 +126,8 @@ class Mutex(Generic[L]):
 
     def held(self) -> Condition:
         """A condition that holds while this contender has the lock."""
-        return self._entry.exists() if self._entry and self.acquired else never(self._prefix)
+        condition = self._entry.exists() if self._entry and self.acquired else never(self._prefix)
+        return self.session.guard(condition)
 
     def _new_entry(self, lease_id: int) -> ContenderKey:
         shared = self.session.given

@@ -7,6 +7,8 @@ from functools import partial
 from typing import TYPE_CHECKING, Generic, Protocol, TypeVar
 
 from pykvd.client import errors
+from pykvd.client.core.engine import prefix_of
+from pykvd.client.core.origins import set_origin
 from pykvd.client.inputs import arguments
 from pykvd.client.services import expiring, leases
 from pykvd.client.services.cancellation import bounded, undo
@@ -16,6 +18,7 @@ if TYPE_CHECKING:
 
     from pykvd.client.core.engine import Engine
     from pykvd.client.core.steps import Plan, Signal
+    from pykvd.client.txn import Condition
     from pykvd.common.clocks import Duration
     from pykvd.pb import rpc_pb2 as rpc
     from pykvd.pb.writes_pb2 import WriteRequest
@@ -81,6 +84,13 @@ class Session(Generic[L]):
         """A session with the same options, for another contender."""
         given = self.lease if self.given else None
         return Session(self.engine, self.ttl, given, self._make)
+
+    def guard(self, condition: Condition) -> Condition:
+        """Make a condition on the recipe's key mean that key in any client's transaction."""
+        prefix = prefix_of(self.engine)
+        condition.key = prefix + condition.key
+        set_origin(condition, prefix)
+        return condition
 
     def begin(self, deadline: float | None) -> Plan[L]:
         """Return the lease; without one from the caller, grant one and keep it alive."""

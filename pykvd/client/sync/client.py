@@ -22,7 +22,7 @@ from pykvd.client.sync.lease import Lease
 from pykvd.client.sync.renewing import Renewer
 from pykvd.client.sync.runner import Runner
 from pykvd.client.sync.watch import Watch
-from pykvd.client.txn import Draft, commit
+from pykvd.client.txn import Draft
 from pykvd.client.wire.endpoint import IN_PROCESS
 from pykvd.client.wire.proxy import Router
 
@@ -941,4 +941,4 @@ class Txn(Draft):
 
     def commit(self, *, timeout: Duration | None = None) -> TxnResult:
         """Commit the transaction; as with `put`, it may be repeated but is applied at most once."""
-        return self._runner.run(commit(self._engine, self.request, timeout))
+        return self._runner.run(self._commit(self._engine, timeout))

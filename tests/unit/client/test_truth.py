@@ -24,3 +24,8 @@ def test_an_if_warns_at_its_line():
 
 def test_a_condition_is_still_a_message():
     assert rpc.TxnRequest(compare=[txn.version("k") == 1]).compare[0].version == 1
+
+
+def test_conditions_that_are_joined_by_and():
+    with pytest.warns(RuntimeWarning, match="commas"):
+        txn.Draft().when(txn.version("a") == 1 and txn.version("b") == 1)

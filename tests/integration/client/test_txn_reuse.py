@@ -1,0 +1,87 @@
+"""Guards and transactions that are used in another namespace, or a second time."""
+
+import asyncio
+
+import pytest
+
+from pykvd.client import AsyncClient, Client, get, nested, put, version
+from pykvd.client.core.namespace import Namespace
+from pykvd.client.txn import Draft
+from pykvd.pb import rpc_pb2 as rpc
+
+HOLDERS = {
+    "lock": lambda db, name: db.lock(name),
+    "semaphore": lambda db, name: db.semaphore(name, 2),
+    "election": lambda db, name: db.election(name),
+    "claim": lambda db, name: db.queue(name).put("job") and db.queue(name).claim(),
+}
+
+
+def verdicts(client, guard):
+    """Whether it holds in each namespace: alone, nested, and beside a put with a `ttl`."""
+    found = set()
+    for db in client, client.namespace("shop/"), client.namespace("other/"):
+        found.add(db.txn().when(guard).commit().succeeded)
+        found.add(db.txn().then(nested(Draft().when(guard))).commit().responses[0].succeeded)
+        found.add(db.txn().when(guard).then(put("result", "", ttl=600)).commit().succeeded)
+    return found
+
+
+@pytest.mark.parametrize("prefix", ["", "shop/"])
+@pytest.mark.parametrize("what", HOLDERS)
+def test_a_guard_means_its_own_key_everywhere(client, name, what, prefix):
+    holder = HOLDERS[what](client.namespace(prefix) if prefix else client, name)
+    with holder:
+        guard = holder.held()
+        assert verdicts(client, guard) == {True}
+    assert verdicts(client, guard) == verdicts(client, holder.held()) == {False}
+
+
+def test_the_guard_of_a_term_in_another_client(client, server, name):
+    with Client(server.endpoint) as leader:
+        shop = leader.namespace("shop/")
+        assert shop.lead(name, lambda term: verdicts(client, term.held())) == {True}
+
+
+def test_a_guard_does_not_leave_the_namespace_of_a_proxy():
+    with Client() as client:
+        request = rpc.TxnRequest(compare=[client.lock("x").held()])
+    Namespace(b"tenant/").enter_txn(request)
+    assert request.compare[0].key == b"tenant/x/"
+
+
+def test_a_transaction_of_another_namespace_warns_when_it_is_nested(client, name):
+    shop = client.namespace(name)
+    inner = nested(shop.txn().then(put(name, "")))
+    job = nested(Draft().then(shop.queue(name + "jobs").put_operation("job")))
+    for operation in inner, nested(Draft().otherwise(inner)), job:
+        with pytest.warns(RuntimeWarning, match="nested transaction is of the namespace"):
+            assert client.txn().then(operation).commit()
+    assert (bool(client.get(name)), shop.get(name)) == (True, None)
+    with pytest.warns(RuntimeWarning, match="nested transaction is of the namespace ''"):
+        shop.txn().otherwise(nested(client.txn().then(get(name))))
+    assert client.namespace(name).txn().then(inner, job, nested(Draft())).commit()
+    assert shop.get(name)
+
+
+@pytest.mark.parametrize("method", ["when", "then", "otherwise"])
+def test_extending_a_committed_transaction_warns(client, name, method):
+    txn = client.txn().then(get(name))
+    assert txn.commit()
+    txn.then(put(name, ""))  # it had no write to repeat
+    assert txn.commit()
+    assert txn.commit()
+    with pytest.warns(RuntimeWarning, match="repeats its earlier writes"):
+        getattr(txn, method)(version(name) > 0 if method == "when" else get(name))
+    assert txn.commit()
+    assert client.get(name).version == 3
+
+
+async def test_overlapping_commits_get_their_own_answers(server, name):
+    async def read(key):
+        return await txn.then(get(key)).commit()
+
+    async with AsyncClient(server.endpoint) as client:
+        txn = client.txn()
+        results = await asyncio.gather(read(name + "a"), read(name + "b"))
+    assert [len(each.responses) for each in results] == [1, 2]
