@@ -9,7 +9,7 @@ from pykvd.client.aio.acquisition import Acquisition
 from pykvd.client.errors import LeaseNotFound
 from pykvd.client.runtime.forking import Owner
 from pykvd.client.runtime.statements import Statement, with_statement
-from pykvd.client.services import leases
+from pykvd.client.services import block_ends, leases
 
 if TYPE_CHECKING:
     from pykvd.client.aio.renewing import Renewer
@@ -108,12 +108,16 @@ class Lease:
         return self
 
     @with_statement
-    async def __aexit__(self, *_: object, _statement: Statement | None = None) -> None:
+    async def __aexit__(self, *error: object, _statement: Statement | None = None) -> None:
         if self._runner.closed:
             self.let_go()
         if not self.inherited:
             block = self._block or Acquisition(self._runner, _Block(self, self._engine))
-            await block.end(block.recipe.abandon())
+            release, failure = block.recipe.abandon(), error[0] if error else None
+            try:
+                await block.end(block_ends.ending(self, self._engine, release, failure))
+            except block_ends.logged_errors(failure, is_strict=False) as problem:
+                block_ends.log(self, problem)
             self._block = None
 
 

@@ -10,6 +10,7 @@ from pykvd.client.recipes.mirror import MirrorView
 from pykvd.client.recipes.registration import Registrar
 from pykvd.client.runtime.endings import Closer
 from pykvd.client.runtime.statements import Statement, with_statement
+from pykvd.client.services import block_ends
 
 if TYPE_CHECKING:
     from pykvd.client.aio.lease import Lease
@@ -112,5 +113,8 @@ class Registration:
         return self
 
     @with_statement
-    async def __aexit__(self, *_: object, _statement: Statement | None = None) -> None:
-        await self.close()
+    async def __aexit__(self, *error: object, _statement: Statement | None = None) -> None:
+        try:
+            await self.close()
+        except block_ends.logged_errors(error[0] if error else None, is_strict=False) as problem:
+            block_ends.log(self, problem)

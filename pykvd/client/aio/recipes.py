@@ -18,6 +18,7 @@ from pykvd.client.recipes import barrier, election, mutex
 from pykvd.client.recipes.acquisitions import ADVICE, Acquisitions, Block
 from pykvd.client.runtime.endings import Closer
 from pykvd.client.runtime.statements import Statement, with_statement
+from pykvd.client.services import block_ends
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
@@ -96,6 +97,10 @@ class _Contest(Generic[C]):
                 raise
         return won
 
+    async def _end_acquisition(self, use: Acquisition[C], release: Plan[bool]) -> None:
+        plan = block_ends.ending(self, use.recipe.session.engine, release, use.failure)
+        use.checked &= await use.end(plan) is not False
+
     async def __aenter__(self) -> Self:
         won, statement = await _begin_block(self, self._acquisitions, self._win_for_block)
         if not won:
@@ -105,24 +110,28 @@ class _Contest(Generic[C]):
 
     @with_statement
     async def __aexit__(self, *error: object, _statement: Statement | None = None) -> None:
-        block = Statement()
+        block, failure = Statement(), error[0] if error else None
         is_ending = False
         is_owner = bool(_statement and _statement.acquisition)
         try:
             block.acquisition = use = self._acquisitions.leaving(_statement)
             if not use.recipe.session.inherited:
                 use.checked = not self._is_lost(use.recipe)
+                use.failure = failure
                 is_ending = True
                 with self._acquisitions.within(block):
                     await self._end_for_block()
                 if is_owner:  # an override may not have passed the call on
                     await _abandon(use)
+        except block_ends.logged_errors(failure, is_strict=self._block.is_strict) as problem:
+            await _abandon(block.acquisition)
+            block_ends.log(self, problem)
         except BaseException:
             await _abandon(block.acquisition)
             raise
         finally:
             if is_ending and not block.acquisition.checked:
-                self._block.lost(failed=any(error))
+                self._block.lost(failed=bool(failure))
 
 
 class Lock(_Contest["mutex.Mutex[Lease]"]):
@@ -216,7 +225,7 @@ class Lock(_Contest["mutex.Mutex[Lease]"]):
             use = self._acquisitions.ending()
             if use.waiting or not use.recipe.key:
                 raise RuntimeError(f"the {self._kind} is not held{self._acquisitions.hint()}")  # noqa: TRY301
-            use.checked &= await use.end(use.recipe.release(check=use.checked)) is not False
+            await self._end_acquisition(use, use.recipe.release(check=use.checked))
         except BaseException:
             await _abandon(use or self._acquisitions.own())
             raise
@@ -337,7 +346,7 @@ class Election(_Contest["election.Candidacy[Lease]"]):
         use = None
         try:
             use = self._acquisitions.ending()
-            use.checked &= await use.end(use.recipe.resign(check=use.checked)) is not False
+            await self._end_acquisition(use, use.recipe.resign(check=use.checked))
         except BaseException:
             await _abandon(use or self._acquisitions.own())
             raise
@@ -448,16 +457,22 @@ class DoubleBarrier:
     async def leave(self, timeout: Duration | None = None) -> None:
         """Wait until all have left; raises TimeoutError, after which it may be called again."""
         use = self._acquisitions.ending()
-        await use.end(use.recipe.leave(arguments.deadline(timeout)))
+        recipe, deadline = use.recipe, arguments.deadline(timeout)
+        plan = recipe.abandon() if block_ends.is_interrupt(use.failure) else recipe.leave(deadline)
+        await use.end(block_ends.ending(self, recipe.session.engine, plan, use.failure))
 
     async def __aenter__(self) -> Self:
         await _begin_block(self, self._acquisitions, self.enter)
         return self
 
     @with_statement
-    async def __aexit__(self, *_: object, _statement: Statement | None = None) -> None:
+    async def __aexit__(self, *error: object, _statement: Statement | None = None) -> None:
         block = Statement()
-        block.acquisition = self._acquisitions.leaving(_statement)
-        if not block.acquisition.recipe.session.inherited:
-            with self._acquisitions.within(block):
-                await self.leave()
+        block.acquisition = use = self._acquisitions.leaving(_statement)
+        if not use.recipe.session.inherited:
+            use.failure = error[0] if error else None
+            try:
+                with self._acquisitions.within(block):
+                    await self.leave()
+            except block_ends.logged_errors(use.failure, is_strict=True) as problem:
+                block_ends.log(self, problem)

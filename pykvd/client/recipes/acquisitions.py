@@ -63,6 +63,8 @@ class BaseAcquisition(Owner, Generic[R]):
         self.abandoned = self.in_block = self.waiting = False
         self.checked = False
         """Set when its block ends, so that the release checks for a loss; a loss clears it."""
+        self.failure: object = None
+        """The class of the exception that ends its block."""
         self.endings = itertools.count()
         """Counts the calls that wanted to end it; `next` is atomic."""
 
@@ -245,6 +247,7 @@ class Block:
         self._what = what
         self.timeout = None if timeout is None else arguments.seconds("timeout", timeout)
         self._on_lost = arguments.choice("on_lost", on_lost, ("warn", "raise", "ignore"))
+        self.is_strict = on_lost == "raise"
 
     def timed_out(self, line: Line) -> Plan[TimeoutError]:
         """The error for a block that could not begin."""
@@ -254,7 +257,7 @@ class Block:
     def lost(self, *, failed: bool) -> None:
         """Report the loss; the exception of a block that has `failed` is not replaced."""
         text = f"{self._what} was lost before the end of the block; another client may have had it"
-        if self._on_lost == "raise" and not failed:
+        if self.is_strict and not failed:
             raise errors.LeaseLost(text)
         if self._on_lost != "ignore":
-            warn_caller(text, errors.LeaseLostWarning)
+            warn_caller(text, errors.LeaseLostWarning, may_raise=not failed)

@@ -10,13 +10,10 @@ from __future__ import annotations
 import inspect
 import sys
 import weakref
-from contextlib import nullcontext, suppress
 from contextvars import ContextVar
 from functools import partial, update_wrapper, wraps
 from types import FunctionType
 from typing import TYPE_CHECKING, Any, TypeVar, cast
-
-from pykvd.client.errors import ClientClosed
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -93,18 +90,7 @@ def with_statement(method: F) -> F:
     @wraps(method)
     def blocking_exit(*arguments: object, _statement: Statement | None = None) -> None:
         if not (_statement and _statement.abandon_if_collected()):
-            with _suppress_after_close(arguments):
-                method(*arguments, _statement=_statement)
+            method(*arguments, _statement=_statement)
 
     # The event loop ends a collected asynchronous generator in a task, which may wait.
-    @wraps(method)
-    async def asyncio_exit(*arguments: object, _statement: Statement | None = None) -> None:
-        with _suppress_after_close(arguments):
-            await method(*arguments, _statement=_statement)
-
-    return cast("F", _Exit(asyncio_exit if inspect.iscoroutinefunction(method) else blocking_exit))
-
-
-def _suppress_after_close(arguments: tuple[object, ...]) -> suppress | nullcontext[None]:
-    """A generator is often finalized after its client has closed, where no caller gets an error."""
-    return suppress(ClientClosed) if arguments[1:2] == (GeneratorExit,) else nullcontext()
+    return cast("F", _Exit(method if inspect.iscoroutinefunction(method) else blocking_exit))

@@ -11,6 +11,7 @@ from pykvd.client.recipes.mirror import MirrorView
 from pykvd.client.recipes.registration import Registrar
 from pykvd.client.runtime.endings import Closer
 from pykvd.client.runtime.statements import Statement, with_statement
+from pykvd.client.services import block_ends
 from pykvd.client.sync.acquisition import Acquisition
 
 if TYPE_CHECKING:
@@ -114,5 +115,8 @@ class Registration:
         return self
 
     @with_statement
-    def __exit__(self, *_: object, _statement: Statement | None = None) -> None:
-        self.close()
+    def __exit__(self, *error: object, _statement: Statement | None = None) -> None:
+        try:
+            self.close()
+        except block_ends.logged_errors(error[0] if error else None, is_strict=False) as problem:
+            block_ends.log(self, problem)

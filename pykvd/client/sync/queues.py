@@ -14,7 +14,9 @@ from pykvd.client.inputs import arguments
 from pykvd.client.recipes import claim, queue
 from pykvd.client.recipes.acquisitions import Acquisitions, Block
 from pykvd.client.recipes.producer import Producer
+from pykvd.client.runtime.log import logger
 from pykvd.client.runtime.statements import Statement, with_statement
+from pykvd.client.services import block_ends
 from pykvd.client.sync.acquisition import Acquisition
 
 if TYPE_CHECKING:
@@ -110,15 +112,22 @@ class Claim:
             try:
                 if kind is not None:
                     use.recipe.choose_delay()
+            except Exception as problem:
+                if not block_ends.is_interrupt(kind):  # the program's own bug must not stay hidden
+                    raise
+                logger().warning("retry_delay has failed: %s", repr(problem))
             finally:
-                self._end(use, failed=kind is not None)
+                self._end(use, kind)
 
-    def _end(self, use: Acquisition[claim.Claim[Lease]], *, failed: bool) -> None:
+    def _end(self, use: Acquisition[claim.Claim[Lease]], failure: object) -> None:
+        release = use.recipe.end(done=not failure)
         try:
-            use.end(use.recipe.end(done=not failed))
+            use.end(block_ends.ending(self, use.recipe.session.engine, release, failure))
+        except block_ends.logged_errors(failure, is_strict=True) as problem:
+            block_ends.log(self, problem)
         finally:
             if use.recipe.was_lost:
-                self._block.lost(failed=failed)
+                self._block.lost(failed=bool(failure))
 
 
 class _Taking:

@@ -18,6 +18,7 @@ from pykvd.client.recipes import barrier, election, mutex
 from pykvd.client.recipes.acquisitions import ADVICE, Acquisitions, Block
 from pykvd.client.runtime.endings import Closer
 from pykvd.client.runtime.statements import Statement, with_statement
+from pykvd.client.services import block_ends
 from pykvd.client.sync.acquisition import Acquisition
 from pykvd.client.sync.queues import Claim, PriorityQueue, Queue  # noqa: F401 - here up to 0.6.0
 
@@ -98,6 +99,10 @@ class _Contest(Generic[C]):
                 raise
         return won
 
+    def _end_acquisition(self, use: Acquisition[C], release: Plan[bool]) -> None:
+        plan = block_ends.ending(self, use.recipe.session.engine, release, use.failure)
+        use.checked &= use.end(plan) is not False
+
     def __enter__(self) -> Self:
         won, statement = _begin_block(self, self._acquisitions, self._win_for_block)
         if not won:
@@ -107,24 +112,28 @@ class _Contest(Generic[C]):
 
     @with_statement
     def __exit__(self, *error: object, _statement: Statement | None = None) -> None:
-        block = Statement()
+        block, failure = Statement(), error[0] if error else None
         is_ending = False
         is_owner = bool(_statement and _statement.acquisition)
         try:
             block.acquisition = use = self._acquisitions.leaving(_statement)
             if not use.recipe.session.inherited:
                 use.checked = not self._is_lost(use.recipe)
+                use.failure = failure
                 is_ending = True
                 with self._acquisitions.within(block):
                     self._end_for_block()
                 if is_owner:  # an override may not have passed the call on
                     _abandon(use)
+        except block_ends.logged_errors(failure, is_strict=self._block.is_strict) as problem:
+            _abandon(block.acquisition)
+            block_ends.log(self, problem)
         except BaseException:
             _abandon(block.acquisition)
             raise
         finally:
             if is_ending and not block.acquisition.checked:
-                self._block.lost(failed=any(error))
+                self._block.lost(failed=bool(failure))
 
 
 class Lock(_Contest["mutex.Mutex[Lease]"]):
@@ -216,7 +225,7 @@ class Lock(_Contest["mutex.Mutex[Lease]"]):
             use = self._acquisitions.ending()
             if use.waiting or not use.recipe.key:
                 raise RuntimeError(f"the {self._kind} is not held{self._acquisitions.hint()}")  # noqa: TRY301
-            use.checked &= use.end(use.recipe.release(check=use.checked)) is not False
+            self._end_acquisition(use, use.recipe.release(check=use.checked))
         except BaseException:
             _abandon(use or self._acquisitions.own())
             raise
@@ -334,7 +343,7 @@ class Election(_Contest["election.Candidacy[Lease]"]):
         use = None
         try:
             use = self._acquisitions.ending()
-            use.checked &= use.end(use.recipe.resign(check=use.checked)) is not False
+            self._end_acquisition(use, use.recipe.resign(check=use.checked))
         except BaseException:
             _abandon(use or self._acquisitions.own())
             raise
@@ -441,16 +450,22 @@ class DoubleBarrier:
     def leave(self, timeout: Duration | None = None) -> None:
         """Wait until all have left; raises TimeoutError, after which it may be called again."""
         use = self._acquisitions.ending()
-        use.end(use.recipe.leave(arguments.deadline(timeout)))
+        recipe, deadline = use.recipe, arguments.deadline(timeout)
+        plan = recipe.abandon() if block_ends.is_interrupt(use.failure) else recipe.leave(deadline)
+        use.end(block_ends.ending(self, recipe.session.engine, plan, use.failure))
 
     def __enter__(self) -> Self:
         _begin_block(self, self._acquisitions, self.enter)
         return self
 
     @with_statement
-    def __exit__(self, *_: object, _statement: Statement | None = None) -> None:
+    def __exit__(self, *error: object, _statement: Statement | None = None) -> None:
         block = Statement()
-        block.acquisition = self._acquisitions.leaving(_statement)
-        if not block.acquisition.recipe.session.inherited:
-            with self._acquisitions.within(block):
-                self.leave()
+        block.acquisition = use = self._acquisitions.leaving(_statement)
+        if not use.recipe.session.inherited:
+            use.failure = error[0] if error else None
+            try:
+                with self._acquisitions.within(block):
+                    self.leave()
+            except block_ends.logged_errors(use.failure, is_strict=True) as problem:
+                block_ends.log(self, problem)

@@ -14,7 +14,7 @@ from urllib.request import urlopen
 
 import pytest
 
-from pykvd.client import AsyncClient, Client, EtcdError
+from pykvd.client import AsyncClient, Client, EtcdError, errors
 from tests.harness import PYKVD, eventually, running
 from tests.integration.client.test_eventlet import EVENTLET
 
@@ -359,3 +359,80 @@ asyncio.run(main())
 def test_a_close_in_a_handler_wakes_the_event_loop(server):
     command = [sys.executable, "-c", LOOP_THAT_SLEEPS, server.endpoint]
     subprocess.run(command, timeout=60, check=True)
+
+
+BLOCKS = {name: row.make for name, row in ROWS.items() if name != "download"} | {
+    "semaphore": lambda db: db.semaphore("held", 2, ttl=600),
+    "double barrier": lambda db: db.double_barrier("held", 1, ttl=600),
+    "lock that raises": lambda db: db.lock("held", ttl=600, on_lost="raise"),
+    "election that raises": lambda db: db.election("held", ttl=600, on_lost="raise"),
+}
+RAISING = {"claim", "double barrier", "lock that raises", "election that raises"}
+LOGGING = {"lease", "lock", "semaphore", "election"}
+
+
+async def entered_blocks(db, folder):
+    """A block of each kind, each in a stack of its own."""
+    stacks = {}
+    for name, make in BLOCKS.items():
+        view = db.namespace(f"{folder}/{name}/")
+        await done(view.put("jobs/1", ""))
+        stacks[name] = stack = contextlib.AsyncExitStack()
+        enter = stack.enter_async_context if isinstance(db, AsyncClient) else stack.enter_context
+        await done(enter(make(view)))
+    return stacks
+
+
+async def outcome(stack, failure=None):
+    """What comes out of a block whose body raises `failure`, or finishes."""
+    try:
+        async with stack:
+            if failure:
+                raise failure  # noqa: TRY301
+    except BaseException as error:  # noqa: BLE001 - interrupts too
+        return error
+    return None
+
+
+async def in_an_outage(server, _):
+    server.kill()
+
+
+async def after_the_client_has_closed(_, db):
+    await done(db.close())
+
+
+@pytest.fixture(params=[Client, AsyncClient], ids=["blocking", "asyncio"])
+async def db(request, own_server):
+    """An end that waited for this client's timeout would outlast the test's."""
+    db = request.param(own_server.endpoint, timeout=3600)
+    yield db
+    await done(db.close())
+
+
+@pytest.mark.in_ci("pykvd-*")
+@pytest.mark.parametrize("column", [in_an_outage, after_the_client_has_closed])
+async def test_the_exception_of_the_body_comes_out(own_server, db, column):
+    interrupt = asyncio.CancelledError() if isinstance(db, AsyncClient) else SystemExit()
+    failures = errors.Unavailable("of a write", maybe_applied=True), interrupt
+    blocks = {each: await entered_blocks(db, repr(each)) for each in failures}
+    await column(own_server, db)
+    for failure, stacks in blocks.items():
+        outcomes = {name: await outcome(stack, failure) for name, stack in stacks.items()}
+        assert outcomes == dict.fromkeys(BLOCKS, failure)
+
+
+@pytest.mark.in_ci("pykvd-*")
+@pytest.mark.parametrize("column", [in_an_outage, after_the_client_has_closed])
+async def test_a_finished_body_leaves_its_release_to_the_lease(own_server, db, column, caplog):
+    stacks, lock = await entered_blocks(db, "finished"), db.lock("explicit")
+    await done(lock.acquire())
+    await column(own_server, db)
+    db._engine.timeout = 0.05
+    unreached = errors.Unavailable if column is in_an_outage else errors.ClientClosed
+    for name, stack in stacks.items():
+        caplog.clear()
+        assert isinstance(await outcome(stack), unreached if name in RAISING else type(None)), name
+        assert ("ends with its lease" in caplog.text) == (name in LOGGING), name
+    with pytest.raises(unreached):
+        await done(lock.release())

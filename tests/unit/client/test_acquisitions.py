@@ -76,7 +76,7 @@ def test_a_block_whose_end_fails_gives_up_no_other_acquisition():
         await client.delete(lock.key)
         await lock.acquire()
         fail_next_plan(client)
-        with pytest.raises(Unavailable), warnings.catch_warnings(action="ignore"):
+        with warnings.catch_warnings(action="ignore"):
             await leave(None, None, None)
         assert lock.locked
 

@@ -1,0 +1,74 @@
+"""The one rule for the end of a `with` block that releases something at the servers.
+
+1. If the body has raised, that exception comes out; an error of the end is logged.
+2. If it has finished, a release that reaches no server is logged and left to the lease. Blocks
+   whose end is part of their result raise instead: claims, double barriers, `on_lost="raise"`.
+
+`failure` is the first argument of `__exit__`: the class of the body's exception, or None.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from typing import TYPE_CHECKING, TypeVar
+
+from pykvd.client import errors
+from pykvd.client.core.steps import Await, Finish
+from pykvd.client.runtime.log import logger
+from pykvd.client.services.cancellation import GRACE
+
+if TYPE_CHECKING:
+    from pykvd.client.core.engine import Engine
+    from pykvd.client.core.steps import Plan
+
+T = TypeVar("T")
+
+
+def is_interrupt(failure: object) -> bool:
+    """Whether the body was told to stop, as by Ctrl-C, `sys.exit` or a cancellation."""
+    return isinstance(failure, type) and not issubclass(failure, Exception)
+
+
+def logged_errors(failure: object, *, is_strict: bool) -> tuple[type[Exception], ...]:
+    """The errors of a block's end that go to `log` instead of the program."""
+    if failure:
+        return (Exception,)
+    # An embedded server that is closed answers with Cancelled.
+    return () if is_strict else (errors.Unavailable, errors.ClientClosed, errors.Cancelled)
+
+
+def log(block: object, error: Exception) -> None:
+    """Report a release that has failed."""
+    text = "the end of %s has failed, and what it holds ends with its lease: %s"
+    logger().warning(text, repr(block), repr(error))  # a kept record must not keep their frames
+
+
+def ending(block: object, engine: Engine, release: Plan[T], failure: object) -> Plan[T | None]:
+    """The plan of a block's end; its result is None if the release fails or goes on.
+
+    After an interrupt, or an error while no endpoint works, it waits only for `GRACE`. Other errors
+    wait for the release, since the program goes on and expects to see it.
+    """
+    return _after_failure(block, engine, release, failure) if failure else release
+
+
+def _after_failure(
+    block: object, engine: Engine, release: Plan[T], failure: object
+) -> Plan[T | None]:
+    over, result = engine.watches.signal(), None
+
+    def run() -> Plan[None]:
+        nonlocal result
+        try:
+            result = yield from release
+        except errors.EtcdError as error:
+            log(block, error)
+        finally:
+            over.set()
+
+    with contextlib.suppress(TimeoutError):
+        yield Finish(run(), engine.clock() + GRACE)
+    while not (over.is_set() or is_interrupt(failure) or engine.pool.all_failed):
+        with contextlib.suppress(TimeoutError):
+            yield Await(over, engine.clock() + GRACE)
+    return result

@@ -1,0 +1,120 @@
+"""How long the end of a block delays its body's exception, and what it still does; virtual time."""
+
+import asyncio
+import warnings
+from functools import partial
+from types import SimpleNamespace
+
+import pytest
+
+from pykvd.client import errors
+from pykvd.client.services.cancellation import GRACE
+from tests.unit.client.simulated.actors import Program
+from tests.unit.client.simulated.network import Faults
+from tests.unit.client.simulated.plan import KINDS
+from tests.unit.client.simulated.world import MEMBERS, World
+from tests.unit.client.test_tasks import running
+
+BLOCKS = {
+    "lease": lambda db: db.lease(600),
+    "lock": lambda db: db.lock("x", ttl=600),
+    "election": lambda db: db.election("x", ttl=600),
+    "claim": lambda db: db.queue("q").claim(ttl=600),
+    "double barrier": lambda db: db.double_barrier("x", 1, ttl=600),
+    "registration": lambda db: db.register("x", ttl=600),
+}
+
+
+class Stop(BaseException):
+    """As KeyboardInterrupt, which would end pytest."""
+
+
+@pytest.fixture
+def world():
+    return World(1, identifies=True)
+
+
+def as_actor(world, kind, scenario):
+    async def main():
+        run = SimpleNamespace(world=world, login=lambda _: {}, view_of=lambda client: client)
+        actor = Program(run, 1, kind).actor()
+        await actor.start(scenario(actor))
+        await actor.program.close()
+
+    world.run(main())
+
+
+@pytest.mark.parametrize("kind", KINDS)
+@pytest.mark.parametrize("failure", [Stop, ValueError], ids=["frozen", "refused"])
+def test_the_exception_comes_at_once_and_the_release_follows(world, kind, failure):
+    network, raised_at = world.network, []
+
+    async def body(_):
+        if failure is Stop:
+            network.frozen.update(MEMBERS)
+        else:
+            network.faults = Faults(refused=1)
+        raised_at.append(world.scheduler.now)
+        raise failure
+
+    async def scenario(actor):
+        await actor.do(partial(actor.client.put, "q/1", ""))
+        for name, make in BLOCKS.items():
+            with pytest.raises(failure):
+                await actor._block(make(actor.client), body)
+            assert world.scheduler.now - raised_at[-1] < GRACE + 0.05, name
+            network.faults = Faults()
+            for member in MEMBERS:
+                network.thaw(member)
+            await actor.sleep(8)
+            assert not world.store.leases, name
+
+    as_actor(world, kind, scenario)
+
+
+def test_an_error_waits_for_servers_that_are_only_slow(world):
+    @running(world)
+    async def _(client):
+        await client.put("q/1", "")
+        world.network.faults = Faults(latency=2)
+        with pytest.raises(ZeroDivisionError):
+            async with client.queue("q").claim(attempts=1):
+                raise ZeroDivisionError
+        assert world.store.keys(b"__failed/")
+
+
+@pytest.mark.parametrize(("failure", "waits"), [(ValueError, True), (Stop, False)])
+def test_only_an_interrupt_leaves_a_double_barrier_alone(world, failure, waits):
+    @running(world)
+    async def _(client):
+        async def stay():
+            async with client.double_barrier("x", 2):
+                await asyncio.sleep(30)
+
+        began, other = world.loop.time(), asyncio.create_task(stay())
+        with pytest.raises(failure):
+            async with client.double_barrier("x", 2):
+                raise failure
+        assert (world.loop.time() - began > 30) == waits
+        await other
+
+
+def test_no_other_error_of_the_end_replaces_an_interrupt(world):
+    async def interrupt(block, before):
+        async with block:
+            await before()
+            raise Stop
+
+    @running(world)
+    async def _(client):
+        await client.put("q/1", "")
+        lock, claim = client.lock("x"), client.queue("q").claim(retry_delay=lambda _: 1 / 0)
+        with warnings.catch_warnings(record=True, action="error") as shown:
+            for block, before in [
+                (lock, lock.release),
+                (lock, lambda: client.delete(lock.key)),
+                (claim, client.leases),
+            ]:
+                with pytest.raises(Stop):
+                    await interrupt(block, before)
+        assert [each.category for each in shown] == [errors.LeaseLostWarning]
