@@ -54,8 +54,11 @@ class Lease:
 
     @property
     def alive(self) -> bool:
-        """Whether it still exists, as far as the client knows; false in a child process."""
-        return not (self.lost.is_set() or self.inherited)
+        """Whether it still exists, as far as the client knows; false in a child process.
+
+        If this client renews it, it is also false while the last renewal is older than `ttl`.
+        """
+        return not (self._renewer.is_overdue(self.id) or self.lost.is_set() or self.inherited)
 
     @property
     def inherited(self) -> bool:

@@ -10,7 +10,7 @@ from pykvd.client.core import retry
 from pykvd.client.core.steps import Await
 from pykvd.client.core.watching import Watcher
 from pykvd.client.inputs.requests import range_request, watch_request
-from pykvd.client.recipes.session import L
+from pykvd.client.recipes.session import L, is_kept
 from pykvd.client.recipes.waiting import read
 from pykvd.client.runtime.log import logger
 
@@ -47,7 +47,7 @@ class KeyWatch(Generic[L]):
             with contextlib.suppress(TimeoutError):
                 yield Await(self._stopping, self._engine.clock() + pause)
             try:
-                if self.lasts and not self._stopped:
+                if self._is_needed():
                     yield from self._until_deleted()
                 break
             except errors.ClientClosed:
@@ -61,7 +61,7 @@ class KeyWatch(Generic[L]):
             except errors.EtcdError:  # such as Compacted; each round reads the key again
                 failures += 1
                 pause = retry.pause(failures, 1)
-        if self.lasts and not self._stopped:
+        if self._is_needed():
             logger().warning("no longer holding %r: %s", self._key, reason)
             if self._lease and not self._session.given:
                 self._lease.let_go()
@@ -88,6 +88,9 @@ class KeyWatch(Generic[L]):
             yield from self._session.give_up(failure, deadline)
             raise
         return (yield from self._session.end(deadline)) and bool(revision)
+
+    def _is_needed(self) -> bool:
+        return not self._stopped and self._lease is not None and is_kept(self._lease)
 
     def _seen(self, deadline: float | None) -> Plan[int]:
         """The present revision if the key is there, else 0."""

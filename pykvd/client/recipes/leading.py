@@ -13,7 +13,7 @@ from pykvd.client.core import retry
 from pykvd.client.core.steps import Await, Pause
 from pykvd.client.inputs import arguments
 from pykvd.client.recipes.election import Candidacy
-from pykvd.client.recipes.session import L
+from pykvd.client.recipes.session import L, is_kept
 from pykvd.client.runtime.log import logger
 
 if TYPE_CHECKING:
@@ -40,6 +40,7 @@ class Term(Generic[L]):
 
     def __init__(self, candidacy: Candidacy[L], lease: L) -> None:
         self._held, self._name = candidacy.held(), candidacy.name
+        self._is_leading = True
         self.lease = lease
         """Keys that are put with it end with the term."""
         self.revision: int = candidacy.revision
@@ -51,7 +52,9 @@ class Term(Generic[L]):
     @property
     def leading(self) -> bool:
         """Whether the work may go on."""
-        return self.lease.alive
+        # It stays false after a late renewal, or `lead` would take the stopped work for finished.
+        self._is_leading = self._is_leading and self.lease.alive
+        return self._is_leading
 
     def held(self) -> Condition:
         """A condition for transactions that holds while this term lasts."""
@@ -103,10 +106,10 @@ class Leadership(Generic[L]):
 
     def watch_time(self, lease: L) -> Plan[None]:
         """End the term before its lease can expire on the servers. Does no I/O that could hang."""
-        while lease.alive and (seconds := self._seconds_left(lease)) > 0:
+        while is_kept(lease) and (seconds := self._seconds_left(lease)) > 0:
             with contextlib.suppress(TimeoutError):
                 yield Await(lease.lost, self._engine.clock() + seconds)
-        if lease.alive:
+        if is_kept(lease):
             logger().warning("no longer leading %r: its lease was not renewed in time", self._name)
             lease.let_go()
 

@@ -9,7 +9,7 @@ from pykvd.client import errors
 from pykvd.client.core import retry
 from pykvd.client.core.steps import Await
 from pykvd.client.inputs.requests import put_request, range_request
-from pykvd.client.recipes.session import L
+from pykvd.client.recipes.session import L, is_kept
 from pykvd.client.runtime.log import logger
 from pykvd.client.services import calls
 from pykvd.client.services.leases import RENEWALS
@@ -57,7 +57,7 @@ class Registrar(Generic[L]):
         """Change the value; without a lease it is written once a new lease is granted."""
         self.value = value
         lease = self._session.lease
-        if lease is not None and lease.alive:
+        if lease is not None and is_kept(lease):
             with contextlib.suppress(errors.LeaseNotFound):
                 yield from self._put(lease, deadline)
 
@@ -67,7 +67,7 @@ class Registrar(Generic[L]):
         while True:
             lease = self._session.lease
             signal, seconds = self._closing, retry.pause(failures or 1, 1)
-            if lease is not None and lease.alive and not failures:
+            if lease is not None and is_kept(lease) and not failures:
                 signal, seconds = lease.lost, lease.ttl / RENEWALS
             with contextlib.suppress(TimeoutError):
                 yield Await(signal, self._engine.clock() + seconds)

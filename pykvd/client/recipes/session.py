@@ -57,6 +57,11 @@ class KeptLease(Protocol):
 L = TypeVar("L", bound=KeptLease)
 
 
+def is_kept(lease: KeptLease) -> bool:
+    """Whether it is still renewed. After a pause it may not be `alive` until a server answers."""
+    return not (lease.lost.is_set() or lease.inherited)
+
+
 class Session(Generic[L]):
     """Grants, renews and revokes the lease of one contender."""
 
@@ -97,7 +102,7 @@ class Session(Generic[L]):
         if self.given and self.inherited:
             raise RuntimeError("this lease belongs to the process before the fork: make another")
         lease = self.lease
-        if lease is None or not (self.given or lease.alive):
+        if lease is None or not (self.given or is_kept(lease)):
             self.lease, self.granted_at = None, self.engine.clock()
             timeout = bounded(self.engine, deadline)
             granted = yield from leases.grant(self.engine, self.ttl, 0, timeout)

@@ -271,6 +271,11 @@ class Keeper:
         renewal = self._renewals.get(lease_id)
         return renewal.expires if renewal and renewal.confirmed else -math.inf
 
+    def is_overdue(self, lease_id: int) -> bool:
+        """Whether a lease is past its deadline; after a pause, `renew_due` has yet to find that."""
+        renewal = self._renewals.get(lease_id)
+        return renewal is not None and renewal.expires <= self._engine.clock()
+
     def wait_seconds(self) -> float | None:
         """Seconds until the next renewal is due; None if there is none."""
         dues = [renewal.due for renewal in list(self._renewals.values())]

@@ -24,7 +24,8 @@ class Term(leading.Term[Lease]):
 
     def sleep(self, seconds: Duration) -> bool:
         """Sleep, but no longer than the term lasts; returns `leading`."""
-        return not self.lease.lost.wait(in_seconds(seconds))
+        self.lease.lost.wait(in_seconds(seconds))
+        return self.leading
 
 
 def lead(runner: Runner, leadership: leading.Leadership[Lease], work: Callable[[Term], T]) -> T:

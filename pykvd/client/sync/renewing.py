@@ -31,6 +31,7 @@ class Renewer(PerProcess):
         self._runner = runner
         self._keeper = keeper
         self.renewed_until = keeper.renewed_until
+        self.is_overdue = keeper.is_overdue
         super().__init__()
 
     def _begin(self) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import threading
 from typing import TYPE_CHECKING
 
 import pytest
@@ -101,3 +102,21 @@ def test_a_lease_that_is_kept_late_is_renewed_in_time(client: Client, name: str,
     wait_until(is_over, "an expiry")
     assert client.get(name)
     assert kept.alive
+
+
+def test_holders_compare_the_clock_with_the_deadline(client, name, monkeypatch):
+    unrenewed = client.lease(600)  # another client may renew it
+    with (
+        client.lease(600) as lease,
+        client.lock(name + "lock", ttl=600) as lock,
+        client.election(name + "election", ttl=600) as election,
+        client.register(name, ttl=600) as registration,
+        monkeypatch.context() as patch,
+    ):
+        clock, me = client._engine.clock, threading.current_thread()
+        # Only this thread has woken from the pause.
+        patch.setattr(
+            client._engine, "clock", lambda: clock() + 601 * (threading.current_thread() is me)
+        )
+        assert {lease.alive, lock.locked, election.leading, registration.registered} == {False}
+        assert unrenewed.alive

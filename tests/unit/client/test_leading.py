@@ -1,5 +1,6 @@
 """When a term ends whose lease is not renewed, on virtual time."""
 
+from threading import Event
 from types import SimpleNamespace
 
 import pytest
@@ -19,8 +20,8 @@ def test_a_term_ends_its_grace_before_the_lease_can(grace, renewed_for, ends_aft
     session = Session(Engine(Pool("a"), clock=clock), 12, None, None)
     asked = session.granted_at = clock.now
     clock.now += 2  # the answer to the grant took that long
-    lease = SimpleNamespace(id=1, ttl=12, alive=True, lost=None)
-    lease.let_go = lambda: setattr(lease, "alive", False)
+    lease = SimpleNamespace(id=1, ttl=12, inherited=False, lost=Event())
+    lease.let_go = lease.lost.set
     leadership = Leadership("job", "", session, grace, lambda _: asked + renewed_for)
     play(leadership.watch_time(lease), pytest.fail, clock)
-    assert (lease.alive, clock.now - asked) == (False, ends_after)
+    assert (lease.lost.is_set(), clock.now - asked) == (True, ends_after)

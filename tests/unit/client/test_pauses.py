@@ -1,0 +1,51 @@
+"""What a holder believes after a pause, before its renewer has run; on virtual time."""
+
+import asyncio
+
+import pytest
+
+from pykvd.client import errors
+from tests.unit.client.test_tasks import running
+
+
+def pause(client, seconds):
+    """Only the client's clock moves, so the server may still renew the lease afterwards."""
+    clock = client._engine.clock
+    client._engine.clock = lambda: clock() + seconds
+
+
+def test_a_holder_whose_lease_has_survived_still_notices_a_deletion(make_world):
+    @running(make_world(1))
+    async def _(client):
+        lock = client.lock("x", ttl=9)
+        await lock.acquire()
+        pause(client, 10)
+        assert not lock.locked
+        await asyncio.sleep(20)
+        assert lock.locked
+        await client.delete(lock.key)
+        await asyncio.sleep(1)
+        assert not lock.locked
+
+
+def test_the_block_reports_what_locked_has_said(make_world):
+    @running(make_world(1))
+    async def _(client):
+        with pytest.raises(errors.LeaseLost):
+            async with client.lock("x", ttl=9, on_lost="raise"):
+                pause(client, 10)
+
+
+def test_work_that_was_told_to_stop_runs_again(make_world):
+    @running(make_world(1))
+    async def _(client):
+        pauses = [0, 10]
+
+        async def work(term):
+            pause(client, seconds := pauses.pop())
+            is_leading = term.leading
+            pause(client, -seconds)  # as if a renewal had succeeded
+            return is_leading
+
+        assert await client.lead("x", work, ttl=9)
+        assert not pauses
