@@ -14,7 +14,7 @@ from pathlib import Path
 CLIENT = Path(__file__).resolve().parent.parent / "pykvd" / "client"
 NAMES = tuple(
     f"{name}.py"
-    for name in ("admin", "client", "lease", "live", "queues", "recipes", "stm", "watch")
+    for name in ("admin", "client", "lease", "live", "queues", "recipes", "scan", "stm", "watch")
 )
 """What waits, connects or starts tasks is in the other files, which are written by hand."""
 METHODS = {
@@ -22,6 +22,7 @@ METHODS = {
     "__aexit__": "__exit__",
     "__aiter__": "__iter__",
     "__anext__": "__next__",
+    "aclose": "close",
 }
 CLASSES = {
     "AsyncClient": "Client",

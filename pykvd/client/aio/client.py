@@ -11,10 +11,10 @@ from pykvd.client.aio.admin import Auth, Cluster, Maintenance, Quotas
 from pykvd.client.aio.lease import Lease
 from pykvd.client.aio.renewing import Renewer
 from pykvd.client.aio.runner import Runner
+from pykvd.client.aio.scan import ScanIterator
 from pykvd.client.aio.starting import AwaitableContext, AwaitableWatch
 from pykvd.client.aio.watch import Watch
 from pykvd.client.core.engine import DEFAULT_TIMEOUT
-from pykvd.client.core.time_slice import TimeSlice
 from pykvd.client.core.watching import ProgramWatcher
 from pykvd.client.errors import LeaseNotFound
 from pykvd.client.inputs import arguments, formats, requests, settings
@@ -307,7 +307,8 @@ class AsyncClient:
     ) -> AsyncIterator[KeyValue]:
         """The keys of a range one by one, read in pages, all as of one revision.
 
-        Raises Compacted if that revision is compacted before the end is reached.
+        Raises Compacted if that revision is compacted before the end is reached. After a failed or
+        cancelled read, iterating again continues with the same page.
         """
         request = requests.range_request(
             key,
@@ -318,15 +319,7 @@ class AsyncClient:
             keys_only=keys_only,
         )
         self._runner.check()
-        return self._pages(calls.Scan(self._engine, request, page_size, timeout))
-
-    async def _pages(self, scan: calls.Scan) -> AsyncIterator[KeyValue]:
-        time_slice = TimeSlice()
-        while not scan.done:
-            for found in await self._runner.run(scan.page()):
-                if time_slice.is_over():
-                    await self._runner.give_way(time_slice)
-                yield found
+        return ScanIterator(self._runner, calls.Scan(self._engine, request, page_size, timeout))
 
     async def put(
         self,

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar
 from pykvd.client import errors
 from pykvd.client.aio.acquisition import Acquisition, by_caller
 from pykvd.client.aio.queues import Claim, PriorityQueue, Queue  # noqa: F401 - here up to 0.6.0
+from pykvd.client.core.misuse import warn_if_closed
 from pykvd.client.core.time_slice import TimeSlice
 from pykvd.client.inputs import arguments
 from pykvd.client.recipes import barrier, election, mutex
@@ -387,6 +388,7 @@ class Observer:
         return found
 
     async def __aenter__(self) -> Self:
+        warn_if_closed("observer", is_closed=self._observation.closed)
         return self
 
     async def __aexit__(self, *_: object) -> None:

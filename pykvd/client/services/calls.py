@@ -123,9 +123,9 @@ class Scan:
         found = yield from self._read()
         if not request.revision:
             request.revision = self._learnt = found.revision
-        self.done = not found.more
         if found.kvs:
             advance_page(request, found.kvs, self._page_size)
+        self.done = not found.more
         return found.kvs
 
     def _read(self) -> Plan[RangeResult]:

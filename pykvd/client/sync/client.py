@@ -9,7 +9,6 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Literal, Self, TypeVar, Unpack, overload
 
 from pykvd.client.core.engine import DEFAULT_TIMEOUT
-from pykvd.client.core.time_slice import TimeSlice
 from pykvd.client.core.watching import ProgramWatcher
 from pykvd.client.errors import LeaseNotFound
 from pykvd.client.inputs import arguments, formats, requests, settings
@@ -21,6 +20,7 @@ from pykvd.client.sync.admin import Auth, Cluster, Maintenance, Quotas
 from pykvd.client.sync.lease import Lease
 from pykvd.client.sync.renewing import Renewer
 from pykvd.client.sync.runner import Runner
+from pykvd.client.sync.scan import ScanIterator
 from pykvd.client.sync.watch import Watch
 from pykvd.client.txn import Draft
 from pykvd.client.wire.endpoint import IN_PROCESS
@@ -306,7 +306,8 @@ class Client:
     ) -> Iterator[KeyValue]:
         """The keys of a range one by one, read in pages, all as of one revision.
 
-        Raises Compacted if that revision is compacted before the end is reached.
+        Raises Compacted if that revision is compacted before the end is reached. After a failed or
+        cancelled read, iterating again continues with the same page.
         """
         request = requests.range_request(
             key,
@@ -317,15 +318,7 @@ class Client:
             keys_only=keys_only,
         )
         self._runner.check()
-        return self._pages(calls.Scan(self._engine, request, page_size, timeout))
-
-    def _pages(self, scan: calls.Scan) -> Iterator[KeyValue]:
-        time_slice = TimeSlice()
-        while not scan.done:
-            for found in self._runner.run(scan.page()):
-                if time_slice.is_over():
-                    self._runner.give_way(time_slice)
-                yield found
+        return ScanIterator(self._runner, calls.Scan(self._engine, request, page_size, timeout))
 
     def put(
         self,

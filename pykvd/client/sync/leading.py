@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import inspect
 from functools import partial
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING, Final, TypeVar
 
 from pykvd.client.recipes import leading
 from pykvd.client.sync.acquisition import Acquisition
 from pykvd.client.sync.lease import Lease
+from pykvd.common.caller_warnings import warn_caller
 from pykvd.common.clocks import Duration, in_seconds
 
 if TYPE_CHECKING:
@@ -17,6 +19,12 @@ if TYPE_CHECKING:
     from pykvd.client.sync.runner import Runner
 
 T = TypeVar("T")
+
+_LAZY: Final = inspect.iscoroutinefunction, inspect.isgeneratorfunction, inspect.isasyncgenfunction
+_RUNS_TOO_LATE: Final = (
+    "a coroutine or generator that is given to lead runs only after resigning, in all programs at "
+    "once: pass a plain function, or a coroutine function to AsyncClient.lead"
+)
 
 
 class Term(leading.Term[Lease]):
@@ -30,6 +38,8 @@ class Term(leading.Term[Lease]):
 
 def lead(runner: Runner, leadership: leading.Leadership[Lease], work: Callable[[Term], T]) -> T:
     """See `Client.lead`."""
+    if is_lazy := any(test(work) for test in _LAZY):
+        warn_caller(_RUNS_TOO_LATE)
     acquisition = Acquisition(runner, leadership)
 
     def begin() -> Plan[Term]:
@@ -43,6 +53,8 @@ def lead(runner: Runner, leadership: leading.Leadership[Lease], work: Callable[[
         while True:
             term = acquisition.run(begin())
             result = work(term)
+            if inspect.iscoroutine(result) and not is_lazy:  # as from a lambda
+                warn_caller(_RUNS_TOO_LATE)
             if acquisition.inherited:
                 return result
             has_led = term.leading

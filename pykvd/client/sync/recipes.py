@@ -12,6 +12,7 @@ from abc import abstractmethod
 from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar
 
 from pykvd.client import errors
+from pykvd.client.core.misuse import warn_if_closed
 from pykvd.client.core.time_slice import TimeSlice
 from pykvd.client.inputs import arguments
 from pykvd.client.recipes import barrier, election, mutex
@@ -384,6 +385,7 @@ class Observer:
         return found
 
     def __enter__(self) -> Self:
+        warn_if_closed("observer", is_closed=self._observation.closed)
         return self
 
     def __exit__(self, *_: object) -> None:

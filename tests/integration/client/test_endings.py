@@ -274,6 +274,16 @@ async def test_a_generator_that_outlives_its_client_ends_in_silence(bench, row):
     assert await step(stream) is None
 
 
+@pytest.mark.parametrize("row", [name for name, row in ROWS.items() if row.ending == "close"])
+async def test_entering_it_after_its_close_warns(bench, row):
+    held = await ROWS[row].start(bench)
+    await done(held.close())
+    async with contextlib.AsyncExitStack() as stack:
+        with pytest.warns(RuntimeWarning, match="is closed, and `with`") as seen:
+            await done((stack.enter_async_context if bench.is_async else stack.enter_context)(held))
+    assert [each.filename for each in seen] == [__file__]
+
+
 async def test_a_failed_download_raises_each_time(bench):
     download = await ROWS["download"].start(bench)
     bench.server.kill()

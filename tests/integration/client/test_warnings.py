@@ -75,3 +75,17 @@ def test_strict_warnings_show_that_writes_stop(shown):
     (warning,) = shown
     assert "takes no writes" in str(warning.message)
     assert warning.filename == __file__
+
+
+def test_the_blocking_lead_warns_only_of_work_that_runs_later(client, name):
+    async def coroutine(_):
+        pass
+
+    def generator(_):
+        yield
+
+    for work in coroutine, generator, lambda term: coroutine(term.lease):
+        with pytest.warns(RuntimeWarning, match="after resigning") as seen:
+            client.lead(name, work).close()
+        assert [each.filename for each in seen] == [__file__]
+    assert list(client.lead(name, lambda _: (each for each in "ab"))) == ["a", "b"]

@@ -1,0 +1,51 @@
+"""A range that is iterated."""
+
+from __future__ import annotations
+
+from collections import deque
+from typing import TYPE_CHECKING, Self
+
+from pykvd.client.core.time_slice import TimeSlice
+
+if TYPE_CHECKING:
+    from pykvd.client.aio.runner import Runner
+    from pykvd.client.services.calls import Scan
+    from pykvd.client.values import KeyValue
+
+
+class ScanIterator:
+    """An iterator; a generator would look finished after a failure or a cancellation."""
+
+    def __init__(self, runner: Runner, scan: Scan) -> None:
+        self._runner = runner
+        self._scan = scan
+        self._page: deque[KeyValue] = deque()
+        self._slice = TimeSlice()
+        self._is_reading = False
+
+    def __aiter__(self) -> Self:
+        return self
+
+    async def __anext__(self) -> KeyValue:
+        if self._slice.is_over():
+            await self._runner.give_way(self._slice)
+        while not self._page:
+            self._check_idle()
+            if self._scan.done:
+                raise StopAsyncIteration
+            try:
+                self._is_reading = True
+                self._page += await self._runner.run(self._scan.page())
+            finally:
+                self._is_reading = False
+        return self._page.popleft()
+
+    async def aclose(self) -> None:
+        """End it early, like a generator."""
+        self._check_idle()
+        self._scan.done = True
+        self._page.clear()
+
+    def _check_idle(self) -> None:
+        if self._is_reading:
+            raise RuntimeError("another caller waits for this scan already")
