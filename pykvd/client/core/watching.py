@@ -232,14 +232,18 @@ class BaseWatcher(Generic[T]):
 
     def receive(self, response: rpc.WatchResponse, size: int) -> None:
         """Keep the events of a message of `size` bytes; raises EtcdError if it ends the watch."""
+        revision = response.header.revision
+        # etcd's proxy confirms with the requested revision, which the store may not have reached.
+        is_echo = response.created and revision == self._progress.start_revision
         events = self.read(response)
         if events:
             self._events += events
             self.backlog += size
         self._next_revision = self._progress.next_revision
-        self.continuity.epoch.note(response.header.revision)
+        if not is_echo:
+            self.continuity.epoch.note(revision)
         if not events and response.created:
-            self.continuity.confirmed(response.header.revision)
+            self.continuity.confirmed(revision)
 
     def read(self, response: rpc.WatchResponse) -> list[T]:
         """Convert a message to items for the consumer; raises like `Progress.receive`."""

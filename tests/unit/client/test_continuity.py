@@ -137,6 +137,21 @@ def test_a_read_of_the_program_shows_a_rollback_too(world):
         world.events(watcher)
 
 
+@pytest.mark.parametrize("start", [5, 100])
+def test_a_proxy_that_confirms_with_the_requested_revision(world, start, monkeypatch):
+    def confirm(stream, response):
+        response.header.revision = start
+        stream.messages.append(response.SerializeToString())
+
+    world.catch_up()
+    with monkeypatch.context() as patch:
+        patch.setattr(ServerStream, "say", confirm)
+        watcher = world.watch(start)
+    world.run(world.engine.call(methods.RANGE, rpc.RangeRequest()))
+    world.restart()
+    assert world.events(watcher) == []
+
+
 def test_a_message_that_an_interrupt_has_lost_comes_again(world, monkeypatch):
     watcher = world.watch(2)
     world.catch_up()
