@@ -37,7 +37,7 @@ from pykvd.client.recipes.waiting import commit, commit_spare, pair_of, read
 from pykvd.client.runtime.log import logger
 from pykvd.client.services import batches
 from pykvd.client.services.cancellation import GRACE, UNDO_TIMEOUT, finished
-from pykvd.client.services.recipe_keys import CLAIMS, DELAYED, DELAYS
+from pykvd.client.services.recipe_keys import CLAIMS, DELAYED, DELAYS, FAILED
 from pykvd.client.txn import Draft, delete, get, lease_of, nested, put, version
 from pykvd.client.values import DeleteResult, KeyValue, QueueCounts
 from pykvd.common.clocks import in_seconds
@@ -78,7 +78,7 @@ class BaseQueue:
         self.attempts = self.claims + b"attempts/"
         self.returns = self.claims + b"returns/"
         self.repeats = self.claims + b"repeats/"
-        self.aside = b"__failed/" + prefix
+        self.aside = FAILED + prefix
         self.checks = NameChecks(engine, prefix)
         self.claim_templates: dict[bool, bytes] = {}
         """The serialized Txn of a claim, by whether it counts the attempt."""
@@ -132,6 +132,7 @@ class BaseQueue:
             raise TypeError(f"item: expected one of failed(), got {type(item).__name__}")
         if not item.key.startswith(self.aside):
             raise ValueError(f"item: {item.key!r} is not a failed item of this queue")
+        self.checks.warn_if_foreign(item.key)
         lane, deadline = self.prefix, self.engine.deadline(None)
         if self.is_by_key:
             lane += item.key.removeprefix(self.aside).partition(b"/")[0] + b"/"
@@ -164,6 +165,8 @@ class BaseQueue:
         return self.explained(self._clear(), self.aside, self.claims, self.delays)
 
     def _clear(self) -> Plan[int]:
+        for prefix in (self.prefix, self.aside):
+            yield from self.checks.warn_of_any_foreign(prefix)
         prefixes = self.prefix, self.aside, self.claims, self.delays
         operations = [delete(each, prefix=True) for each in prefixes]
         has_no_lease = lease_of(self.prefix, prefix=True) == 0
@@ -208,6 +211,7 @@ class BaseQueue:
         if is_no_item(item):
             items.note_holder()
             self.checks.refuse_holder(item, is_deleted=True)
+        self.checks.warn_if_foreign(item.key)
         return item.value
 
     def _remove_first(self, items: Items, deadline: float | None) -> Plan[KeyValue | None]:

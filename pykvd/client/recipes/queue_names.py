@@ -1,4 +1,4 @@
-"""Notices what else has a queue's name: a lock, or the same queue in another namespace."""
+"""Notices what else has a queue's name: a lock, a queue below it, or itself in a namespace."""
 
 from __future__ import annotations
 
@@ -11,9 +11,10 @@ from pykvd.client.core import methods
 from pykvd.client.core.engine import prefix_of
 from pykvd.client.core.misuse import quoted, warn_once
 from pykvd.client.inputs.requests import range_request
+from pykvd.client.recipes.keys import is_generated
 from pykvd.client.recipes.waiting import only, read
 from pykvd.client.services import batches, paging
-from pykvd.client.services.recipe_keys import CLAIMS
+from pykvd.client.services.recipe_keys import CLAIMS, FAILED, queue_of
 from pykvd.client.txn import Draft, Operation, get, txn_result
 from pykvd.client.values import RangeResult
 from pykvd.common.etcd.holders import is_holder, may_be_holder
@@ -27,6 +28,7 @@ NAMESPACES_MAX: Final = 4
 """Beginnings of a name that are tried as a namespace."""
 SCAN_PAGE: Final = 1000
 _APART: Final = "give each recipe a name of its own, such as 'queues/mail' and 'locks/mail'"
+_OWN_ITEM: Final = re.compile(rb"(\d{5}/)?\d{34}")
 _SEPARATOR: Final = re.compile(rb"[/:._-]")
 
 
@@ -82,6 +84,32 @@ class NameChecks:
             if not page.more:
                 return
             paging.advance_page(request, page.kvs, SCAN_PAGE)
+
+    def warn_if_foreign(self, key: bytes) -> None:
+        """Warn if the key of an item, or of a failed one, was made by a queue below this one."""
+        if not key.startswith(self._prefix):
+            key = key.removeprefix(FAILED).rpartition(b"/")[0]
+        # A name that a program has given may end with a number too, but not with our 34 digits.
+        if len(owner := queue_of(key)) > len(self._prefix) and is_generated(key):
+            text = (
+                f"the queue {quoted(self._name)} takes {quoted(key)}, an item of the queue "
+                f"{quoted(owner[:-1])}; name queues side by side, such as 'mail' and 'mail-dead'"
+            )
+            warn_once(self._engine, "foreign", self._name, text)
+
+    def warn_of_any_foreign(self, prefix: bytes) -> Plan[None]:
+        """The same for the keys below the prefix of the items, or of the failed ones."""
+        request = range_request(prefix, prefix=True, limit=paging.FIRST_PAGE, keys_only=True)
+        while True:
+            page = yield from read(self._engine, request)
+            for pair in page:
+                self.warn_if_foreign(pair.key)
+            if not page.more:
+                return
+            paging.advance_page(request, page.kvs, SCAN_PAGE)
+            # Skip a backlog of our own items, whose times or priorities begin with the same digits.
+            if own := _OWN_ITEM.match(page[-1].key, len(prefix)):
+                request.key = prefix + own[0][:4] + b":"  # ":" is the byte after "9"
 
     def read(self, draft: Draft, timeout: float | None) -> Plan[tuple[int, list[RangeResult]]]:
         """The revision and results of a draft's reads; it also looks for claims in namespaces."""

@@ -17,6 +17,7 @@ if TYPE_CHECKING:
 
 CLAIMS: Final = b"__claims/"
 DELAYS: Final = b"__delays/"
+FAILED: Final = b"__failed/"
 DELAYED: Final = b"delayed"
 """The value of a claim that only times the delay before the next attempt."""
 

@@ -72,7 +72,7 @@ def expected(what, use, place):
             return "NameConflict"
         if what not in QUEUES:  # directly below the name, it is an item that was put by hand
             return "intended" if place == "below" else "independent"
-        return "intended"
+        return "warning" if place == "below" else "intended"
     if place == "below":
         waits = use in {"lock", "election", "leader"} and what in HOLDERS | {"ttl", "register"}
         return "warning" if waits else "independent"

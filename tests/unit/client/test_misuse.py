@@ -100,7 +100,39 @@ def test_clear_removes_the_failed_items_of_a_queue_below(world):
         for name in ("q", "r/high"):
             await client.queue(name).put("a")
             await work(client.queue(name), fails=True, attempts=1)
-        assert [await client.queue(name).clear() for name in "qr"] == [1, 1]
+        assert await client.queue("q").clear() == 1
+        with one_warning("an item of the queue 'r/high'", at="clear()"):
+            assert await client.queue("r").clear() == 1
+
+
+def test_put_back_takes_the_failed_item_of_a_queue_below(world):
+    @running(world)
+    async def _(client):
+        await client.queue("q/high").put("a")
+        await work(client.queue("q/high"), fails=True, attempts=1)
+        with one_warning("an item of the queue 'q/high'", at="put_back("):
+            assert await client.queue("q").put_back(*await client.queue("q").failed())
+
+
+@pytest.mark.parametrize("inner", ["q/0", "q/2027", "q/dead"])
+def test_clear_finds_a_queue_among_many_other_items(world, inner):
+    @running(world)
+    async def _(client):
+        await client.queue("q").put_many(["own"] * 40)
+        await client.put_many({f"q/{first}{n}": "named" for first in "az" for n in range(70)})
+        await client.queue(inner).put("a")
+        with one_warning(f"an item of the queue '{inner}'", at="clear()"):
+            assert await client.queue("q").clear() == 181
+
+
+@pytest.mark.parametrize("call", ["get", "claim", "clear"])
+def test_names_with_numbers_are_no_other_queue(world, call):
+    @running(world)
+    async def _(client):
+        await client.queue("shop/12345").put("like a priority")
+        await client.put("q/https://example.org/posts/1234567890123456789", "like a time")
+        for queue in map(client.queue, ("shop/12345", "q")):
+            assert await (queue.clear() if call == "clear" else take(queue, call))
 
 
 def test_items_by_hand_may_expire_and_have_any_name(world):
