@@ -22,7 +22,9 @@ DELAYED: Final = b"delayed"
 """The value of a claim that only times the delay before the next attempt."""
 
 # After a priority, if any: the time and random digits, or the time or counter of etcd's recipes.
-_ITEM: Final = re.compile(rb"/(\d{5}/)?(\d{34}|\d{19}|(?<=/\d{5}/)\d{16})(/at-\d+)?(/\d+){0,2}\Z")
+_ITEM: Final = re.compile(
+    rb"/(\d{5}/)?(\d{34}|\d{19}|(?<=/\d{5}/)\d{16})((/\d{19})?/at-\d+)?(/\d+){0,2}\Z"
+)
 # The marker and signature of a contender, and the keys of a double barrier.
 _HELPER: Final = re.compile(rb"(\x00[0-9a-f]{1,16}|/waiters/\d+)\Z")
 # The value of a lock or semaphore: none in etcd's, a token after host and process in ours.

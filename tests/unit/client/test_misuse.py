@@ -12,6 +12,8 @@ import pykvd
 from pykvd.client import errors, nested, version
 from pykvd.client.core.identity import Extension
 from pykvd.client.recipes import items, line
+from pykvd.client.recipes.keys import new_keys, unique_key
+from pykvd.client.services.recipe_keys import queue_of
 from pykvd.pb.writes_pb2 import WriteRequest
 from tests.harness import wait_until
 from tests.unit.client.simulated.network import Faults
@@ -133,6 +135,11 @@ def test_names_with_numbers_are_no_other_queue(world, call):
         await client.put("q/https://example.org/posts/1234567890123456789", "like a time")
         for queue in map(client.queue, ("shop/12345", "q")):
             assert await (queue.clear() if call == "clear" else take(queue, call))
+
+
+def test_an_item_that_get_has_put_back_is_still_of_its_queue():
+    for key in new_keys(b"q/", 1) + new_keys(b"q/00001/", 1, numbered=True):
+        assert queue_of(key) == queue_of(unique_key(key, 5)) == b"q/"
 
 
 def test_items_by_hand_may_expire_and_have_any_name(world):
