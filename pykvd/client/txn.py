@@ -48,6 +48,7 @@ _FIELDS: Final = {
 _RESPONSES: Final[dict[str | None, str]] = {
     f"request_{kind}": f"response_{kind}" for kind in ("range", "put", "delete_range", "txn")
 }
+_is_read: Final = methodcaller("HasField", "request_range")
 
 
 def _always_true(_: Condition) -> bool:
@@ -91,15 +92,15 @@ class Operand:
         return self._compare(rpc.Compare.GREATER, other)
 
     def _compare(self, result: rpc.Compare.CompareResult, other: object) -> Condition:
-        condition = rpc.Compare(
-            result=result, target=self._target, key=self._key, range_end=self._end
-        )
-        if self._target == rpc.Compare.VALUE:
+        condition = rpc.Compare(result=result, target=self._target, key=self._key)
+        if self._end:  # setting a field takes time even if it gets its default
+            condition.range_end = self._end
+        field = _FIELDS.get(self._target)
+        if field is None:
             condition.value = arguments.data("value", other)
-        elif self._target == rpc.Compare.LEASE:
+        elif field == "lease":
             condition.lease = arguments.lease(other)
         else:
-            field = _FIELDS[self._target]
             setattr(condition, field, arguments.integer(field, other))
         return condition
 
@@ -314,8 +315,7 @@ class Draft:
 
 def reads_only(request: rpc.TxnRequest) -> bool:
     """Whether neither branch can change anything, so that it may be repeated."""
-    operations = request.success[:] + request.failure[:]
-    return all(map(methodcaller("HasField", "request_range"), operations))
+    return all(map(_is_read, request.success[:])) and all(map(_is_read, request.failure[:]))
 
 
 def commit(engine: Engine, request: rpc.TxnRequest, timeout: Duration | None) -> Plan[TxnResult]:

@@ -113,7 +113,7 @@ class RangeResult:
     @classmethod
     def of(cls, found: rpc.RangeResponse) -> RangeResult:
         """Convert the protobuf message."""
-        kvs = [KeyValue.of(item) for item in found.kvs]
+        kvs = [*map(KeyValue.of, found.kvs[:])]
         return cls(found.header.revision, kvs, found.count, found.more)
 
 
@@ -172,7 +172,7 @@ class TxnResult:
     @classmethod
     def of(cls, done: rpc.TxnResponse) -> TxnResult:
         """Convert the protobuf message."""
-        return cls(done.header.revision, done.succeeded, [_response(op) for op in done.responses])
+        return cls(done.header.revision, done.succeeded, [*map(_response, done.responses[:])])
 
 
 def _response(op: rpc.ResponseOp) -> RangeResult | PutResult | DeleteResult | TxnResult:

@@ -6,6 +6,7 @@ from collections import deque
 from typing import TYPE_CHECKING, Self
 
 from pykvd.client.core.time_slice import TimeSlice
+from pykvd.common import clocks
 
 if TYPE_CHECKING:
     from pykvd.client.aio.runner import Runner
@@ -27,7 +28,7 @@ class ScanIterator:
         return self
 
     async def __anext__(self) -> KeyValue:
-        if self._slice.is_over():
+        if clocks.monotonic() > self._slice.end:  # `is_over` would cost a call for each key
             await self._runner.give_way(self._slice)
         while not self._page:
             self._check_idle()

@@ -6,6 +6,7 @@ is a field that the API does not have. Copies keep it, and a commit removes it.
 
 from __future__ import annotations
 
+from functools import lru_cache
 from typing import TYPE_CHECKING, Final
 
 from google.protobuf.unknown_fields import UnknownFieldSet
@@ -22,8 +23,13 @@ _TAG: Final = b"\xc2\xa3\x09"
 
 def set_origin(part: Message, prefix: bytes) -> None:
     """Record the namespace in which a part was made."""
+    part.MergeFromString(_encoded(prefix))
+
+
+@lru_cache
+def _encoded(prefix: bytes) -> bytes:
     length_and_prefix = Compare(value=prefix).SerializeToString()[1:]
-    part.MergeFromString(_TAG + length_and_prefix)
+    return _TAG + length_and_prefix
 
 
 def origin_of(part: Message) -> bytes | None:

@@ -20,16 +20,16 @@ class TimeSlice:
     """The time that the consumer of one iterator may use before others run."""
 
     def __init__(self) -> None:
-        self._end = clocks.monotonic() + SLICE_S
+        self.end = clocks.monotonic() + SLICE_S
 
     def is_over(self) -> bool:
         """Whether it is time to `give_way`."""
-        return clocks.monotonic() > self._end
+        return clocks.monotonic() > self.end
 
     def give_way(self) -> Plan[None]:
         """Let others run, and begin the next slice."""
         yield Pause(0)
-        self._end = clocks.monotonic() + SLICE_S
+        self.end = clocks.monotonic() + SLICE_S
 
     def fetching(self, plan: Plan[T]) -> Plan[T]:
         """Run the plan that waits for the next items; its time does not count."""
@@ -37,5 +37,5 @@ class TimeSlice:
             yield from self.give_way()
         began = clocks.monotonic()
         items = yield from plan
-        self._end += clocks.monotonic() - began
+        self.end += clocks.monotonic() - began
         return items

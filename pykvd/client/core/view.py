@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import copy
 from typing import TYPE_CHECKING, Any, cast
 
 from pykvd.client.core.namespace import Namespace
@@ -59,7 +58,8 @@ class _View:
         return mapped(plan, self._leave)
 
     def _enter(self, request: Req) -> Req:
-        entered = copy.copy(request)
+        entered = type(request)()
+        entered.CopyFrom(request)
         if isinstance(entered, rpc.RangeRequest | rpc.DeleteRangeRequest):
             self.namespace.enter_range(entered)
         elif isinstance(entered, rpc.PutRequest):

@@ -37,8 +37,8 @@ def span(key: Data, end: Data | None, *, prefix: bool) -> tuple[bytes, bytes]:
 
     An empty `key` means the first key, an empty `end` the end of all keys.
     """
-    if type(key) is bytes and key and end is None and prefix is False:  # as all recipes call it
-        return key, b""
+    if end is None and prefix is False:  # the usual case, without the checks below
+        return arguments.key("key", key), b""
     first = arguments.data("key", key)
     if arguments.flag("prefix", prefix):
         if end is not None:

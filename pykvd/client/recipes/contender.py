@@ -124,7 +124,7 @@ class ContenderKey:
 
     def exists(self) -> Condition:
         """A condition that holds as long as the key that we created exists."""
-        return create_revision(self.key) == self.revision
+        return rpc.Compare(target=rpc.Compare.CREATE, key=self.key, create_revision=self.revision)
 
     def check(self, deadline: float | None) -> Plan[None]:
         """Raise SessionExpired if it is gone."""

@@ -92,8 +92,8 @@ class Session(Generic[L]):
 
     def guard(self, condition: Condition) -> Condition:
         """Make a condition on the recipe's key mean that key in any client's transaction."""
-        prefix = prefix_of(self.engine)
-        condition.key = prefix + condition.key
+        if prefix := prefix_of(self.engine):
+            condition.key = prefix + condition.key
         set_origin(condition, prefix)
         return condition
 

@@ -8,6 +8,7 @@ from collections import deque
 from typing import TYPE_CHECKING, Self
 
 from pykvd.client.core.time_slice import TimeSlice
+from pykvd.common import clocks
 
 if TYPE_CHECKING:
     from pykvd.client.services.calls import Scan
@@ -29,7 +30,7 @@ class ScanIterator:
         return self
 
     def __next__(self) -> KeyValue:
-        if self._slice.is_over():
+        if clocks.monotonic() > self._slice.end:  # `is_over` would cost a call for each key
             self._runner.give_way(self._slice)
         while not self._page:
             self._check_idle()
