@@ -149,7 +149,7 @@ def restore(
 ) -> None:
     """Restore the whole cluster."""
     require_unix("pykvctl hosts")
-    from pykvctl.provisioning import restoring  # noqa: PLC0415  # slow to import
+    from pykvctl.provisioning import environment, restoring  # noqa: PLC0415  # slow to import
 
     if abort and any((args, latest, at, revision, history, later_auth, snapshot)):
         raise BadArgumentsError("--abort takes no backup")
@@ -185,6 +185,11 @@ def restore(
         name = os.path.abspath(snapshot) if snapshot else f"{archive} {history} {at or moment}"
         # Hosts may run a release that knows --timeline only by its older name.
         words = [archive, moment, f"--history={history}", *["--later-auth"] * later_auth]
+        if others := environment.other_endpoints(rollout.folder.path, rollout.folder.hosts):
+            session.warn(
+                f"the env files keep {', '.join(sorted(others))}: check that this leads to "
+                f"{', '.join(rollout.folder.hosts)}, and to no other cluster"
+            )
         restoring.restore(rollout, restoring.Backup(name, snapshot, words), confirm)
         rollout.say("The cluster is restored. Check it with `pykvctl doctor`.")
 

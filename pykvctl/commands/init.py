@@ -114,6 +114,7 @@ def init(
         else:
             folder.end_rotation()
             text = _changed(folder, "Each ca.crt now has only the new CA.")
+        folder.update_environments()
         session.streams.line(text)
         if hosts and (size := len(folder.hosts)) % 2 == 0:
             session.warn(f"{size} members tolerate no more failures than {size - 1}")
@@ -152,7 +153,7 @@ def cluster_folder(session: Session, path: Path, days: int = DAYS) -> Iterator["
     from pykvctl.provisioning.folder import ClusterFolder  # noqa: PLC0415  # slow to import
 
     try:
-        folder = ClusterFolder(path, partial(read_password, session.streams), days)
+        folder = ClusterFolder(path, partial(read_password, session.streams), days, session.warn)
         yield folder
         if warning := folder.not_given():
             session.warn(warning)

@@ -15,7 +15,6 @@ Errors are CommandError, and OSError with the name of the file.
 import os
 import re
 import secrets
-import shlex
 import shutil
 from collections.abc import Callable, Mapping, Sequence
 from functools import cached_property
@@ -23,7 +22,7 @@ from itertools import count
 from pathlib import Path
 
 from pykvctl.errors import CommandError
-from pykvctl.provisioning import disk, history, settings
+from pykvctl.provisioning import disk, environment, history, settings
 from pykvctl.provisioning.authority import Authority, read_certificates
 from pykvctl.provisioning.hosts import MEMBER, REQUIRE_AUTH, own_settings, url
 from pykvctl.provisioning.settings import Settings
@@ -39,8 +38,14 @@ HOST_FILES = (*_SETTINGS, "ca.crt", "tls.crt", "tls.key")
 class ClusterFolder:
     """The folder at `path`. `ask` prompts for the passphrase of an encrypted CA."""
 
-    def __init__(self, path: Path, ask: Callable[[str], str], days: int) -> None:
-        """New certificates last for `days`."""
+    def __init__(
+        self,
+        path: Path,
+        ask: Callable[[str], str],
+        days: int,
+        warn: Callable[[str], None] = lambda _: None,
+    ) -> None:
+        """New certificates last for `days`. `warn` is told when an env has lost an endpoint."""
         self.path = path
         self.admin = path / "admin"
         self.shared = path / "shared.conf"
@@ -49,6 +54,7 @@ class ClusterFolder:
         self._old = path / "replaced" / "0.4"
         self._ask = ask
         self._days = days
+        self._warn = warn
 
     @cached_property
     def authority(self) -> Authority:
@@ -84,7 +90,7 @@ class ClusterFolder:
             "ca.crt": certificate_pem(authority.certificate),
             "ca.key": authority.key_file,
             "backup.key": f"{secrets.token_hex(32)}\n".encode(),
-            "env": _environment(self.admin, hosts),
+            "env": environment.new(self.admin, hosts),
         }
         disk.write_folder(self.admin, admin | self._issue(self.admin))
         try:
@@ -114,7 +120,7 @@ class ClusterFolder:
             self.authority = Authority.new()
             bundle += certificate_pem(self.authority.certificate)
         common = {"ca.crt": bundle, "backup.key": admin["backup.key"]}
-        own = {"ca.key": self.authority.key_file, "env": _environment(self.admin, sorted(homes))}
+        own = {"ca.key": self.authority.key_file, "env": environment.new(self.admin, sorted(homes))}
         folders = {self.admin: common | own | self._issue(self.admin)}
         for user in self._folders("users"):
             is_valid = self.authority.has_issued(read_certificates(user / "tls.crt")[0])
@@ -127,7 +133,7 @@ class ClusterFolder:
         for each in folders:
             self._make_directory(each)
         self._replace({at / name: data for at in folders for name, data in folders[at].items()})
-        self._change_endpoints(known, self.hosts)
+        self.update_environments(known)
         for host in set(known) - homes.keys():
             self.remove_host(host)
         # Last, so that the hosts refuse a folder that is half rebuilt.
@@ -144,27 +150,25 @@ class ClusterFolder:
         self.refresh()
         for host in new:
             self._write_host(host, own_settings(host))
-        self._change_endpoints(known, self.hosts)
+        self.update_environments(known)
         self.refresh()
 
     def remove_host(self, host: str) -> None:
         """Move a host's folder to `removed`, and take it out of the other files."""
-        if host in (known := self.hosts):
-            self._change_endpoints(known, [each for each in known if each != host])
+        if host in self.hosts:
             kept = self.path / "removed" / host
             shutil.rmtree(kept, ignore_errors=True)
             self._make_directory(kept.parent)
             durable.rename(self.home(host), kept)
         self.refresh()
 
-    def _change_endpoints(self, old: Sequence[str], new: Sequence[str]) -> None:
-        """In each env that lists just the old hosts."""
-        for file in filter(Path.exists, (each / "env" for each in self._holders())):
-            text = disk.read(file)
-            found = re.search("ETCDCTL_ENDPOINTS=(.*)", text)
-            if found and set(found[1].strip("'").split(",")) == {url(each, 2379) for each in old}:
-                urls = shlex.quote(",".join(url(each, 2379) for each in new))
-                disk.write(file, os.fsencode(text.replace(found[1], urls)))
+    def update_environments(self, before: Sequence[str] = ()) -> None:
+        """Give each env the folder's present place and hosts; it had `before` until now."""
+        ever = {host for state in self.history for host in state.hosts.split(",")}
+        ever |= {each.name for each in self._folders("removed")}
+        for home in self._folders("hosts"):  # up to 0.5.0 a folder had no history
+            ever |= settings.joined_hosts(settings.decode(disk.content(home / "pykvd.conf")))
+        environment.update(self.path, environment.Hosts(self.hosts, before, ever), self._warn)
 
     def home(self, host: str) -> Path:
         """The folder of a present or a removed host."""
@@ -228,6 +232,7 @@ class ClusterFolder:
 
     def refresh(self) -> None:
         """Copy shared.conf, the list of hosts and the backup key into each host's folder."""
+        self.update_environments()
         if not self.shared.exists():
             self._convert()
         shared = settings.decode(self.shared.read_bytes())
@@ -276,8 +281,9 @@ class ClusterFolder:
         """The folder of a user; written unless it exists."""
         folder = self.path / "users" / name
         if not folder.exists():
-            own = {"env": _environment(folder, self.hosts)} | self._issue(folder)
+            own = {"env": environment.new(folder, self.hosts)} | self._issue(folder)
             disk.write_folder(folder, own | self._copies("ca.crt"))
+        self.update_environments()
         return folder
 
     def renew(self) -> list[Path]:
@@ -353,18 +359,6 @@ class ClusterFolder:
         for path, data in new.items():
             disk.write(path, data)
         self._record()
-
-
-def _environment(folder: Path, hosts: Sequence[str]) -> bytes:
-    """Variables for pykvctl, etcdctl and `Client.from_env`, for a shell to read."""
-    values = {
-        "ENDPOINTS": ",".join(url(host, 2379) for host in hosts),
-        "CACERT": folder.resolve() / "ca.crt",
-        "CERT": folder.resolve() / "tls.crt",
-        "KEY": folder.resolve() / "tls.key",
-    }
-    lines = (f"export ETCDCTL_{name}={shlex.quote(str(each))}\n" for name, each in values.items())
-    return os.fsencode("".join(lines))
 
 
 def _typed(path: Path) -> dict[str, tuple[str, str]]:

@@ -145,6 +145,12 @@ def shared_of(text: str) -> str:
     return found[1].partition("\n")[2] if found else ""
 
 
+def joined_hosts(text: str) -> set[str]:
+    """The hosts in the first ETCD_JOIN of a host's file, which is generated."""
+    line = re.search("(?m)^ETCD_JOIN=.*", text)
+    return set(re.findall(r"https://\[?([^,\]]+)\]?:2380", line[0] if line else ""))
+
+
 def has_copy(text: str) -> bool:
     """Whether a host's file has the shared lines, unlike one of 0.4.0."""
     return bool(_COPY.search(text))
