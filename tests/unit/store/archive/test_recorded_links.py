@@ -1,0 +1,39 @@
+"""The links and the mark that 0.10.0 wrote (`tests/data/archive_links_1`) are read whole."""
+
+import json
+from pathlib import Path
+
+import pykvd.backup
+from pykvd.cluster.archiver.marks import Mark
+from pykvd.store.archive.links import Link
+from pykvd.store.archive.objects import Archive
+
+FILES = Path(__file__).parents[3] / "data" / "archive_links_1"
+PLACE = FILES / "archive"
+EXPECTED = json.loads((FILES / "expected.json").read_text())
+
+
+def test_each_link_has_all_its_fields() -> None:
+    paths = (str(each.relative_to(PLACE)) for each in PLACE.glob("*/link-*"))
+    links = {each: Link.parse(each)._asdict() for each in paths}
+    assert json.loads(json.dumps(links)) == EXPECTED["links"]
+
+
+def test_the_links_decide_what_is_restored_and_retired() -> None:
+    catalog = Archive.open(PLACE).catalog()
+    succession = catalog.succession
+    by_origin = {succession.origin(each): each for each in catalog.histories}
+    restored = by_origin["restored from a backup"]
+    assert succession.current() == [restored]
+    assert succession.lineage(restored) == [by_origin["started as a new store"], restored]
+    assert by_origin["started empty"] in succession.prunable(restored)
+    assert [each.key for each in pykvd.backup.read(str(PLACE))[1]] == [b"first", b"restored"]
+
+
+def test_the_mark_covers_its_timeline_and_nothing_later() -> None:
+    mark = Mark.decode((FILES / "archive-mark").read_bytes())
+    assert mark._asdict() == EXPECTED["mark"]
+    (own,) = Archive.open(PLACE).catalog().succession.current()
+    assert (mark.identity, mark.number) == (own.id.identity, own.id.number)
+    assert mark.covers(own.newest)
+    assert not mark.covers(own.newest._replace(end=mark.until + 1))
