@@ -9,10 +9,10 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from pykvctl.commands.init import DIRECTORY, cluster_folder, locked, no_folder
+from pykvctl.commands.init import cluster_folder, locked, no_folder
 from pykvctl.errors import BadArgumentsError, CommandError
 from pykvctl.options.command import Group, flag
-from pykvctl.provisioning.hosts import SSH_USER, parse_hosts
+from pykvctl.provisioning.hosts import DIRECTORY, SSH_USER, parse_hosts
 from pykvctl.provisioning.release import read_release
 from pykvctl.session import Session
 from pykvctl.tasks.timeline import parse_time
@@ -62,6 +62,7 @@ def apply(
     with _rollout(session, **common) as rollout:
         folder, chosen = rollout.folder, _chosen(rollout, args)
         if renew:
+            rollout.compare_users()
             rollout.say(f"Renewed {len(folder.renew())} certificates: give each user its folder.")
         if raise_level:
             folder.hold_level(is_held=False)
@@ -267,7 +268,9 @@ def _rollout(
         for warning in folder.warnings():
             session.warn(warning)
         members = Members(folder, session.router, session.flags.proxy)
-        rollout = Rollout(folder, remote, members, session.streams.line, wait / SECOND, overwrite)
+        rollout = Rollout(
+            folder, remote, members, session.streams.line, session.warn, wait / SECOND, overwrite
+        )
         yield rollout
     if rollout.skipped:
         then = "run `pykvctl hosts apply`" if restores else "rerun the command"

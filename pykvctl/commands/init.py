@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 
 from pykvctl.errors import BadArgumentsError, CommandError
 from pykvctl.options.command import command, flag
-from pykvctl.provisioning.hosts import check_user, parse_hosts, shared_settings, url
+from pykvctl.provisioning.hosts import DIRECTORY, check_user, parse_hosts, shared_settings, url
 from pykvctl.session import Session
 from pykvctl.terminal.prompt import read_password
 from pykvd.common.files.oserrors import opening
@@ -23,7 +23,6 @@ if TYPE_CHECKING:
     from pykvctl.provisioning.folder import ClusterFolder
 
 DAYS, MAX_DAYS = 365, 36500
-DIRECTORY = "pykvd-cluster"
 
 
 @command(
@@ -171,19 +170,14 @@ def _authority(session: Session, certificate: str | None, key: str | None) -> "A
     return Authority.new()
 
 
-def _command(folder: "ClusterFolder", *words: str) -> str:
-    place = [] if folder.path == Path(DIRECTORY) else ["--dir", str(folder.path)]
-    return shlex.join(["pykvctl", *words, *place])
-
-
 def _created(folder: "ClusterFolder") -> str:
     return f"""\
 Wrote a folder for each host in {folder.path / "hosts"}, and yours in {folder.admin}.
 Keep them secret, and keep a copy: yours has the CA and the key of the backups.
 
 Next, look at {folder.shared}, install pykvd, and start the members. This takes ssh and sudo:
-  {_command(folder, "hosts", "install", "WHEEL_OR_CHECKOUT")}
-  {_command(folder, "hosts", "apply")}
+  {folder.command("hosts", "install", "WHEEL_OR_CHECKOUT")}
+  {folder.command("hosts", "apply")}
 Create root and enable auth; until then no application is served:
   . {shlex.quote(str(folder.admin / "env"))}
   pykvctl auth init
@@ -197,8 +191,8 @@ def _added(folder: "ClusterFolder", hosts: list[str]) -> str:
 Wrote a folder for each new host in {folder.path / "hosts"}.
 
 Next, install the cluster's release there, and start them. They join by themselves:
-  {_command(folder, "hosts", "install", "WHEEL_OR_CHECKOUT", *hosts)}
-  {_command(folder, "hosts", "apply")}
+  {folder.command("hosts", "install", "WHEEL_OR_CHECKOUT", *hosts)}
+  {folder.command("hosts", "apply")}
 Add to the endpoints of clients:
   {",".join(url(host, 2379) for host in hosts)}"""
 
@@ -219,9 +213,9 @@ def _changed(folder: "ClusterFolder", what: str, then: str = "") -> str:
         then = "--drop-old-ca"
     again = f"""
 Restart the applications: many read their files only once. Only when all have the new ones:
-  {_command(folder, "init", then)}"""
+  {folder.command("init", then)}"""
     return f"""\
 {what} The files before that are in {folder.path / "replaced"}.
 
 Next, give each user its folder in {folder.path / "users"}, and the members theirs:
-  {_command(folder, "hosts", "apply")}{again if then else ""}"""
+  {folder.command("hosts", "apply")}{again if then else ""}"""

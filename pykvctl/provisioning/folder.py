@@ -15,6 +15,7 @@ Errors are CommandError, and OSError with the name of the file.
 import os
 import re
 import secrets
+import shlex
 import shutil
 from collections.abc import Callable, Mapping, Sequence
 from functools import cached_property
@@ -24,7 +25,7 @@ from pathlib import Path
 from pykvctl.errors import CommandError
 from pykvctl.provisioning import disk, environment, history, settings
 from pykvctl.provisioning.authority import Authority, read_certificates
-from pykvctl.provisioning.hosts import MEMBER, REQUIRE_AUTH, own_settings, url
+from pykvctl.provisioning.hosts import DIRECTORY, MEMBER, REQUIRE_AUTH, own_settings, url
 from pykvctl.provisioning.settings import Settings
 from pykvd.common.files import durable, owners
 from pykvd.net.tls.issuing import certificate_pem
@@ -67,6 +68,16 @@ class ClusterFolder:
         return [each.name for each in self._folders("hosts")]
 
     @property
+    def removed(self) -> list[str]:
+        """The hosts that were removed at some time."""
+        return [each.name for each in self._folders("removed")]
+
+    @property
+    def users(self) -> list[str]:
+        """The users that have a folder."""
+        return [each.name for each in self._folders("users")]
+
+    @property
     def is_rotating(self) -> bool:
         """Whether an old CA is still trusted."""
         return len(read_certificates(self.admin / "ca.crt")) > 1
@@ -75,6 +86,11 @@ class ClusterFolder:
     def history(self) -> list[history.State]:
         """The folder's recorded states, oldest first."""
         return history.parse(disk.content(self.admin / "history"), self.admin / "history")
+
+    def command(self, *words: str) -> str:
+        """A command of pykvctl for this folder, as a user would type it."""
+        place = [] if self.path == Path(DIRECTORY) else ["--dir", str(self.path)]
+        return shlex.join(["pykvctl", *words, *place])
 
     def create(self, hosts: Sequence[str], shared: str, authority: Authority) -> None:
         """Write the files of a new cluster, all or none. `shared` are the settings of all hosts."""
@@ -165,7 +181,7 @@ class ClusterFolder:
     def update_environments(self, before: Sequence[str] = ()) -> None:
         """Give each env the folder's present place and hosts; it had `before` until now."""
         ever = {host for state in self.history for host in state.hosts.split(",")}
-        ever |= {each.name for each in self._folders("removed")}
+        ever |= set(self.removed)
         for home in self._folders("hosts"):  # up to 0.5.0 a folder had no history
             ever |= settings.joined_hosts(settings.decode(disk.content(home / "pykvd.conf")))
         environment.update(self.path, environment.Hosts(self.hosts, before, ever), self._warn)

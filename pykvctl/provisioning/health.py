@@ -20,6 +20,7 @@ from pykvd.pb import rpc_pb2 as rpc
 
 #: Seconds in which a healthy member answers.
 TIMEOUT_S = 5.0
+OTHER_CLUSTER = "it is in another cluster"
 
 
 class Health(NamedTuple):
@@ -72,7 +73,7 @@ class Members:
         ours = {
             host: each for host, each in answers.items() if each[0].header.cluster_id == largest
         }
-        faults |= dict.fromkeys(answers.keys() - ours.keys(), "it is in another cluster")
+        faults |= dict.fromkeys(answers.keys() - ours.keys(), OTHER_CLUSTER)
         status, members = next(iter(ours.values()))
         ids = {urlsplit(at).hostname or at: each.ID for each in members for at in each.peerURLs}
         ids |= {each.name: each.ID for each in members}
@@ -102,6 +103,11 @@ class Members:
         """Whether auth is on."""
         with self._client(host) as client:
             return client.ask_once(methods.AUTH_STATUS, rpc.AuthStatusRequest(), TIMEOUT_S).enabled
+
+    def users(self, host: str) -> list[str]:
+        """The names of the users."""
+        with self._client(host) as client:
+            return [*client.ask_once(methods.USER_LIST, rpc.AuthUserListRequest(), TIMEOUT_S).users]
 
     def count_keys(self, host: str) -> int:
         """The number of keys."""

@@ -7,6 +7,8 @@ from ipaddress import ip_address
 from pykvctl.errors import BadArgumentsError
 from pykvd.common.gotext.quoting import quote
 
+#: The cluster's folder, unless --dir names another.
+DIRECTORY = "pykvd-cluster"
 #: The Common Name of members' certificates; the peer port accepts no other.
 MEMBER = "pykvd-member"
 SSH_USER = "To choose the ssh user, give the host a line `User NAME` in ~/.ssh/config"

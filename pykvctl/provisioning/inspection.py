@@ -6,14 +6,15 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 
-from pykvctl.errors import CommandError
-from pykvctl.provisioning import settings
+from pykvctl.errors import CommandError, RequestError
+from pykvctl.provisioning import mismatches, settings
 from pykvctl.provisioning.folder import ClusterFolder
 from pykvctl.provisioning.health import Members
 from pykvctl.provisioning.remote import Files, HostError, HostState, Remote
 from pykvctl.provisioning.settings import Settings, differing
 
 _QUOTA = "ETCD_QUOTA_BACKEND_BYTES"
+_CERTIFICATES = ("ca.crt", "tls.crt")
 FORCE = "ETCD_FORCE_NEW_CLUSTER"
 
 
@@ -25,18 +26,20 @@ class Inspection:
     remote: Remote
     members: Members
     say: Callable[[str], None]
+    warn: Callable[[str], None]
     wait_s: float
     overwrite: bool = False
     """Whether edits on the hosts may be replaced."""
     states: dict[str, HostState] = field(default_factory=dict)
     """The hosts that take part."""
     skipped: list[str] = field(default_factory=list)
+    _has_compared_users: bool = False
 
-    def inspect(self, hosts: Sequence[str], *, needs_pykvd: bool = True) -> None:
-        """Find out what the hosts have; raises if the folder has missed a change."""
+    def inspect(self, hosts: Sequence[str], *, needs_pykvd: bool = True) -> dict[str, HostState]:
+        """Read the hosts, and return all that were read; raises if the folder missed a change."""
         for host in hosts:
             with self._skipping(host):
-                self.states[host] = self.remote.inspect(host)
+                self.states[host] = self.remote.inspect(host, "version", *_CERTIFICATES)
                 if needs_pykvd and not self.states[host].release:
                     raise HostError(f"{host}: it has no /opt/pykvd: see `pykvctl hosts install`")
         witnesses = dict(self.states)
@@ -45,7 +48,7 @@ class Inspection:
         if any(state.service != "running" for state in self.states.values()):
             for other in sorted(set(self.folder.hosts) - {*hosts, *self.skipped}):
                 with suppress(CommandError):
-                    witnesses[other] = self.remote.inspect(other)
+                    witnesses[other] = self.remote.inspect(other, "version")
         known = self.folder.history
         for host, state in witnesses.items():
             if state.history and state.history[-1] not in known:
@@ -55,6 +58,23 @@ class Inspection:
                     f"hosts recover {host} --dir {shlex.quote(str(self.folder.path))}`. A host "
                     "that comes from another cluster first needs its /etc/pykvd moved away"
                 )
+        return witnesses
+
+    def compare_users(self) -> None:
+        """Warn of users that get no new certificate, the first time that a member answers."""
+        if not self._has_compared_users and (healthy := self.members.health().healthy):
+            with suppress(RequestError):
+                for warning in mismatches.users(self.folder, self.members.users(min(healthy))):
+                    self.warn(warning)
+                self._has_compared_users = True
+
+    def _compare_users_if_renewing(self) -> None:
+        if self.folder.is_rotating or any(
+            state.present and state.files.get(name) != self.folder.files(host)[name]
+            for host, state in self.states.items()
+            for name in _CERTIFICATES
+        ):
+            self.compare_users()
 
     def check(self, release: str = "") -> dict[str, int]:
         """Have each host's release check the settings, and show what differs; returns quotas."""

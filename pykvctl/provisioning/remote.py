@@ -56,6 +56,11 @@ class HostState(NamedTuple):
     """The kinds of alarms from before its last change; None once that change is final."""
 
     @property
+    def version(self) -> str:
+        """The version of its pykvd, if `inspect` got "version" before the names of files."""
+        return self.files.get("version", b"").decode(errors="replace").strip()
+
+    @property
     def history(self) -> list[history.State]:
         """The folder's history as it was when this host was last updated."""
         return history.parse(self.files.get("history", b""), "a host's /etc/pykvd/history")

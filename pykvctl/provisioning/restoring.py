@@ -2,9 +2,11 @@
 
 From the first stop to the last join the folder has the file `restoring`, so that a repetition
 continues. A second restore would drop what applications have written since the first.
+That file may be outdated, so the hosts are asked before a repetition relies on it.
 A restore that replaces an unfinished one gets the label `OLD+NEW`, so that `abort` undoes both.
 """
 
+import hashlib
 import json
 import secrets
 import time
@@ -23,6 +25,8 @@ from pykvd.common.files import durable
 from pykvd.common.formats import BUMP_REVISION
 
 ABORT = "`pykvctl hosts restore --abort`"
+#: Seconds in which the same command counts as a retry. Later it may answer another accident.
+RETRY_S = 3600
 
 
 class Backup(NamedTuple):
@@ -33,67 +37,183 @@ class Backup(NamedTuple):
     snapshot: str
     words: list[str]
 
+    def digest(self) -> str:
+        """Tells snapshot files of one name apart; empty for an archive."""
+        if not self.snapshot:
+            return ""
+        with open(self.snapshot, "rb") as file:
+            return hashlib.file_digest(file, "sha256").hexdigest()
+
+
+class Unfinished(NamedTuple):
+    """The file `restoring`. Releases up to 0.10.0 wrote only the first three fields."""
+
+    name: str
+    first: str
+    """The host that reads the backup."""
+    label: str
+    digest: str = ""
+    revision: int | None = None
+    """The revision at which the restored cluster starts."""
+    saved_at: float = 0
+
+    @classmethod
+    def read(cls, folder: ClusterFolder) -> "Unfinished | None":
+        """None if no restore is unfinished."""
+        with suppress(FileNotFoundError, ValueError, TypeError):
+            found = cls(*json.loads(folder.restoring.read_bytes()))
+            return found._replace(
+                saved_at=float(found.saved_at) or folder.restoring.stat().st_mtime
+            )
+        return None
+
+    def save(self, folder: ClusterFolder) -> None:
+        """Write the file."""
+        disk.write(folder.restoring, json.dumps(self._replace(saved_at=time.time())).encode())
+
+    @property
+    def is_recent(self) -> bool:
+        """Whether a repeated command is a retry."""
+        return abs(time.time() - self.saved_at) < RETRY_S
+
+    @property
+    def labels(self) -> list[str]:
+        """Its label, and then those of the unfinished restores that it has replaced."""
+        return list(accumulate(self.label.split("+"), "{}+{}".format))[::-1]
+
 
 def restore(rollout: Rollout, backup: Backup, confirm: Callable[[str], None]) -> None:
     """Restore a backup, unless `confirm` raises CommandError at its question."""
-    folder, hosts = rollout.folder, rollout.states
     _inspect(rollout)
-    health = rollout.members.health()
-    if begun := _begun(rollout, backup):
-        first, label = begun
-        rollout.say(f"Continuing the restore {label}")
+    health, earlier = rollout.members.health(), Unfinished.read(rollout.folder)
+    if earlier and _continues(rollout, earlier, backup, health):
+        job = earlier
+        rollout.say(f"Continuing the restore {job.label}")
+        behind = [x for x in _running(rollout) if rollout.folder.missed_restore(x).exists()]
+        if behind := [host for host in behind if host not in health.healthy]:
+            confirm(f"Stop {', '.join(behind)}, set their data aside, and let them join?")
     else:
-        earlier = _unfinished(folder)
-        prefix = f"{earlier[2]}+" if earlier else time.strftime("%Y%m%d-%H%M%S-")
-        first, label = min(hosts), prefix + secrets.token_hex(2)
-        try:
-            _prepare(rollout, backup, first, label, health.revision)
-            confirm(_question(rollout, health, "the backup"))
-        except (CommandError, KeyboardInterrupt):
-            rollout.step(first, "discard", label)
-            raise
-        disk.write(folder.restoring, json.dumps([backup.name, first, label]).encode())
+        job = _begin(rollout, earlier, backup, health, confirm)
+    for note in filter(Path.exists, map(rollout.folder.missed_restore, health.healthy)):
+        _delete(note)  # that host has the cluster's present data
 
-    if rollout.step(first, "is_prepared", label):
+    if rollout.step(job.first, "is_prepared", job.label):
         # The leader last: it archives the last changes when it stops.
-        for host in sorted(hosts, key=lambda each: each == health.leader):
+        for host in sorted(rollout.states, key=lambda each: each == health.leader):
             rollout.step(host, "stop")
-        if "--latest" in backup.words and (begun or health.healthy):
-            _prepare(rollout, backup, first, label, health.revision)
-        _raise_revision(rollout, backup, first, label, health.revision)
-        for note in map(folder.missed_restore, folder.hosts):
-            if not note.exists():
-                disk.write(note, label.encode())
+        if "--latest" in backup.words and (job is earlier or health.healthy):
+            _prepare(rollout, backup, job.first, job.label, health.revision)
+        revision = _raise_revision(rollout, backup, job.first, job.label, health.revision)
+        job._replace(revision=revision).save(rollout.folder)
+        for note in map(rollout.folder.missed_restore, rollout.folder.hosts):
+            if not note.exists() or note.read_text() in job.labels:
+                disk.write(note, job.label.encode())
+    _switch(rollout, job)
+
+
+def _continues(rollout: Rollout, earlier: Unfinished, backup: Backup, health: Health) -> bool:
+    """Whether to continue a restore instead of beginning one; raises if neither is safe."""
+    folder, first = rollout.folder, earlier.first
+    notes = filter(Path.exists, map(folder.missed_abort, folder.hosts))
+    if any(earlier.label in note.read_text().split() for note in notes):
+        raise CommandError(f"the last restore is partly aborted: first rerun {ABORT}")
+    if earlier.name != backup.name or earlier.digest not in {"", backup.digest()}:
+        return False
+    if first not in rollout.states or not rollout.states[first].present:
+        if not earlier.is_recent:
+            return False
+        raise CommandError(f"{first} had the restored data: to begin anew, first run {ABORT}")
+    if rollout.step(first, "is_prepared", earlier.label):
+        return earlier.is_recent and not (health.healthy or _running(rollout))
+    is_joining = first in health.healthy and health.voters < len(rollout.states)
+    revision = health.revision if health.healthy else _revision(rollout, first)
+    if earlier.is_recent and (is_joining or revision == earlier.revision):
+        return True
+    # A retry must keep the writes since then, and a new restore must drop them.
+    _delete(folder.restoring)
+    raise CommandError(
+        f"nothing was restored now: the restore {earlier.label} took effect earlier, and the "
+        "cluster may have changed since. To keep its present data, run "
+        f"`{folder.command('hosts', 'apply')}`. To replace them with the backup, repeat the command"
+    )
+
+
+def _begin(
+    rollout: Rollout,
+    earlier: Unfinished | None,
+    backup: Backup,
+    health: Health,
+    confirm: Callable[[str], None],
+) -> Unfinished:
+    """Read the backup, ask the user, and record the restore. No member is stopped."""
+    prefix = time.strftime("%Y%m%d-%H%M%S-")
+    if earlier and not _is_over(rollout, earlier, health):
+        prefix = f"{earlier.label}+"
+    first, label = min(rollout.states), prefix + secrets.token_hex(2)
+    job = Unfinished(backup.name, first, label, backup.digest())
+    try:
+        _prepare(rollout, backup, first, label, health.revision)
+        confirm(_question(rollout, health, "the backup"))
+    except (CommandError, KeyboardInterrupt):
+        rollout.step(first, "discard", label)
+        raise
+    job.save(rollout.folder)
+    if earlier and earlier.first in rollout.states:
+        rollout.step(earlier.first, "discard", earlier.label)
+    return job
+
+
+def _is_over(rollout: Rollout, earlier: Unfinished, health: Health) -> bool:
+    """Whether the cluster has gone on, so that aborting a later restore must not undo this one."""
+    if earlier.is_recent:
+        return health.healthy >= rollout.states.keys()
+    if health.healthy or earlier.first not in rollout.states:
+        return bool(health.healthy)
+    return not rollout.step(earlier.first, "is_prepared", earlier.label)
+
+
+def _switch(rollout: Rollout, job: Unfinished) -> None:
+    """Set the old data aside, start the first host on the restored data, and let the rest join."""
+    hosts = rollout.states
     for host in hosts:
-        if (note := folder.missed_restore(host)).exists():
+        if (note := rollout.folder.missed_restore(host)).exists():
             rollout.set_aside(host, note.read_text())
             _delete(note)
-    rollout.step(first, "use_prepared", label)
-    for group in ([first], sorted(hosts.keys() - {first})):
+    rollout.step(job.first, "use_prepared", job.label)
+    for group in ([job.first], sorted(hosts.keys() - {job.first})):
         for host in group:
             if hosts[host].service != "running":
                 rollout.start(host)
         rollout.wait_healthy(group)
-    _delete(folder.restoring)
+    _delete(rollout.folder.restoring)
 
 
 def abort(rollout: Rollout, confirm: Callable[[str], None]) -> None:
     """Give up an unfinished restore, and start the members on their old data."""
     folder = rollout.folder
-    if unfinished := _unfinished(folder):
+    behind = [host for host in folder.hosts if folder.missed_abort(host).exists()]
+    if unfinished := Unfinished.read(folder):
         _inspect(rollout)
         confirm(_question(rollout, rollout.members.health(), "the data before the restore"))
-        labels = list(accumulate(unfinished[2].split("+"), "{}+{}".format))[::-1]
         for host in folder.hosts:
             note, missed = folder.missed_abort(host), folder.missed_restore(host)
             earlier = note.read_text().split() if note.exists() else []
-            disk.write(note, " ".join(labels + earlier).encode())
-            if missed.exists() and missed.read_text() in labels:
+            disk.write(note, " ".join(unfinished.labels + earlier).encode())
+            if missed.exists() and missed.read_text() in unfinished.labels:
                 _delete(missed)
         _delete(folder.restoring)
-    elif not any(folder.missed_abort(host).exists() for host in folder.hosts):
+    elif behind:
+        rollout.inspect(behind)
+        if running := ", ".join(_running(rollout)):
+            confirm(f"Stop {running}, and start from the data before the restore?")
+    else:
         raise CommandError("no restore is unfinished")
-    rollout.apply([host for host in folder.hosts if host not in rollout.skipped])
+    rollout.apply([host for host in folder.hosts if host not in rollout.skipped], aborts=True)
+
+
+def _running(rollout: Rollout) -> list[str]:
+    """By systemd, because a member that does not answer this machine may serve others."""
+    return [host for host, state in rollout.states.items() if state.service == "running"]
 
 
 def _inspect(rollout: Rollout) -> None:
@@ -121,40 +241,24 @@ def _delete(file: Path) -> None:
     durable.sync(file.parent)
 
 
-def _begun(rollout: Rollout, backup: Backup) -> tuple[str, str] | None:
-    """The first host and the label of an unfinished restore of this backup."""
-    unfinished = _unfinished(rollout.folder)
-    if not unfinished:
-        return None
-    name, first, label = unfinished
-    notes = filter(Path.exists, map(rollout.folder.missed_abort, rollout.folder.hosts))
-    if any(label in note.read_text().split() for note in notes):
-        raise CommandError(f"the last restore is partly aborted: first rerun {ABORT}")
-    if name != backup.name:
-        return None
-    if first not in rollout.states or not rollout.states[first].present:
-        raise CommandError(f"{first} had the restored data: to begin anew, first run {ABORT}")
-    return first, label
+def _revision(rollout: Rollout, host: str, label: str = "") -> int:
+    """That of a stopped member, or of the data prepared under `label`; 0 if it is unreadable."""
+    return int(rollout.step(host, "revision", label) or 0)
 
 
-def _unfinished(folder: ClusterFolder) -> tuple[str, str, str] | None:
-    """The backup, the first host and the label of an unfinished restore, if there is one."""
-    with suppress(FileNotFoundError, ValueError, TypeError):
-        name, first, label = json.loads(folder.restoring.read_bytes())
-        return name, first, label
-    return None
-
-
-def _raise_revision(rollout: Rollout, backup: Backup, host: str, label: str, served: int) -> None:
+def _raise_revision(rollout: Rollout, backup: Backup, host: str, label: str, served: int) -> int:
     """Restore again with a higher bump, unless the new revision is far above the old cluster's.
 
     `served` is the old cluster's revision; if it is 0, the hosts' files are read instead.
+    Returns the new revision.
     """
-    old = served or max(int(rollout.step(each, "revision") or 0) for each in rollout.states)
-    needed = old + BUMP_REVISION // 2
-    if needed > BUMP_REVISION and needed > int(rollout.step(host, "revision", label) or 0):
-        words = [*backup.words, f"--bump-revision={old + BUMP_REVISION}"]
-        _prepare(rollout, backup._replace(words=words), host, label, old)
+    old = served or max(_revision(rollout, each) for each in rollout.states)
+    needed, new = old + BUMP_REVISION // 2, _revision(rollout, host, label)
+    if needed <= max(BUMP_REVISION, new):
+        return new
+    words = [*backup.words, f"--bump-revision={old + BUMP_REVISION}"]
+    _prepare(rollout, backup._replace(words=words), host, label, old)
+    return _revision(rollout, host, label)
 
 
 def _prepare(rollout: Rollout, backup: Backup, host: str, label: str, revision: int) -> None:

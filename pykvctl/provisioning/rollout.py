@@ -8,7 +8,8 @@ import time
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 
 from pykvctl.errors import CommandError, RequestError
-from pykvctl.provisioning.health import Health, Members
+from pykvctl.provisioning import mismatches
+from pykvctl.provisioning.health import OTHER_CLUSTER, Health, Members
 from pykvctl.provisioning.inspection import FORCE, Inspection
 from pykvctl.provisioning.release import Release
 from pykvctl.provisioning.remote import HostState, Remote
@@ -91,14 +92,21 @@ class Trials:
 class Rollout(Inspection):
     """The changes of one run."""
 
-    def apply(self, hosts: Sequence[str], *, dry_run: bool = False) -> None:
-        """Give hosts what the folder has, and start or restart the members that need it."""
-        self.inspect(hosts)
+    def apply(self, hosts: Sequence[str], *, dry_run: bool = False, aborts: bool = False) -> None:
+        """Give hosts what the folder has, and start or restart the members that need it.
+
+        With `aborts` the user has agreed that running members return to their old data.
+        """
+        for warning in mismatches.releases(self.folder, self.inspect(hosts)):
+            self.warn(warning)
         self._refuse_quota(self.check())
         if dry_run:
+            self._compare_users_if_renewing()
             self.refuse_edits()
         else:
-            self._roll()
+            self._roll(aborts=aborts)
+        for warning in mismatches.members(self.folder, self.members.health()):
+            self.warn(warning)
 
     def install(self, hosts: Sequence[str], release: Release) -> None:
         """Build a release beside the present one, then restart the members on it."""
@@ -143,6 +151,12 @@ class Rollout(Inspection):
             self.states[host] = self.remote.inspect(host)
             self.step(host, "retire", time.strftime("%Y%m%d-%H%M%S"))
             self.say(f"{host}: the service is disabled, and the data are set aside")
+        if host in self.skipped:
+            self.say(
+                f"{host}: its service is still enabled, and would join again without its data. "
+                "First rerun this command when ssh works, or run `sudo systemctl disable --now "
+                "pykvd` there. Only then delete its secrets, /etc/pykvd before the data"
+            )
         self.say(
             f"{host}: keeps secrets until you delete them: backup.key and any credentials of "
             "pykvd.conf, with their copies, in /etc/pykvd; all keys and password hashes in "
@@ -172,9 +186,12 @@ class Rollout(Inspection):
             raise CommandError(f"{host} was not removed: {refusal}")
         self.say(f"{host}: is no longer a member")
 
-    def _roll(self, release: str = "") -> None:
+    def _roll(self, release: str = "", *, aborts: bool = False) -> None:
+        self._compare_users_if_renewing()
         self._certify()
         self.refuse_edits()
+        for host in () if aborts else self.states:
+            self._refuse_abort_of_running(host)
         for host in self.states:
             self._follow_abort(host)
         health = self.members.health()
@@ -191,6 +208,7 @@ class Rollout(Inspection):
         except CommandError as error:
             raise CommandError("\n".join([str(error), *trials.put_back(due)])) from None
         trials.end()
+        self._compare_users_if_renewing()  # members may answer only with their new certificates
 
     def _restart(self, due: set[str], release: str, health: Health, trials: Trials) -> None:
         """Start or restart the hosts in `due`, and remove each from that set."""
@@ -220,6 +238,7 @@ class Rollout(Inspection):
                 raise CommandError(
                     f"quorum would be lost while {host} restarts. Repair, stop or remove "
                     f"these members, and rerun the command{_faults(health)}"
+                    + "".join(f"\n  {each}" for each in mismatches.members(self.folder, health))
                 )
             start(host)
 
@@ -247,9 +266,24 @@ class Rollout(Inspection):
     def _follow_restore(self, host: str, health: Health) -> None:
         """Set aside the data of a host that was down during a restore."""
         if health.healthy and (note := self.folder.missed_restore(host)).exists():
+            if health.faults.get(host) == OTHER_CLUSTER:
+                raise CommandError(
+                    f"{host} has missed a restore, and serves as another cluster. To set its data "
+                    "aside and let it join, run `sudo systemctl stop pykvd` there, and rerun the "
+                    "command"
+                )
             if host not in health.healthy:
                 self.set_aside(host, note.read_text())
             note.unlink()
+
+    def _refuse_abort_of_running(self, host: str) -> None:
+        note = self.folder.missed_abort(host)
+        if note.exists() and self.states[host].service == "running":
+            raise CommandError(
+                f"{host} has missed the abort of a restore, and its member runs. "
+                f"`{self.folder.command('hosts', 'restore', '--abort')}` returns it to its old "
+                f"data. To keep its present data instead, delete {note}"
+            )
 
     def _follow_abort(self, host: str) -> None:
         """Give a host the data that it had before a restore which was given up."""

@@ -6,7 +6,7 @@ from pathlib import Path
 from pykvctl.provisioning import settings
 from pykvctl.provisioning.authority import Authority
 from pykvctl.provisioning.folder import ClusterFolder
-from pykvctl.provisioning.health import Health
+from pykvctl.provisioning.health import OTHER_CLUSTER, Health
 from pykvctl.provisioning.hosts import shared_settings
 from pykvctl.provisioning.remote import HostError, HostState
 from pykvctl.provisioning.rollout import Rollout
@@ -26,7 +26,7 @@ class Host:
     needs_restart: bool = False
     certificate: bytes = b""
     data: str = ""
-    prepared: str = ""
+    prepared: set = field(default_factory=set)
     is_reachable: bool = True
     files: dict = field(default_factory=dict)
     trial: str | None = None
@@ -47,13 +47,13 @@ class Model:
         self.meanwhile = {}
         #: What pip got for each release.
         self.built = {}
-        self.alarms = set()
+        self.alarms, self.revision, self.user_names, self.warned = set(), 0, ["root"], []
         self.apply()
         self.steps, self.fewest_healthy = [], len(names)
 
     def rollout(self, **options) -> Rollout:
         self.folder.refresh()
-        return Rollout(self.folder, self, self, self.said.append, 0, **options)
+        return Rollout(self.folder, self, self, self.said.append, self.warned.append, 0, **options)
 
     def apply(self, line: str = "", **options) -> Rollout:
         with self.folder.shared.open("a") as shared:
@@ -89,6 +89,7 @@ class Model:
             self.meanwhile[step]()
         self._take_files(host, files, step)
         self._change_trial(host, step, word)
+        self._change_prepared(host, step, word)
         match step:
             case "check" | "log":
                 return settings.of_files(files, name).get("ETCD_QUOTA_BACKEND_BYTES", "0")
@@ -96,7 +97,7 @@ class Model:
                 self.built[word] = more[0]
                 return f"{2 if word == 'ancient' else 3} {word}"
             case "is_prepared":
-                return "yes" * (host.prepared == word)
+                return "yes" * (word in host.prepared)
             case "restart":
                 self._restart(host, word)
             case "switch":
@@ -108,10 +109,8 @@ class Model:
                 host.service, host.data = "dead", ""
             case "bring_back":
                 host.service, host.data = "dead", host.aside.pop(word, host.data)
-            case "prepare_archive":
-                host.prepared = word
-            case "use_prepared":
-                host.data, host.prepared = host.data or host.prepared, ""
+            case "revision":
+                return "0" if word else str(self.revision)
         self._may_be_killed()
         return ""
 
@@ -133,6 +132,14 @@ class Model:
             host.present, host.installed, release = host.previous
             self._restart(host, release)
 
+    def _change_prepared(self, host: Host, step: str, label: str) -> None:
+        if step in {"prepare_archive", "prepare_snapshot"}:
+            host.prepared.add(label)
+        if step == "use_prepared" and label in host.prepared:
+            host.data, self.revision = host.data or label, 0
+        if step in {"use_prepared", "discard", "bring_back"}:
+            host.prepared.discard(label)
+
     def _restart(self, host: Host, release: str) -> None:
         host.needs_restart = True
         self._may_be_killed()
@@ -148,9 +155,15 @@ class Model:
         up = {name for name in self.voters if self.hosts[name].service == "running"}
         healthy = frozenset(x for x in up if not self.hosts[x].running_with.get("HANG"))
         faults = dict.fromkeys(self.voters - healthy, "no answer")
+        running = {name for name, host in self.hosts.items() if host.service == "running"}
+        faults |= dict.fromkeys(running - up, OTHER_CLUSTER)
         ids = {name: ord(name) for name in self.voters}
         self.alarms |= {("NOSPACE", ord(x)) for x in up if "NOSPACE" in self.hosts[x].running_with}
-        return Health(healthy, faults, ids, len(ids), self.leader, 0, 20480, frozenset(self.alarms))
+        alarms = frozenset(self.alarms)
+        return Health(healthy, faults, ids, len(ids), self.leader, self.revision, 20480, alarms)
+
+    def users(self, _: str) -> list[str]:
+        return self.user_names
 
     def count_keys(self, _: str) -> int:
         return 7

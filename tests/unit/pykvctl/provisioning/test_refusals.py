@@ -13,21 +13,17 @@ from pykvctl.provisioning.disk import packaged
 from pykvctl.provisioning.folder import ClusterFolder
 from pykvctl.provisioning.remote import HostError, Remote
 from tests.harness.files import contents
-from tests.integration.pykvctl.runner import run_cli
 from tests.unit.pykvctl.provisioning.model import Killed, Model
 from tests.unit.pykvctl.provisioning.test_rollout import restore_latest
 from tests.unit.pykvctl.provisioning.test_slips import abort, almost_restore
 
 
 @pytest.fixture
-def hosts(three, monkeypatch):
+def hosts(run_hosts):
     """Runs `pykvctl hosts` on the model; returns its errors."""
-    three.close = lambda: None
-    for name in ("remote.Remote", "health.Members"):
-        monkeypatch.setattr(f"pykvctl.provisioning.{name}", lambda *_: three)
 
     def refused(*words, stdin=b""):
-        _, err, status = run_cli(["hosts", *words, f"--dir={three.folder.path}"], {}, stdin)
+        _, err, status = run_hosts(*words, stdin=stdin)
         assert status
         return err.decode()
 
