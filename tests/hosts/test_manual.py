@@ -290,6 +290,28 @@ def test_all_hosts_are_lost(site: Site) -> None:
         site.run(APPLY)
 
 
+def test_staging_and_a_moved_copy_leave_production_alone(site: Site) -> None:
+    site.run(f"pykvctl init {N1}\n{INSTALL}{APPLY}")
+    site.run(f"pykvctl auth init; {APPLICATION}pykvctl snapshot save backup.db")
+    staging = sample("recovery.md", "--dir staging").replace("staging.example.com", N2)
+    site.run(f"echo yes | ({staging})")
+    site.run(f"cp -a pykvd-cluster copy; pykvctl init --add {N3} --dir copy; rm -r copy/hosts/{N1}")
+    site.run("pykvctl hosts install ./pykvd --dir copy")
+    restore = "pykvctl hosts restore --yes --snapshot backup.db --dir copy"
+    site.run(f"{CUT_SSH.replace('end_trial', 'restart*')}; {restore}", status=1)
+    assert "Continuing" in site.run(restore)
+    for folder in ("staging", "copy"):
+        assert site.run(f". {folder}/users/shop/env; pykvctl del --prefix /shop/") == "1\n"
+    assert "hello" in site.run(GREETING)
+
+    site.run(f"PATH=~/cut:$PATH; {restore}", status=1)
+    site.run("sudo systemctl start pykvd", N3)
+    site.run(". copy/admin/env; pykvctl del --prefix /shop/")
+    assert "nothing was restored" in site.run(restore, status=1)
+    assert "hello" in site.run(f"{restore}; {GREETING.replace('pykvd-cluster', 'copy')}")
+    assert "users of the cluster: shop." in site.run(f"rm -r pykvd-cluster/users; {RENEW}")
+
+
 def test_a_cluster_of_0_4_0_is_upgraded_and_rolled_back(site: Site) -> None:
     for version in ("0.3.0", "0.4.0"):
         released(version, site.path("laptop") / f"pykvd-{version}", paths=["."])
@@ -313,6 +335,8 @@ def test_a_cluster_of_0_4_0_is_upgraded_and_rolled_back(site: Site) -> None:
         assert "knows only 2" in site.run("pykvctl hosts install pykvd-0.3.0", status=1)
         site.run(sample("upgrading.md", "0.9.0").replace("0.9.0", "0.4.0"))
         assert "0.4.0" in metric(site, "pykvd_build_info")
+        site.run(f"pykvctl hosts install ./pykvd {N3}")
+        assert "different releases: 0.4.0" in site.run(f"{APPLY} --dry-run")
         site.run(INSTALL + sample("upgrading.md", "--raise-level"))
         assert float(metric(site, "pykvd_feature_level_held").split()[1]) == 0
 
