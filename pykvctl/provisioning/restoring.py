@@ -230,6 +230,8 @@ def _question(rollout: Rollout, health: Health, source: str) -> str:
         present = f"keys at revision {health.revision}"
         with suppress(RequestError):
             present = f"{rollout.members.count_keys(min(health.healthy))} {present}"
+    elif running := ", ".join(_running(rollout)):
+        present = f"data. No member answers this machine, but the service runs on {running}"
     return (
         f"This replaces the cluster's {present}.\n"
         f"Stop {', '.join(rollout.states)}, set their data aside, and start from {source}?"

@@ -114,7 +114,8 @@ def test_members_that_run_again_are_not_stopped_unasked(three, step, answers):
         with pytest.raises(CommandError, match="declined"):
             restore_latest(three, refuse)
     assert_untouched(three)
-    restore_latest(three)
+    restore_latest(three, three.said.append)
+    assert ("7 keys" if answers else "runs on a, b, c") in "".join(three.said)
     assert "live" not in data(three)
     assert not three.hosts["a"].prepared
 
