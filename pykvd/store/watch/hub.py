@@ -21,9 +21,10 @@ at any time, without a gap or a repetition.
 
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterable, Iterator
-from heapq import heappop, heappush
 from itertools import chain, islice
 from typing import Final
+
+from sortedcontainers import SortedDict
 
 from pykvd.common.clocks import perf_counter
 from pykvd.common.histogram import DISK_BOUNDS, Histogram
@@ -84,8 +85,8 @@ class Hub:
         self._note_step = note_step
         self._synced = WatcherSet()
         self._unsynced: dict[Watcher, None] = {}
-        self._future: list[tuple[int, int, Watcher]] = []
-        self._sequence = 0
+        #: Watchers that start later, as ordered sets by their `next`.
+        self._future = SortedDict()
         #: Applied revisions not yet sent to synced watchers, and the first of these revisions.
         self._applied: list[Events] = []
         self._first_applied = 0
@@ -115,7 +116,7 @@ class Hub:
     @property
     def watchers(self) -> int:
         """Watchers of all kinds that are active."""
-        waiting = sum(watcher.active for _, _, watcher in self._future)
+        waiting = sum(map(len, self._future.values()))
         return len(self._synced) + len(self._unsynced) + waiting
 
     @property
@@ -147,8 +148,7 @@ class Hub:
         current = self._store.revision
         watcher.next = watcher.next or current + 1
         if watcher.next > current + 1:
-            self._sequence += 1
-            heappush(self._future, (watcher.next, self._sequence, watcher))
+            self._future.setdefault(watcher.next, {})[watcher] = None
         elif watcher.next == current + 1:
             self._sync(watcher)
         else:
@@ -160,8 +160,19 @@ class Hub:
         if watcher.synced:
             watcher.synced = False
             self._synced.remove(watcher)
+        elif waiting := self._future.get(watcher.next):
+            waiting.pop(watcher, None)
+            if not waiting:
+                del self._future[watcher.next]
         self._unsynced.pop(watcher, None)
         self.release(watcher)
+
+    def _take_due(self, revision: int) -> list[Watcher]:
+        """Take the active watchers that have waited for `revision`, or an earlier one."""
+        due: list[Watcher] = []
+        while self._future and self._future.peekitem(0)[0] <= revision:
+            due += self._future.popitem(0)[1]
+        return [each for each in due if each.active]
 
     def release(self, watcher: Watcher) -> None:
         """Release a watcher's hold, if it has one: from now on a compaction may end it."""
@@ -202,19 +213,16 @@ class Hub:
         for watcher in list(self._synced):
             watcher.next = max(watcher.next, seen + 1)
             self._unsync(watcher)
-        while self._future and self._future[0][0] <= self._store.revision:
-            watcher = heappop(self._future)[2]
-            if watcher.active:
-                self._lag(watcher)
+        for watcher in self._take_due(self._store.revision):
+            self._lag(watcher)
         self.wake()
 
     # Live events
 
     def notify(self, main: int, events: Events) -> None:
         """Queue the events of one revision; `flush` sends them."""
-        while self._future and self._future[0][0] <= main:
-            watcher = heappop(self._future)[2]
-            if watcher.active:
+        if self._future:
+            for watcher in self._take_due(main):
                 self._sync(watcher)
         if self._synced.groups:
             # Later writes would wait while every event of a long write is read and matched.
