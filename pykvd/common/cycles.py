@@ -1,4 +1,4 @@
-"""Keeps errors out of reference cycles, in which requests would wait for the rare collections.
+"""Keeps errors and callbacks out of reference cycles, which would wait for the rare collections.
 
 A future or a task holds its error, the error its traceback, and that the frames with their
 variables: the request, and often the future itself.
@@ -8,6 +8,10 @@ import asyncio
 from typing import Any, TypeVar
 
 T = TypeVar("T")
+
+
+def no_callback() -> None:
+    """Replaces a callback that refers back to the owner of something that has ended."""
 
 
 async def outcome(future: asyncio.Future[T]) -> T:

@@ -17,7 +17,7 @@ from typing import Any
 from google.protobuf.message import Error as ProtobufError
 
 from pykvd.common.clocks import monotonic
-from pykvd.common.cycles import drop_traceback
+from pykvd.common.cycles import drop_cancellation, drop_traceback
 from pykvd.common.etcd.errors import Code, Failure, RpcError
 from pykvd.common.logs import Logger, get_logger
 
@@ -130,6 +130,7 @@ def status(log: Logger | logging.Logger, what: str) -> tuple[int, str]:
 def vital(task: asyncio.Task[None]) -> asyncio.Task[None]:
     """Have the loop see the error of a task that nobody awaits, and at once."""
     task.add_done_callback(_raise_error)
+    task.add_done_callback(drop_cancellation)
     return task
 
 

@@ -10,7 +10,6 @@ from typing import Protocol
 
 from pykvd.api.v3.paced_answers import PacedAnswers, Rest, report_cut
 from pykvd.common import memory
-from pykvd.common.cycles import drop_cancellation
 from pykvd.net.transport import Stream, frame_message
 from pykvd.store.mvcc.backend.spool import SpoolError
 from pykvd.store.mvcc.slow_readers import Hold
@@ -46,7 +45,6 @@ class WatchBacklog:
         #: As `Outgoing.size`.
         self.size = 0
         self._task = memory.vital(asyncio.create_task(self._run()))
-        self._task.add_done_callback(drop_cancellation)
 
     @property
     def buffered(self) -> int:

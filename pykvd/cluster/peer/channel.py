@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from functools import partial
 from typing import TYPE_CHECKING, Self
 
 from pykvd.common import memory
@@ -14,6 +15,7 @@ from pykvd.common.sockets.resolving import LOOKUP_S
 from pykvd.common.status import DEADLINE
 from pykvd.config.urls import URL
 from pykvd.net.tls import Dialler, TlsError
+from pykvd.net.tls.layer import TlsLayer
 from pykvd.net.transport.client_call import timeout_text
 from pykvd.net.transport.client_connection import ClientConnection
 from pykvd.net.transport.client_driver import ClientDriver
@@ -38,15 +40,15 @@ class Channel(ClientDriver):
 
     def __init__(self, limits: PeerLimits, address: URL) -> None:
         authority = "localhost" if address.is_unix else address.authority
+        connection = ClientConnection(authority, secure=address.is_secure, limits=limits.client())
         super().__init__(
-            ClientConnection(authority, secure=address.is_secure, limits=limits.client()),
+            connection,
             KeepAlive(limits.listener()),
             pause=min(limits.keepalive_interval, limits.keepalive_timeout) / 4,
             clock=asyncio.get_running_loop().time,
             silent="peer does not answer",
-            explain_loss=self._why_lost,
+            explain_loss=partial(_why_lost, address, connection),
         )
-        self._is_secure = address.is_secure
         self._close_timeout = limits.close_timeout
         self._cut: asyncio.TimerHandle | None = None
 
@@ -70,17 +72,15 @@ class Channel(ClientDriver):
         address = URL.parse(url)
         place = address.socket_path if address.is_unix else (address.host, address.port or 0)
         channel = cls(limits, address)
-        dialler = None
-        if address.is_secure:
-            if tls is None:
-                raise ValueError(f"peer URL {url} needs TLS, which is not configured")
-            dialler = Dialler(
-                tls, server_name or ("localhost" if address.is_unix else address.host)
-            )
-        protocol: asyncio.Protocol = dialler.layer if dialler else channel
-        async with dial(protocol, place, limits.connect_timeout, lookup_s):
-            if dialler:
-                await dialler.handshake(channel)
+        if not address.is_secure:
+            async with dial(channel, place, limits.connect_timeout, lookup_s):
+                return channel
+        if tls is None:
+            raise ValueError(f"peer URL {url} needs TLS, which is not configured")
+        dialler = Dialler(tls, server_name or ("localhost" if address.is_unix else address.host))
+        layer = TlsLayer(dialler)
+        async with dial(layer, place, limits.connect_timeout, lookup_s):
+            await dialler.handshake(layer, channel)
         return channel
 
     def open(self, path: str, metadata: Iterable[tuple[str, str]], timeout: str = "") -> Call:
@@ -144,11 +144,6 @@ class Channel(ClientDriver):
             # The peer is closing the connection: end our streams now rather than wait for the cut.
             self._connection.close(self._connection.lost)
 
-    def _why_lost(self, error: Exception | None) -> str:
-        if self._is_secure and not (self._connection.greeted or isinstance(error, TlsError)):
-            return f"{LOST} {AFTER_HANDSHAKE}"
-        return f"{LOST}: {error}" if error else LOST
-
     def _may_ping(self) -> bool:
         """Also without calls: the peer listener allows that."""
         return True
@@ -169,3 +164,9 @@ class Channel(ClientDriver):
         if self._cut is not None:
             self._cut.cancel()
         super().connection_lost(exc)
+
+
+def _why_lost(address: URL, connection: ClientConnection, error: Exception | None) -> str:
+    if address.is_secure and not (connection.greeted or isinstance(error, TlsError)):
+        return f"{LOST} {AFTER_HANDSHAKE}"
+    return f"{LOST}: {error}" if error else LOST

@@ -14,6 +14,7 @@ from pykvd.cluster.peer.handler import peer_fields
 from pykvd.cluster.peer.state import PeerContext, PeerStatistics
 from pykvd.common import memory
 from pykvd.common.corruption import NO_DATA
+from pykvd.common.cycles import no_callback
 from pykvd.common.etcd.errors import Code, RpcError
 from pykvd.common.files.oserrors import reason
 from pykvd.common.hints import hint_field
@@ -153,6 +154,7 @@ class Peer(Batcher):
             self._write(self._channel, self._stream)
         self._task.cancel()
         await asyncio.wait([self._task])
+        self._send_queued = no_callback
         channel = self._channel
         self._channel = None
         self._stream = None

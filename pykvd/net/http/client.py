@@ -9,6 +9,7 @@ from urllib.parse import SplitResult, urlencode, urljoin, urlsplit
 
 import h11
 
+from pykvd.common.cycles import drop_traceback
 from pykvd.common.sockets.dialling import dial
 
 if TYPE_CHECKING:
@@ -50,6 +51,7 @@ async def fetch(
         try:
             page = await _fetch(method, urlsplit(url), form, urlsplit(proxy), tls)
         except (OSError, EOFError, ValueError, h11.ProtocolError) as error:
+            drop_traceback(error)  # a frame of h11 holds the error
             raise WebError(f"{method} {url}: {error or type(error).__name__}") from None
         location = page.headers.get("location")
         if not 300 <= page.status < 400 or not location:

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Final
 
 import h11
 
+from pykvd.common.cycles import drop_traceback
 from pykvd.net.http.message import Head, body_too_large, decode_path
 
 if TYPE_CHECKING:
@@ -125,6 +126,7 @@ class RequestParser:
         try:
             return self._read(self._h11, start)
         except h11.RemoteProtocolError as error:
+            drop_traceback(error)  # a frame of h11 holds the error
             if error.error_status_hint == 431:
                 raise self._head_too_large() from None
             raise BadRequestError(error.error_status_hint, str(error), self._head) from None

@@ -6,6 +6,7 @@ import asyncio
 from typing import TYPE_CHECKING
 
 from pykvd.common.certificates.certificate_names import parse_address
+from pykvd.common.cycles import drop_cancellation, drop_traceback
 from pykvd.common.sockets.dialling import resolve
 from pykvd.common.sockets.resolving import DnsError, Name, forward, reverse
 from pykvd.config.values import quote
@@ -67,6 +68,7 @@ async def _any_matches(names: list[str], address: str, errors: list[DnsError]) -
     finally:
         for each in checks:
             each.cancel()
+            each.add_done_callback(drop_cancellation)
 
 
 async def _leads_to(name: str, address: str, errors: list[DnsError]) -> bool:
@@ -90,5 +92,6 @@ async def _answers(name: Name, errors: list[DnsError]) -> list[str]:
     try:
         return await resolve(name, LOOKUP_S)
     except DnsError as error:
+        drop_traceback(error)
         errors.append(error)
         return []

@@ -5,18 +5,19 @@ from __future__ import annotations
 import asyncio
 from typing import TYPE_CHECKING
 
+from pykvd.common.cycles import drop_traceback, outcome
 from pykvd.common.logs import get_logger
 from pykvd.net.tls.addresses import names_to_look_up
 from pykvd.net.tls.certificate import PeerCertificate, peer_certificate
 from pykvd.net.tls.context import client_context, client_key_pair, server_context
 from pykvd.net.tls.errors import TlsError, reason
-from pykvd.net.tls.layer import TlsLayer
 from pykvd.net.tls.reloading import Reloaded, read_bytes
 
 if TYPE_CHECKING:
     import ssl
     from collections.abc import Iterable
 
+    from pykvd.net.tls.layer import TlsLayer
     from pykvd.net.tls.settings import TlsSettings
 
 _log = get_logger("tls")
@@ -156,28 +157,27 @@ def _present(*paths: str) -> tuple[str, ...]:
 
 
 class Dialler:
-    """Runs one handshake. Connect with the protocol `layer`, then await `handshake`."""
+    """Runs one handshake. Connect with a `TlsLayer` of it, then await `handshake`."""
 
     def __init__(self, tls: TlsClient, hostname: str) -> None:
         """The certificate must be valid for `hostname`, unless `tls` has another name."""
-        self.layer = TlsLayer(self)
         self._tls = tls
         self._hostname = tls.settings.server_name or hostname
         self._done: asyncio.Future[None] = asyncio.get_running_loop().create_future()
 
-    async def handshake(self, protocol: asyncio.Protocol) -> None:
+    async def handshake(self, layer: TlsLayer, protocol: asyncio.Protocol) -> None:
         """Wait for the handshake and attach `protocol`; raises TlsError if it fails.
 
         If the caller is cancelled, the connection is dropped.
         """
         try:
-            await self._done
+            await outcome(self._done)
         except BaseException:
-            self.layer.abort()
+            layer.abort()
             raise
-        if self.layer.gone:
+        if layer.gone:
             raise TlsError("tls: handshake failed: EOF")
-        self.layer.attach(protocol)
+        layer.attach(protocol)
 
     # Handshaker.
 
@@ -208,5 +208,6 @@ class Dialler:
 
     def _fail(self, error: TlsError) -> None:
         if not self._done.done():
+            drop_traceback(error)
             self._done.set_exception(error)
             self._done.exception()  # the caller may have given up already

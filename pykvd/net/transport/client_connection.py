@@ -20,6 +20,7 @@ from pykvd.common.version import VERSION
 from pykvd.net.transport import frames, grpc
 from pykvd.net.transport.client_call import (
     Call,
+    no_listener,
     status_of_http,
     status_of_reset,
     status_of_trailers,
@@ -268,7 +269,8 @@ class ClientConnection:
         call.code, call.text, call.refused = code, text, refused
         call.queue.clear()
         call.queued_bytes = 0
-        call.changed()
+        changed, call.changed = call.changed, no_listener  # a listener refers back to its call
+        changed()
 
     # Input.
 

@@ -17,6 +17,7 @@ from __future__ import annotations
 from math import inf
 from typing import TYPE_CHECKING, Final
 
+from pykvd.common.cycles import no_callback
 from pykvd.common.status import Code
 from pykvd.net.transport import frames, grpc
 from pykvd.net.transport.abuse import LimitExceededError
@@ -170,8 +171,9 @@ class ServerConnection(ControlFrames):
         if position < len(data):
             tail += memoryview(data)[position:]
 
-    def drop_buffers(self) -> None:
-        """Free input and output once the socket is gone; the rest waits for the collector."""
+    def detach(self) -> None:
+        """Drop input, output and the callbacks of the driver, which no longer has the socket."""
+        self._wake = self.send_now = no_callback
         self._tail, self._out = bytearray(), []
 
     def _start(self, data: bytes) -> int:

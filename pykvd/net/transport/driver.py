@@ -197,7 +197,6 @@ class Http2Protocol(asyncio.Protocol):
             self._cut_handle.cancel()
         self._let_go()
         self._rest = b""
-        self._connection.drop_buffers()
 
     # Called by the server.
 
@@ -314,6 +313,7 @@ class Http2Protocol(asyncio.Protocol):
         self._connection.close()
         self._connection.return_window()
         self._end_pacing()
+        self._connection.detach()
         if self._connection.exceeded:
             self._server.budget.cutoffs.note(self._connection.peer, *self._connection.exceeded)
             self._connection.exceeded = None

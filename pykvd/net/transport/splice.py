@@ -48,7 +48,7 @@ class SplicedSocket(asyncio.Protocol):
             self._read_on()
             other.transport.write(early)
         if self.transport.is_closing():
-            other.transport.close()
+            self._close_other()
         elif self._got_eof and not self.eof_received():
             self.transport.close()
 
@@ -96,5 +96,9 @@ class SplicedSocket(asyncio.Protocol):
         """Close the other socket too, after it has sent what it holds."""
         del exc
         self._on_close(self)
-        if self._other:
-            self._other.transport.close()
+        self._close_other()
+
+    def _close_other(self) -> None:
+        other, self._other = self._other, None  # the two are a reference cycle
+        if other:
+            other.transport.close()

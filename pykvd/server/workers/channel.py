@@ -172,6 +172,7 @@ class Channel(asyncio.Protocol):
         del exc
         self._transport = None
         self._lost()
+        self._handlers, self._lost = {}, lambda: None  # they refer back to this channel
 
     def close(self) -> None:
         """Abort the connection."""

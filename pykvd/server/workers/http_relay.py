@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, cast
 import h11
 
 from pykvd.api.gateway.errors import refusal
+from pykvd.common.cycles import drop_traceback
 from pykvd.common.open_files import may_keep
 from pykvd.common.tasks import Tasks
 from pykvd.net.http import HttpLimits, HttpServer
@@ -89,7 +90,8 @@ class HttpRelay:
                 await _repeat(exchange, reader, writer)
         except h11.LocalProtocolError:
             exchange.respond(refusal(400, "malformed HTTP request", None))
-        except (OSError, h11.RemoteProtocolError):
+        except (OSError, h11.RemoteProtocolError) as error:
+            drop_traceback(error)  # a frame of h11, or the reader, holds the error
             exchange.abort()
         finally:
             exchange.on_gone = None

@@ -231,21 +231,22 @@ class Link:
         self._copied.clear(0)
 
 
+def _relay(link: Link, number: int, heard: ClientEvent) -> None:
+    if isinstance(heard, bytes):
+        link.channel.send(kind.OWN_MESSAGE, number, 0, heard)
+    else:
+        link.finished(number, heard)
+
+
 class RelayedStream(LocalStream):
     """A stream whose client is connected to a worker."""
 
     __slots__ = ("_link", "_number")
 
     def __init__(self, head: Head, number: int, link: Link) -> None:
-        super().__init__(head, self._heard)
+        super().__init__(head, partial(_relay, link, number))
         self._number = number
         self._link = link
-
-    def _heard(self, heard: ClientEvent) -> None:
-        if isinstance(heard, bytes):
-            self._link.channel.send(kind.OWN_MESSAGE, self._number, 0, heard)
-        else:
-            self._link.finished(self._number, heard)
 
     def send_headers(self) -> None:
         """Have the worker send the response headers."""

@@ -7,7 +7,6 @@ from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from typing import TYPE_CHECKING, NamedTuple
 
 from pykvd.common import memory
-from pykvd.common.cycles import drop_cancellation
 from pykvd.common.logs import get_logger
 from pykvd.store.mvcc.backend.export import PIPE_BYTES
 from pykvd.store.mvcc.backend.spool import Chunk, SpoolError
@@ -88,7 +87,6 @@ class ExportSpill:
         """Begin to spill, once; returns the task. None while the export's tables may be read."""
         if self._task is None and self.export.reader is not None:
             self._task = memory.vital(asyncio.create_task(self._spill()))
-            self._task.add_done_callback(drop_cancellation)
         return self._task
 
     def cancel(self) -> None:
