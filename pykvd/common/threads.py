@@ -30,25 +30,32 @@ def _start(work: Callable[[], T]) -> asyncio.Future[T]:
     loop = asyncio.get_running_loop()
     future: asyncio.Future[T] = loop.create_future()
 
-    def finish(result: T | None, error: BaseException | None) -> None:
-        if future.done():
-            return
-        if error:
-            future.set_exception(error)
-        else:
-            future.set_result(result)  # type: ignore[arg-type]  # T may be None
+    # An error's traceback has the frame of `run`, which must keep neither it nor the future.
+    waiting = [future]
+
+    def post(result: T | None, error: BaseException | None) -> None:
+        with suppress(RuntimeError):  # the loop was closed meanwhile
+            loop.call_soon_threadsafe(_finish, waiting.pop(), result, error)
 
     def run() -> None:
-        result, failure = None, None
         try:
             result = work()
         except BaseException as error:  # noqa: BLE001  # raised where it is awaited
-            failure = error
-        with suppress(RuntimeError):  # the loop was closed meanwhile
-            loop.call_soon_threadsafe(finish, result, failure)
+            post(None, error)
+        else:
+            post(result, None)
 
     Thread(target=run, name="pykvd-job", daemon=True).start()
     return future
+
+
+def _finish(future: asyncio.Future[Any], result: object, error: BaseException | None) -> None:
+    if future.done():
+        return
+    if error:
+        future.set_exception(error)
+    else:
+        future.set_result(result)
 
 
 class ThreadPool(ThreadPoolExecutor):
@@ -88,3 +95,5 @@ async def off_loop(work: Callable[..., T], *arguments: object) -> T:
             with suppress(asyncio.CancelledError):
                 await asyncio.wait([future])
         raise
+    finally:
+        del future  # its error's traceback has this frame

@@ -88,12 +88,13 @@ def _inode(home: Path) -> list[int]:
 def relocated(settings: Settings, old: str, new: str) -> Settings:
     """Rewrite each path below `old` to lie below `new`."""
 
+    def rewritten(text: str) -> str:
+        return re.sub(f"(^|://|=){re.escape(old)}/", lambda found: f"{found[1]}{new}/", text)
+
     def moved(value: Any) -> Any:
         if isinstance(value, list):
-            return sorted(map(moved, map(str, value)))
-        if isinstance(value, str):
-            return re.sub(f"(^|://|=){re.escape(old)}/", lambda found: f"{found[1]}{new}/", value)
-        return value
+            return sorted(map(rewritten, map(str, value)))
+        return rewritten(value) if isinstance(value, str) else value
 
     return settings if old == new else {name: moved(value) for name, value in settings.items()}
 

@@ -439,6 +439,7 @@ class Environment:
     def close(self) -> None:
         """Close the environment; nothing may use it afterwards."""
         self._env.close()
+        self.contents.on_damage = lambda _: None  # the backend's refers back to this environment
 
     def remove(self) -> None:
         """Close the environment and delete its files, after the last export of it."""
