@@ -11,6 +11,8 @@ from types import FrameType, ModuleType
 
 from google.protobuf.message import Message
 
+from tests.integration.retention.census import describe_cycle, garbage, names
+
 #: A request's mark, and a stored value's: as it is and in base64. The pattern is no match itself.
 _MARKS = r"KEP[T]<[^>]*>|STORE[D]STORED|U1RPUkV[E]U1RPUkVE"
 _IN_TEXT, _IN_BYTES = re.compile(_MARKS), re.compile(_MARKS.encode())
@@ -60,12 +62,8 @@ def _marked():
 
 def _messages_in_garbage():
     """Answers without values have no mark."""
-    gc.set_debug(gc.DEBUG_SAVEALL)
-    gc.collect()
-    gc.set_debug(0)
-    garbage, gc.garbage[:] = gc.garbage[:], []
-    leaves = _leaves(garbage)
-    return garbage, [(each, "a message") for each in leaves if issubclass(type(each), Message)]
+    roots = garbage()
+    return roots, [(it, "a message") for it in _leaves(roots) if issubclass(type(it), Message)]
 
 
 def _running_frames():
@@ -133,14 +131,12 @@ def _cause(start, holders):
     for chain in chains:
         is_running = type(chain[0]) is FrameType and not gc.is_tracked(chain[0])
         if is_running or issubclass(type(chain[0]), ModuleType):
-            return " > ".join(_names(chain))
+            return " > ".join(names(chain))
     for chain in chains:
         for cycle in _chains(chain[0], holders):
             if any(each is chain[0] for each in holders[id(cycle[0])]):
-                names = _names(cycle)
-                first = names.index(min(names))
-                return "cycle " + " > ".join(names[first:] + names[:first])
-    return " > ".join(_names(chains[-1]))
+                return describe_cycle(cycle)
+    return " > ".join(names(chains[-1]))
 
 
 def _chains(start, holders):
@@ -152,13 +148,3 @@ def _chains(start, holders):
             if id(holder) not in seen:
                 seen.add(id(holder))
                 waiting.append((holder, *chain))
-
-
-def _names(chain):
-    def name(each):
-        if type(each) is FrameType:
-            return f"{each.f_code.co_qualname}()"
-        is_named = type(each).__name__ in ("function", "method", "coroutine", "generator")
-        return each.__qualname__ if is_named else type(each).__name__
-
-    return [each for each in map(name, chain) if each not in ("traceback", "cell", "tuple")]

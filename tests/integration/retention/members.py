@@ -1,14 +1,6 @@
 """Two members without a collector: the one that is called, and one that can be frozen."""
 
-import json
-import os
-import socket
 import subprocess
-import sys
-from dataclasses import replace
-from pathlib import Path
-
-import pytest
 
 import pykvd
 from pykvd.client import Client, put
@@ -19,13 +11,12 @@ from tests.harness import methods
 from tests.harness.ports import free_port
 from tests.harness.rpc import Client as PlainClient
 from tests.harness.rpc import Failure
-from tests.harness.server import PYKVD, Server, memory_directory
+from tests.harness.server import Server, memory_directory
 from tests.harness.wait import wait_until
 from tests.integration.retention.heap import kept, stored
+from tests.integration.retention.probes import PROBED, Probes
 from tests.integration.retention.requests import LEASE, RIVAL
 
-#: Unlike PYKVD it is not forked from a process that has started without the probe.
-PROBED = replace(PYKVD, command=(sys.executable, "-P", "-m", "pykvd"))
 #: The log keeps no applied entry, and a frozen member causes no election.
 OPTIONS = {
     "snapshot_count": 1,
@@ -44,12 +35,7 @@ class Members:
     def __init__(self, stack, front):
         self._stack, self._front = stack, front
         self._home = stack.enter_context(memory_directory())
-        self._probes = self._directory("probes")
-        here, patch = Path(__file__), stack.enter_context(pytest.MonkeyPatch.context())
-        places = filter(None, (here.with_name("probe"), os.getenv("PYTHONPATH"), here.parents[3]))
-        patch.setenv("PYTHONPATH", os.pathsep.join(map(str, places)))
-        patch.setenv("PYKVD_TEST_PROBES", str(self._probes))
-        patch.setenv("TMPDIR", str(self._home))
+        self._probes = Probes(stack)
         self._start_members()
         self._plain = stack.enter_context(PlainClient(self.other.endpoint))
         with Client(self.other.endpoint, timeout=60) as client:
@@ -136,9 +122,4 @@ class Members:
         """What any process keeps; a write first takes earlier entries out of the logs."""
         self.root.put("last", "")
         found = kept() if self._front == "embedded" else []
-        for path in self._probes.iterdir():
-            with socket.socket(socket.AF_UNIX) as probe:
-                probe.connect(str(path))
-                with probe.makefile() as answer:
-                    found += json.load(answer)
-        return found
+        return found + [each for pid in self._probes.pids for each in self._probes.call(pid, kept)]
