@@ -7,6 +7,7 @@ import uvloop
 
 from pykvd.common import memory
 from pykvd.common.logs import get_logger
+from pykvd.common.plain_loop import PlainLoop
 from pykvd.common.seccomp import is_io_uring_fatal
 
 UNHANDLED = "unhandled error in the event loop"
@@ -24,7 +25,7 @@ class _Loop(uvloop.Loop):
 def new_event_loop() -> asyncio.AbstractEventLoop:
     """An event loop that logs what its callbacks and forgotten tasks raise."""
     # libuv always tries io_uring.
-    loop = asyncio.SelectorEventLoop() if is_io_uring_fatal() else _Loop()
+    loop = PlainLoop() if is_io_uring_fatal() else _Loop()
     loop.set_exception_handler(_report)
     return loop
 

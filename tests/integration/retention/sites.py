@@ -3,6 +3,8 @@
 import os
 import signal
 import subprocess
+import sys
+from dataclasses import replace
 from functools import partial
 
 import pykvd
@@ -17,6 +19,13 @@ from tests.integration.cluster.cluster import ending
 from tests.integration.retention.callers import PATIENCE_S
 from tests.integration.retention.members import FLAGS
 from tests.integration.retention.probes import PROBED, Probes
+
+_WITHOUT_UVLOOP = (
+    "import runpy; from pykvd.common import seccomp; seccomp.is_io_uring_fatal = lambda: True;"
+    "runpy.run_module('pykvd', run_name='__main__')"
+)
+#: As in a systemd unit that forbids io_uring.
+ON_ASYNCIO = replace(PROBED, command=(sys.executable, "-P", "-c", _WITHOUT_UVLOOP))
 
 
 class Site:
@@ -58,13 +67,13 @@ class Daemon(Site):
 class Served(Site):
     """Members with TLS beside their plain ports. Clients call the first."""
 
-    def __init__(self, stack, size=1, flags=()):
+    def __init__(self, stack, size=1, flags=(), kind=PROBED):
         super().__init__(stack)
         backup = (f"--{name.replace('_', '-')}={value}" for name, value in self._backup.items())
         flags = (*FLAGS, *backup, "--log-level=info", "--strict-reconfig-check=false", *flags)
         if size == 1:  # ended streams that required a leader are dropped at this interval
             flags += ("--election-timeout=500",)
-        self.cluster = Cluster(PROBED, self.home, size, flags, secure=True, relayed=False)
+        self.cluster = Cluster(kind, self.home, size, flags, secure=True, relayed=False)
         self.founders = list(self.cluster)
         self.member, self.endpoint = self.founders[0], self.founders[0].endpoint
         #: Whether the others cannot reach the last of several members.

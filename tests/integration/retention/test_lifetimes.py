@@ -12,13 +12,14 @@ import pytest
 
 from tests.integration.retention import lifetimes as of
 from tests.integration.retention.census import cycles, instances
-from tests.integration.retention.sites import Daemon, Proxied, Served, Workers
+from tests.integration.retention.sites import ON_ASYNCIO, Daemon, Proxied, Served, Workers
 
 CONNECTIONS = [of.grpc_connections, of.short_connections, of.clients]
 PROTOCOLS = [*CONNECTIONS, of.http_connections, of.tls_connections]
 JOBS = [of.snapshots, of.defragmentations, of.archives]
 SITES = {
     "member": (Served, [*PROTOCOLS, *JOBS]),
+    "plain-loop": (partial(Served, kind=ON_ASYNCIO), PROTOCOLS),
     "cluster": (partial(Served, size=3), [of.leaderships, of.partitions, of.peers]),
     "archive": (Served, [of.archive_outages]),
     "daemon": (Daemon, [of.clients, *JOBS]),
