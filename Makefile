@@ -11,6 +11,7 @@ FLAGS ?=
 # pykvd refuses a flag whose variable is also set.
 QUIET_LOG := $(if $(ETCD_LOG_LEVEL),,--log-level warn) $(if $(ETCD_LOG_FORMAT),,--log-format console)
 ROUNDS ?= 20
+MINUTES ?= 30
 SEED ?= 1
 FUZZ_SECONDS ?= 600
 FIRST ?= 0
@@ -64,7 +65,7 @@ help:
 	@echo "make recipes      show the run of SEED in the model of the client's recipes, line by line"
 	@echo "make recipes-many run N seeds of that model, from FIRST on, on all cores"
 	@echo "make fuzz         fuzz each of our parsers, or TARGETS, for FUZZ_SECONDS"
-	@echo "make soak         use a server for long, ROUNDS of each kind, and fail when it keeps growing"
+	@echo "make soak         ROUNDS of each kind of use, then a cluster for MINUTES; fails if they keep growing"
 	@echo "make audit        look for known vulnerabilities in the pinned packages"
 	@echo "make lowest       try the oldest packages that pyproject.toml allows"
 	@echo "make dist         build the wheels and the source package, and try them"
@@ -191,7 +192,7 @@ fuzz: $(VENV)/.dev
 	$(BIN)/python -m tests.fuzz --seconds $(FUZZ_SECONDS) $(TARGETS)
 
 soak: $(VENV)/.dev
-	$(BIN)/python -m tests.integration.soak --rounds $(ROUNDS)
+	$(BIN)/python -m tests.integration.soak --rounds $(ROUNDS) --minutes $(MINUTES) $(FLAGS)
 
 audit: $(VENV)/.dev
 	$(INSTALL) pip-audit==2.10.1

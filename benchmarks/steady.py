@@ -44,7 +44,7 @@ _PUT, _RANGE, _WATCH, _GRANT, _RENEW = (
 Request = Callable[[int], Awaitable[list[float]]]
 
 
-class _Stream:
+class Stream:
     """A stream that stays open."""
 
     def __init__(self, connection: Connection, method: Method) -> None:
@@ -54,6 +54,7 @@ class _Stream:
         self._rest = b""
 
     def send(self, request: Message) -> None:
+        """Send a message at once."""
         self._connection.send(self._number, framed(request))
         self._connection.flush()
 
@@ -64,14 +65,17 @@ class _Stream:
         return received
 
     def data(self, payload: bytes) -> None:
+        """Queue the messages that are complete."""
         messages, self._rest = split(self._rest + payload)
         for message in messages:
             self._received.put_nowait((time.monotonic(), message))
 
     def end(self) -> None:
+        """Fail: it should have stayed open."""
         self.fail(CallError("the server ended a stream"))
 
     def fail(self, error: BenchmarkError) -> None:
+        """Have `receive` raise the error."""
         self._received.put_nowait(error)
 
 
@@ -112,7 +116,7 @@ async def _renewals(clients: _Clients) -> Request:
         granted = await call(connection, _GRANT, framed(rpc.LeaseGrantRequest(TTL=600)))
         lease = rpc.LeaseGrantResponse.FromString(granted).ID
         await call(connection, _PUT, framed(rpc.PutRequest(key=KEY_FORMAT % number, lease=lease)))
-        holders.append((_Stream(connection, _RENEW), lease))
+        holders.append((Stream(connection, _RENEW), lease))
 
     async def request(number: int) -> list[float]:
         stream, lease = holders[number % _CLIENTS]
@@ -128,7 +132,7 @@ async def _renewals(clients: _Clients) -> Request:
 async def _events(watchers: int, clients: _Clients) -> Request:
     key = KEY_FORMAT % _KEYS
     writers = [await clients.connect() for _ in range(3)]
-    streams = [_Stream(await clients.connect(), _WATCH) for _ in range(watchers)]
+    streams = [Stream(await clients.connect(), _WATCH) for _ in range(watchers)]
     for stream in streams:
         stream.send(rpc.WatchRequest(create_request=rpc.WatchCreateRequest(key=key)))
         await stream.receive()

@@ -25,22 +25,24 @@ def garbage():
 
 def cycles():
     """Collect the garbage; returns a line for each kind of cycle in it."""
-    found = sorted(set(_cycles_among(garbage())))
+    found = sorted(_cycles_among(garbage()))
     gc.collect()
     return found
 
 
-def _cycles_among(objects, most=100):
+def _cycles_among(objects):
     # Imports leave classes behind, each of which is a cycle.
     by_id = {id(each): each for each in objects if not issubclass(type(each), type)}
     holds = {key: by_id.keys() & map(id, gc.get_referents(each)) for key, each in by_id.items()}
-    for _ in range(most):
+    labels = {key: names([each]) for key, each in by_id.items()}
+    while True:
         try:
             TopologicalSorter(holds).prepare()
         except CycleError as error:
-            cycle = error.args[1][:0:-1]
-            holds[cycle[-1]].remove(cycle[0])
-            yield describe_cycle(map(by_id.get, cycle))
+            cycle = [by_id[key] for key in error.args[1][:0:-1]]
+            yield describe_cycle(cycle)
+            known = [min(names(cycle))]  # there may be thousands like it
+            holds = {key: it for key, it in holds.items() if labels[key] != known}
         else:
             return
 

@@ -1,13 +1,13 @@
 """`python -m tests.integration.soak`: use a server for long, and fail when it keeps growing."""
 
-from __future__ import annotations
-
 import sys
+from collections.abc import Iterator
 
 import click
 
 from tests.harness import PYKVD, running
 from tests.integration.soak.churn import PatientClient, compact, kinds
+from tests.integration.soak.deployment import soak
 from tests.integration.soak.observer import FLAGS, Observation, Observer
 
 #: Growth of the second half of the rounds that is no growth: what the newest records, the tokens
@@ -31,9 +31,24 @@ def growing(seen: list[Observation]) -> list[str]:
 @click.option("--rounds", default=20, show_default=True, help="Rounds of each kind of use.")
 @click.option("--count", default=1000, show_default=True, help="How often in a round.")
 @click.option("--kind", "only", multiple=True, help="Only this kind; may be repeated.")
-def main(rounds: int, count: int, only: tuple[str, ...]) -> None:
-    """Let much come and go on a server of its own for each kind of use."""
-    failed = False
+@click.option("--minutes", default=30.0, show_default=True, help="Of a cluster with a fleet.")
+@click.option(
+    "--source",
+    type=click.Path(exists=True, file_okay=False, resolve_path=True),
+    help="Directory with the cluster's pykvd, such as build/compiled.",
+)
+def main(
+    rounds: int, count: int, only: tuple[str, ...], minutes: float, source: str | None
+) -> None:
+    """Soak a server with each kind of use, then a cluster. 0 rounds or minutes skip that part."""
+    faults = list(_soak_each_kind(rounds, count, only)) if rounds > 0 else []
+    if minutes > 0:
+        faults += soak(minutes, source)
+    click.echo("\n".join(f"FAILED: {each}" for each in faults) or "PASSED", err=bool(faults))
+    sys.exit(bool(faults))
+
+
+def _soak_each_kind(rounds: int, count: int, only: tuple[str, ...]) -> Iterator[str]:
     for name, churn in kinds():
         if only and name not in only:
             continue
@@ -46,9 +61,7 @@ def main(rounds: int, count: int, only: tuple[str, ...]) -> None:
                 seen.append(observer.look())
                 click.echo(f"{name} {number}: {_line(seen[-1])}")
         for fault in growing(seen):
-            failed = True
-            click.echo(f"FAILED: {name}: {fault}", err=True)
-    sys.exit(failed)
+            yield f"{name}: {fault}"
 
 
 def _line(seen: Observation) -> str:

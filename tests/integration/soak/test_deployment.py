@@ -1,0 +1,33 @@
+"""The checks of the soaked cluster can fail."""
+
+from contextlib import ExitStack
+
+import pytest
+import uvloop
+
+from pykvd.client import Client
+from tests.integration.soak.deployment import ROOT, Deployment
+from tests.integration.soak.growth import TOLERANCE, still_growing
+
+
+@pytest.mark.parametrize("name", TOLERANCE)
+def test_only_growth_in_the_second_half_is_a_fault(name):
+    def faults(steps):
+        return list(still_growing([{name: each * TOLERANCE[name]} for each in steps]))
+
+    assert faults(range(16)) == [
+        f"{name} grew from {9 * TOLERANCE[name]} to {13 * TOLERANCE[name]}"
+    ]
+    assert faults([*range(8), 8, 0, 8, 8, 8, 8, 20, 20]) == []
+
+
+@pytest.mark.long
+def test_a_lost_write_is_found_in_each_member_and_the_archive():
+    with ExitStack() as stack:
+        deployment = Deployment(stack)
+        uvloop.run(deployment.serve(30))
+        with Client(deployment.cluster["n1"].url, **ROOT) as root:
+            key = root.range("fleet/kept/", prefix=True).kvs[0].key.decode()
+            root.delete(key)
+        found = [each.partition(" is not ")[0] for each in deployment.missing()]
+    assert found == [f"{name}: {key}" for name in ("n1", "n2", "n3", "archive")]
