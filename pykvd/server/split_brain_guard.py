@@ -130,9 +130,8 @@ class SplitBrainGuard:
         while True:
             await self._ask(logged_urls)
             self._has_asked = False  # so that `start` still waits for a round of its own
-            if any(
-                relations.would_expel(own, each) for _, each in self._contacts.reports().standings
-            ):
+            heard = self._contacts.reports().standings
+            if any(relations.would_expel(own, each) for _, each in heard):
                 return False
             if self._now() >= deadline:
                 return True
@@ -201,9 +200,8 @@ class SplitBrainGuard:
 
     def _is_due(self, asked: float) -> bool:
         """Whether anything may have changed at the addresses since the round at `asked`."""
-        if self._unmet_urls() or self._missing_urls() or self._event_log.warning():
-            return True
-        if self._contacts.has_others:
+        has_neighbour = self._contacts.has_others or self._event_log.warning()
+        if has_neighbour or self._unmet_urls() or self._missing_urls():
             return True
         if not (self._config.join and self._survey and self._peers.network):
             return False

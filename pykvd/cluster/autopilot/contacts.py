@@ -10,6 +10,7 @@ from pykvd.cluster.autopilot.relations import (
     is_apart,
 )
 from pykvd.cluster.autopilot.reports import MemberState, Newcomer, PeerReports
+from pykvd.config.member import DEFAULT_PEER_URLS
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
@@ -65,7 +66,8 @@ class Contacts:
             each for each in PeerReports(self.answers).answering if each.identity == own.identity
         )
         urls = {url for each in (own, *states) for url in each.member(own.member_id).peer_urls}
-        return sorted(urls.difference(own.urls))
+        # A member without the flag records localhost, which now may be any server of this machine.
+        return sorted(urls.difference(own.urls, map(str, DEFAULT_PEER_URLS)))
 
     def other_clusters(self, own: MemberState, urls: Sequence[str]) -> dict[str, MemberState]:
         """The members of other clusters that have answered at some of these URLs."""
