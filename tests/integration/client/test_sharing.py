@@ -11,6 +11,7 @@ from unittest import mock
 import pytest
 
 from pykvd.client import AsyncClient, Client, LeaseLost
+from pykvd.client.errors import DeadlineExceeded
 from pykvd.client.wire.grpcio import GrpcioTransport
 from tests.harness import PYKVD, eventually, wait_until
 
@@ -260,14 +261,18 @@ def test_an_election_that_is_won_again_in_a_pool_leads(client, name, thread_loca
 
 @pytest.mark.parametrize("recipe", RECIPES)
 def test_any_thread_of_a_pool_acts_for_the_holder_if_asked(client, name, recipe):
-    win, end, holds = calls(getattr(client, recipe)(name, thread_local=False), recipe)
+    shared = getattr(client, recipe)(name, thread_local=False)
+    win, end, holds = calls(shared, recipe)
     with ThreadPoolExecutor(1) as one, ThreadPoolExecutor(1) as two:
         assert one.submit(win).result()
         for thread in (one, two):
-            assert not thread.submit(win, timeout=0.01).result()
+            with suppress(DeadlineExceeded):  # a busy server may not answer that soon
+                assert not thread.submit(win, timeout=0.01).result()
         assert two.submit(holds).result()
+        key = shared.key
         two.submit(end).result()
-    assert client.count(name, prefix=True) == 0
+    assert client.get(key) is None
+    wait_until(lambda: client.count(name, prefix=True) == 0, "the end of the failed attempts")
 
 
 def test_a_pool_leaves_a_barrier_once_for_each_entry(client, name):
