@@ -6,6 +6,7 @@ which could quote a key. A request has a span only as part of a call that the ap
 
 from __future__ import annotations
 
+import threading
 from collections import deque
 from contextlib import suppress
 from contextvars import ContextVar
@@ -39,8 +40,8 @@ WRITE_ROUNDS: Final = 10
 
 #: OpenTelemetry's stand-in, which starts to work when the program sets a provider.
 _tracer = trace.get_tracer("pykvd.client", VERSION)
-#: Set only between two steps of a call's plan, so that work in the background never inherits it.
-_current: ContextVar[_Call | None] = ContextVar("pykvd_traced_call", default=None)
+#: Set only between two steps of a call's plan. With its thread, as the plan may start another.
+_current: ContextVar[tuple[_Call, int]] = ContextVar("pykvd_traced_call")
 
 
 class TracingEngine(Engine):
@@ -104,7 +105,7 @@ class _Call:
             return cast("T", done.value)
 
     def _advance(self, resume: Callable[[Any], Step], outcome: object) -> Step:
-        token = _current.set(self)
+        token = _current.set((self, threading.get_ident()))
         try:
             return resume(outcome)
         finally:
@@ -148,8 +149,8 @@ def _has_caused(error: BaseException, failure: BaseException | None) -> bool:
 
 
 def _traced_request(method: Method[Any, Any], plan: Plan[T]) -> Plan[T]:
-    call = _current.get()
-    if call is None or not call.admit(method):
+    call, thread = _current.get((None, 0))
+    if call is None or thread != threading.get_ident() or not call.admit(method):
         return (yield from plan)
     first = next(plan)  # raises, before there is a span, for an extension that the server lacks
     name = method.path.rpartition("/")[2]

@@ -22,6 +22,7 @@ from pykvd.client.core import methods, retry, tracing
 from pykvd.client.core.engine import Engine
 from pykvd.client.recipes import items
 from pykvd.client.recipes import registration as registrar
+from pykvd.client.sync.runner import Runner
 from tests.harness import free_port, wait_until
 from tests.integration.client.conftest import kind, make, server  # noqa: F401 - fixtures
 
@@ -197,6 +198,12 @@ def test_a_campaign_through_an_outage_has_ten_spans(spans, requests, monkeypatch
 
 
 def test_work_in_the_background_has_no_spans(client, spans, requests, monkeypatch):
+    def spawn_slowly(*arguments, spawn=Runner.spawn):
+        spawn(*arguments)
+        before = len(requests)
+        wait_until(lambda: len(requests) > before + 2, "looks before `register` returns")
+
+    monkeypatch.setattr(Runner, "spawn", spawn_slowly)
     monkeypatch.setattr(registrar, "RENEWALS", 6000)
     with client.lock("locks/watched"):
         asked = len(spans())
