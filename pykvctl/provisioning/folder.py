@@ -18,6 +18,7 @@ import secrets
 import shlex
 import shutil
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from functools import cached_property
 from itertools import count
 from pathlib import Path
@@ -136,7 +137,8 @@ class ClusterFolder:
             self.authority = Authority.new()
             bundle += certificate_pem(self.authority.certificate)
         common = {"ca.crt": bundle, "backup.key": admin["backup.key"]}
-        own = {"ca.key": self.authority.key_file, "env": environment.new(self.admin, sorted(homes))}
+        env = disk.content(self.admin / "env") or environment.new(self.admin, sorted(homes))
+        own = {"ca.key": self.authority.key_file, "env": env}
         folders = {self.admin: common | own | self._issue(self.admin)}
         for user in self._folders("users"):
             is_valid = self.authority.has_issued(read_certificates(user / "tls.crt")[0])
@@ -180,8 +182,9 @@ class ClusterFolder:
 
     def update_environments(self, before: Sequence[str] = ()) -> None:
         """Give each env the folder's present place and hosts; it had `before` until now."""
-        ever = {host for state in self.history for host in state.hosts.split(",")}
-        ever |= set(self.removed)
+        ever = set(self.removed)
+        with suppress(CommandError):  # a damaged history must not stop `auth app`
+            ever |= {host for state in self.history for host in state.hosts.split(",")}
         for home in self._folders("hosts"):  # up to 0.5.0 a folder had no history
             ever |= settings.joined_hosts(settings.decode(disk.content(home / "pykvd.conf")))
         environment.update(self.path, environment.Hosts(self.hosts, before, ever), self._warn)

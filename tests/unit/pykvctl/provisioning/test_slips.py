@@ -86,6 +86,16 @@ def test_a_stale_copy_catches_up_and_keeps_its_ca(three):
     assert (copy.hosts, copy.files("b")["ca.crt"], three.did("restart")) == (["b", "c"], ca, "")
 
 
+def test_a_moved_folder_is_recovered_with_its_endpoints_and_new_paths(three, home):
+    three.folder.add_user("shop")
+    env = three.folder.admin / "env"
+    env.write_text(env.read_text().replace("ENDPOINTS=", "ENDPOINTS=balancer:2379,"))
+    three.folder = ClusterFolder(three.folder.path.rename(home / "moved"), input, 1)
+    recover(three)
+    assert "balancer" in (home / "moved/admin/env").read_text()
+    assert "moved/users/shop/tls.key" in (home / "moved/users/shop/env").read_text()
+
+
 def test_a_dropped_ca_does_not_come_back_with_a_stale_copy(three):
     copy, dropped = copy_of(three), three.folder.authority.certificate
     three.folder.begin_rotation(Authority.new())
