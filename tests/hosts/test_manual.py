@@ -41,6 +41,12 @@ def site() -> Iterator[Site]:
         yield site
 
 
+def check_out(site: Site, version: str, name: str) -> None:
+    """An earlier release with today's pins, because the hosts have only those wheels."""
+    released(version, site.path("laptop") / name, paths=["."])
+    shutil.copy(ROOT / "constraints.txt", site.path("laptop") / name)
+
+
 def leader(site: Site) -> str:
     return re.search(r"//(\S+):2379.* true, false", site.run("pykvctl endpoint status"))[1]
 
@@ -81,7 +87,7 @@ def test_a_single_server_loses_its_directory(site: Site) -> None:
 
 
 def test_a_single_server_is_upgraded_and_gets_remote_clients(site: Site) -> None:
-    released(LAST, site.path("laptop") / "old", paths=["."])
+    check_out(site, LAST, "old")
     site.run(f"scp -qr old pykvd {N1}:; scp -qr pykvd {N2}:")
     site.run(f"cd old\n{one_host.INSTALL}", N1)
     one_host.upgrade_and_roll_back(partial(site.run, on=N1), LAST)
@@ -249,7 +255,7 @@ def test_slips_are_undone(site: Site) -> None:
 
 
 def test_a_host_of_0_5_0_is_put_back_after_an_alarm_and_a_broken_release(site: Site) -> None:
-    released("0.5.0", site.path("laptop") / "old", paths=["."])
+    check_out(site, "0.5.0", "old")
     site.run(f"export PYTHONPATH=old; pykvctl init {N1}; pykvctl hosts install old; {APPLY}")
     site.run(f"test ! -e pykvd-cluster/admin/history; pykvctl hosts recover {N1} --dir rebuilt")
     site.run(f"cmp {SHARED} rebuilt/shared.conf")
@@ -314,7 +320,7 @@ def test_staging_and_a_moved_copy_leave_production_alone(site: Site) -> None:
 
 def test_a_cluster_of_0_4_0_is_upgraded_and_rolled_back(site: Site) -> None:
     for version in ("0.3.0", "0.4.0"):
-        released(version, site.path("laptop") / f"pykvd-{version}", paths=["."])
+        check_out(site, version, f"pykvd-{version}")
     site.run("sudo chown -R op .; pip wheel -q --no-deps ./pykvd-0.4.0")
     for host in THREE:
         call("cp", *site.path("laptop").glob("pykvd-0.4.0-*.whl"), site.path(host))
