@@ -7,6 +7,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Self
 
 from pykvd.common import memory
+from pykvd.common.cycles import drop_traceback
 from pykvd.common.etcd.errors import Code, RpcError
 from pykvd.common.hints import AFTER_HANDSHAKE
 from pykvd.common.logs import get_logger
@@ -113,7 +114,8 @@ class Channel(ClientDriver):
         try:
             async with asyncio.timeout(limit):
                 await over
-        except TimeoutError:
+        except TimeoutError as error:
+            drop_traceback(error)  # it leads to this task
             raise RpcError(Code.DEADLINE_EXCEEDED, DEADLINE) from None
         finally:
             self.cancel(call)

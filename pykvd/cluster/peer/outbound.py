@@ -14,7 +14,7 @@ from pykvd.cluster.peer.handler import peer_fields
 from pykvd.cluster.peer.state import PeerContext, PeerStatistics
 from pykvd.common import memory
 from pykvd.common.corruption import NO_DATA
-from pykvd.common.cycles import no_callback
+from pykvd.common.cycles import drop_traceback, no_callback
 from pykvd.common.etcd.errors import Code, RpcError
 from pykvd.common.files.oserrors import reason
 from pykvd.common.hints import hint_field
@@ -104,7 +104,8 @@ class Peer(Batcher):
             try:
                 async with asyncio.timeout_at(deadline):
                     await self._settled.wait()
-            except TimeoutError:
+            except TimeoutError as error:
+                drop_traceback(error)  # it leads to this task
                 raise RpcError(Code.DEADLINE_EXCEEDED, DEADLINE) from None
         channel = self._channel
         if channel is None or self._stream is None:

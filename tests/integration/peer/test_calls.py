@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import socket
+import weakref
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
@@ -15,6 +16,7 @@ from pykvd.cluster.peer.channel import Channel
 from pykvd.net.transport import Code, RpcError
 from tests.harness import eventually
 from tests.integration.peer.harness import CLUSTER, QUICK, Builder, Station, connected, introduce
+from tests.integration.retention.heap import collector_off
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -135,3 +137,14 @@ def test_nothing_is_written_between_a_close_and_its_report() -> None:
 
     with socket.create_server(("127.0.0.1", 0)) as silent:
         uvloop.run(flush_late(silent.getsockname()[1]))
+
+
+async def test_a_task_whose_call_timed_out_is_no_cycle(stations: list[Station]) -> None:
+    network = stations[0].network
+    await network.call(2, "echo", b"", 60.0)
+    with collector_off():
+        task = asyncio.create_task(network.call(2, "wait", b"", 0.01))
+        await asyncio.wait([task])
+        assert isinstance(task.exception(), RpcError)
+        task = weakref.ref(task)
+        await eventually(lambda: task() is None, "the task to be freed", 5)

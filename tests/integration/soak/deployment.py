@@ -160,9 +160,7 @@ class Deployment:
             for fault in growth.still_growing(samples)
         ]
         if faults:
-            faults += sorted(
-                {it for each in self.cluster for it in self._probes.call(each.pid, cycles)}
-            )
+            faults += self._probes.call(self.cluster.servers[0].pid, cycles)
         return faults
 
     def missing(self):

@@ -459,24 +459,24 @@ class Backend:
     ) -> None:
         def work(environment: Environment) -> None:
             successor = environment.successor(lambda path: fill(environment, path), meta)
-            self._post(lambda: switch(successor))
+            self._post(lambda: self._switch(successor, switched))
             if self._switched.get():
                 environment.remove()
             else:
                 # Closing: later jobs write to the old file, which must stay the newest.
                 successor.remove()
 
-        def switch(successor: Environment) -> None:
-            # On the loop's thread, the only one that reads outside of jobs.
-            if self._closing.is_set():
-                return
-            self.environment = successor
-            self._attach(successor)
-            self.size, self.size_in_use = successor.sizes()
-            switched()
-            self._switched.put(True)
-
         await self.read(work)
+
+    def _switch(self, successor: Environment, switched: Callable[[], None]) -> None:
+        # On the loop's thread, the only one that reads outside of jobs.
+        if self._closing.is_set():
+            return
+        self.environment = successor
+        self._attach(successor)
+        self.size, self.size_in_use = successor.sizes()
+        switched()
+        self._switched.put(True)
 
     def export(self, receiver: Receiver | None = None) -> AbstractAsyncContextManager[Export]:
         """The committed state as a stream of bytes (`Export`), spilled for a slow `receiver`.

@@ -276,6 +276,8 @@ class Export:
             if not self._reason:
                 raise
             raise ExportInTheWayError(self._reason) from None
+        finally:
+            self._scope = None  # it has the task, whose error may have this export
 
     def growth(self, total: int, in_use: int) -> int:
         """By how much the store's file has grown because of the export: by unused pages."""

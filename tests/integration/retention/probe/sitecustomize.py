@@ -7,6 +7,7 @@ import pkgutil
 import socket
 import sys
 import threading
+from pathlib import Path
 
 
 def _serve(listener):
@@ -22,6 +23,7 @@ def _listen():
     threading.Thread(target=_serve, args=[listener], daemon=True).start()
 
 
+sys.path.append(str(Path(__file__).parents[4]))  # a daemon leaves out its caller's folder
 gc.disable()
 gc.freeze = lambda: None  # it would hide objects from the search
 if "pykvd.daemon" in sys.orig_argv:  # its launcher closes all descriptors, and forks

@@ -3,6 +3,7 @@
 import asyncio
 import os
 import re
+import weakref
 from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path
@@ -18,7 +19,7 @@ from pykvd.store.mvcc.backend.export_spill import Receiver
 from pykvd.store.mvcc.backend.spool import Spool
 from pykvd.store.mvcc.errors import StoreDamagedError
 from pykvd.store.mvcc.integrity.verify import check_file
-from tests.harness.wait import wait_until
+from tests.harness.wait import eventually, wait_until
 from tests.unit.store.mvcc.disk import Disk
 
 
@@ -286,3 +287,17 @@ def test_an_lmdb_that_cannot_export_is_refused(tmp_path, monkeypatch, name, valu
     with pytest.raises(OSError, match=f"{fault}.*pip install"):
         open_storage(tmp_path, None, bootstrap=None, sync=False, post=print, on_failure=print)
     assert not list(tmp_path.iterdir())
+
+
+def test_it_does_not_keep_the_task_that_used_it(disk: Disk) -> None:
+    """A cancelled task keeps its frames, so the two would be a cycle."""
+
+    async def use():
+        async with disk.backend.export() as export:
+            return export, weakref.ref(asyncio.current_task())
+
+    async def check() -> None:
+        _export, task = await asyncio.create_task(use())
+        await eventually(lambda: task() is None, "the task to be freed", 5)
+
+    disk.run(check())
