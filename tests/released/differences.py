@@ -6,7 +6,13 @@ RENAMED: dict[str, str] = {}
 
 #: Tests that must fail, each with its reason: `FILE::TEST`, `FILE::TEST[CASE]`, or a `FILE` that
 #: cannot be imported. No program that was right may notice the difference.
-ACCEPTED: dict[str, str] = {}
+ACCEPTED: dict[str, str] = {
+    f"tests/integration/client/test_names.py::test_a_pair_of_names[{server}-{what}-below]": (
+        "a queue warns when it takes another queue's item"
+    )
+    for server in ("pykvd", "etcd")
+    for what in ("queue", "pqueue")
+}
 
 #: For a difference in one step of a test whose other steps should run: a file, a text in it, and
 #: what to put behind that text.
