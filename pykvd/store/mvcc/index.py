@@ -34,7 +34,7 @@ Slice = tuple[list[int], list[bytes], list[LiveEntry]]
 
 #: Bytes of the keys of a page, unless it has only one.
 PAGE_BYTES: Final = STEP * ITEM_BYTES
-#: The least number of creations and deletions to remember.
+#: The least number of creations and deletions to remember, unless they are compacted.
 CHURN_KEPT: Final = 50_000
 
 
@@ -131,6 +131,12 @@ class Index:
     def _forget_churn(self) -> None:
         self._churn_from = self._churn[-CHURN_KEPT - 1] >> MAIN_SHIFT
         del self._churn[:-CHURN_KEPT], self._churn_keys[:-CHURN_KEPT]
+
+    def forget_churn_until(self, revision: int) -> None:
+        """Forget the creations and deletions that only reads before `revision` need."""
+        self._churn_from = max(self._churn_from, revision)
+        end = bisect_left(self._churn, (revision + 1) << MAIN_SHIFT)
+        del self._churn[:end], self._churn_keys[:end]
 
     def turned_since(self, revision: int) -> list[bytes] | None:
         """The keys that were created or deleted after a revision, or None if it is too old."""

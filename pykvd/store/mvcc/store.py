@@ -461,6 +461,7 @@ class Store:
         if revision is None:
             revision = self.compact_revision
         self.swept_revision = max(self.swept_revision, revision)
+        self.index.forget_churn_until(revision)
         yield from self._remove_unindexed(records)  # left by a sweep that was stopped
         for step, _ in enumerate(self._compact_index(batch, revision), 1):
             yield False

@@ -4,7 +4,7 @@ import os
 import sys
 from contextlib import suppress
 
-#: Noise, expired tokens that wait for their sweep, and a segment of the log.
+#: Noise, tables that are emptied from time to time, and a segment of the log.
 #: Memory and disk are in MB.
 TOLERANCE = {
     "memory": 16,

@@ -8,8 +8,11 @@ lookup reads hundreds of kilobytes. So it is off, except during scans.
 import mmap
 import os
 from contextlib import suppress
+from functools import cache
 from pathlib import Path
 from threading import Lock
+from types import ModuleType
+from typing import Any
 
 from pykvd.common.optional import remedy, warn_once
 
@@ -40,6 +43,13 @@ class ReadAhead:
                 _advise(self.file, mmap.MADV_NORMAL if self._scans else mmap.MADV_RANDOM)
 
 
+@cache  # each CDLL is a reference cycle
+def _madvise(ctypes: ModuleType) -> Any:
+    call = ctypes.CDLL(None).madvise
+    call.argtypes = (ctypes.c_void_p, ctypes.c_size_t, ctypes.c_int)
+    return call
+
+
 def _advise(file: Path, advice: int) -> None:
     """Call madvise(2) for the map of a file, whose address py-lmdb does not expose."""
     try:
@@ -47,10 +57,8 @@ def _advise(file: Path, advice: int) -> None:
     except ImportError as error:
         warn_once("scans of a store that is not in memory are slow", remedy(error))
         return
-    madvise = ctypes.CDLL(None).madvise
-    madvise.argtypes = (ctypes.c_void_p, ctypes.c_size_t, ctypes.c_int)
     name = b" " + os.fsencode(os.path.realpath(file))  # `resolve` would give a held path again
     for line in Path("/proc/self/maps").read_bytes().splitlines():
         if line.endswith(name):
             start, end = (int(each, 16) for each in line.split()[0].split(b"-"))
-            madvise(start, end - start, advice)
+            _madvise(ctypes)(start, end - start, advice)

@@ -7,7 +7,7 @@ from types import FunctionType, ModuleType
 import pytest
 
 from pykvd.store.mvcc.index import CHURN_KEPT
-from tests.unit.store.mvcc.disk import Disk
+from tests.unit.store.mvcc.disk import Disk, put_alone
 
 #: `Index` forgets the keys of so many rounds at a time.
 CYCLE = 5
@@ -57,3 +57,15 @@ def assert_memory_levels_off(churn_kept):
 def test_memory_levels_off():
     """The quick case is in test_growth.py: it patches a constant, which compiled code ignores."""
     assert_memory_levels_off(CHURN_KEPT)
+
+
+def test_a_sweep_forgets_the_keys_that_came_before_its_revision() -> None:
+    disk = Disk()
+    try:
+        for key in (b"2", b"3", b"4"):
+            put_alone(disk.store, key, b"")
+        list(disk.store.sweep(100, revision=3))
+        assert disk.store.index.turned_since(2) is None
+        assert disk.store.index.turned_since(3) == [b"4"]
+    finally:
+        disk.remove()
