@@ -9,7 +9,7 @@ import pytest
 from pykvd.store.mvcc.index import CHURN_KEPT
 from tests.unit.store.mvcc.disk import Disk, put_alone
 
-#: `Index` forgets the keys of so many rounds at a time.
+#: Without compactions, `Index` would forget the keys of so many rounds at a time.
 CYCLE = 5
 
 
@@ -49,7 +49,7 @@ def assert_memory_levels_off(churn_kept):
     finally:
         disk.remove()
     first, filled, later = sizes
-    assert filled > 1.5 * first
+    assert filled < 1.5 * first
     assert later < 1.03 * filled
 
 
