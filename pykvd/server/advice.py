@@ -122,7 +122,8 @@ def _after_stop(config: Config, error: ForgottenError) -> str:
     if error.cause is Cause.CLONE:
         return (
             f"to add this machine as a new member, with a --name of its own: "
-            f"{_entering(config, members, None)}; to make it a separate cluster, {FORCE_ADVICE}"
+            f"{_entering(config, members, None)}; to make it a separate cluster, give it its own "
+            f"--join and --backup-to, {FORCE_ADVICE}"
         )
     otherwise = _FROM_SURVIVOR
     if error.cause is Cause.OLD_COPY:
@@ -186,14 +187,17 @@ def beside_cluster(config: Config, other: MemberState, *, has_keys: bool) -> dic
 
 def beside_successor(config: Config, other: MemberState) -> str:
     """Says that the cluster of `other` has removed this member by force, and both ways out."""
-    directory = directory_of(config)
-    kept, _ = directory.paths_aside()
-    back = f" (if --join has set them aside, first move {kept} back)" if config.join else ""
+    joining, back = f"stop this member, {_entering(config, other.members, None)}", ""
+    if config.join:
+        directory = directory_of(config)
+        kept, _ = directory.paths_aside()
+        joining = f"unless it rejoins by itself, {joining}"
+        back = f" (if this member has rejoined, {kept} must first replace {directory.member})"
     return (
         f"{other.describe()} has forced a new cluster; way out: to keep that cluster, and lose "
-        f"the writes that it lacks: stop this member, {_entering(config, other.members, None)}; to "
-        "keep this member's cluster instead: stop the members of the other, and start those of "
-        f"this one on their data{back}"
+        f"the writes that it lacks: {joining}; to keep this member's cluster instead: stop the "
+        "members of the other, move their data directories away, and start the members of this "
+        f"one on their data{back}"
     )
 
 

@@ -69,6 +69,15 @@ def test_a_replaced_host_that_is_cut_off_joins_no_other_cluster():
         first.check()
 
 
+def test_a_cluster_still_warns_of_its_copy_after_a_real_recovery():
+    with production() as first:
+        copy = first.forced_clone(first.members[0])
+        first.check()
+        _, survivor = recover(first.site, moves=False)
+        assert copy.url in survivor.node.event_log.warning()
+        first.site.await_one_cluster()
+
+
 def test_a_wiped_leader_waits_for_the_election_instead_of_joining_another_cluster():
     with production(listed=5) as first:
         first.forced_clone(first.members[0])

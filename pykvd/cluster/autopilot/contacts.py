@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from pykvd.cluster.autopilot.relations import (
-    descends_from,
+    has_common_past,
     is_another_cluster,
     is_apart,
 )
@@ -76,9 +76,6 @@ class Contacts:
 
     def calling_copies(self, own: MemberState) -> list[MemberState]:
         """The members of copies of this cluster, or of the original of this copy."""
-        return [
-            other
-            for _, other in self._apart.values()
-            for copy, original in ((other, own), (own, other))
-            if descends_from(copy, original) and copy.identity in own.copies
-        ]
+        others = (each for _, each in self._apart.values() if each.identity != own.identity)
+        related = (each for each in others if has_common_past(own, each))
+        return [each for each in related if {own.identity, each.identity} & {*own.copies}]

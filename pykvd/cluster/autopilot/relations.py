@@ -61,6 +61,11 @@ def descends_from(later: MemberState, earlier: MemberState) -> bool:
     return earlier.identity != later.identity and earlier.identity in later.former
 
 
+def has_common_past(own: MemberState, other: MemberState) -> bool:
+    """Whether two clusters began as one."""
+    return any({own.identity, *own.former} & {other.identity, *other.former})
+
+
 def is_in_place(own: MemberState, other: MemberState, heard: PeerReports) -> bool:
     """Whether `other` answers where this member's cluster has that id, and so is no copy."""
     urls = own.member(other.member_id).peer_urls
@@ -127,5 +132,4 @@ def is_stranger(other: MemberState, token: str) -> bool:
 
 def is_joinable(own: MemberState, other: MemberState) -> bool:
     """Whether another cluster is neither a stranger nor from the same data as this one."""
-    shared = {own.identity, *own.former} & {other.identity, *other.former} - {""}
-    return not (shared or is_stranger(other, own.token))
+    return not (has_common_past(own, other) or is_stranger(other, own.token))

@@ -103,8 +103,12 @@ def test_an_old_member_names_the_forced_cluster_and_both_ways_work(site, kept):
     if kept == "new":
         site.assert_works()
     else:
+        assert "move their data directories away" in said
         survivor.stop()
+        survivor.wipe()
         site.run(*others)
+        survivor.spawn()
+        assert survivor.wait_exit() == 1
         assert get(others[0], b"key0") == b"value"
 
 
