@@ -19,7 +19,7 @@ from pykvd.client import errors
 from pykvd.client.core import methods
 from pykvd.client.core.engine import prefix_of
 from pykvd.client.core.misuse import quoted
-from pykvd.client.core.origins import origin_of, set_origin
+from pykvd.client.core.origins import guarded_key, origin_of, resolved, set_origin
 from pykvd.client.core.steps import mapped
 from pykvd.client.inputs import arguments, requests
 from pykvd.client.services import expiring
@@ -204,8 +204,10 @@ def delete(
 
 def nested(txn: Draft) -> Operation:
     """A transaction inside of another, whose namespace it uses; its response is a TxnResult."""
-    operation = rpc.RequestOp(request_txn=txn.request)
-    if (namespace := txn._namespace()) is not None:
+    request = txn.request
+    operation = rpc.RequestOp(request_txn=request)
+    has_keys = request.success or request.failure or not all(map(guarded_key, request.compare))
+    if has_keys and (namespace := txn._namespace()) is not None:
         set_origin(operation, namespace)
     return operation
 
@@ -305,10 +307,12 @@ class Draft:
         self._is_committed = False
 
     def _commit(self, engine: Engine, timeout: Duration | None) -> Plan[TxnResult]:
-        request = rpc.TxnRequest()
-        request.CopyFrom(self.request)  # the program may extend it before the answer comes
-        if not engine.namespace:  # a namespace needs the marks of `origins`, and removes them
-            request.DiscardUnknownFields()
+        # A copy, because the program may extend it before the answer comes.
+        if engine.namespace:  # which reads the marks of `origins` itself
+            request = rpc.TxnRequest()
+            request.CopyFrom(self.request)
+        else:
+            request = resolved(self.request)
         self._is_committed = True
         return commit(engine, request, timeout)
 

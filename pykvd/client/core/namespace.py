@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from pykvd.client.core.origins import origin_of
+from pykvd.client.core.origins import guarded_key
 from pykvd.common.etcd.keyrange import FROM_KEY, prefix_end
 
 if TYPE_CHECKING:
@@ -49,13 +49,15 @@ class Namespace:
         """Add the prefix to the key of a Put."""
         request.key = self.enter(request.key)
 
-    def enter_txn(self, request: rpc.TxnRequest, *, skip_guards: bool = False) -> None:
+    def enter_txn(self, request: rpc.TxnRequest, *, reads_guards: bool = False) -> None:
         """Add the prefix to all keys of a transaction.
 
-        `skip_guards` spares those of `held()`, which are complete. A proxy must not allow that.
+        `reads_guards` gives those of `held()` their own prefix. A proxy must not allow that.
         """
         for compare in request.compare[:]:
-            if not skip_guards or origin_of(compare) is None:
+            if reads_guards and (key := guarded_key(compare)):
+                compare.key = key
+            else:
                 self.enter_range(compare)
         for operation in request.success[:] + request.failure[:]:
             match operation.WhichOneof("request"):
@@ -66,7 +68,7 @@ class Namespace:
                 case "request_put":
                     self.enter_put(operation.request_put)
                 case "request_txn":
-                    self.enter_txn(operation.request_txn, skip_guards=skip_guards)
+                    self.enter_txn(operation.request_txn, reads_guards=reads_guards)
 
     def leave(self, pairs: Iterable[kvpb.KeyValue | pb.DeletedKey]) -> None:
         """Remove the prefix."""

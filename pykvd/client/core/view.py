@@ -65,7 +65,7 @@ class _View:
         elif isinstance(entered, rpc.PutRequest):
             self.namespace.enter_put(entered)
         elif isinstance(entered, rpc.TxnRequest):
-            self.namespace.enter_txn(entered, skip_guards=True)
+            self.namespace.enter_txn(entered, reads_guards=True)
             entered.DiscardUnknownFields()  # the marks of `origins`
         else:
             return request  # the caller may change it between attempts

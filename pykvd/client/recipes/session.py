@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Generic, Protocol, TypeVar
 
 from pykvd.client import errors
 from pykvd.client.core.engine import prefix_of
-from pykvd.client.core.origins import set_origin
+from pykvd.client.core.origins import set_guard
 from pykvd.client.inputs import arguments
 from pykvd.client.services import expiring, leases
 from pykvd.client.services.cancellation import bounded, undo
@@ -92,9 +92,7 @@ class Session(Generic[L]):
 
     def guard(self, condition: Condition) -> Condition:
         """Make a condition on the recipe's key mean that key in any client's transaction."""
-        if prefix := prefix_of(self.engine):
-            condition.key = prefix + condition.key
-        set_origin(condition, prefix)
+        set_guard(condition, prefix_of(self.engine))
         return condition
 
     def begin(self, deadline: float | None) -> Plan[L]:

@@ -37,6 +37,16 @@ def test_a_guard_means_its_own_key_everywhere(client, name, what, prefix):
     assert verdicts(client, guard) == verdicts(client, holder.held()) == {False}
 
 
+def test_a_program_may_read_the_key_of_a_guard_and_add_the_prefix_itself(client, name):
+    shop = client.namespace("shop/")
+    with shop.lock(name) as lock:
+        guard = lock.held()
+        assert shop.get(guard.key)
+        assert client.txn().then(nested(shop.txn().when(guard))).commit().responses[0].succeeded
+        guard.key = b"shop/" + guard.key
+        assert client.txn().when(guard).commit()
+
+
 def test_the_guard_of_a_term_in_another_client(client, server, name):
     with Client(server.endpoint) as leader:
         shop = leader.namespace("shop/")
