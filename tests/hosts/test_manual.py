@@ -242,7 +242,7 @@ def test_slips_are_undone(site: Site) -> None:
     site.run("mv pykvd-cluster lost; sed -i s/pykvd-cluster/lost/ lost/users/shop/env")
     assert "hosts recover" in site.run(START, status=1)
     site.run("rm -r pykvd-cluster")
-    assert not restarted(site.run(recover + sample("recovery.md", "--user-cert")))
+    assert not restarted(site.run(recover + sample("recovery.md", "--user-cert shop\n")))
     assert "newest" in site.run(GREETING.replace("pykvd-cluster", "lost"))
     with writing(site):
         site.run(RENEW + sample("certificates.md", "--drop-old-ca"))
