@@ -245,8 +245,8 @@ $(VENV)/.test: $(VENV)/.python pyproject.toml constraints.txt
 
 $(VENV)/.dev: $(VENV)/.python pyproject.toml constraints.txt
 	$(INSTALL) --editable '.[dev]'
-	@# Apart, because in the environment it would patch every process.
-	$(INSTALL) --upgrade --no-deps --target $(VENV)/apart pip-system-certs
+	@# Apart: the first would patch every process, and other packages would import the second.
+	$(INSTALL) --upgrade --no-deps --target $(VENV)/apart pip-system-certs eventlet
 	@touch $(VENV)/.run $(VENV)/.test $(VENV)/.docs $@
 
 $(VENV)/.docs: $(VENV)/.python pyproject.toml constraints.txt

@@ -9,7 +9,8 @@ from tests.harness.certificates import CertificateAuthority
 from tests.integration.tls.processes import key_flags, secure
 
 EVENTLET = """
-import warnings
+import sys, warnings
+sys.path.append(sys.prefix + "/apart")  # where the Makefile installs it
 with warnings.catch_warnings(action="ignore"):  # it calls itself deprecated
     import eventlet
 eventlet.monkey_patch()
