@@ -82,12 +82,14 @@ class Production:
 
     def cold_forced_clone(self, original: Machine) -> Machine:
         """It serves before any member starts, and the original comes last."""
-        for machine in self.members:
+        # To a host that waits without data, this looks like a recovery until the clusters meet.
+        waiting = [each for each in self.site.visitors if each.is_on and not each.disk.has_data]
+        for machine in (*self.members, *waiting):
             machine.stop()
         copy = self.copy_of(original)
         copy.start(forced=True)
         self.copies.append(copy)
-        for machine in sorted(self.members, key=lambda each: each is original):
+        for machine in (*sorted(self.members, key=lambda each: each is original), *waiting):
             self.site.wait(5.0)
             machine.start()
         return copy
