@@ -200,7 +200,7 @@ class SplitBrainGuard:
 
     def _is_due(self, asked: float) -> bool:
         """Whether anything may have changed at the addresses since the round at `asked`."""
-        has_neighbour = self._contacts.has_others or self._event_log.warning()
+        has_neighbour = self._contacts.has_others or self._event_log.calling_clusters
         if has_neighbour or self._unmet_urls() or self._missing_urls():
             return True
         if not (self._config.join and self._survey and self._peers.network):
