@@ -52,6 +52,9 @@ def use_keys(client):
     assert client.increment("a") == 2
     assert len(client.get_many(["a", "b"])) == client.count("a", "c") == 2
     assert list(client.scan("a", "c")) == client.range("a", "c").kvs
+    scan = client.scan("a", "c")
+    (scan.aclose if KIND == "async" else scan.close)()
+    assert not list(scan)
     assert client.txn().when(version("a") > 0).then(put("a", "3")).commit()
     client.delete("b")
     assert client.history("b")
