@@ -206,7 +206,7 @@ def test_a_rollback_to_the_time_before_the_first_backup_is_noticed(tmp_path):
 
 
 def test_a_store_says_that_its_earlier_backups_are_not_there(site, caplog):
-    assert not [each for each in caplog.get_records("setup") if "earlier backups" in each.msg]
+    assert not any("earlier backups" in str(each.msg) for each in caplog.get_records("setup"))
     (site.home / "archive").rename(site.home / "not mounted")
     with site.serving("one"):
         wait_until(lambda: "lacks this store's earlier backups" in caplog.text, "the warning", 20)

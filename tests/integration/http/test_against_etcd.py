@@ -95,6 +95,7 @@ STEPS: list[tuple[str, Any]] = [
     *(("kv/put", body) for body in PUT),
     *(("kv/range", body) for body in RANGE),
     *(("kv/txn", body) for body in TXN),
+    ("lease/keepalive", {"ID": "7777"}),  # so that no second ends between the next two answers
     ("lease/timetolive", {"ID": "7777", "keys": True}),
     ("kv/lease/timetolive", {"ID": "1"}),
     ("lease/leases", {}),
