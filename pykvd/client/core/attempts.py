@@ -14,6 +14,7 @@ from pykvd.client.transport import CallError, decode
 from pykvd.common.etcd.errors import FINAL_REFUSALS
 from pykvd.common.etcd.methods import IDENTIFIED
 from pykvd.common.hints import WAIT_FOR_SERVER
+from pykvd.common.platforms import TIMER_SLACK_S
 from pykvd.common.status import ANSWER_DROPPED, FORGOTTEN, Code
 from pykvd.pb import rpc_pb2 as rpc
 
@@ -222,7 +223,8 @@ class Attempts:
             self._logged_in = engine.forget_token(token)
             return None
         self._logged_in = False  # a server that restarts forgets its tokens
-        if failure.code != Code.DEADLINE_EXCEEDED:
+        # An attempt that the deadline has cut short says less than an earlier one.
+        if failure.code != Code.DEADLINE_EXCEEDED and now < self.deadline - TIMER_SLACK_S:
             self._reason = error
         if endpoint not in self._tried:
             self._tried += (endpoint,)

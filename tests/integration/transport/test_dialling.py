@@ -161,6 +161,19 @@ def test_a_call_ends_while_its_one_look_up_hangs(dns, port, way, dial):
     assert len(dns.asked) <= 1
 
 
+@pytest.mark.parametrize("way", [blocking, asynchronous])
+def test_a_look_up_that_the_deadline_cuts_short_hides_no_earlier_failure(dns, way, monkeypatch):
+    def deny_once(*arguments, **options):
+        if dns.asked:
+            dns.answering.clear()
+        return dns.forward(*arguments, **options)
+
+    dns.answer = socket.EAI_NONAME
+    monkeypatch.setattr(socket, "getaddrinfo", deny_once)
+    with pytest.raises(EtcdError, match="no such host in DNS"):
+        way(dns.name, free_port(), timeout=2, times=Times(dial=9))
+
+
 def test_a_name_that_has_moved_or_is_deleted(dns, port, monkeypatch):
     monkeypatch.setattr("pykvd.common.sockets.resolving.FRESH_WAIT_S", 60)
     peer(dns.name, port)
