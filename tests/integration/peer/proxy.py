@@ -24,6 +24,7 @@ class Proxy:
         self.cut_behind: bytes | None = None
         self.damage_at: int | None = None
         self.sides: set[_Side] = set()
+        self.dials: list[asyncio.Task[None]] = []
 
     @property
     def url(self) -> str:
@@ -36,6 +37,7 @@ class Proxy:
 
     async def __aexit__(self, *error: object) -> None:
         await self._listener.__aexit__(None, None, None)
+        await asyncio.gather(*self.dials)
         while self.sides:
             self.cut()
             await asyncio.sleep(0)
@@ -99,7 +101,8 @@ class _Front(_Side):
         super().connection_made(transport)
         self.proxy.connections += 1
         self._early = b""  # a loop may read whatever connection_made asks for
-        self._dial = asyncio.ensure_future(self._connect())
+        # Never cancelled: uvloop would close the new side without calling `connection_lost`.
+        self.proxy.dials.append(asyncio.create_task(self._connect()))
 
     async def _connect(self) -> None:
         try:
@@ -110,11 +113,11 @@ class _Front(_Side):
             self.transport.abort()
             return
         self.other.other = self
-        self.other.transport.write(self._early)
-
-    def connection_lost(self, exc: Exception | None) -> None:
-        self._dial.cancel()
-        super().connection_lost(exc)
+        if self.transport.is_closing() or self.other.transport.is_closing():
+            self.transport.abort()
+            self.other.transport.abort()
+        else:
+            self.other.transport.write(self._early)
 
     def data_received(self, data: bytes) -> None:
         proxy = self.proxy
