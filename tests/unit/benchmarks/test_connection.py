@@ -9,7 +9,7 @@ from itertools import count
 import pytest
 
 from benchmarks import frames
-from benchmarks.closed_loop import CallSource, ClosedLoop, Share, check_streams
+from benchmarks.closed_loop import ClosedLoop, Recorder, Share, check_streams
 from benchmarks.connection import Connection, call, connect
 from benchmarks.errors import BenchmarkError, CallError
 from benchmarks.headers import Method
@@ -95,12 +95,19 @@ async def test_call_returns_the_reply() -> None:
 
 
 @pytest.mark.parametrize("source", [put_calls, put_calls_with_deadline])
-async def test_closed_loop_counts_every_answer(source: Callable[[Share], CallSource]) -> None:
+async def test_closed_loop_counts_every_answer(source, monkeypatch) -> None:
+    # The measured time ends after 900 answers, however slow the machine is.
+    def record(self, sent_ns, now_ns, real=Recorder.record):
+        real(self, sent_ns, now_ns)
+        if self.replies == 900:
+            self.end_ns = 0
+
+    monkeypatch.setattr(Recorder, "record", record)
     async with listening_on_loop(Responder) as port:
         # 300 callers of 300 bytes outgrow the connection's first window of 65 535.
-        outcome = await ClosedLoop(300, 1, source)(share(port, 0.2))
+        outcome = await ClosedLoop(300, 1, source)(share(port, 60))
 
-    assert outcome.latencies.count >= 300
+    assert outcome.latencies.count == 900
     assert 0 < outcome.latencies.percentile(50) <= outcome.latencies.percentile(99)
 
 
