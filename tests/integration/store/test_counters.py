@@ -16,6 +16,9 @@ from pykvd.client.wire import shared
 from pykvd.net.transport.frames import MAX_STREAM_ID
 from pykvd.server.workers import channel
 from pykvd.server.workers.front import Front
+from pykvd.store.apply.receipts import Receipts
+from pykvd.store.auth.store import AuthStore
+from pykvd.store.wal.log import Wal
 from tests.harness import eventually
 from tests.integration.cluster.together import together
 
@@ -99,6 +102,38 @@ def test_revisions(tmp_path, limit):
         client.compact(limit)
     with pykvd.serve(config, port=0) as server, server.client() as client:
         assert client.get("k", revision=limit).value == b"3"
+
+
+@pytest.mark.parametrize("limit", LIMITS)
+def test_receipts_auth_revisions_and_log_segments(tmp_path, monkeypatch, limit):
+    def age(kind, counter):
+        def load(self, *tables, real=kind.load):
+            real(self, *tables)
+            setattr(self, counter, limit - 2)
+
+        aged.setattr(kind, "load", load)
+
+    def start_segment(self, sequence, real=Wal._start_segment):
+        real(self, sequence or limit)
+
+    config = pykvd.Config(data_dir=str(tmp_path), bcrypt_cost=4)
+    with monkeypatch.context() as aged:
+        age(Receipts, "count")
+        age(AuthStore, "revision")
+        aged.setattr(Wal, "_start_segment", start_segment)
+        with pykvd.serve(config, port=0) as server, pykvd.Client(server.endpoint) as client:
+            assert write_and_watch(client) == list(range(2, 10))
+            client.auth.add_role("root")
+            client.auth.add_user("root", "secret")
+            client.auth.grant_role("root", "root")
+            client.auth.enable()
+    assert [*tmp_path.rglob(f"{limit:016x}-*.wal")]
+    with (
+        pykvd.serve(config, port=0) as server,
+        pykvd.Client(server.endpoint, user="root", password="secret") as client,
+    ):
+        assert write_and_watch(client) == list(range(10, 18))
+        assert client.auth.status().revision > limit
 
 
 @pytest.mark.one_in_ci
