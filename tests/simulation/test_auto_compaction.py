@@ -2,6 +2,7 @@
 
 import asyncio
 from contextlib import contextmanager
+from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
@@ -24,11 +25,11 @@ class WrittenEverySecond:
     """
 
     is_leader = True
+    directory = Path("/nonexistent")
     migration = SimpleNamespace(active=False)
 
     def __init__(self, earlier: int = 0, down: int = 0) -> None:
         self._scheduler = Scheduler()
-        self._loop = ProcessLoop(self._scheduler, rate=1.0, offset=0.0, stepped=lambda: None)
         self.compactions: list[tuple[int, int]] = []
         self.machine, self.timeline, self.clock_error = self, Timeline(), 0
         self._first = 1 + earlier // 60
@@ -52,10 +53,11 @@ class WrittenEverySecond:
     def running(self, retention: int, **options):
         """Yields a function that runs it up to a second after its start."""
         compactor = AutoCompactor(self, self, self, "periodic", retention, **options)
-        self._loop.run(compactor.start)
-        self._loop.run(lambda: asyncio.create_task(compactor.resume()))
+        loop = ProcessLoop(self._scheduler, rate=1.0, offset=0.0, stepped=lambda: None)
+        loop.run(compactor.start)
+        loop.run(lambda: asyncio.create_task(compactor.resume()))
         yield self._scheduler.run
-        self._loop.kill()
+        loop.kill()
 
 
 @pytest.mark.parametrize(
@@ -112,3 +114,23 @@ def test_a_clock_that_is_set_drops_nothing_young(at_start, later):
         node.clock_error = later * HOUR
         run(3 * HOUR + 1)
     assert node.compactions == [(3 * HOUR, 61)]
+
+
+@pytest.mark.parametrize("minutes", [1, 7, 600])
+def test_a_retention_beyond_the_stored_times_survives_restarts(minutes, tmp_path, monkeypatch):
+    async def at_once(work):
+        work()
+
+    monkeypatch.setattr("pykvd.cluster.maintenance.autocompaction.in_thread", at_once)
+    monkeypatch.setattr("pykvd.store.mvcc.timeline.MAX_SAMPLES", 120)
+    node, retention = WrittenEverySecond(), 12 * HOUR
+    node.directory = tmp_path
+    for start in range(0, 30 * HOUR, minutes * 60):
+        with node.running(retention) as run:
+            for second in range(start + 60, start + minutes * 60 + 1, 60):
+                run(second)
+                node.timeline.note(node.time_ns(), node.store.revision - 1)
+                node.timeline.forget(node.store.compact_revision)
+    assert all(second - revision >= retention for second, revision in node.compactions)
+    assert node.store.compact_revision > 30 * HOUR - retention - 2.5 * HOUR
+    assert len((tmp_path / "old-times").read_text().splitlines()) <= 12

@@ -12,9 +12,11 @@ from pykvd.cluster.node.write.proposals import Proposals
 from pykvd.common import clocks
 from pykvd.common.etcd.errors import RpcError
 from pykvd.common.logs import get_logger
+from pykvd.common.threads import in_thread
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.store.apply.applier import Applier
 from pykvd.store.apply.commands import Command
+from pykvd.store.datadir.old_times import OldTimes
 from pykvd.store.mvcc.errors import UncertainTimeError
 from pykvd.store.mvcc.timeline import EMPTY
 
@@ -55,6 +57,7 @@ class AutoCompactor(PeriodicTask):
         self._interval = interval
         self._is_urgent = is_urgent
         self._mode = mode
+        self._old_times = OldTimes(local.directory)
         #: After `resume`: the revision to compact to by the stored times, once this member leads.
         self._overdue: int | None = None
 
@@ -89,9 +92,21 @@ class AutoCompactor(PeriodicTask):
         with suppress(UncertainTimeError):
             then = max(0, time_ns - int(self._retention * 1e9))
             revision = self._applier.timeline.revision_at(then, newest, now)
-            if revision and revision > EMPTY:
+            if revision is None:
+                revision = self._old_times.revision_at(then)
+            if revision > EMPTY:
                 return revision
         return 0
+
+    async def _keep_old_times(self) -> None:
+        """A busy store's timeline may be shorter than the retention."""
+        sample = self._applier.timeline.next_to_go()
+        if sample and self._old_times.is_due(sample[0]):
+            compacted = self._applier.store.compact_revision
+            try:
+                await in_thread(lambda: self._old_times.note(*sample, compacted=compacted))
+            except OSError as error:
+                _log.warn("cannot save the times of old revisions", error=str(error))
 
     async def _periodic(self) -> None:
         """Compact every retention period, at most hourly, to the revision of a retention ago."""
@@ -102,6 +117,7 @@ class AutoCompactor(PeriodicTask):
         started, ticks = clock(), 0
         while True:
             samples.append(self._applier.store.revision)
+            await self._keep_old_times()
             await asyncio.sleep(interval)
             ticks += 1
             if len(samples) == samples.maxlen:

@@ -159,6 +159,14 @@ class Timeline:
         self._breaks = [each - kept_from for each in self._breaks if each > kept_from]
         return self._remove(0, kept_from)
 
+    def next_to_go(self) -> tuple[int, int] | None:
+        """If the timeline is full, its oldest time and revision, unless clocks disagree on them."""
+        if len(self._times) < MAX_SAMPLES or self._times[0] in self._vague:
+            return None
+        if self._breaks and not self._disputed(self._breaks[0])[0]:
+            return None
+        return self._times[0], self._revisions[0]
+
     def revision_at(self, time_ns: int, newest: int, now_ns: int) -> int | None:
         """The newest revision at that time, `newest` being the one at `now_ns`.
 
