@@ -2,6 +2,7 @@
 
 import pytest
 
+from pykvd import backup
 from tests.harness.models import new_seeds, seeds
 from tests.simulation.simulator.archive_accidents import (
     ACCIDENTS,
@@ -27,6 +28,26 @@ def test_the_past_of_a_rolled_back_store_does_not_hide_a_retired_timeline():
 
 def test_a_clone_that_stops_during_its_snapshot_takes_it_back():
     assert run_accidents(7530644, ["rollback_to_a_restore", "brief_clone"])
+
+
+@pytest.mark.parametrize(("was_larger", "meetings"), [(False, 1), (True, 1), (False, 2)])
+def test_a_clone_with_a_new_identity_does_not_replace_its_original(was_larger, meetings):
+    with site_of(0) as site:
+        if was_larger:
+            site.production.shrink()
+        site.copy(site.staging.directory)
+        site.production.stop()  # so it answers no link
+        written, site.is_out = set(site.writers), True
+        site.staging.start()
+        for _ in range(meetings):
+            site.staging.meet_original()
+        site.wait(1.0)
+        site.is_out = False
+        site.wait(4 * EVERY)
+        with pytest.raises(backup.ArchiveError, match=f"forked from {site.production.timeline}"):
+            backup.read(site.place)
+        assert written <= site.writers.keys()
+        assert not backup.verify(site.place).problems
 
 
 @pytest.mark.parametrize("pause", [0.5, 2 * EVERY])

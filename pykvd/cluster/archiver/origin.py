@@ -1,15 +1,19 @@
 """Works out the links that a leader records about its store when it begins to archive."""
 
+from itertools import pairwise
+
 from pykvd.cluster.archiver.losses import find_continuable, has_all_of
 from pykvd.cluster.archiver.marks import OPEN
 from pykvd.cluster.archiver.own_history import find_own, histories_like, own_histories
 from pykvd.cluster.archiver.parts import Parts
 from pykvd.common.logs import get_logger
+from pykvd.store.apply.cluster_state import is_split_from
 from pykvd.store.archive import PARENT_KEY, REPLACED_KEY
 from pykvd.store.archive.catalog import Catalog
 from pykvd.store.archive.history import RestorableHistory
 from pykvd.store.archive.links import Link, LinkKind
 from pykvd.store.archive.names import History
+from pykvd.store.archive.succession import Histories
 from pykvd.store.membership import cluster_id
 from pykvd.store.mvcc.tables import META_TABLE
 
@@ -68,14 +72,16 @@ class Origin:
                 "the archive lacks this store's earlier backups, and cannot show a rollback",
                 advice="unless --backup-to is a new place, stop the server and mount the archive",
             )
-        histories = self._catalog.histories
         backend, former = self._source.applier.store.backend, self._source.applier.cluster.former
         meta = dict(await backend.read(lambda environment: environment.table(META_TABLE)))
         of_format_1 = histories_like(self._catalog, History(self._history.cluster_id, 0, 1))
-        forced = [e for identity in former for e in histories[::-1] if e.id.identity == identity]
+        forced, shared = self._of_former_identities(former)
         is_restored = PARENT_KEY in meta or REPLACED_KEY in meta
         if forced:
             await self._forced(forced)
+        elif shared:
+            self._link(LinkKind.SPLIT, *shared)
+            return
         elif is_restored:
             self._restored(meta)
         if not self.parent and (upgraded := await find_own(self._parts, of_format_1)):
@@ -85,6 +91,18 @@ class Origin:
         elif not self.parent:
             self._link(LinkKind.MEMBERS, *self._with_same_ids())
         self._link_members({self._history.cluster_id})
+
+    def _of_former_identities(self, former: tuple[str, ...]) -> tuple[Histories, Histories]:
+        """The histories that this store has left by force, and those before its last split."""
+        forced: Histories = []
+        has_split = False
+        for later, earlier in pairwise((self._history.identity, *former)):
+            found = [e for e in self._catalog.histories[::-1] if e.id.identity == earlier]
+            has_split |= is_split_from(later, earlier)
+            if has_split and found:
+                return forced, found
+            forced += found
+        return forced, []
 
     def _follows(self, kind: LinkKind, parent: RestorableHistory | None) -> None:
         self.parent = parent.id.number if parent else 0

@@ -11,7 +11,7 @@ from pykvd.common.levels import HIGHEST
 from pykvd.common.logs import get_logger
 from pykvd.common.logs.repeats import Repeats
 from pykvd.pb import rpc_pb2 as rpc
-from pykvd.store.apply.cluster_state import identity_request
+from pykvd.store.apply.cluster_state import identity_request, split_identity
 from pykvd.store.apply.commands import Command
 from pykvd.store.datadir.committer import Committer
 
@@ -44,7 +44,7 @@ class Publisher:
 
     async def replace_identity(self) -> None:
         """Make a lone member's cluster another one than that of its clone."""
-        identity = random_identity(self._local.machine.rng)
+        identity = split_identity(self._local.identity, random_identity(self._local.machine.rng))
         await self._publish(identity_request(identity, replaces=True))
         await self._committer.flush()
 

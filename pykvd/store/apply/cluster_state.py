@@ -20,6 +20,19 @@ def identity_request(identity: str, *, replaces: bool = False) -> rpc.Member:
     return rpc.Member(ID=NO_MEMBER, name=identity, isLearner=replaces)
 
 
+def split_identity(former: str, fresh: str) -> str:
+    """The identity of a lone member that has met its clone: it keeps the second half of `former`.
+
+    That records the reason, because --force-new-cluster replaces both halves.
+    """
+    return fresh[:16] + (former or fresh)[16:]
+
+
+def is_split_from(identity: str, former: str) -> bool:
+    """Whether `split_identity` has made an identity from the one before it."""
+    return identity[16:] == former[16:]
+
+
 class ClusterState:
     """`changed` is called after every change."""
 
@@ -28,7 +41,7 @@ class ClusterState:
         self.level = Level.BASE
         #: 32 hex digits, or empty.
         self.identity = ""
-        #: The identities that --force-new-cluster has replaced.
+        #: The identities that --force-new-cluster or a split has replaced, the latest first.
         self.former: tuple[str, ...] = ()
         #: A part of the identity, for tickets (ADR 20); 0 below level 4.
         self.epoch = 0

@@ -28,7 +28,7 @@ class LinkKind(StrEnum):
     BEHIND = "behind"
     """It was started on an older copy of the earlier store."""
     SPLIT = "split"
-    """It left the earlier history, because another store wrote there too."""
+    """It left the earlier history, because another store wrote there too, or met its clone."""
     RETIRED = "retired"
     """The user has put it in the place of the earlier store."""
     CONTINUED = "continued"
@@ -39,7 +39,7 @@ class LinkKind(StrEnum):
     """It has waited since `time_ns` to prune, and stopped. The next leader removes this link."""
 
 
-#: The kinds after which two histories have one identity.
+#: The kinds after which two copies of one store may both run.
 COPIES = (LinkKind.BEHIND, LinkKind.SPLIT)
 _LINK = re.compile(
     rf"link-{BACKUP_LINK}-({'|'.join(LinkKind)})-([0-9a-f]{{8}})-([0-9a-f]{{8}})"

@@ -30,6 +30,7 @@ from pykvd.server.bootstrap import new_cluster
 from pykvd.server.wiring import source_of
 from pykvd.store.archive.objects import Archive
 from pykvd.store.archive.stores import DirectoryStore
+from pykvd.store.membership import Action, Member
 from pykvd.store.wal.filesystem import OsFileSystem
 from tests.simulation.simulator.clocks import right_time
 from tests.simulation.simulator.disk import Disk, DiskSpeed, SimulatedWalWriter
@@ -133,6 +134,16 @@ class Server:
 
     def add_role(self, name):
         self._do(partial(propose, self._node, rpc.AuthRoleAddRequest(name=name)))
+
+    def shrink(self):
+        """Add a member and remove it."""
+        learner = Member(7, "", ("http://127.0.0.1:1",), is_learner=True)
+        for action in Action.ADD, Action.REMOVE:
+            self._do(partial(self._node.reconfigurer.change, action, learner))
+
+    def meet_original(self):
+        """As a lone clone does whose --join reaches its original."""
+        self._do(self._node.publisher.replace_identity)
 
     def stop(self):
         if self.is_running:
