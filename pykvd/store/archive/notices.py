@@ -41,6 +41,8 @@ def of_loss(
     return Notice(
         f"the store of timeline {history.id.short} {origin}, and lacks "
         f"the data of timeline {' and '.join(map(catalog.describe, lost))}",
+        "if the store that wrote the data still runs, this report ends at its next check; "
+        "if it was a clone or a rehearsal, restore nothing and accept the loss; "
         "to restore them, stop the server and run (in a cluster on all members, each with its "
         f"--name, --initial-cluster and --initial-advertise-peer-urls) {restores}, "
         "which sets the present data aside; to accept the loss, run "

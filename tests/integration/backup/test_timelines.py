@@ -143,6 +143,19 @@ def test_a_copy_that_ran_without_writes_is_no_loss(site):
     assert (len(timelines(site)), pykvd.backup.verify(site.place).problems) == (2, ())
 
 
+def test_an_original_whose_clone_archived_first_is_told_to_keep_its_data(site):
+    shutil.copytree(site.home / "one", site.home / "clone")
+    with site.serving("clone") as client:
+        client.put("key", "clone")
+    with site.serving("one"):
+        pass
+    (problem,) = pykvd.backup.verify(site.place).problems
+    assert "a clone or a rehearsal, restore nothing" in problem.partition("backup restore")[0]
+    (command,) = re.findall("accept the loss, run `pykvctl ([^`]*)`", problem)
+    assert ctl(*shlex.split(command))[0] == ctl("backup", "verify", site.place)[0] == 0
+    assert [each.value for each in pykvd.backup.read(site.place)[1]] == [b"good"]
+
+
 @pytest.mark.parametrize("lost", ["key", "role", "quota"])
 def test_a_rollback_is_noticed_after_the_store_has_overtaken_its_archive(site, lost):
     change = {"key": "put key lost", "role": "role add lost", "quota": "quota set a/ --keys 9"}
