@@ -24,7 +24,14 @@ from pykvd.config.values import format_timedelta
 from pykvd.offline.restore import RestoreError, Target, has_store, make_member, restored_cluster_id
 from pykvd.pb.kv_pb2 import KeyValue
 from pykvd.server.bootstrap import new_cluster
-from pykvd.store.archive import FORMAT, PARENT_KEY, ArchiveError, NewerArchiveError
+from pykvd.store.archive import (
+    DEPLOYED_KEY,
+    FORMAT,
+    PARENT_END_KEY,
+    PARENT_KEY,
+    ArchiveError,
+    NewerArchiveError,
+)
 from pykvd.store.archive.catalog import Catalog
 from pykvd.store.archive.history import RestorableHistory, Stretch
 from pykvd.store.archive.links import Link, LinkKind
@@ -174,8 +181,14 @@ def restore_moment(
         with closing(Environment(store)) as environment:
             if not (exact or bump_revision):
                 _check_not_started(catalog, target, environment, done.revision)
-            parent = _parent(catalog, done.history).short.encode()
-            environment.write([], [], {(META_TABLE, PARENT_KEY): parent})
+            parent = _parent(catalog, done.history)
+            is_newest = moment.includes is None and parent.id == done.history
+            origin = {
+                PARENT_KEY: parent.id.short.encode(),
+                PARENT_END_KEY: str(parent.newest).encode() if is_newest else None,
+                DEPLOYED_KEY: b"1" if is_newest and if_missing else None,
+            }
+            environment.write([], [], {(META_TABLE, key): value for key, value in origin.items()})
         bump = 0 if exact else bump_revision or _bump(catalog, done.revision)
         found.append(replace(done, bumped_to=done.revision + bump))
         return bump
@@ -209,11 +222,15 @@ def _bump(catalog: Catalog, revision: int) -> int:
     return BUMP_REVISION * (1 + (max(0, lost) + BUMP_REVISION // 2) // BUMP_REVISION)
 
 
-def _parent(catalog: Catalog, source: History | None) -> History:
-    """The history that the restored cluster follows: the end of its source's only lineage."""
-    assert source
-    heads = [each[-1].id for each in catalog.lineages() if any(e.id == source for e in each)]
-    return heads[0] if len(heads) == 1 else source
+def _parent(catalog: Catalog, source_id: History | None) -> RestorableHistory:
+    """The history that the restored cluster follows: the end of its source's only lineage.
+
+    If that end has lost data of the source, the restore brings them back and follows the source.
+    """
+    source = next(each for each in catalog.histories if each.id == source_id)
+    heads = [each[-1] for each in catalog.lineages() if source in each]
+    is_past = len(heads) == 1 and source not in catalog.succession.lost(heads[0])
+    return heads[0] if is_past else source
 
 
 def _check_not_started(catalog: Catalog, target: Target, store: Environment, revision: int) -> None:
@@ -293,7 +310,7 @@ def retire(place: str | Path, history: str, *, successor: str) -> None:
     archive = Archive.open(place)
     catalog = _catalog(archive, place, history)
     old, new = (_single(catalog, each) for each in (history, successor))
-    if new in catalog.succession.prunable(old):
+    if new is old or catalog.succession.has_retired(old, new):
         reason = "itself" if new is old else f"{new.id.short}, which it has retired"
         raise ArchiveError(f"the successor of timeline {old.id.short} cannot be {reason}")
     link = Link(LinkKind.RETIRED, old.id.number, new.id.number, old.newest.order, time.time_ns())
@@ -329,7 +346,9 @@ def prune(
     catalog = _catalog(archive, place, history)
     heads = catalog.only(history).histories if history else catalog.succession.heads()
     chosen = [*map(catalog.lineage, heads), *map(catalog.succession.prunable, heads)]
-    old = [*dict.fromkeys(e for each in chosen for e in to_remove(each, rule, time.time_ns()))]
+    now_ns, absorbed = time.time_ns(), catalog.succession.absorbed()
+    expired = (e for each in chosen for e in to_remove(each, rule, now_ns, absorbed=absorbed))
+    old = [*dict.fromkeys(expired)]
     removed = old if dry_run else archive.remove(old)
     if len(removed) < len(old):
         locked(len(old) - len(removed))

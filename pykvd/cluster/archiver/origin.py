@@ -2,17 +2,17 @@
 
 from itertools import pairwise
 
-from pykvd.cluster.archiver.losses import find_continuable, has_all_of
+from pykvd.cluster.archiver.losses import find_continuable, has_all_of, is_unchanged_since
 from pykvd.cluster.archiver.marks import OPEN
 from pykvd.cluster.archiver.own_history import find_own, histories_like, own_histories
 from pykvd.cluster.archiver.parts import Parts
 from pykvd.common.logs import get_logger
 from pykvd.store.apply.cluster_state import is_split_from
-from pykvd.store.archive import PARENT_KEY, REPLACED_KEY
+from pykvd.store.archive import DEPLOYED_KEY, PARENT_END_KEY, PARENT_KEY, REPLACED_KEY
 from pykvd.store.archive.catalog import Catalog
 from pykvd.store.archive.history import RestorableHistory
 from pykvd.store.archive.links import Link, LinkKind
-from pykvd.store.archive.names import History
+from pykvd.store.archive.names import History, Name
 from pykvd.store.archive.succession import Histories
 from pykvd.store.membership import cluster_id
 from pykvd.store.mvcc.tables import META_TABLE
@@ -21,7 +21,7 @@ _log = get_logger("backup")
 
 
 class Origin:
-    """Call one of `continues`, `splits` and `begins`; then read `parent` and `links`."""
+    """Call one of `continues`, `splits` and `begins`; then read the attributes."""
 
     def __init__(self, parts: Parts, catalog: Catalog, history: History) -> None:
         self._parts, self._source = parts, parts.source
@@ -30,6 +30,8 @@ class Origin:
         self._bootstrap_id = cluster_id(self._source.applier.membership.members)
         #: The number of the history that this one follows, or 0.
         self.parent = 0
+        #: That history, if --if-missing has restored all of its data.
+        self.absorbed: History | None = None
         #: Each link, with its earlier history.
         self.links: dict[Link, History | None] = {}
 
@@ -83,7 +85,7 @@ class Origin:
             self._link(LinkKind.SPLIT, *shared)
             return
         elif is_restored:
-            self._restored(meta)
+            await self._restored(meta)
         if not self.parent and (upgraded := await find_own(self._parts, of_format_1)):
             self.parent = upgraded.id.number
         if not (former or is_restored):
@@ -116,7 +118,7 @@ class Origin:
         has_all = own or await has_all_of(self._parts, parent)
         self._link(LinkKind.RETIRED if has_all else LinkKind.EMPTY, parent)
 
-    def _restored(self, meta: dict[bytes, bytes]) -> None:
+    async def _restored(self, meta: dict[bytes, bytes]) -> None:
         histories = self._catalog.histories
         identity, _, crc = meta.get(REPLACED_KEY, b"").decode().partition(" ")
         replaced = [each for each in histories if identity and each.id.identity == identity]
@@ -125,16 +127,36 @@ class Origin:
         self._link(LinkKind.RETIRED, *replaced)
         if PARENT_KEY in meta:
             source = (each for each in histories if each.id.short == meta[PARENT_KEY].decode())
-            self._follows(LinkKind.RESTORED, next(source, None))
+            parent = next(source, None)
+            self._follows(LinkKind.RESTORED, parent)
+            if parent and parent.id.identity and parent not in replaced:
+                await self._compare_with_end(parent, meta)
         else:
             self._follows(LinkKind.FILE, replaced[-1] if replaced else None)
-        # The replaced store had started in the place of others. Those not restored are still lost.
+        # What the replaced store lacked is still lost, except the history that was restored.
         for lost in (e for each in replaced for e in self._succession.lost(each)):
             self._link(LinkKind.RETIRED if lost.id.number == self.parent else LinkKind.EMPTY, lost)
-        self._link(LinkKind.EMPTY, *(each for each in self._twins() if each not in replaced))
+        self._link(LinkKind.EMPTY, *(e for e in self._earlier_starts() if e not in replaced))
 
-    def _twins(self) -> list[RestorableHistory]:
-        """What the same restore has led to before: this is an image from before its first start."""
+    async def _compare_with_end(self, parent: RestorableHistory, meta: dict[bytes, bytes]) -> None:
+        """The old container may have archived more between the restore and this start."""
+        restored = Name.parse(meta.get(PARENT_END_KEY, b"").decode())
+        # A restore by a release up to 0.10 leaves the key of an earlier restore in place.
+        if restored is None or restored.history != parent.id:
+            return
+        has_all = await is_unchanged_since(self._parts, parent, restored)
+        if not has_all:
+            self._link(LinkKind.EMPTY, parent)
+        if DEPLOYED_KEY in meta:
+            self._link(LinkKind.MEMBERS, parent)
+            self.absorbed = parent.id if has_all else None
+
+    def _earlier_starts(self) -> list[RestorableHistory]:
+        """The histories of other stores that began with the same restored data.
+
+        Say a disk is restored, saved as an image, used for a week, and rolled back to the image.
+        Both starts have the same parent and cluster ID, and the second lacks that week.
+        """
         histories, succession = self._catalog.histories, self._succession
         parents = [each for each in histories if each.id.number == self.parent]
         same = (each for each in histories if each.id.cluster_id == self._history.cluster_id)

@@ -246,7 +246,10 @@ def _timelines(member: MemberFacts) -> Iterator[Finding]:
     state = member.health.get("backups")
     for key, severity in (("behind", Severity.WARNING), ("kept", Severity.NOTE)):
         if isinstance(state, dict) and isinstance(notice := state.get(key), dict):
-            yield Finding(severity, str(notice.get("text")), str(notice.get("advice")))
+            text, advice = str(notice.get("text")), str(notice.get("advice"))
+            yield Finding(
+                Severity.WARNING if notice.get("blocks_start") else severity, text, advice
+            )
         elif key == "behind" and member.metrics.value("pykvd_backup_store_behind"):
             text = "the store has started empty or behind its archive"
             yield Finding(severity, text, "`pykvctl backup verify` says how to restore the data")

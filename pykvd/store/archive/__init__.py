@@ -2,7 +2,7 @@
 
 Start reading at `names`, `history` and `catalog`: what a listing can restore. Then
 `timestamps` (at which times), `replay` and `retention`. `succession` relates histories by their
-`links`, and `notices` tells the user;
+`links`, `spent_links` removes old ones, and `notices` tells the user;
 `format_1` has the old format's exceptions. `container` and `changes` are the formats of objects;
 `objects` keeps them in `stores` or an `object_store`. This package does not use a server:
 `pykvd.cluster.archiver.archiver` fills an archive, `pykvd.backup` lists and restores.
@@ -13,6 +13,10 @@ from pykvd.common import formats
 FORMAT = formats.BACKUP
 #: In the table `meta` of a restored store: the number of the history that it follows, in hex.
 PARENT_KEY = b"backup_parent"
+#: There too, if its newest state was restored: the name of that history's last object then.
+PARENT_END_KEY = b"backup_parent_end"
+#: There too, if --if-missing restored that state.
+DEPLOYED_KEY = b"backup_deployed"
 #: There too: the identity and the running checksum of the store that --replace has set aside.
 REPLACED_KEY = b"backup_replaced"
 

@@ -20,6 +20,11 @@ from pykvd.store.archive.timestamps import Period, periods_of
 Includes = Callable[[Stretch], bool]
 """Tells whether a moment lies in a stretch."""
 
+_HOW_TO_RETIRE = (
+    "; if a store is permanently gone, and you need no write that only it has, end this question "
+    "with `pykvctl backup retire URL --timeline GONE --successor KEPT`"
+)
+
 
 class Catalog:
     """All histories of an archive, shown in the order of their last labels."""
@@ -32,15 +37,17 @@ class Catalog:
         self.format = FORMAT
         #: Directories of histories that this user may not read.
         self.unreadable: list[str] = []
-        self.links: set[Link] = set()
+        #: Each link by its path; most have two.
+        self.link_files: dict[str, Link] = {}
         for path, size in listing:
             if name := Name.parse(path):
                 objects.setdefault(name.history, []).append(Archived(name, size))
             elif link := Link.parse(path):
-                self.links.add(link)
+                self.link_files[path] = link
             elif history_id := History.parse(path.rpartition("/")[0]):
                 self.format = max(self.format, history_id.format)
                 self.unreadable += [str(history_id)] if size == UNREADABLE else []
+        self.links = set(self.link_files.values())
         histories = (_history(each) for each in objects.values())
         self.histories = sorted(histories, key=lambda each: (each.newest.until, each.id.number))
         self.succession = Succession(self.histories, self.links, now_ns)
@@ -127,6 +134,7 @@ class Catalog:
             raise ArchiveError(
                 "the archive has the backups of several clusters: choose with --timeline "
                 + (choices or " or ".join(map(self.describe, heads)))
+                + ("" if includes else _HOW_TO_RETIRE)
             )
         return self.lineage(heads[0])
 
@@ -153,7 +161,8 @@ class Catalog:
 
     def lacks(self, lineage: Lineage, what: str, near: int, includes: Includes) -> ArchiveError:
         """The error for a moment that is not in a lineage; it is close to revision `near`."""
-        others = [each for each in self._all if each not in lineage]
+        inside = set(lineage)
+        others = [each for each in self._all if each not in inside]
         if choices := self._holders(includes, others):
             return ArchiveError(f"{what} is in another timeline: add --timeline {choices}")
         there = "; ".join(map(_span, self.restorable(lineage)[-3:]))
@@ -169,8 +178,13 @@ class Catalog:
 
     def retired_with(self, lineage: Lineage, includes: Includes) -> str:
         """Describe the histories outside a lineage that it has retired, with all of a moment."""
-        retired = (e for each in lineage for e in self.succession.prunable(each))
-        beside = {e: None for each in retired for e in self.lineage(each) if e not in lineage}
+        retired: dict[RestorableHistory, None] = {}
+        for history in reversed(lineage):
+            if history not in retired:  # else all that it has retired is there too
+                retired |= dict.fromkeys(self.succession.prunable(history))
+        inside = set(lineage)
+        outside = (each for each in retired if each not in inside)
+        beside = {e: None for each in outside for e in self.lineage(each) if e not in inside}
         return self._holders(lambda each: includes(each) and not each.gap, [*beside])
 
     def _holders(self, includes: Includes, histories: Lineage) -> str:
@@ -194,7 +208,8 @@ class Catalog:
 
     def _alone(self, history: RestorableHistory) -> list[Stretch]:
         """The stretches of which --timeline restores at least the keys."""
-        return [e for e in self._with([history]).stretches() if e.keys_only or not e.gap]
+        stretches = stretches_of([history], periods_of([history], self.now_ns))
+        return [e for e in stretches if e.keys_only or not e.gap]
 
 
 def has_revision(revision: int) -> Includes:

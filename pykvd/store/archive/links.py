@@ -34,7 +34,10 @@ class LinkKind(StrEnum):
     CONTINUED = "continued"
     """The earlier store still ran after their links of the same time."""
     MEMBERS = "members"
-    """Only its `bootstrap_id`, and that the earlier store had the same IDs."""
+    """It is the same server as the earlier store: by its IDs, or beside RESTORED by --if-missing.
+
+    Without an earlier history the link only records its `bootstrap_id`.
+    """
     POSTPONED = "postponed"
     """It has waited since `time_ns` to prune, and stopped. The next leader removes this link."""
 

@@ -7,12 +7,17 @@ from typing import NamedTuple
 from pykvd.store.archive.catalog import Catalog
 from pykvd.store.archive.history import RestorableHistory
 
+#: A notice names at most this many unpruned histories, the newest.
+KEPT_MAX = 10
+
 
 class Notice(NamedTuple):
     """A finding, and the commands that end it."""
 
     text: str
     advice: str
+    blocks_start: bool = False
+    """Whether the next restore with --if-missing will fail."""
 
 
 def of_loss(
@@ -52,13 +57,33 @@ def of_loss(
 
 def of_kept(catalog: Catalog, history: RestorableHistory, place: str) -> Notice | None:
     """That the store of a history leaves related ones unpruned; None if there are none."""
-    kept = catalog.succession.kept(history)
+    succession = catalog.succession
+    kept = succession.kept(history)
+    current = succession.current()
+    rivals = [each for each in current if each in kept]
+    if rivals and history in current and succession.is_deployment(history):
+        return _of_overlap(catalog, history, rivals, place)
     if not kept:
         return None
+    shown = kept[-KEPT_MAX:]
+    more = f" and {len(kept) - len(shown)} older ones" if shown != kept else ""
     return Notice(
         f"the retention policy of timeline {history.id.short} skips timelines that may be in use: "
-        f"{' and '.join(map(catalog.describe, kept))}",
-        f"if their store is permanently gone, run {_retire(history, kept, place)}",
+        f"{' and '.join(map(catalog.describe, shown))}{more}",
+        f"if their store is permanently gone, run {_retire(history, shown, place)}",
+    )
+
+
+def _of_overlap(
+    catalog: Catalog, history: RestorableHistory, rivals: Sequence[RestorableHistory], place: str
+) -> Notice:
+    return Notice(
+        "the next restore with --if-missing will fail, because another store has run beside that "
+        f"of timeline {history.id.short}: {' and '.join(map(catalog.describe, rivals))}",
+        "this store lacks whatever the other wrote meanwhile, which `pykvctl backup restore` with "
+        "--timeline and --into can copy; once the other store is permanently gone, run "
+        f"{_retire(history, rivals, place)}; always stop the old server before the restore",
+        blocks_start=True,
     )
 
 

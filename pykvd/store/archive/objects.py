@@ -102,6 +102,10 @@ class Archive:
         locked = set(self._store.delete([str(each.name) for each in objects]) if objects else ())
         return [each for each in objects if str(each.name) not in locked]
 
+    def remove_link_files(self, paths: Sequence[str]) -> None:
+        """Remove some of a catalog's `link_files`, unless they are locked. Raises StoreError."""
+        self._store.delete(paths)
+
 
 def read_log(archive: Archive, name: Name) -> Changes:
     """Read a log object. Raises BadObjectError, StoreError."""

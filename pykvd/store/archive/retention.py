@@ -5,7 +5,7 @@ snapshots after it in the order of the log. Each of those counts for at most the
 for one hour, day or week. So no jump of a clock makes more due than one snapshot could.
 """
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Container, Iterator, Sequence
 from itertools import accumulate, pairwise, takewhile, zip_longest
 from statistics import median_low
 
@@ -40,10 +40,14 @@ def to_remove_by_store(
     shared = succession.shared_until(history)
     retired_until = now_ns - max(keep.seconds * _NS, answer_ns)
     histories = succession.prunable(history, retired_until)
-    old = to_remove(histories, keep, now_ns, every_ns=every_ns, waited_ns=waited_ns)
+    absorbed = succession.absorbed()
+    old = to_remove(
+        histories, keep, now_ns, every_ns=every_ns, waited_ns=waited_ns, absorbed=absorbed
+    )
     if shared:  # then the retired histories are the copy's past too
         return [e for e in old if e.name.history == history.id and e.name.order > shared]
-    return old
+    spared = {each.id for each in succession.spared(history, retired_until)}
+    return [each for each in old if each.name.history not in spared]
 
 
 def to_remove(
@@ -53,12 +57,13 @@ def to_remove(
     *,
     every_ns: int = 0,
     waited_ns: int = 0,
+    absorbed: Container[RestorableHistory] = (),
 ) -> list[Archived]:
     """The objects of a lineage that `keep` does not keep, the oldest first.
 
     Everything needed to restore any moment of the kept time stays, and the last state of each
-    identity. `every_ns` is the interval of snapshots; `waited_ns` is the time since the last one,
-    by a monotonic clock.
+    identity that is not `absorbed`. `every_ns` is the interval of snapshots; `waited_ns` is the
+    time since the last one, by a monotonic clock.
     """
     snapshots = [each.name for history in lineage for each in history.snapshots]
     intervals = [max(0, later.until - each.until) for each, later in pairwise(snapshots)]
@@ -79,7 +84,7 @@ def to_remove(
     for history in lineage:
         if history.id == base.history:
             return found + _before(history, base, kept)
-        is_last_state = history.id.format > 1 and history.snapshots
+        is_last_state = history.id.format > 1 and history.snapshots and history not in absorbed
         found += _before(history, history.snapshots[-1].name if is_last_state else None, kept)
     return found
 

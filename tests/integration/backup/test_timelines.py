@@ -427,3 +427,31 @@ def test_an_archive_out_of_reach_fails_only_without_a_store(site, place):
     with pytest.raises(StoreError):
         site.restore("two", if_missing=True)
     assert not (site.home / "two").exists()
+
+
+def test_the_doctor_warns_after_an_overlap_and_its_command_lets_the_next_start_restore(site):
+    site.restore("two", if_missing=True)
+    with site.serving("one") as old, site.serving("two"):
+        old.put("key", "overlap")
+        warning = (
+            "warning\tbackups\tthe next restore with --if-missing.*`pykvctl (backup retire.*)`"
+        )
+        wait_until(lambda: re.search(warning, doctor(site)), "the warning", 30)
+        (command,) = re.findall(warning, doctor(site))
+    words = ("backup", "restore", site.place, "--if-missing", "--data-dir", site.home / "three")
+    assert "backup retire" in ctl(*words)[1]
+    assert ctl(*shlex.split(command))[0] == ctl(*words)[0] == 0
+
+
+def test_a_write_after_a_restore_of_the_latest_is_reported_until_it_is_restored(site):
+    site.restore("two")
+    with site.serving("one") as client:
+        client.put("key", "late")
+    with site.serving("two"):
+        wait_until(lambda: is_behind(site), "the metric", 20)
+    (problem,) = pykvd.backup.verify(site.place).problems
+    (command,) = re.findall("`pykvctl (backup restore [^`]*)`", problem)
+    assert ctl(*shlex.split(command.replace("DIR", str(site.home / "two"))))[0] == 0
+    with site.serving("two") as client:
+        assert client.get("key").value == b"late"
+    assert not pykvd.backup.verify(site.place).problems

@@ -1,0 +1,42 @@
+"""Removes the links of histories that were absorbed and have no object left.
+
+Say A keeps a weekly snapshot, B has absorbed A and is pruned, and C has absorbed B. Then a link
+from A to C replaces that from A to B. `Succession` reads the archive alike before, during and after
+that change, so it may stop anywhere.
+"""
+
+from pykvd.store.archive.catalog import Catalog
+from pykvd.store.archive.history import RestorableHistory
+from pykvd.store.archive.names import History
+from pykvd.store.archive.objects import Archive
+
+
+def remove_spent_links(archive: Archive, catalog: Catalog, own: RestorableHistory) -> None:
+    """Do so for the past of one history; `catalog` is the whole archive's. Raises StoreError."""
+    if catalog.unreadable:  # such a history only seems to have no object
+        return
+    succession = catalog.succession
+    present = {each.id.number: each.id for each in catalog.histories}
+    prunable = {each.id.number for each in succession.prunable(own)}
+    gone = {number for number, heirs in succession.heirs.items() if prunable.issuperset(heirs)}
+    inherited = {
+        e for link in catalog.links if link.later in gone for e in succession.inherited(link)
+    }
+    for link in sorted(inherited):
+        for history in filter(None, map(present.get, (link.later, link.earlier))):
+            if link.path_in(history) not in catalog.link_files:
+                archive.write_link(link, history)
+    # The oldest first: the newer links lead to them.
+    spent = sorted(
+        (link.time_ns, path)
+        for path, link in catalog.link_files.items()
+        if link.later in gone or (link.earlier in gone and _directory(path) not in present)
+    )
+    if spent:
+        archive.remove_link_files([path for _, path in spent])
+
+
+def _directory(path: str) -> int:
+    history = History.parse(path.rpartition("/")[0])
+    assert history
+    return history.number

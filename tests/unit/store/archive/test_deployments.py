@@ -1,0 +1,119 @@
+"""A series of restores with --if-missing is read and pruned like one history."""
+
+import pytest
+
+from pykvd.config.backup import Keep
+from pykvd.store.archive import ArchiveError, notices
+from pykvd.store.archive.links import Link, LinkKind
+from pykvd.store.archive.names import History
+from pykvd.store.archive.objects import Archive
+from pykvd.store.archive.retention import to_remove_by_store
+from pykvd.store.archive.spent_links import remove_spent_links
+from tests.unit.store.archive.cluster import MemoryStore
+from tests.unit.store.archive.test_catalog import HOUR, S, snapshot
+
+DEPLOYED = (LinkKind.RESTORED, LinkKind.MEMBERS)
+
+
+class Series:
+    """Each hour a store begins, archives a snapshot and stops; the hour is its number."""
+
+    def __init__(self, count, kinds=DEPLOYED):
+        self.store, self.names = MemoryStore(), {}
+        self.archive = Archive(self.store)
+        for _ in range(count):
+            self.begin(kinds)
+
+    def begin(self, kinds=DEPLOYED, after=None):
+        hour = len(self.names) + 1
+        own = History(hour, hour, 2, f"{hour:032x}")
+        self.names[hour] = snapshot(hour, hour * HOUR, history=own)
+        self.store.write(str(self.names[hour]), [])
+        for kind in kinds if hour > 1 else ():
+            self.link(kind, after or hour - 1, hour)
+
+    def link(self, kind, earlier, later):
+        link = Link(kind, earlier, later, self.names[earlier].order, len(self.names) * HOUR * S)
+        for each in earlier, later:
+            self.archive.write_link(link, self.names[each].history)
+
+    def prune(self, keep):
+        """As the newest store does; returns the numbers that are left."""
+        catalog = self.archive.catalog()
+        own, times = catalog.histories[-1], {"answer_ns": S, "every_ns": HOUR * S, "waited_ns": 0}
+        old = to_remove_by_store(
+            catalog.succession, own, Keep.parse(keep), own.newest.until, **times
+        )
+        self.archive.remove(old)
+        remove_spent_links(self.archive, catalog, own)
+        return numbers(self.archive.catalog().histories)
+
+
+def numbers(histories):
+    return [each.id.number for each in histories]
+
+
+@pytest.mark.parametrize("kinds", [DEPLOYED, [LinkKind.RESTORED]], ids=["today", "0.10.0"])
+def test_over_a_thousand_restores_are_listed_and_restored(kinds):
+    catalog = Series(1100, kinds).archive.catalog()
+    assert (catalog.plan().snapshot.last, len(catalog.stretches())) == (1100, 1100)
+    with pytest.raises(ArchiveError, match="does not hold"):
+        catalog.plan(5000)
+    assert len(str(notices.of_kept(catalog, catalog.histories[-1], "place"))) < 3000
+
+
+def test_daily_snapshots_and_a_kept_history_stay_in_the_lineage():
+    series = Series(2, [LinkKind.RESTORED])
+    for _ in range(80):
+        series.begin()
+        left = series.prune("2h,daily=3")
+        assert numbers(series.archive.catalog().choose()) == left
+        assert len(series.store.objects) <= 40
+    assert left == [1, 47, 71, 80, 81, 82]
+
+
+def test_the_removal_of_links_may_stop_anywhere():
+    series = Series(2, [*DEPLOYED, LinkKind.EMPTY])
+    for _ in range(4):
+        series.begin()
+    assert series.prune("1h") == [1, 5, 6]
+    before = dict(series.store.objects)
+    deleted = []
+    series.store.delete = deleted.extend
+    series.prune("1h")
+    written = [each for each in series.store.objects if each not in before]
+    del series.store.delete
+    ends = set()
+    for count in range(len(written + deleted) + 1):
+        paths = before.keys() ^ (written + deleted)[:count]
+        series.store.objects = dict.fromkeys(paths, b"")
+        catalog = series.archive.catalog()
+        assert numbers(catalog.choose()) == series.prune("1h") == [1, 5, 6]
+        assert numbers(catalog.succession.lost(catalog.histories[-1])) == [1]
+        ends.add(frozenset(series.store.objects))
+    (end,) = ends
+    assert {int(each.partition("/")[0][-8:], 16) for each in end} == {1, 5, 6}
+
+
+def test_the_past_of_two_stores_stays_until_one_is_retired():
+    series = Series(4)
+    series.begin(after=3)
+    series.begin()
+    assert series.prune("1h") == [1, 2, 3, 4, 5, 6]
+    series.link(LinkKind.RETIRED, 4, 6)
+    assert series.prune("1h") == [4, 5, 6]
+
+
+def test_a_rehearsal_beside_stopped_production_can_be_retired():
+    series = Series(2)
+    series.link(LinkKind.RETIRED, 2, 1)
+    assert numbers(series.archive.catalog().choose()) == [1]
+
+
+def test_pruning_the_end_of_a_history_does_not_revive_the_links_of_a_rehearsal():
+    series = Series(2, [LinkKind.RESTORED, LinkKind.RETIRED])
+    series.names[1] = series.names[1]._replace(end=9)  # it went on, and that object is pruned
+    series.begin(after=1)
+    catalog = series.archive.catalog()
+    assert [*map(numbers, catalog.lineages())] == [[2], [1, 3]]
+    assert numbers(catalog.succession.prunable(catalog.histories[1])) == [2]
