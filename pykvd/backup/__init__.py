@@ -12,7 +12,7 @@ timedelta. Errors are ArchiveError, and RestoreError for a target that cannot be
 
 Start reading at `operations`. A restore goes through `restore_point`, `time_lookup` and
 `rebuilding`; `selection` chooses the keys of a partial one. `snapshots` restores a snapshot file,
-and `verifying` reads everything back.
+and `verifying` reads everything back. `read_ahead` hides the round trips to an object store.
 """
 
 from pykvd.backup.operations import (

@@ -1,13 +1,14 @@
 """Rebuilds a store's file from an archive: a snapshot, then the changes up to a chosen point."""
 
 from bisect import bisect_left
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from itertools import islice
 from pathlib import Path
 from typing import NamedTuple
 
 import google_crc32c
 
+from pykvd.backup.read_ahead import read_ahead
 from pykvd.common.files.oserrors import naming
 from pykvd.offline.snapshot_file import opened
 from pykvd.offline.snapshot_file import revision_of as store_revision
@@ -16,7 +17,7 @@ from pykvd.store.archive.changes import Changes, sampled_revision
 from pykvd.store.archive.format_1 import ReplayOfFormat1
 from pykvd.store.archive.history import RestorePlan
 from pykvd.store.archive.names import Name, ObjectKind
-from pykvd.store.archive.objects import Archive, BadObjectError, read_log
+from pykvd.store.archive.objects import Archive, BadObjectError, decode_log
 from pykvd.store.archive.replay import Entries, Replay
 from pykvd.store.mvcc.backend.environment import Environment
 from pykvd.store.mvcc.integrity.running_crc import Digest
@@ -102,19 +103,20 @@ def rebuild(
     progress(1, total)
     with opened(directory, file.stat().st_size) as environment:
         builder = _Builder(environment, plan)
-        for number, name in enumerate(plan.logs, 2):
-            if not builder.apply(name, read_log(archive, name)):
+        for number, (name, content) in enumerate(read_ahead(archive, plan.logs), 2):
+            changes = decode_log(name, content)
+            if not builder.apply(name, changes):
                 break
             progress(number, total)
         return builder.finish()
 
 
-def read_through(archive: Archive, name: Name) -> None:
+def read_through(name: Name, content: Iterable[bytes]) -> None:
     """Check an object by reading it. Raises BadObjectError, StoreError."""
     if name.kind is ObjectKind.LOG:
-        read_log(archive, name)
+        decode_log(name, content)
     else:
-        for _ in archive.read(name):
+        for _ in content:
             pass
 
 

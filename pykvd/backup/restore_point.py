@@ -5,6 +5,7 @@ from datetime import datetime
 from functools import partial
 from pathlib import Path
 
+from pykvd.backup.read_ahead import read_ahead
 from pykvd.backup.rebuilding import (
     Progress,
     Rebuilt,
@@ -141,8 +142,8 @@ def _damage_in_advice(
     if isinstance(error, RefusedError) and error.nearest:
         plan = catalog.plan(error.nearest, moment.cluster_id)
         try:
-            for name in (plan.snapshot, *plan.logs):
-                read_through(archive, name)
+            for name, content in read_ahead(archive, (plan.snapshot, *plan.logs)):
+                read_through(name, content)
         except BadObjectError as found:
             return found
     return None

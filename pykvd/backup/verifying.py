@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from pykvd.backup.read_ahead import read_ahead
 from pykvd.backup.rebuilding import Progress, read_through, rebuild
 from pykvd.backup.restore_point import Restored, no_progress
 from pykvd.offline.store_check import check_store
@@ -62,9 +63,9 @@ def survey(
     """Read every object; returns the catalog without the bad ones, and the problems."""
     names = [each.name for history in catalog.histories for each in history.objects]
     bad: dict[Name, str] = {}
-    for number, name in enumerate(names, 1):
+    for number, (name, content) in enumerate(read_ahead(archive, names), 1):
         try:
-            read_through(archive, name)
+            read_through(name, content)
         except BadObjectError as error:
             bad[name] = str(error)
         progress(number, len(names))

@@ -109,8 +109,13 @@ class Archive:
 
 def read_log(archive: Archive, name: Name) -> Changes:
     """Read a log object. Raises BadObjectError, StoreError."""
+    return decode_log(name, archive.read(name))
+
+
+def decode_log(name: Name, content: Iterable[bytes]) -> Changes:
+    """As `read_log`, from what `Archive.read` yields."""
     try:
-        return Changes.decode(b"".join(archive.read(name)), name.history.format)
+        return Changes.decode(b"".join(content), name.history.format)
     except ValueError:
         raise BadObjectError(name, str(damaged(str(name)))) from None
 
