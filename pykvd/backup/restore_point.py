@@ -121,7 +121,8 @@ def rebuild_moment(
             if not bad:
                 raise
             # Where one object is damaged others may be, and the advice must work.
-            if more := _damage_in_advice(archive, usable, moment, error):
+            more = _damage_in_advice(archive, usable, moment, error)
+            if more:
                 bad[more.name] = str(more)
                 discard(directory)
                 continue

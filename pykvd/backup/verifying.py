@@ -107,7 +107,8 @@ def _key_advice(archive: Archive, catalog: Catalog, place: str) -> Iterator[str]
     """How to pass again, for each history that needs another key."""
     has_usable_key = any(each.plan_newest() for each in catalog.succession.current())
     for history in catalog.histories:
-        if not (archive.lacks_key(history.oldest) or archive.lacks_key(history.newest)):
+        lacks_key = [archive.lacks_key(each) for each in (history.oldest, history.newest)]
+        if not any(lacks_key):
             continue
         short = history.id.short
         text = f"timeline {short} needs another key: add it as a further line of --key-file"

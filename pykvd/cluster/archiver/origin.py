@@ -42,8 +42,9 @@ class Origin:
             self.links[link] = each.id if each else None
 
     def _link_members(self, known_ids: set[int]) -> None:
+        """Record the ID that these members would get on empty disks, if no link has it."""
         if self._history.identity and not self.links and self._bootstrap_id not in known_ids:
-            self._link(LinkKind.MEMBERS, None)
+            self._link(LinkKind.SAME_SERVER, None)
 
     def continues(self, history: RestorableHistory) -> None:
         """The store goes on in its history, which may have been retired meanwhile."""
@@ -65,7 +66,9 @@ class Origin:
             return
         if ahead := own_histories(self._catalog, self._source.local):
             for each in self._succession.successors(ahead):
-                has_all = each in ahead and await has_all_of(self._parts, each)
+                has_all = False
+                if each in ahead:
+                    has_all = await has_all_of(self._parts, each)
                 self._link(LinkKind.SPLIT if has_all else LinkKind.BEHIND, each)
             return
         mark = self._parts.marks.mark
@@ -86,12 +89,13 @@ class Origin:
             return
         elif is_restored:
             await self._restored(meta)
-        if not self.parent and (upgraded := await find_own(self._parts, of_format_1)):
-            self.parent = upgraded.id.number
+        if not self.parent:
+            upgraded = await find_own(self._parts, of_format_1)
+            self.parent = upgraded.id.number if upgraded else 0
         if not (former or is_restored):
-            self._link(LinkKind.EMPTY, *self._with_same_ids())
+            self._link(LinkKind.LACKS_DATA, *self._with_same_ids())
         elif not self.parent:
-            self._link(LinkKind.MEMBERS, *self._with_same_ids())
+            self._link(LinkKind.SAME_SERVER, *self._with_same_ids())
         self._link_members({self._history.cluster_id})
 
     def _of_former_identities(self, former: tuple[str, ...]) -> tuple[Histories, Histories]:
@@ -115,8 +119,10 @@ class Origin:
         own = await find_continuable(self._parts, former)
         parent = own or former[0]
         self._follows(LinkKind.FORCED, parent)
-        has_all = own or await has_all_of(self._parts, parent)
-        self._link(LinkKind.RETIRED if has_all else LinkKind.EMPTY, parent)
+        has_all = True
+        if own is None:
+            has_all = await has_all_of(self._parts, parent)
+        self._link(LinkKind.RETIRED if has_all else LinkKind.LACKS_DATA, parent)
 
     async def _restored(self, meta: dict[bytes, bytes]) -> None:
         histories = self._catalog.histories
@@ -135,8 +141,10 @@ class Origin:
             self._follows(LinkKind.FILE, replaced[-1] if replaced else None)
         # What the replaced store lacked is still lost, except the history that was restored.
         for lost in (e for each in replaced for e in self._succession.lost(each)):
-            self._link(LinkKind.RETIRED if lost.id.number == self.parent else LinkKind.EMPTY, lost)
-        self._link(LinkKind.EMPTY, *(e for e in self._earlier_starts() if e not in replaced))
+            self._link(
+                LinkKind.RETIRED if lost.id.number == self.parent else LinkKind.LACKS_DATA, lost
+            )
+        self._link(LinkKind.LACKS_DATA, *(e for e in self._earlier_starts() if e not in replaced))
 
     async def _compare_with_end(self, parent: RestorableHistory, meta: dict[bytes, bytes]) -> None:
         """The old container may have archived more between the restore and this start."""
@@ -146,9 +154,9 @@ class Origin:
             return
         has_all = await is_unchanged_since(self._parts, parent, restored)
         if not has_all:
-            self._link(LinkKind.EMPTY, parent)
+            self._link(LinkKind.LACKS_DATA, parent)
         if DEPLOYED_KEY in meta:
-            self._link(LinkKind.MEMBERS, parent)
+            self._link(LinkKind.SAME_SERVER, parent)
             self.absorbed = parent.id if has_all else None
 
     def _earlier_starts(self) -> list[RestorableHistory]:

@@ -23,13 +23,17 @@ def histories_like(catalog: Catalog, history_id: History) -> list[RestorableHist
 
 
 async def find_own(parts: Parts, histories: list[RestorableHistory]) -> RestorableHistory | None:
-    """The history whose newest state this store had; without an identity, provably."""
+    """The history whose newest state this store had.
+
+    If compaction has removed the proof, the same identity is enough. Format 1 has no identity.
+    """
     unproven = None
-    # A history that this store has left may end in its past too, but earlier.
+    # The longest first: this store also had the last state of a history that it has left.
     for history in sorted(histories, key=lambda each: -each.newest.end):
         proof = await had_state(parts, history.newest)
         if proof:
-            return None if await _has_left(parts, history, histories) else history
+            has_left = await _has_left(parts, history, histories)
+            return None if has_left else history
         if proof is None and history.id.identity:
             unproven = unproven or history
     return unproven
@@ -41,7 +45,10 @@ async def _has_left(
     """Whether this store went on in another history, and was then rolled back."""
     for other in others:
         later = next((name for name, _ in other.objects if name.end > history.newest.end), None)
-        if later and await had_state(parts, later):
+        if later is None:
+            continue
+        had_later = await had_state(parts, later)
+        if had_later:
             return True
     return False
 

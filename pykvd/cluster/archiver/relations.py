@@ -19,8 +19,8 @@ async def write_links(
 ) -> None:
     """Put each link into the directories of `own` and of its other history.
 
-    Raises StoreError only if `own` is new, and would begin without it: the other directory may be
-    another user's, and a full store must still be pruned.
+    Raises StoreError if a new history would begin without its links. Other failures are logged:
+    the other directory may be another user's, and a leader must go on to prune a full archive.
     """
     for link, other in links.items():
         for history in filter(None, (own, other)):
@@ -33,7 +33,7 @@ async def write_links(
 
 
 async def answer_links(parts: Parts, catalog: Catalog, own: History) -> None:
-    """Answer the links that take this store for gone."""
+    """Record that this store still runs, wherever a link says that it was replaced or lost."""
     if history := catalog.history(own):
         ids = {each.id.number: each.id for each in catalog.histories}
         answers = catalog.succession.answers(history)

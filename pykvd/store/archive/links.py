@@ -23,7 +23,7 @@ class LinkKind(StrEnum):
     """It was restored from a snapshot file."""
     FORCED = "forced"
     """It was started with --force-new-cluster."""
-    EMPTY = "empty"
+    LACKS_DATA = "empty"
     """It was new and had the IDs of the earlier store, or took its place without all its data."""
     BEHIND = "behind"
     """It was started on an older copy of the earlier store."""
@@ -33,7 +33,7 @@ class LinkKind(StrEnum):
     """The user has put it in the place of the earlier store."""
     CONTINUED = "continued"
     """The earlier store still ran after their links of the same time."""
-    MEMBERS = "members"
+    SAME_SERVER = "members"
     """It is the same server as the earlier store: by its IDs, or beside RESTORED by --if-missing.
 
     Without an earlier history the link only records its `bootstrap_id`.

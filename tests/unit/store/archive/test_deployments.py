@@ -12,7 +12,7 @@ from pykvd.store.archive.spent_links import remove_spent_links
 from tests.unit.store.archive.cluster import MemoryStore
 from tests.unit.store.archive.test_catalog import HOUR, S, snapshot
 
-DEPLOYED = (LinkKind.RESTORED, LinkKind.MEMBERS)
+DEPLOYED = (LinkKind.RESTORED, LinkKind.SAME_SERVER)
 
 
 class Series:
@@ -73,7 +73,7 @@ def test_daily_snapshots_and_a_kept_history_stay_in_the_lineage():
 
 
 def test_the_removal_of_links_may_stop_anywhere():
-    series = Series(2, [*DEPLOYED, LinkKind.EMPTY])
+    series = Series(2, [*DEPLOYED, LinkKind.LACKS_DATA])
     for _ in range(4):
         series.begin()
     assert series.prune("1h") == [1, 5, 6]

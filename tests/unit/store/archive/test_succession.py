@@ -77,7 +77,7 @@ def test_without_links_a_repeated_writer_does_not_prove_that_a_store_has_ended()
 
 
 def test_a_refusal_describes_the_histories_that_hold_the_moment():
-    found = catalog(OLD + NEW, LinkKind.EMPTY)
+    found = catalog(OLD + NEW, LinkKind.LACKS_DATA)
     for chosen in (found, found.only(A.short)):
         with pytest.raises(ArchiveError) as error:
             chosen.plan(5)
