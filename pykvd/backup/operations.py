@@ -56,11 +56,14 @@ def list(place: str | Path, *, past: bool = False) -> builtins.list[Stretch]:  #
 
 
 def _catalog(archive: Archive, place: str | Path, history: str = "") -> Catalog:
-    """Read the catalog; raises ArchiveError if it is empty, as the URL is probably wrong.
+    return _checked(archive.catalog(), place, history)
+
+
+def _checked(catalog: Catalog, place: str | Path, history: str) -> Catalog:
+    """Raise ArchiveError if the catalog is empty, as the URL is probably wrong.
 
     Also if a part of it cannot be read, because the newest state may be there.
     """
-    catalog = archive.catalog()
     if catalog.format > FORMAT:
         raise NewerArchiveError(os.fspath(place), catalog.format)
     if catalog.unreadable and not history:
@@ -169,9 +172,11 @@ def restore_moment(
     if if_missing and has_store(target):
         return None
     archive = Archive.open(place, key_file)
-    if if_missing and archive.is_empty():
+    catalog = archive.catalog()
+    if if_missing and not (catalog.histories or catalog.unreadable or catalog.format > FORMAT):
+        archive.check_parent()
         return None
-    catalog = _catalog(archive, place, moment.history)
+    _checked(catalog, place, moment.history)
     found: builtins.list[Restored] = []
 
     def fill(store: Path) -> int:

@@ -8,7 +8,7 @@ from urllib.parse import unquote
 
 from pykvd.common.files.directories import path_meant
 from pykvd.config.backup import check_place
-from pykvd.store.archive import FORMAT, ArchiveError, NewerArchiveError, StoreError, WrongKeyError
+from pykvd.store.archive import ArchiveError, NewerArchiveError, StoreError, WrongKeyError
 from pykvd.store.archive.catalog import Catalog
 from pykvd.store.archive.changes import Changes
 from pykvd.store.archive.container import damaged, pack, read_keys, unpack
@@ -53,12 +53,10 @@ class Archive:
         part = (str(since.history), f"{since.last:020d}") if since else ("", "")
         return Catalog(list(self._store.list(*part)), self._time_ns())
 
-    def is_empty(self) -> bool:
-        """Whether nothing was archived here. Raises StoreError if the place cannot be reached."""
+    def check_parent(self) -> None:
+        """Raise StoreError for a directory without a parent, which a listing shows as empty."""
         if isinstance(self._store, DirectoryStore):
             self._store.check_parent()
-        catalog = self.catalog()
-        return not (catalog.histories or catalog.unreadable or catalog.format > FORMAT)
 
     def read(self, name: Name) -> Iterator[bytes]:
         """Read an object; it is complete only once the iterator ends.

@@ -8,7 +8,7 @@ import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
 from datetime import UTC, datetime
-from unittest.mock import AsyncMock
+from unittest.mock import AsyncMock, patch
 from urllib.request import urlopen
 
 import pytest
@@ -17,6 +17,7 @@ import pykvd
 import pykvd.backup
 from pykvd.backup import ArchiveError, StoreError, Target
 from pykvd.cluster.archiver.archiver import Archiver
+from pykvd.store.archive.objects import Archive
 from tests.harness import wait_until
 from tests.harness.releases import released
 from tests.integration.backup.test_restore import Site
@@ -396,6 +397,12 @@ def test_an_application_restores_its_store_if_it_is_missing(tmp_path):
     shutil.rmtree(directory / "member")
     assert start() == (True, "xxx")
     assert not pykvd.backup.verify(place).problems
+
+
+def test_a_restore_before_a_start_lists_the_archive_once(site):
+    with patch.object(Archive, "catalog", autospec=True, side_effect=Archive.catalog) as listing:
+        assert site.restore("two", if_missing=True)
+    assert listing.call_count == 1
 
 
 def test_of_several_workers_one_restores(site):
