@@ -69,6 +69,16 @@ class Catalog:
         kept = ([e for e in each.objects if e.name in names] for each in self.histories)
         return self._whole(map(_history, filter(None, kept)))
 
+    def with_end(self, history_id: History, revision: int, end: "Catalog") -> "Catalog":
+        """A copy that has a later listing of one history, from a revision on."""
+        old, new = self.history(history_id), end.history(history_id)
+        objects = [each for each in old.objects if each.name.last < revision] if old else []
+        objects += new.objects if new else []
+        others = [each for each in self.histories if each is not old]
+        later = copy(self)
+        later.links, later.now_ns = self.links | end.links, end.now_ns
+        return later._whole([*others, _history(objects)] if objects else others)
+
     def _whole(self, histories: Iterable[RestorableHistory]) -> "Catalog":
         catalog = self._with(histories)
         catalog._all = catalog.histories
