@@ -13,6 +13,7 @@ from pykvd.cluster.archiver import archive_writer, change_journal
 from pykvd.cluster.archiver.archive_check import Inspector, Verdict
 from pykvd.cluster.archiver.archive_formats import Format1, Tables
 from pykvd.cluster.archiver.archiver import Archiver
+from pykvd.cluster.archiver.schedule import Schedule
 from pykvd.cluster.archiver.spilling import Spiller
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.store.archive import StoreError, retention
@@ -149,7 +150,7 @@ def test_the_archive_catches_up_with_a_slow_bucket(seed: int) -> None:
     ("owner", "name", "fault"),
     [
         (Archiver, "_needed_entry", lambda _: None),
-        (Archiver, "_round_s", property(lambda _: 0.0, lambda *_: None)),
+        (Schedule, "is_catching_up", False),
         (Spiller, "check_changes", lambda *_, **__: False),
     ],
     ids=["the journal forgets", "snapshots take the link", "nothing is spilled"],

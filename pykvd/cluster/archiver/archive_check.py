@@ -1,14 +1,16 @@
 """Checks that the newest moment of a history can be restored, at a small and bounded cost.
 
-Each check lists the objects from the newest snapshot on, and reads some of them back, in turn.
+Each check lists the objects from the newest snapshot on, and reads some of them back: those of a
+directory in turn, and those of an object store only once, because downloads cost money.
 Of an object that is too large for that it reads the beginning once, and compares the size.
 It also tries the keys on one older snapshot, because a new snapshot hides that a key was lost.
 """
 
+from collections.abc import Sequence
 from typing import NamedTuple
 
 from pykvd.store.archive.catalog import Catalog
-from pykvd.store.archive.history import RestorableHistory
+from pykvd.store.archive.history import Archived, RestorableHistory
 from pykvd.store.archive.names import Name
 from pykvd.store.archive.objects import Archive, BadObjectError
 
@@ -17,6 +19,8 @@ BYTES_PER_SECOND = 512 << 10
 BYTES_MAX = 8 << 20
 #: Bytes charged for a request, however small its object is.
 REQUEST_BYTES = 128 << 10
+#: Bytes that trying keys may download from an object store, as a share of those uploaded.
+KEY_TRIALS_SHARE = 0.5
 
 
 class Verdict(NamedTuple):
@@ -39,26 +43,38 @@ class Inspector:
         self._read_at: dict[Name, int] = {}
         self._checks = 0
         self._bad: dict[Name, str] = {}
-        #: The objects on which the keys are still to be tried; None until they are listed.
-        self._untried: list[Name] | None = None
+        #: The bytes that trying keys may have downloaded.
+        self._tried_bytes = 0
+        self.start_over()
 
     def start_over(self) -> None:
         """Note that other members, with their own keys, may have written since the last check."""
-        self._untried = None
+        #: The objects on which the keys are still to be tried; None until they are listed.
+        self._untried: list[Archived] | None = None
+        #: The bad objects at the last trial, and its result.
+        self._known_bad: set[Name] = set()
+        self._unreadable: Name | None = None
 
-    def find_unreadable(self, base: Name) -> Name | None:
-        """An object of this cluster that no key fits, while it is there. Raises StoreError."""
+    def find_unreadable(self, snapshots: Sequence[Archived], uploaded: int) -> Name | None:
+        """An object of this cluster that no key fits, while it is there. Raises StoreError.
+
+        `snapshots` are the cluster's, in order; `uploaded` is the bytes that this member has sent.
+        """
+        is_first = self._untried is None
         if (untried := self._untried) is None:
-            catalog = self._archive.catalog()
-            own = catalog.history(base.history)
-            lineage = catalog.lineage(own) if own else []
-            untried = [x.name for each in lineage for x in each.snapshots if x.name != base]
-            self._untried = untried
-        untried[:0] = [name for name in self._bad if name not in untried]
-        if untried and self._archive.lacks_key(untried[0]):
-            return untried[0]
-        del untried[:1]
-        return None
+            untried = self._untried = _spread([e for e in snapshots if e.name not in self._sizes])
+        bad = [Archived(e, self._sizes[e]) for e in self._bad if e not in self._known_bad]
+        self._known_bad = set(self._bad)
+        untried[:0] = bad
+        is_affordable = self._tried_bytes < KEY_TRIALS_SHARE * uploaded
+        if untried and (is_first or bad or is_affordable or not self._archive.is_remote):
+            name, size = untried[0]
+            lacks_key = self._archive.lacks_key(name)
+            self._tried_bytes += min(size, BYTES_MAX)  # more arrives than the block that is read
+            self._unreadable = name if lacks_key else None
+            if not lacks_key:
+                del untried[0]
+        return self._unreadable
 
     def check(self, catalog: Catalog, base: Name, reached: int) -> Verdict:
         """Whether a snapshot and the logs after it lead to a position. Raises StoreError."""
@@ -68,7 +84,7 @@ class Inspector:
         if history is None or not history.runs:
             return Verdict(self._bad.get(base, f"{base} is missing"))
         end = history.runs[-1][-1].name
-        # What would make up for a bad object has not been read back.
+        # A restore may have a way around a bad object, but that way has not been read back.
         if end.span[1] >= reached and history.plan_newest() and not self._bad:
             return Verdict(history=history)
         missing = f"the object that follows {end} is missing"
@@ -94,7 +110,7 @@ class Inspector:
             whole = sizes[name] <= self._budget
             if left <= 0 and number > 1:
                 break
-            if whole or not self._read_at[name]:
+            if not self._read_at[name] or (whole and not self._archive.is_remote):
                 self._read(name, whole=whole)
                 left -= max(REQUEST_BYTES, sizes[name] if whole else 0)
 
@@ -106,3 +122,9 @@ class Inspector:
         except BadObjectError as error:
             self._bad[name] = str(error)
         self._read_at[name] = self._checks
+
+
+def _spread(snapshots: Sequence[Archived]) -> list[Archived]:
+    """In the order 0, 4, 2, 6, 1, 3, 5, 7, so that a few trials cover the whole time."""
+    later = sorted(range(1, len(snapshots)), key=lambda each: each & -each, reverse=True)
+    return [*snapshots[:1], *(snapshots[each] for each in later)]

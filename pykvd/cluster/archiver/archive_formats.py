@@ -76,12 +76,13 @@ class Format2:
 
     def ends(self, history: RestorableHistory) -> list[Name]:
         """Take up a history; returns the objects from which it may go on, the best first."""
-        # The run before the last one may have ended for no more than a change of leader.
+        # A change of leader can leave a hole before the last run, which this member may fill.
         return [run[-1].name for run in history.runs[-2:]]
 
     async def resume(self, name: Name) -> int | None:
         """The entry at which an object ends, if all table changes since then can be given."""
-        return name.end if await self._journal.reach_back(name.end, name.last) else None
+        is_covered = await self._journal.reach_back(name.end, name.last)
+        return name.end if is_covered else None
 
     def seen(self, history: RestorableHistory) -> None:
         """Note what a check has listed of the history's end."""
@@ -142,7 +143,7 @@ class Format1(Format2):
         return own._replace(number=self._source.local.machine.rng.getrandbits(32))
 
     def ends(self, history: RestorableHistory) -> list[Name]:
-        """Only the last run, for logs before a hole would hide it."""
+        """Only the last run: names of format 1 would not show a hole that a new log spans."""
         last = self.listed_revision = history.newest.last
         names = [each.name for each in history.objects if each.name.last == last]
         self._labelled, self._has_past = [(last, -1, each.until) for each in names], True
@@ -178,26 +179,26 @@ class Format1(Format2):
         self._quiet_ns = 0
 
     def position(self, tip: Tip) -> int:
-        """Its revision."""
+        """The tip's revision."""
         return tip.revision
 
     def quiet(self, time_ns: int) -> None:
-        """The next log begins then, which dates its table changes."""
+        """Let the next log begin at this time, so that its table changes count as later."""
         self._quiet_ns = time_ns
 
     def snapshot_until(self, end: Tip) -> int:
-        """In order with the other objects of its revision."""
+        """A label that sorts the snapshot among the other objects of its revision."""
         return self._in_order(end)
 
     def snapshot_is_head(self, end: Tip, export: Export) -> None:
-        """If it is lost, the next log must make up for it."""
+        """Have the next log repeat all tables, in case the snapshot gets lost."""
         if self._has_past:
             entries = ((table, *entry) for table in TABLES for entry in export.table(table).items())
             self._begin_with(entries, end.revision, end.revision)
         self._has_past = True
 
     def log(self, head: Tip, end: Tip, since: int, earliest: int) -> tuple[int, int, Tables]:
-        """With what is repeated."""
+        """As in format 2, with the table changes that are repeated from earlier logs."""
         until = self._in_order(end)
         if max(until, head.time_ns) - end.time_ns > RESOLUTION_NS:
             since = 0  # its place among the labels would date it too early
@@ -208,14 +209,15 @@ class Format1(Format2):
         elif since:
             since = max(since, min(self._quiet_ns, earliest))
         repeated, complete = self._repeated
-        # Until a later revision is left, so that a log without them shows a deposed writer.
+        # All tables are repeated until a log leads on from a revision above `_read_at`.
+        # A restore can then tell a deposed leader's log, which lacks them.
         if not (complete and (head.revision <= self._read_at or head.revision == end.revision)):
             repeated, complete = [e for e in repeated if e.revision >= head.revision], False
         changes = [*repeated, *self._journal.tables(head.entry, end.entry)]
         return min(since, until), until, Tables(changes, complete)
 
     def log_is_head(self, name: Name, tables: Tables) -> None:
-        """The next log repeats it."""
+        """Remember the log's table changes, which the next log repeats."""
         self._repeated = tables
         self.owes_log = False
         self._quiet_ns = 0

@@ -36,16 +36,19 @@ class TipFinder:
         """Forget earlier checks."""
         self._revisions.clear()
 
-    async def own_catalog(self, base: Name | None) -> Catalog:
-        """List the end of this cluster's history if it is intact, else the whole object store."""
+    async def own_catalog(self, base: Name | None) -> tuple[Catalog, bool]:
+        """List the end of this cluster's history if it is intact, else the whole object store.
+
+        Also returns whether the listing is whole.
+        """
         own = history_of(self._source.local)
         if base and own.identity and base.history.identity == own.identity:
             end = await self._list(base)
             # Where there are copies, `base` may be of another store's history.
             has_copies = any(each.kind in COPIES for each in end.links)
             if end.histories and end.histories[-1].runs and not has_copies:
-                return end
-        return await self._list(None)
+                return end, False
+        return await self._list(None), True
 
     async def look(self, base: Name | None) -> Name | None:
         """Warn if the leader's backups are not there; returns the new base. Raises StoreError."""
@@ -55,7 +58,8 @@ class TipFinder:
         is_due = self._revisions and self._state.allowed_age < self._interval_s
         wanted = self._revisions[0] if is_due else 0
         for since in (base, None) if base else (None,):
-            for history in own_histories(await self._list(since), local):
+            catalog = await self._list(since)
+            for history in own_histories(catalog, local):
                 if history.snapshots and history.newest.last >= wanted:
                     self._unseen.end()
                     return history.snapshots[-1].name
@@ -64,10 +68,12 @@ class TipFinder:
         return base
 
     async def _archived_revision(self) -> int:
-        """Only the leader can tell a slow upload from one to another place; 0 if it is unknown."""
+        """Ask the leader for the last revision that it has uploaded; 0 if that is unknown."""
         source = self._source
+        if not source.local.leader:
+            return 0
         try:
-            return int(await source.peers.ask_leader(ARCHIVED, b"")) if source.local.leader else 0
+            return int(await source.peers.ask_leader(ARCHIVED, b""))
         except RpcError as error:
             # Releases up to 0.5, and a leader without --backup-to, do not know the call.
             return source.applier.store.revision if error.code == Code.UNIMPLEMENTED else 0

@@ -96,7 +96,9 @@ class Writer:
         histories = histories if self.format.has_entries else histories[:HISTORIES_TRIED]
         if not leads and not (histories and histories[0].newest.end < self._journal.index):
             return None
-        found = None if shared else await find_continuable(self._parts, histories)
+        found = None
+        if not shared:
+            found = await find_continuable(self._parts, histories)
         is_taken = bool(histories or shared)
         self.history = (
             found.id if found else self.format.new_history(self._begun, is_taken=is_taken)
@@ -111,13 +113,15 @@ class Writer:
         self._parent = origin.parent
         if leads:
             await write_links(self._parts, self.history, origin.links, is_new=not found)
-        needs_mark = self.format.has_entries and (found or leads)
-        if needs_mark and not await self._marks.open(self.history, leads=leads):
-            raise ArchiveError(NO_MAJORITY)
+        if self.format.has_entries and (found or leads):
+            has_majority = await self._marks.open(self.history, leads=leads)
+            if not has_majority:
+                raise ArchiveError(NO_MAJORITY)
         if found:
             self.sole.begin_after(found)
             for name in self.format.ends(found):
-                if await self._continue_from(name):
+                continues = await self._continue_from(name)
+                if continues:
                     break
         self.joined = True
         return found
@@ -129,7 +133,10 @@ class Writer:
             return False
         with self._store.holding(name.last):
             entry = await self.format.resume(name)
-            if entry is None or not await feed.leads_on_from(name.last, name.crc):
+            if entry is None:
+                return False
+            had_keys = await feed.leads_on_from(name.last, name.crc)
+            if not had_keys:
                 return False
             feed.hold(name.last)
         self.tip = self.head = Tip(entry, name.last, name.crc, name.until)
@@ -160,7 +167,7 @@ class Writer:
         return min(max((at_least_ns, *steps[-STEP:][1:2])), now_ns)
 
     def _raised(self, end: Tip) -> Tip:
-        """An unconfirmed label is a lower bound: below an earlier object's it would look wrong."""
+        """Raise an unconfirmed label to that of earlier objects, or a clock would seem set back."""
         known = (self.tip, self.head, self._last_snapshot)
         earlier = (each.time_ns for each in known if each and each.entry <= end.entry)
         now_ns = self._journal.now_ns()
@@ -179,7 +186,7 @@ class Writer:
 
     @property
     def is_behind(self) -> bool:
-        """Whether entries follow the tip, perhaps without an effect, and a name can say so."""
+        """Whether entries follow the tip, even ones without an effect; never in format 1."""
         return self.format.has_entries and bool(self.tip and self.tip.entry < self._journal.index)
 
     async def write_log(self, reached: Callable[[float], None] = lambda _: None) -> None:
@@ -203,7 +210,7 @@ class Writer:
 
     async def _upload_backlog(self, reached: Callable[[float], None]) -> None:
         while self.tip and (log := self._backlog.first):
-            # An attempt that got no answer may have used the name.
+            # A new name for each attempt: one that timed out may have stored its object.
             name = log.name._replace(writer=self._machine.rng.getrandbits(32))
             try:
                 await self._write(name, map(Chunk.read, [log.content]), compress=log.compress)
@@ -298,7 +305,7 @@ class Writer:
         if self.format.owes_log and confirmed is None and not steps:
             dated = False  # its tables may have changed at any time since the head
         if confirmed is None:
-            # Undated steps do not say since when this state lasts, and the next log begins here.
+            # The next log begins at this label, so it must not come from a step with a wrong time.
             end = self._raised(end) if dated else end._replace(time_ns=self._journal.now_ns())
         since, until, tables = self.format.log(head, end, head.time_ns if dated else 0, min(times))
         end = end._replace(time_ns=until)
@@ -350,10 +357,10 @@ class Writer:
         now_ns = self._journal.now_ns()
         since = until = self._label(confirmed, 0, steps)
         oldest = first + 1 if first == EMPTY else first
-        # A restored store that was raised to a higher revision has no past.
+        # Just after a restore with a raised revision, there is no record to take a time from.
         if oldest <= newest:
             since = min(until, self._source.applier.timeline.time_of(oldest, until) or until)
-        # A label that no majority confirms is a proposer's, whose clock may be another.
+        # Without a majority the label is the last write's, by the clock of the member that took it.
         is_off = confirmed is None and not now_ns - TOLERANCE_NS <= until < now_ns
         since = 0 if is_off or self._journal.jumps > self._jumps else since
         return Tip(entry, first, 0, since), Tip(entry, max(newest, first), crc, until)

@@ -29,6 +29,11 @@ _NS = 10**9
 _log = get_logger("backup")
 
 
+def is_postponement(link: Link) -> bool:
+    """Whether a link only passes a wait on, and says nothing about two histories."""
+    return link.kind is LinkKind.POSTPONED
+
+
 class Pruner:
     """Says when pruning is due, and does it. `check_s` is the time between two checks."""
 
@@ -39,12 +44,15 @@ class Pruner:
 
     def start_over(self, *, is_new_history: bool) -> None:
         """Note that a writer has joined a history, or begun one."""
-        #: Whether any other store in the history can know of this one.
+        #: Whether a clone can have noticed this leader, by a snapshot; a new history has no clone.
         self._is_announced = is_new_history
         #: The monotonic times from which pruning is allowed, and at which it is next due.
         self._allowed_from, self._due = 0.0 if is_new_history else inf, inf
         #: The wall-clock time since which this leader or an earlier one has waited to prune.
         self._waiting_since_ns: int | None = None
+        #: The postponements that this leader has removed, and those that it could not remove.
+        self._removed: set[Link] = set()
+        self._locked: set[Link] = set()
 
     def want(self, *, has_written: bool) -> None:
         """Note that a snapshot was written, or that a write has failed: the store may be full."""
@@ -61,7 +69,8 @@ class Pruner:
 
     async def postpone(self, history: History) -> bool:
         """Leave a wait to the next leader; False if the store takes no write and may be full."""
-        if self._waiting_since_ns:
+        # A locked link already passes a wait on, and further ones would pile up.
+        if self._waiting_since_ns and not self._locked:
             link = Link(LinkKind.POSTPONED, 0, history.number, (0, 0), self._waiting_since_ns)
             try:
                 await self._run(partial(self._archive.write_link, link, history))
@@ -69,13 +78,19 @@ class Pruner:
                 return self._is_announced
         return True
 
-    async def resume(self, catalog: Catalog, history: History) -> None:
+    async def resume(self, links: set[Link], history: History) -> None:
         """Take over a postponed wait, so that no clone finds its link while this store runs."""
-        for link in sorted(catalog.links):
-            if link.kind is LinkKind.POSTPONED and link.later == history.number:
-                with suppress(StoreError):  # then no object can be removed either
-                    if await self._run(partial(self._archive.remove_link, link, history)):
-                        self._has_waited_since(link.time_ns)
+        untried = filter(is_postponement, links - self._removed - self._locked)
+        own = sorted(each for each in untried if each.later == history.number)
+        if not own:
+            return
+        removed: list[Link] = []
+        with suppress(StoreError):  # then no object can be removed either
+            removed = await self._run(partial(self._archive.remove_links, own, history))
+        self._removed.update(removed)
+        self._locked.update({*own} - self._removed)
+        if removed:
+            self._has_waited_since(removed[0].time_ns)
 
     def _has_waited_since(self, time_ns: int) -> None:
         now_ns = self._state.time_ns()
@@ -84,26 +99,35 @@ class Pruner:
             self._due = self._state.clock()
 
     async def prune(
-        self, listing: Callable[[], Awaitable[Catalog | None]], base: Name, base_age_s: float
+        self,
+        listing: Callable[[], Awaitable[tuple[Catalog | None, float]]],
+        base: Name,
+        base_age_s: float,
     ) -> int:
         """Prune what `listing` gives, if anything; returns the number of removed objects.
 
-        `base` is the store's newest snapshot.
+        `listing` also gives the catalog's age in seconds. `base` is the store's newest snapshot.
         """
         self._due, self._waiting_since_ns = inf, None
         work = partial(self._remove, base, int(base_age_s * _NS), self._state.time_ns())
         try:
-            catalog = await listing()
-            expired, removed = await self._run(partial(work, catalog)) if catalog else (0, 0)
+            catalog, catalog_age_s = await listing()
+            if catalog is None:
+                return 0
+            expired, removed = await self._run(partial(work, catalog, catalog_age_s))
         except Exception as error:  # noqa: BLE001 - it is tried again after the next snapshot
             if not any(each.failing for each in self._state.troubles):
                 _log.warn("failed to remove old backups", error=str(error))
             return 0
+        if removed:
+            self._locked.clear()  # their locks may have expired too
         if expired:
             _log.info("removed old backups", objects=removed, locked=expired - removed)
         return removed
 
-    def _remove(self, base: Name, age_ns: int, now_ns: int, catalog: Catalog) -> tuple[int, int]:
+    def _remove(
+        self, base: Name, age_ns: int, now_ns: int, catalog: Catalog, catalog_age_s: float
+    ) -> tuple[int, int]:
         history = catalog.history(base.history)
         if history is None or not history.snapshots:
             return 0, 0
@@ -112,7 +136,7 @@ class Pruner:
             history,
             Keep.parse(self._config.backup_keep),
             now_ns,
-            answer_ns=int(self._answer_s * _NS),
+            answer_ns=int((self._answer_s + catalog_age_s) * _NS),
             every_ns=int(self._config.backup_every * _NS),
             waited_ns=age_ns if history.snapshots[-1].name == base else 0,
         )

@@ -57,10 +57,11 @@ class SoleWriter:
             if name in self._known:
                 continue
             try:
-                if await self._is_foreign(name):
-                    self.foreign = name
+                is_foreign = await self._is_foreign(name)
             except (RpcError, TimeoutError):
                 return False
+            if is_foreign:
+                self.foreign = name
             self._known.add(name)
         if listed and not self._is_passed(listed.newest):
             self._listed = listed.newest
@@ -68,11 +69,14 @@ class SoleWriter:
         return not self.foreign
 
     def _is_passed(self, name: Name) -> bool:
-        """Whether it ends before a confirmed object: its writer finds that one, and gives way."""
+        """Whether it ends before a confirmed object. A clone that wrote it leaves by itself."""
         return self._listed is not None and name.order < self._listed.order
 
     def _has_own_term(self, name: Name) -> bool:
-        """An idle copy has the same state, but a single member's term belongs to one process."""
+        """Whether this is a single member, and an object has its term or a later one.
+
+        Each start raises the term, so another process wrote it, such as an idle clone.
+        """
         membership = self._source.applier.membership
         is_alone = len(membership.members) == 1 and len(membership.removed) == self._removed
         return is_alone and name.term >= self._term

@@ -104,22 +104,25 @@ class ObjectStore:
 
     def list(self, directory: str = "", after: str = "") -> Iterator[tuple[str, int]]:
         """List objects. Skips foreign keys such as `a//b`, on which the library fails a page."""
+        listed: set[str] = set()
         with self._failing("list"):
             try:
-                found = self._list(directory, after)
+                for path, size in self._list(directory, after):
+                    listed.add(path)
+                    yield path, size
             except self._library.exceptions.InvalidPathError:
                 if directory:
                     raise
                 directories = self._library.list_with_delimiter(self._store)["common_prefixes"]
-                histories = filter(History.parse, directories)
-                found = [item for each in histories for item in self._list(each, "")]
-        yield from found
+                for each in filter(History.parse, directories):
+                    yield from (item for item in self._list(each, "") if item[0] not in listed)
 
-    def _list(self, directory: str, after: str) -> Sequence[tuple[str, int]]:
+    def _list(self, directory: str, after: str) -> Iterator[tuple[str, int]]:
         # Our names begin with a digit, and a second slash sorts before "0".
         offset = f"{directory}/{after or 0}" if directory else "0"
-        pages = self._library.list(self._store, directory or None, offset=offset, chunk_size=1000)
-        return [(each["path"], each["size"]) for page in pages for each in page]
+        # Chunks are smaller than any store's pages, so that each page shows as progress.
+        chunks = self._library.list(self._store, directory or None, offset=offset, chunk_size=50)
+        return ((each["path"], each["size"]) for chunk in chunks for each in chunk)
 
     def read(self, path: str) -> Iterator[bytes]:
         """Download an object; after an interruption, resume with a range request."""
@@ -170,18 +173,25 @@ class ObjectStore:
     def delete(self, paths: Sequence[str]) -> Sequence[str]:
         """Remove objects; returns those that the store refuses to remove."""
         with self._failing("delete in"):
-            with suppress(FileNotFoundError):
-                if self._delete(paths):
-                    return ()
-            locked, in_a_row = [], 0
-            for path in paths:
+            if len(paths) > 1:
                 with suppress(FileNotFoundError):
-                    if in_a_row < LOCKED_MAX and self._delete([path]):
-                        in_a_row = 0
-                    else:
-                        in_a_row += 1
-                        locked.append(path)
-            return locked
+                    are_gone = self._delete(paths)
+                    if are_gone:
+                        return ()
+            return self._delete_each(paths)
+
+    def _delete_each(self, paths: Sequence[str]) -> Sequence[str]:
+        """The error of a batch does not say which of its objects are locked."""
+        locked, in_a_row = [], 0
+        for number, path in enumerate(paths, 1):
+            with suppress(FileNotFoundError):
+                is_gone = self._delete([path])
+                in_a_row = 0 if is_gone else in_a_row + 1
+                if not is_gone:
+                    locked.append(path)
+            if in_a_row == LOCKED_MAX:
+                return [*locked, *paths[number:]]
+        return locked
 
     def _delete(self, paths: Sequence[str]) -> bool:
         """Remove objects; False if one of them is locked."""

@@ -4,6 +4,7 @@ import os
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from pathlib import Path
+from typing import TypeVar
 from urllib.parse import unquote
 
 from pykvd.common.files.directories import path_meant
@@ -16,7 +17,9 @@ from pykvd.store.archive.history import Archived
 from pykvd.store.archive.links import Link
 from pykvd.store.archive.names import History, Name
 from pykvd.store.archive.object_store import ObjectStore
-from pykvd.store.archive.stores import DirectoryStore, Store
+from pykvd.store.archive.stores import Data, DirectoryStore, Store
+
+T = TypeVar("T")
 
 
 class BadObjectError(ArchiveError):
@@ -36,6 +39,10 @@ class Archive:
         self._store = store
         self._keys = keys
         self._time_ns = time_ns or time.time_ns
+        #: Changes whenever a listing, a download or an upload gets further.
+        self.progress = 0
+        #: The bytes that each unfinished upload has taken so far.
+        self._uploading: dict[str, int] = {}
 
     @classmethod
     def open(cls, location: str | Path, key_file: str | Path = "") -> "Archive":
@@ -48,10 +55,36 @@ class Archive:
         """Whether it was opened with a key file."""
         return bool(self._keys)
 
+    @property
+    def is_remote(self) -> bool:
+        """Whether it is in an object store, where downloads cost money."""
+        return isinstance(self._store, ObjectStore)
+
+    @property
+    def uploading_bytes(self) -> int:
+        """The bytes that may be on their way to the store."""
+        return sum(self._uploading.copy().values())
+
+    def _progressing(self, items: Iterable[T]) -> Iterator[T]:
+        for item in items:
+            self.progress += 1
+            yield item
+        self.progress += 1
+
     def catalog(self, since: Name | None = None) -> Catalog:
         """List all objects, or a history's from one object's revision on. Raises StoreError."""
-        part = (str(since.history), f"{since.last:020d}") if since else ("", "")
-        return Catalog(list(self._store.list(*part)), self._time_ns())
+        return self._list(str(since.history), f"{since.last:020d}") if since else self._list("", "")
+
+    def relist(self, catalog: Catalog, history: History) -> Catalog:
+        """Bring one history of a catalog up to date, from its last snapshot. Raises StoreError."""
+        old = catalog.history(history)
+        revision = old.snapshots[-1].name.last if old and old.snapshots else 0
+        return catalog.with_end(history, revision, self._list(str(history), f"{revision:020d}"))
+
+    def _list(self, directory: str, after: str) -> Catalog:
+        listing = list(self._progressing(self._store.list(directory, after)))
+        # Parsing a week of names takes seconds too.
+        return Catalog(self._progressing(listing), self._time_ns())
 
     def check_parent(self) -> None:
         """Raise StoreError for a directory without a parent, which a listing shows as empty."""
@@ -65,7 +98,7 @@ class Archive:
         """
         path = str(name)
         try:
-            yield from unpack(self._store.read(path), path, self._keys)
+            yield from unpack(self._progressing(self._store.read(path)), path, self._keys)
         except (StoreError, NewerArchiveError):
             raise
         except ArchiveError as error:
@@ -85,15 +118,36 @@ class Archive:
         """Write an object; returns its size. Raises StoreError."""
         path, key = str(name), self._keys[0] if self._keys else None
         packed = pack(content, path, key, compress=compress, version=name.history.format)
-        return self._store.write(path, packed)
+        return self._upload(path, packed)
+
+    def _upload(self, path: str, pieces: Iterable[Data]) -> int:
+        def counted() -> Iterator[Data]:
+            for piece in self._progressing(pieces):
+                self._uploading[path] = self._uploading.get(path, 0) + len(piece)
+                yield piece
+
+        try:
+            return self._store.write(path, counted())
+        finally:
+            self.progress += 1
+            self._uploading.pop(path, None)
 
     def write_link(self, link: Link, history: History) -> None:
         """Put a link into the directory of a history. Raises StoreError."""
-        self._store.write(link.path_in(history), [b"\n"])
+        self._upload(link.path_in(history), [b"\n"])
 
-    def remove_link(self, link: Link, history: History) -> bool:
-        """Take a link out of a history's directory; False if it is locked. Raises StoreError."""
-        return not self._store.delete([link.path_in(history)])
+    def remove_links(self, links: Sequence[Link], history: History) -> list[Link]:
+        """Take links out of a history's directory; returns those that are gone.
+
+        If the first is locked, the others are not tried. Raises StoreError.
+        """
+        first, *others = (each.path_in(history) for each in links)
+        locked = self._store.delete([first])
+        if locked:
+            return []
+        if others:
+            locked = self._store.delete(others)
+        return [each for each in links if each.path_in(history) not in locked]
 
     def remove(self, objects: Sequence[Archived]) -> list[Archived]:
         """Remove objects; returns those that are gone, not locked ones. Raises StoreError."""

@@ -310,7 +310,7 @@ async def test_compacting_a_full_store_leaves_no_gap_in_an_archive_that_works(
     monkeypatch.setattr(spilling, "GRACE_S", 60)
     store, options = MemoryStore(), {"quota_backend_bytes": 1 << 20, "backup_lag": HOUR}
     async with Member(tmp_path / "member", store, **options) as member:
-        await eventually(lambda: member.archiver._log_due)  # the next log is due in an hour
+        await eventually(lambda: member.archiver._schedule.log_due)  # it is due in an hour
         await put(member, 30, size=30_000)
         await member.do(rpc.CompactionRequest(revision=member.node.store.revision))
         await member.node.sweeper.swept()

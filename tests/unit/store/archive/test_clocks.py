@@ -245,7 +245,7 @@ async def test_format_1_adds_a_snapshot_beside_anothers_objects_only_with_a_majo
         patch.setattr(member.node.reads, "read_barrier", no_majority)
         member.hand_over()
         await archive(member, grant(1))
-        member.archiver._snapshot_due = 0.0
+        member.archiver._schedule.snapshot_due = 0.0
         state = member.archiver.state
         await eventually(lambda: state.failures or member.store.paths("snapshot")[1:])
         assert len(member.store.paths("snapshot")) == 1

@@ -1,0 +1,45 @@
+"""Limits how long a member that stops, or stops leading, waits for its archive."""
+
+import asyncio
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+
+from pykvd.store.archive.objects import Archive
+
+#: Seconds that a stop waits in all; `wait_stopped` and our systemd unit allow 60.
+STOP_S = 45.0
+#: Seconds that it waits for an archive that makes no progress.
+STALL_S = 5.0
+#: An upload shows no progress within a part. It counts as stalled below this many bytes a second.
+SLOWEST_UPLOAD = 50_000
+_LOOK_S = 0.25
+
+
+class Patience:
+    """Waits that together take at most `seconds` from now, by default those of a stop."""
+
+    def __init__(self, archive: Archive, seconds: float | None = None) -> None:
+        self._archive, self._loop = archive, asyncio.get_running_loop()
+        self._deadline = self._loop.time() + (seconds or STOP_S)
+
+    @asynccontextmanager
+    async def while_progressing(self) -> AsyncIterator[None]:
+        """Raise TimeoutError once the archive stalls, or the time is over."""
+        async with asyncio.timeout(None) as limit:
+            watch = self._loop.create_task(self._expire(limit))
+            try:
+                yield
+            finally:
+                watch.cancel()
+
+    async def _expire(self, limit: asyncio.Timeout) -> None:
+        archive, clock = self._archive, self._loop.time
+        progress, progressed_at = archive.progress, clock()
+        while clock() < self._deadline:
+            allowed_s = STALL_S + archive.uploading_bytes / SLOWEST_UPLOAD
+            if archive.progress != progress:
+                progress, progressed_at = archive.progress, clock()
+            elif clock() >= progressed_at + allowed_s:
+                break
+            await asyncio.sleep(_LOOK_S)
+        limit.reschedule(clock())

@@ -1,0 +1,113 @@
+"""Keeps the leader's reports about other histories up to date, with few whole listings.
+
+A busy week fills 76 pages. So the listing of a start also serves the first check, and a pruning
+that follows at once. Later checks list only the ends of histories, until one of them has news.
+"""
+
+from collections import deque
+from functools import partial
+from typing import TYPE_CHECKING, NamedTuple
+
+from pykvd.cluster.archiver.archive_writer import Writer
+from pykvd.cluster.archiver.parts import Parts
+from pykvd.cluster.archiver.pruner import is_postponement
+from pykvd.cluster.archiver.relations import answer_links, report
+from pykvd.store.archive.catalog import Catalog
+from pykvd.store.archive.links import Link
+from pykvd.store.archive.names import Name
+
+if TYPE_CHECKING:
+    from pykvd.store.archive.history import Archived
+
+
+class _Listing(NamedTuple):
+    catalog: Catalog
+    ended_at: float
+
+
+class Reviewer:
+    """Reviews the archive for one leader. Its coroutines raise StoreError."""
+
+    def __init__(self, parts: Parts, place: str, check_s: float) -> None:
+        self._parts, self._place, self._check_s = parts, place, check_s
+        self.start_over()
+
+    def start_over(self, whole: Catalog | None = None) -> None:
+        """Forget earlier reviews; `whole` is a listing of everything that has just ended."""
+        self._of_start = _Listing(whole, self._parts.state.clock()) if whole else None
+        #: The links of the last review; None if a review is due.
+        self._links: set[Link] | None = None
+        #: The newest object of each history that is reported as lost.
+        self._lost: deque[Name] = deque()
+        #: The snapshots of this store, and of those that it was restored from.
+        self.snapshots: list[Archived] = []
+
+    async def check(self, writer: Writer, end: Catalog) -> None:
+        """Review the archive if there is news; `end` lists the end of the writer's history."""
+        if self._links is not None:
+            self._drop_old_listing()
+            has_news = bool(_new_links(end, self._links))
+            if self._lost and not has_news:
+                self._lost.rotate()  # one request for each check, however many there are
+                has_news = await self._has_changed(self._lost[0], self._links)
+            if not has_news:
+                return
+            self._links = self._of_start = None
+        await self._review(writer, self._of_start)
+
+    async def before_pruning(self, writer: Writer) -> tuple[Catalog | None, float]:
+        """Review the archive; returns the catalog to prune, if any, and its age in seconds."""
+        self._drop_old_listing()
+        listing = self._of_start
+        catalog = await self._review(writer, listing)
+        self._of_start = None  # it has objects that are about to be removed
+        return catalog, self._parts.state.clock() - listing.ended_at if listing else 0.0
+
+    def _drop_old_listing(self) -> None:
+        if self._of_start and self._parts.state.clock() - self._of_start.ended_at > self._check_s:
+            self._of_start = None
+
+    async def _review(self, writer: Writer, listing: _Listing | None) -> Catalog | None:
+        """Report, and answer links; returns None unless the history is this store's alone."""
+        parts = self._parts
+        catalog = None
+        if listing:
+            catalog = await self._update(listing.catalog, writer)
+        if catalog is None:
+            self._of_start = None
+            catalog = await parts.run(parts.archive.catalog)
+        own = catalog.history(writer.history)
+        is_alone = await writer.sole.confirm(own)
+        if not is_alone:
+            return None
+        report(parts, catalog, writer.history, self._place)
+        await answer_links(parts, catalog, writer.history)
+        self._links, self._lost = catalog.links, deque()
+        if own:
+            self._lost.extend(each.newest for each in catalog.succession.lost(own))
+            self.snapshots = [e for each in catalog.lineage(own) for e in each.snapshots]
+        return catalog
+
+    async def _update(self, old: Catalog, writer: Writer) -> Catalog | None:
+        """Add what the writer has written since a listing; None if another store has news."""
+        parts = self._parts
+        catalog: Catalog = await parts.run(partial(parts.archive.relist, old, writer.history))
+        own = catalog.history(writer.history)
+        if not own or any(each.later != own.id.number for each in _new_links(catalog, old.links)):
+            return None
+        # In a deployment, the old container may archive its last writes after the new one's start.
+        parent = next((each for each in old.histories if each.id.number == own.parent), None)
+        if parent is None:
+            return catalog
+        has_gone_on = await self._has_changed(parent.newest, catalog.links)
+        return None if has_gone_on else catalog
+
+    async def _has_changed(self, newest: Name, links: set[Link]) -> bool:
+        """Whether a history no longer ends with an object, or has other links than these."""
+        end: Catalog = await self._parts.run(partial(self._parts.archive.catalog, newest))
+        history = end.history(newest.history)
+        return not history or history.newest.order != newest.order or bool(_new_links(end, links))
+
+
+def _new_links(catalog: Catalog, known: set[Link]) -> list[Link]:
+    return [each for each in catalog.links - known if not is_postponement(each)]

@@ -1,0 +1,42 @@
+"""When the next log and the next snapshot are due. Times are monotonic seconds."""
+
+import math
+
+#: Part of the lag that may pass until changes are archived; the rest is for a slower upload.
+LAG_SHARE = 0.8
+
+
+class Schedule:
+    """The schedule of one leader, from --backup-lag and --backup-every; all is due at first."""
+
+    def __init__(self, lag_s: float, every_s: float) -> None:
+        self._lag_s, self._every_s = lag_s, every_s
+        self.log_due = self.snapshot_due = 0.0
+        #: No snapshot ends a gap before this, so that such snapshots take half of the time at most.
+        self.rest_until = 0.0
+        self._snapshot_ended = 0.0
+        #: While the logs catch up: the seconds that their last upload took.
+        self._round_s = 0.0
+
+    @property
+    def is_catching_up(self) -> bool:
+        """Whether the logs are still late after a slow snapshot, but less so with each upload."""
+        return bool(self._round_s)
+
+    def logged(self, started: float, now: float) -> None:
+        """Note that the changes up to `started` are archived."""
+        took, interval = now - started, self._lag_s * LAG_SHARE
+        self.log_due = started + max(interval - took, interval / 4)
+        if started >= self._snapshot_ended:
+            self._round_s = took if self._lag_s < took < self._round_s else 0.0
+
+    def found_snapshot(self, taken: float) -> None:
+        """Note when the newest snapshot was taken."""
+        self.snapshot_due = taken + self._every_s
+
+    def took_snapshot(self, started: float, now: float) -> None:
+        """Note that a snapshot is archived."""
+        self.found_snapshot(started)
+        self._snapshot_ended = now
+        self.rest_until = now + (now - started)
+        self._round_s = math.inf if now - started > self._lag_s else 0.0
