@@ -30,6 +30,16 @@ def warn_caller(
         warnings.showwarning(category(text), category, filename, line)
 
 
+def warn_of_unarchived(directory: str, reason: str) -> None:
+    """Warn that a server has stopped before its archive was complete, if there is a `reason`."""
+    if reason:
+        warn_caller(
+            f"the archive may lack the last changes of {directory}: {reason}; keep the directory, "
+            "and its next start archives them",
+            may_raise=False,
+        )
+
+
 def _caller() -> tuple[str, int, dict[str, Any]]:
     """The file, the line and the globals of the program's call."""
     frame = next(iter(waiting_caller.get(())), sys._getframe(1))

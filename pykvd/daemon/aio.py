@@ -54,6 +54,7 @@ class AsyncDatabase(AsyncClient):
         """As `Database.wait_stopped`."""
         await self.close()
         await in_thread(lambda: self._attachment.wait_stopped(timeout))
+        self._attachment.warn_of_unarchived()
 
 
 class _Transport(AsyncioTransport):

@@ -18,7 +18,7 @@ from pykvd.client.runtime.threads import make_thread
 from pykvd.client.services.read_cache import ReadCache
 from pykvd.client.wire.reasons import PermanentDialError
 from pykvd.common import clocks
-from pykvd.common.caller_warnings import warn_caller
+from pykvd.common.caller_warnings import warn_caller, warn_of_unarchived
 from pykvd.common.files.pinned_paths import Pins
 from pykvd.common.formats import WRITTEN_BY_NEWER
 from pykvd.common.hints import with_hint
@@ -231,6 +231,12 @@ class Attachment:
                 raise TimeoutError(
                     f"the server of {self.files.directory} is still in use"
                 ) from None
+
+    def warn_of_unarchived(self) -> None:
+        """Warn if the daemon that has ended may have left changes unarchived."""
+        with suppress(OSError):
+            reason = Path(self.files.unarchived).read_bytes().decode(errors="replace")
+            warn_of_unarchived(self.files.directory, reason)
 
     def _attach(self, hello: Hello, deadline: float) -> None:
         # A reload starts the new workers just before the old ones end.

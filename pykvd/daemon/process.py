@@ -153,6 +153,8 @@ class _Daemon:
         self._term = 0
         self._table = _make_table(config)
         self._ready = asyncio.Event()
+        #: The server, once callers may have written to it.
+        self._served: Server | None = None
 
     def serve(self) -> int:
         from pykvd.server import process  # noqa: PLC0415 - callers are answered meanwhile
@@ -172,6 +174,8 @@ class _Daemon:
                     table=self._table,
                 ),
             )
+            if self._served and not code:
+                self._record_unarchived(self._served._unarchived)
             if self._term and self._control.was_idle and not code:
                 with suppress(OSError):  # a full disk
                     durable.write_file(self._stopped, f"{self._term} {time.time()}\n".encode())
@@ -181,6 +185,15 @@ class _Daemon:
         finally:
             self._control.close()
         return code
+
+    def _record_unarchived(self, reason: str) -> None:
+        """In a file, because `wait_stopped` may be called after this process has ended."""
+        file = self._pins.path(self._files.unarchived)
+        with suppress(OSError):  # a full disk
+            if reason and self._config.backup_to:
+                durable.write_file(file, reason.encode(errors="replace"))
+            else:
+                file.unlink(missing_ok=True)
 
     @property
     def _holds_level(self) -> bool:
@@ -228,6 +241,8 @@ class _Daemon:
             self._term = running.node.applier.header.term
             home = self._pins.path(self._files.home)
             await reaper.reap(server, home)
+            self._served = server
+            self._record_unarchived("its server has failed or was killed")  # until a stop says more
             self._finish_start(running.warning)
             await reaper.keep_reaping(server, home)
 

@@ -44,6 +44,8 @@ class Files:
         self.settings = os.path.join(self.home, "settings.json")
         self.leases = os.path.join(self.home, "leases")
         self.stopped = os.path.join(self.home, "stopped")
+        #: Says why the archive may lack the last changes; a stop that archives them removes it.
+        self.unarchived = os.path.join(self.home, "unarchived")
         self.log = os.path.join(self.home, "server.log")
         self.stderr = os.path.join(self.home, "stderr")
 

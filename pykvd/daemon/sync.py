@@ -71,10 +71,12 @@ class Database(Client):
     def wait_stopped(self, timeout: Duration = START_TIMEOUT_S) -> None:
         """Close the client and wait for the server, which then stops as soon as it has no user.
 
-        Raises TimeoutError after `timeout` seconds.
+        Raises TimeoutError after `timeout` seconds. Gives a RuntimeWarning if the archive at
+        `backup_to` may lack the last changes.
         """
         self.close()
         self._attachment.wait_stopped(timeout)
+        self._attachment.warn_of_unarchived()
 
     if not TYPE_CHECKING:
 

@@ -183,9 +183,10 @@ class BackgroundServer:
         """Stop, and return when its thread has ended; does nothing if it is not running.
 
         `grace` is how many seconds calls through the socket may take to end. In a fork of the
-        process it does nothing, because the server is not running there.
+        process it does nothing, because the server is not running there. Warns as `Server.stop`.
         """
-        self._end(partial(self._server.stop, grace))
+        self._end(partial(self._server._stop, grace))
+        self._server._warn_of_unarchived()  # in this thread, to name the program's line
 
     def kill(self) -> None:
         """As `Server.kill`: the directory is left as after a crash."""
@@ -256,7 +257,7 @@ class _Life:
         try:
             with asyncio.Runner(loop_factory=lambda: self._loop) as runner:
                 runner.run(asyncio.wait([self._living]))
-                runner.run(self.ending() if self.ending else self._server.stop(0))
+                runner.run(self.ending() if self.ending else self._server._stop(0))
         except Exception as error:  # noqa: BLE001 - the program reads it
             self.failure = self.failure or error
         finally:

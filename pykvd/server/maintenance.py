@@ -189,10 +189,11 @@ class MaintenanceTasks:
         self._addresses.stop()
         self.metrics.stop()
 
-    async def finish(self) -> None:
-        """Archive the last changes, once there are no new ones."""
-        if self.archiver:
-            await self.archiver.finish()
+    async def finish(self) -> str:
+        """Archive the last changes, once there are no new ones; returns why that failed, if so."""
+        if not self.archiver:
+            return ""
+        return await self.archiver.finish()
 
     def abandon(self) -> None:
         """Stop the archiver at once."""

@@ -9,7 +9,7 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Self
 
 from pykvd.cluster.autopilot.changes import PAIRING_WAIT_PERIODS
-from pykvd.common.caller_warnings import warn_caller
+from pykvd.common.caller_warnings import warn_caller, warn_of_unarchived
 from pykvd.common.clocks import Duration, in_seconds
 from pykvd.common.files.directories import directory_meant
 from pykvd.common.hints import note_hint, with_hint
@@ -84,6 +84,8 @@ class Server:
         #: Why the server has failed since its last start, if it has.
         self.failure: BaseException | None = None
         self._life: Lifecycle | None = None
+        #: Why the last stop may have left changes unarchived, until the program is told.
+        self._unarchived = ""
         self._ended = asyncio.Event()
 
     def __repr__(self) -> str:
@@ -289,9 +291,19 @@ class Server:
         """Hand leadership over, drain the listeners, finish what was proposed, close.
 
         `grace` is how many seconds the calls of clients may take to end, by default as long as a
-        request may take. `start` may follow.
+        request may take. `start` may follow. Gives a RuntimeWarning if the archive at `backup_to`
+        may lack the last changes.
         """
+        await self._stop(grace)
+        if self._embedded:
+            self._warn_of_unarchived()
+
+    async def _stop(self, grace: Duration | None) -> None:
         await self._end(None if grace is None else in_seconds(grace), kill=False)
+
+    def _warn_of_unarchived(self) -> None:
+        reason, self._unarchived = self._unarchived, ""
+        warn_of_unarchived(self.config.data_dir, reason)
 
     async def kill(self) -> None:
         """Stop as in a crash: nothing is announced or finished, the directory stays as it is."""
@@ -305,6 +317,7 @@ class Server:
 
     def _forget(self, life: Lifecycle) -> None:
         if self._life is life:
+            self._unarchived = life.member.unarchived
             # The next start may be on another event loop, where this event could not be used.
             self._life, self._ended = None, asyncio.Event()
 

@@ -118,6 +118,8 @@ class RunningMember:
         self.waiting_for = "looking for the other members"
         #: What a program that has started the member should be told.
         self.warning = ""
+        #: After a stop: why the archive may lack the last changes.
+        self.unarchived = ""
         #: None before the data directory is open, and from the beginning of a stop.
         self.node: Node | None = None
         self.maintenance: MaintenanceTasks | None = None
@@ -195,7 +197,7 @@ class RunningMember:
             seconds = node.local.config.request_timeout if grace is None else grace
             await asyncio.gather(*(drain(seconds) for drain in self._draining))
             if self.maintenance:
-                await self.maintenance.finish()
+                self.unarchived = await self.maintenance.finish()
             with contextlib.suppress(asyncio.CancelledError):
                 await node.stop()
         await self._closing.aclose()

@@ -7,9 +7,11 @@ import warnings
 import pytest
 
 import pykvd
+import pykvd.backup
 from pykvd.client import EtcdError
 from pykvd.client.errors import NoSpace
 from tests.harness import free_port, wait_until
+from tests.integration.daemon import processes
 from tests.integration.daemon.conftest import path  # noqa: F401
 from tests.integration.daemon.processes import BIN, output
 from tests.integration.embedding.entrances import ENTRANCES, serve
@@ -129,3 +131,27 @@ def test_a_program_is_warned_only_while_it_holds_level_1(name, path):
             with run(path, options):
                 pass
     assert not caught
+
+
+@pytest.mark.parametrize("name", ["serve", "Server", "open"])
+def test_a_program_is_warned_until_its_last_changes_are_archived(name, path):
+    (place := path.with_name("archive")).touch()
+    run, options = ENTRANCES[name], {"backup_to": str(place)}
+    said = "may lack the last changes of .*app.pykvd: list .*not a directory"
+    with pytest.warns(RuntimeWarning, match=said) as caught, run(path, options) as (db, _):
+        db.put("k", "v")
+    assert len(caught) == 1
+    assert name == "Server" or caught[0].filename.endswith("entrances.py")
+    place.unlink()
+    with warnings.catch_warnings(record=True) as caught, run(path, options):
+        warnings.simplefilter("always", RuntimeWarning)
+    assert not caught
+    assert [each.value for each in pykvd.backup.read(place)[1]] == [b"v"]
+
+
+async def test_a_program_is_warned_of_a_server_that_was_killed_before_it_waits(path):
+    async with pykvd.open_async(path, pykvd.Config(backup_to=f"{path}-archive")) as db:
+        (process := processes.daemon(path)).kill()
+    wait_until(lambda: processes.has_ended(process), "its end")
+    with pytest.warns(RuntimeWarning, match="may lack the last changes.* was killed"):
+        await db.wait_stopped()
