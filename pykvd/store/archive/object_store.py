@@ -11,6 +11,7 @@ from typing import Any
 
 from pykvd.common.files.oserrors import reason
 from pykvd.store.archive import ArchiveError, MissingError, StoreError
+from pykvd.store.archive.credentials import hide_credentials
 from pykvd.store.archive.names import History
 from pykvd.store.archive.stores import Data
 
@@ -47,6 +48,8 @@ _IN_HEADERS = (
 )
 _LOCKED = re.compile(
     r"AccessDenied|403 Forbidden|ObjectLocked|WORM|[Rr]etentionPolicyNotMet|BlobImmutable"
+    # Within a batch, Azure gives only a status: no permission, immutable, or leased.
+    r"|\(code: (?:403|409|412)\)"
 )
 _NO_CHECKSUMS = re.compile(r"NotImplemented|not implemented|[Uu]nsupported.*checksum")
 #: The innermost cause in the library's dump of an error.
@@ -237,7 +240,9 @@ def _read_bundle(path: str) -> bytes:
     try:
         bundle = Path(path).read_bytes()
     except OSError as error:
-        raise ArchiveError(f"read AWS_CA_BUNDLE {path}: {reason(error)}") from None
+        raise ArchiveError(
+            f"read AWS_CA_BUNDLE {hide_credentials(path)}: {reason(error)}"
+        ) from None
     if b"-----BEGIN CERTIFICATE-----" not in bundle:
         raise ArchiveError(f"AWS_CA_BUNDLE {path} has no certificate in PEM")
     return bundle
@@ -266,7 +271,7 @@ def _explain(error: BaseException) -> str:
 
     The rest of the answer is left out: it may repeat the request with its token.
     """
-    text, _, dump = str(error).partition("\n\nDebug source:")
+    text, _, dump = hide_credentials(str(error)).partition("\n\nDebug source:")
     parts = [re.split(r"\n|:? <\?xml|:? <Error", text, maxsplit=1)[0].strip()]
     parts += re.findall(r"<(?:Code|Message)>([^<\n]{1,300})", text)
     if causes := _CAUSE.findall(dump):

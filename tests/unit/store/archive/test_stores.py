@@ -138,6 +138,9 @@ class Handler(BaseHTTPRequestHandler):
 
     def do_POST(self) -> None:
         rows, body = "", self.rfile.read(int(self.headers["Content-Length"])).decode()
+        if "comp=batch" in self.path:
+            self.refuse_as_azure(body.count("DELETE "))
+            return
         for key in re.findall("<Key>(.*?)</Key>", body):
             if key in self.server.locked:
                 rows += f"<Error><Key>{key}</Key><Code>AccessDenied</Code><Message/></Error>"
@@ -145,6 +148,13 @@ class Handler(BaseHTTPRequestHandler):
                 self.server.objects.pop(key, None)
                 rows += f"<Deleted><Key>{key}</Key></Deleted>"
         self.answer(200, f"<DeleteResult>{rows}</DeleteResult>".encode())
+
+    def refuse_as_azure(self, count: int) -> None:
+        part = (
+            "--b\r\nContent-Type: application/http\r\nContent-ID: {}\r\n\r\nHTTP/1.1 {}\r\n\r\n\r\n"
+        )
+        body = "".join(part.format(number, self.server.refusal) for number in range(count))
+        self.answer(202, f"{body}--b--\r\n".encode(), Content_Type="multipart/mixed; boundary=b")
 
 
 @pytest.fixture
@@ -196,6 +206,25 @@ def test_a_bucket_with_object_lock(bucket: Bucket) -> None:
     bucket.locked = {f"c/{paths[1]}"}
     assert store.delete(paths) == [paths[1]]
     assert bucket.objects.keys() == bucket.locked
+
+
+@pytest.mark.parametrize(
+    "refusal",
+    [
+        "409 This operation is not permitted as the blob is immutable due to a policy.",
+        "403 This request is not authorized to perform this operation using this permission.",
+        "412 There is currently a lease on the blob and no lease ID was specified in the request.",
+    ],
+)
+def test_deletions_that_azure_refuses_count_as_locked(bucket, monkeypatch, refusal):
+    url = f"http://127.0.0.1:{bucket.server_port}"
+    for name, value in {"ACCOUNT_NAME": "dummy", "ACCOUNT_KEY": "a2V5", "ENDPOINT": url}.items():
+        monkeypatch.setenv(f"AZURE_STORAGE_{name}", value)
+    bucket.refusal, store = refusal, open_store("az://box/a")
+    assert store.delete(["1", "2"]) == ["1", "2"]
+    bucket.refusal = "500 Internal Error"
+    with pytest.raises(StoreError, match="Internal Error"):
+        store.delete(["1", "2"])
 
 
 def test_a_store_without_checksums_gets_none_at_the_next_attempt(bucket: Bucket) -> None:
