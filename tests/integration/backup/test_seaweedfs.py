@@ -5,6 +5,7 @@ import os
 import shutil
 import subprocess
 from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 
 import boto3
@@ -23,17 +24,11 @@ pytestmark = [pytest.mark.interop, pytest.mark.skipif(not WEED, reason="weed is 
 PLACE = "s3://backups/cluster"
 
 
-@pytest.fixture
-def bucket(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[object]:
-    """A client of a server with a bucket that has Object Lock; everything stays on loopback."""
+@contextmanager
+def seaweedfs(tmp_path: Path, user: dict[str, object]) -> Iterator[int]:
+    """Start a server with one user, all on loopback; yields the port of S3."""
     parts = ("master", "volume", "filer", "s3")
     ports = {f"{part}.port{kind}": free_port() for part in parts for kind in ("", ".grpc")}
-    url = f"http://127.0.0.1:{ports['s3.port']}"
-    variables = {"ACCESS_KEY_ID": "dummy", "SECRET_ACCESS_KEY": "dummy", "REGION": "us-east-1"}
-    for name, value in (variables | {"ENDPOINT_URL": url, "METADATA_ENDPOINT": url}).items():
-        monkeypatch.setenv(f"AWS_{name}", value)
-    keys = [{"accessKey": "dummy", "secretKey": "dummy"}]
-    user = {"name": "dummy", "credentials": keys, "actions": ["Admin", "Read", "Write", "List"]}
     (tmp_path / "s3.json").write_text(json.dumps({"identities": [user]}))
     command = [
         *(WEED, "server", "-s3", "-ip=127.0.0.1", "-ip.bind=127.0.0.1", "-s3.ip.bind=127.0.0.1"),
@@ -41,8 +36,23 @@ def bucket(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[object]:
         *(f"-dir={tmp_path}", f"-s3.config={tmp_path / 's3.json'}"),
         *(f"-{name}={port}" for name, port in ports.items()),
     ]
-    once = Config(retries={"total_max_attempts": 1})
-    client = boto3.client("s3", endpoint_url=url, region_name="us-east-1", config=once)
+    with (tmp_path / "log").open("w") as log:
+        server = subprocess.Popen(command, stdout=log, stderr=log, cwd=tmp_path)
+    try:
+        yield ports["s3.port"]
+    finally:
+        server.kill()
+        server.wait()
+        for port in ports.values():
+            for left in Path("/tmp").glob(f"seaweedfs-*-{port}.sock"):
+                left.unlink()
+
+
+@pytest.fixture
+def bucket(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[object]:
+    """A client of a server with a bucket that has Object Lock."""
+    keys = [{"accessKey": "dummy", "secretKey": "dummy"}]
+    user = {"name": "dummy", "credentials": keys, "actions": ["Admin", "Read", "Write", "List"]}
 
     def has_bucket() -> bool:
         try:
@@ -51,17 +61,15 @@ def bucket(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[object]:
             return False
         return True
 
-    with (tmp_path / "log").open("w") as log:
-        server = subprocess.Popen(command, stdout=log, stderr=log, cwd=tmp_path)
-    try:
+    with seaweedfs(tmp_path, user) as port:
+        url = f"http://127.0.0.1:{port}"
+        variables = {"ACCESS_KEY_ID": "dummy", "SECRET_ACCESS_KEY": "dummy", "REGION": "us-east-1"}
+        for name, value in (variables | {"ENDPOINT_URL": url, "METADATA_ENDPOINT": url}).items():
+            monkeypatch.setenv(f"AWS_{name}", value)
+        once = Config(retries={"total_max_attempts": 1})
+        client = boto3.client("s3", endpoint_url=url, region_name="us-east-1", config=once)
         wait_until(has_bucket, "the object store", timeout=120)
         yield client
-    finally:
-        server.kill()
-        server.wait()
-        for port in ports.values():
-            for left in Path("/tmp").glob(f"seaweedfs-*-{port}.sock"):
-                left.unlink()
 
 
 def test_archive_verify_prune_and_restore(
