@@ -65,7 +65,7 @@ jobs:
       - *checkout
       - *trust
       - *micromamba
-      - run: .ci/programs
+      - run: .ci/programs --long
       - run: make long PART=${{ matrix.part }}/4 BUILD=${{ matrix.build }}
 
   whole:
