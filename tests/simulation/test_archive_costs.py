@@ -68,7 +68,6 @@ class Customer:
             kind = ObjectKind.LOG if is_log else ObjectKind.SNAPSHOT
             name = first._replace(kind=kind, since=until - step, until=until)
             objects[f"{PREFIX}{name}"] = b"log" if is_log else objects[paths[-1]]
-        self.bucket.objects = dict(sorted(objects.items()))
 
     def write_for(self, seconds):
         end = self.site.scheduler.now + seconds
@@ -106,6 +105,7 @@ def customer(tmp_path, monkeypatch):
         ),
     ],
 )
+@pytest.mark.timeout(900)
 def test_the_bill_of_a_bucket_with_a_busy_week(customer, objects, size, trouble):
     server, has_loss, has_locks = customer.server, "loss" in trouble, "locks" in trouble
     customer.fill(size)

@@ -2,7 +2,7 @@
 
 import re
 import threading
-from bisect import bisect_right
+from bisect import bisect_right, insort
 from collections import Counter
 from contextlib import contextmanager
 from http.server import BaseHTTPRequestHandler, HTTPServer
@@ -16,9 +16,16 @@ class Bucket(HTTPServer):
     def __init__(self):
         super().__init__(("127.0.0.1", 0), _Handler)
         self.objects = {}
+        self._keys = []
         self.refuses_deletions = False
         #: Requests by kind, `whole` listings, listed `names`, and object bytes `up` and `down`.
         self.bill = Counter()
+
+    def sorted_keys(self):
+        """Sorting a week for each request would take most of a test's time."""
+        if len(self._keys) != len(self.objects):
+            self._keys = sorted(self.objects)
+        return self._keys
 
     def handle_error(self, *_):
         """Clients hang up once they have the beginning of an object."""
@@ -54,7 +61,7 @@ class _Handler(BaseHTTPRequestHandler):
 
     def _list(self, prefix, after, token):
         objects = self.server.objects
-        keys = sorted(objects)
+        keys = self.server.sorted_keys()
         first = bisect_right(keys, token or after)
         keys = [each for each in keys[first : first + PAGE + 1] if each.startswith(prefix)]
         rows = [
@@ -67,6 +74,7 @@ class _Handler(BaseHTTPRequestHandler):
         self._answer(200, body, LIST=1, names=len(rows), whole=int(prefix == PREFIX and not token))
 
     def do_PUT(self):
+        insort(self.server.sorted_keys(), self._key)
         data = self.server.objects[self._key] = self._body()
         self._answer(200, PUT=1, up=len(data))
 
