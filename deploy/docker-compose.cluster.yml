@@ -12,7 +12,7 @@ x-member: &member
   build: ..
   command: pykvd
   restart: unless-stopped
-  stop_grace_period: 30s
+  stop_grace_period: 60s
 
 x-settings: &settings
   ETCD_DATA_DIR: /var/lib/pykvd/default.etcd

@@ -25,7 +25,7 @@ services:
     volumes:
       - data:/var/lib/pykvd
     restart: unless-stopped
-    stop_grace_period: 30s
+    stop_grace_period: 60s
 
 volumes:
   data:
