@@ -17,6 +17,7 @@ import binascii
 import codecs
 import json
 import os
+import re
 import zlib
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
@@ -42,6 +43,8 @@ DIGEST_BYTES = 32
 BLOCK_BYTES = 1 << 20
 #: The fastest zlib level: it halves a store's size in a tenth of the best level's time.
 LEVEL = 1
+#: A path that ends in a key, in hex or base64.
+_KEY = re.compile(r"(?:[0-9a-fA-F]{64}|[\w+/-]{40}=)\s*$")
 _LENGTH = Struct(">I")
 _LAST = 1 << 31
 _PLAIN = 1 << 30
@@ -59,7 +62,8 @@ def read_keys(path: Path) -> tuple[bytes, ...]:
     try:
         data = path.read_bytes()
     except OSError as error:
-        raise ArchiveError(f"read the key file {path}: {reason(error)}") from None
+        shown = "(a key was given in place of its path)" if _KEY.search(str(path)) else path
+        raise ArchiveError(f"read the key file {shown}: {reason(error)}") from None
     if len(data) == KEY_BYTES:
         return (data,)
     is_utf16 = data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))

@@ -7,7 +7,7 @@ from datetime import timedelta
 import pytest
 
 from pykvd.store.archive import ArchiveError, object_store
-from pykvd.store.archive.objects import open_store
+from pykvd.store.archive.objects import Archive, open_store
 from tests.harness.ports import free_port
 
 SECRET = "Hidden+Value/0"
@@ -98,3 +98,10 @@ def test_a_token_from_a_file(failure, tmp_path):
     (file := tmp_path / "token").write_text(SECRET)
     variables = {"AWS_WEB_IDENTITY_TOKEN_FILE": str(file), "AWS_ROLE_ARN": "role"}
     assert "Hidden" not in failure("s3", variables)
+
+
+@pytest.mark.parametrize("key", ["ab" * 32, base64.b64encode(bytes(range(32))).decode()])
+def test_a_backup_key_in_place_of_its_file(tmp_path, key):
+    with pytest.raises(ArchiveError, match="in place of its path") as caught:
+        Archive.open(tmp_path, key)
+    assert key not in str(caught.value)
