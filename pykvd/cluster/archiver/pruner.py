@@ -114,7 +114,8 @@ class Pruner:
             catalog, catalog_age_s = await listing()
             if catalog is None:
                 return 0
-            expired, removed = await self._run(partial(work, catalog, catalog_age_s))
+            counts: tuple[int, int] = await self._run(partial(work, catalog, catalog_age_s))
+            expired, removed = counts
         except Exception as error:  # noqa: BLE001 - it is tried again after the next snapshot
             if not any(each.failing for each in self._state.troubles):
                 _log.warn("failed to remove old backups", error=str(error))
