@@ -1,5 +1,7 @@
 """An archive survives copies, rehearsals and empty starts."""
 
+from dataclasses import replace
+
 import pytest
 
 from pykvd import backup
@@ -60,6 +62,44 @@ def test_a_server_that_always_runs_briefly_prunes(pause):
             site.wait(pause)
             site.production.start(1.0)
         assert len([*site.place.glob("*/link-*")]) <= 1
+
+
+@pytest.mark.parametrize("seconds", [0.0, EVERY], ids=["jobs", "servers"])
+def test_a_series_of_deployments_stays_bounded_and_remembers_a_loss(seconds):
+    with site_of(0) as site:
+        site.production.config = replace(site.production.config, backup_keep="10s")
+        new, lost = site.next_container(), site.production.timeline
+        site.production.put(b"late")
+        site.production.stop()
+        site.production = new
+        new.start()
+        files = []
+        for _ in range(20):
+            site.deploy(seconds, pause=EVERY - seconds)
+            files.append(len([*site.place.rglob("*")]))
+        assert max(files[14:]) <= max(files[:14]) + 4
+        site.production.stop()
+        (problem,) = backup.verify(site.place).problems
+        assert f"lacks the data of timeline {lost}" in problem
+        assert [each.value for each in backup.read(site.place, history=lost)[1]] == [b"late"]
+
+
+@pytest.mark.parametrize("late", ["nothing", "a restart", "a role", "an earlier moment"])
+def test_only_data_after_a_restore_of_the_newest_state_are_a_loss(late):
+    with site_of(0) as site:
+        old = site.production
+        site.staging = site.next_container(revision=2 if late == "an earlier moment" else None)
+        if late == "a restart":
+            old.stop()
+            old.start(EVERY)
+            old.compact()
+        elif late != "nothing":
+            old.add_role("late")
+        old.stop()
+        site.staging.start(EVERY)
+        state = site.staging.archiver.state
+        assert bool(state.behind) == (late == "a role")
+        assert bool(state.kept) == (late == "an earlier moment")
 
 
 @pytest.mark.one_in_ci

@@ -65,6 +65,8 @@ class Writer:
         self._encoding = asyncio.Lock()
         self._spool = Spool(self._source.local.directory, self._store.backend, quota)
         self._parent = 0
+        #: The history that the new one takes over, after a restore with --if-missing.
+        self.absorbed: History | None = None
         self.sole = SoleWriter(parts)
         #: The journal's `jumps` at the last snapshot.
         self._jumps = 0
@@ -110,7 +112,7 @@ class Writer:
             origin.splits(shared)
         else:
             await origin.begins()
-        self._parent = origin.parent
+        self._parent, self.absorbed = origin.parent, origin.absorbed
         if leads:
             await write_links(self._parts, self.history, origin.links, is_new=not found)
         if self.format.has_entries and (found or leads):

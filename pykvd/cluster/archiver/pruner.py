@@ -2,6 +2,7 @@
 
 A leader that continues a history may be a clone. So it prunes only once the original has had time
 to notice what it wrote. If it stops before that, a link passes the wait on to the next leader.
+The same holds for a leader that absorbs a history, because it may be a rehearsal.
 """
 
 from collections.abc import Awaitable, Callable
@@ -18,6 +19,7 @@ from pykvd.store.archive.catalog import Catalog
 from pykvd.store.archive.links import Link, LinkKind
 from pykvd.store.archive.names import History, Name
 from pykvd.store.archive.retention import to_remove_by_store
+from pykvd.store.archive.spent_links import remove_spent_links
 
 if TYPE_CHECKING:
     from pykvd.config import Config
@@ -31,7 +33,7 @@ _log = get_logger("backup")
 
 def is_postponement(link: Link) -> bool:
     """Whether a link only passes a wait on, and says nothing about two histories."""
-    return link.kind is LinkKind.POSTPONED
+    return link.kind is LinkKind.PRUNING_POSTPONED
 
 
 class Pruner:
@@ -71,7 +73,9 @@ class Pruner:
         """Leave a wait to the next leader; False if the store takes no write and may be full."""
         # A locked link already passes a wait on, and further ones would pile up.
         if self._waiting_since_ns and not self._locked:
-            link = Link(LinkKind.POSTPONED, 0, history.number, (0, 0), self._waiting_since_ns)
+            link = Link(
+                LinkKind.PRUNING_POSTPONED, 0, history.number, (0, 0), self._waiting_since_ns
+            )
             try:
                 await self._run(partial(self._archive.write_link, link, history))
             except StoreError:
@@ -141,4 +145,6 @@ class Pruner:
             every_ns=int(self._config.backup_every * _NS),
             waited_ns=age_ns if history.snapshots[-1].name == base else 0,
         )
-        return len(old), len(self._archive.remove(old))
+        removed = self._archive.remove(old)
+        remove_spent_links(self._archive, catalog, history)
+        return len(old), len(removed)

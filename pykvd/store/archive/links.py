@@ -38,7 +38,7 @@ class LinkKind(StrEnum):
 
     Without an earlier history the link only records its `bootstrap_id`.
     """
-    POSTPONED = "postponed"
+    PRUNING_POSTPONED = "postponed"
     """It has waited since `time_ns` to prune, and stopped. The next leader removes this link."""
 
 

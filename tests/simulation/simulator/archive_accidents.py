@@ -43,6 +43,7 @@ ACCIDENTS = (
     *("clone", "rehearsal", "rehearsal_on_a_clone", "empty_start", "rollback"),
     *("snapshot_restore", "replacement", "new_machine"),
     *("brief_clone", "rollback_of_roles", "rollback_to_a_restore", "rollback_in_an_outage"),
+    *("deployments", "late_write", "overlap", "deployed_rehearsal"),
 )
 #: Seconds between snapshots, and of production's retention.
 EVERY, KEEP = 5.0, 40
@@ -172,6 +173,8 @@ class Site:
         self.is_out = False
         #: Times, and production's value at each.
         self._moments = []
+        #: The timelines that must vanish in time, and the values of those that must not.
+        self._absorbed, self._last_states = set(), {}
         self._numbers = count()
 
     def wait(self, seconds):
@@ -220,6 +223,15 @@ class Site:
         self.restore(self.staging, replaces=True)
         self._run_beside()
 
+    def deployed_rehearsal(self):
+        """Staging starts as production does, whose recent past lies in an earlier timeline."""
+        self.deploy()
+        self.write()
+        self.restore(self.staging, replaces=False, if_missing=True)
+        if self.rng.random() < 0.5:
+            self.write()
+        self._run_beside()
+
     def _run_beside(self):
         self.staging.start()
         for _ in range(3):
@@ -227,6 +239,7 @@ class Site:
                 self.staging.put(b"staging")
             self.rng.choice((self.write, partial(self.wait, EVERY)))()
         assert self.staging.timeline != self.production.timeline, "two stores share a timeline"
+        assert not self.staging.archiver.state.behind, "running production is reported as lost"
         self._discard_staging()
 
     def _discard_staging(self):
@@ -283,6 +296,11 @@ class Site:
             production.stop()
             production.start()
         self.check()
+        self._decide_on_loss(lost)
+
+    def _decide_on_loss(self, lost):
+        production = self.production
+        self._keep_last_state(lost)
         problems = " ".join(backup.verify(self.place).problems)
         assert f"--latest --timeline {lost}" in problems, "verify is silent about a loss"
         assert f"--latest --timeline {lost}" in production.archiver.state.behind.advice
@@ -316,12 +334,66 @@ class Site:
     def new_machine(self):
         self.production.stop()
         shutil.rmtree(self.production.directory)
-        self.restore(self.production, replaces=False, if_missing=True)
+        self.restore(self.production, replaces=False)
         self.production.start()
         assert self._read() == [self._moments[-1][1]]
         self._retire_as_told(self.production.archiver.state.kept)
 
+    def deploy(self, seconds=2.0, pause=0.0):
+        """Replace production by a container without a disk."""
+        self.production.stop()
+        self.wait(pause)
+        self.production = self.next_container()
+        self.production.start(seconds)
+
+    def next_container(self, **moment):
+        server = Server(self, f"container {next(self._numbers)}", KEEP)
+        server.config = self.production.config
+        self.restore(server, replaces=False, if_missing=True, **moment)
+        return server
+
+    def deployments(self):
+        for _ in range(self.rng.randint(2, 6)):
+            self.production.stop()
+            self._absorbed.add(self.production.timeline)
+            self.deploy(self.rng.choice((0.0, 2.0)), self.rng.choice((0.0, EVERY, KEEP)))
+            if self.rng.random() < 0.5:
+                self.wait(2.0)
+                self.write()
+        self.wait(2.0)
+
+    def late_write(self):
+        """The old container archives a change after the new one's restore, and then stops."""
+        new, lost = self.next_container(), self.production.timeline
+        role = f"role {next(self._numbers)}"
+        self.rng.choice((self.write, partial(self.production.add_role, role)))()
+        self.production.stop()
+        self.production = new
+        new.start()
+        for _ in range(self.rng.randint(0, 2)):
+            self.deploy()
+        self._decide_on_loss(lost)
+
+    def overlap(self):
+        """The old container stops only after the new one has started."""
+        old, self.production = self.production, self.next_container()
+        self.production.start()
+        if self.rng.random() < 0.5:
+            old.put(b"old container")
+        self.wait(self.rng.choice((1.0, EVERY)))
+        old.stop()
+        self.write()
+        assert self.production.archiver.state.kept.blocks_start, "the doctor does not warn"
+        with pytest.raises(backup.ArchiveError, match=r"choose with --timeline.*backup retire"):
+            self.next_container()
+        self._keep_last_state(old.timeline)
+        self._retire_as_told(self.production.archiver.state.kept)
+        self.deploy()
+
     # Checks
+
+    def _keep_last_state(self, timeline):
+        self._last_states[timeline] = self._read(history=timeline)
 
     def _read(self, **moment):
         return [each.value for each in backup.read(self.place, **moment)[1]]
@@ -352,6 +424,11 @@ class Site:
         left = Counter(name.history.short for name in self.writers if name.kind == "snapshot")
         assert left.pop(self.production.timeline) <= KEEP / EVERY + 3
         assert set(left.values()) <= {1}, f"retired timelines are not pruned: {left}"
+        directories = {each.name[-8:] for each in self.place.iterdir()}
+        assert not directories & self._absorbed, "earlier deployments are not removed"
+        for timeline, values in self._last_states.items():
+            assert self._read(history=timeline) == values, "what the successor lacks is pruned"
+        self.check_settled()
 
 
 @contextmanager
