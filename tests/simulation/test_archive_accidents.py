@@ -84,6 +84,18 @@ def test_a_series_of_deployments_stays_bounded_and_remembers_a_loss(seconds):
         assert [each.value for each in backup.read(site.place, history=lost)[1]] == [b"late"]
 
 
+def test_a_deployment_prunes_nothing_before_the_old_store_could_answer():
+    with site_of(0) as site:
+        site.deploy(2 * EVERY + 2.0)
+        site.production.stop()
+        written = set(site.writers)
+        site.restore(site.staging, replaces=False, if_missing=True)
+        site.staging.start(2.0)
+        assert written < site.writers.keys()
+        site.wait(EVERY)
+        assert written - site.writers.keys()
+
+
 @pytest.mark.parametrize("late", ["nothing", "a restart", "a role", "an earlier moment"])
 def test_only_data_after_a_restore_of_the_newest_state_are_a_loss(late):
     with site_of(0) as site:
