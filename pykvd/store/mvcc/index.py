@@ -6,8 +6,8 @@
   `live`, ascending; a deleted key's list ends with its tombstone.
 - `_sorted` orders the live keys, so that counting a range costs O(log n); `_deleted` orders the
   keys that are only in `past`. Reads of old revisions use both.
-- `_churn` has the ids of recent creations and deletions, and `_churn_keys` their keys, from which
-  the number of keys at an old revision is computed.
+- `_churn` has the ids of recent *turns*, which are creations and deletions, and `_churn_keys` their
+  keys. They tell how many keys a recent revision had, and which of the deleted ones.
 
 Invariant: a key is in `live`, in `past`, or in both, and the ids of `past[key]` are smaller
 than the id in `live[key]`.
@@ -36,6 +36,8 @@ Slice = tuple[list[int], list[bytes], list[LiveEntry]]
 PAGE_BYTES: Final = STEP * ITEM_BYTES
 #: The least number of creations and deletions to remember, unless they are compacted.
 CHURN_KEPT: Final = 50_000
+#: Searching this many turns takes about as long as looking up one key at an old revision.
+TURNS_PER_KEY: Final = 4
 
 
 class Index:
@@ -138,12 +140,23 @@ class Index:
         end = bisect_left(self._churn, (revision + 1) << MAIN_SHIFT)
         del self._churn[:end], self._churn_keys[:end]
 
-    def turned_since(self, revision: int) -> list[bytes] | None:
-        """The keys that were created or deleted after a revision, or None if it is too old."""
+    def count_turns(self, revision: int) -> int | None:
+        """The number of creations and deletions after a revision, or None if it is too old."""
         if revision < self._churn_from:
             return None
+        return len(self._churn) - bisect_left(self._churn, (revision + 1) << MAIN_SHIFT)
+
+    def turns(self, revision: int) -> tuple[list[int], list[bytes]]:
+        """The ids and keys of what `count_turns` has counted."""
         first = bisect_left(self._churn, (revision + 1) << MAIN_SHIFT)
-        return list(dict.fromkeys(self._churn_keys[first:]))
+        return self._churn[first:], self._churn_keys[first:]
+
+    def turned_since(self, revision: int, most: int = 2 * CHURN_KEPT) -> list[bytes] | None:
+        """The keys of the turns after a revision; None if it is too old, or they exceed `most`."""
+        count = self.count_turns(revision)
+        if count is None or count > most:
+            return None
+        return self._churn_keys[len(self._churn_keys) - count :]
 
     def find(self, key: bytes) -> tuple[int, int, int] | None:
         """`(id, create_revision, version)` of a live key."""
@@ -170,6 +183,12 @@ class Index:
         first: int = self._sorted.bisect_left(key)
         last: int = len(self._sorted) if end == FROM_KEY else self._sorted.bisect_left(end)
         return max(0, last - first)
+
+    def count_with_deleted(self, key: bytes, end: bytes) -> int:
+        """The most keys that a read of `[key, end)` at an old revision examines, in O(log n)."""
+        first: int = self._deleted.bisect_left(key)
+        last: int = len(self._deleted) if end == FROM_KEY else self._deleted.bisect_left(end)
+        return self.count(key, end) + max(0, last - first)
 
     def id_at(self, key: bytes, revision: int) -> int:
         """The id of the version of `key` that was current at `revision`, or 0."""
@@ -225,11 +244,11 @@ class Index:
     def page_at(
         self, key: bytes, end: bytes, revision: int, limit: int, *, reverse: bool = False
     ) -> tuple[Page, Resume | None]:
-        """As `page`, for an old revision. Keys that did not exist then count against `limit`."""
+        """As `page`, for an old revision. Keys that it lacked may count against `limit`."""
         names, rest = [key], None
         if end:
             names = _first(self._sorted, key, end, limit + 1, reverse=reverse)
-            if deleted := _first(self._deleted, key, end, limit + 1, reverse=reverse):
+            if deleted := self._first_deleted(key, end, revision, limit + 1, reverse=reverse):
                 names = sorted(names + deleted, reverse=reverse)[: limit + 1]
             rest = _rest(names, limit, key, end, reverse=reverse)
         bound = (revision + 1) << MAIN_SHIFT
@@ -242,6 +261,20 @@ class Index:
         if changed and not all(entries):
             names, entries = list(compress(names, entries)), list(filter(None, entries))
         return (names, entries), rest
+
+    def _first_deleted(
+        self, key: bytes, end: bytes, revision: int, limit: int, *, reverse: bool
+    ) -> list[bytes]:
+        """The first deleted keys of a range; those deleted up to `revision` may be left out."""
+        names = _first(self._deleted, key, end, limit, reverse=reverse)
+        if not names or self.past[names[-1]][-1] >> MAIN_SHIFT > revision:
+            return names
+        # Many more old deletions may follow, as in a queue. The later ones are among the turns.
+        turned = self.turned_since(revision, TURNS_PER_KEY * len(names))
+        if turned is None:
+            return names
+        inside = {name for name in turned if key <= name and (name < end or end == FROM_KEY)}
+        return sorted(filterfalse(self.live.__contains__, inside), reverse=reverse)[:limit]
 
     def entry_at(self, key: bytes, revision: int) -> LiveEntry:
         """The entry of `live` for the version that was current at `revision`, or 0.

@@ -13,13 +13,13 @@ from heapq import merge
 from itertools import islice
 from typing import NamedTuple, Protocol, TypeVar
 
-from pykvd.common.etcd.keyrange import FROM_KEY
 from pykvd.pb.rpc_pb2 import RangeRequest
 from pykvd.store.mvcc.backend.backend import Backend
 from pykvd.store.mvcc.backend.contents import Size
 from pykvd.store.mvcc.errors import CompactedError
 from pykvd.store.mvcc.index import Index, LiveEntry, Page, Resume, ids_of
 from pykvd.store.mvcc.key_runs import KeyRuns
+from pykvd.store.mvcc.past_counts import PastCounts
 from pykvd.store.mvcc.record import (
     FRESH,
     LEASED,
@@ -41,6 +41,8 @@ READ_TOGETHER = 64
 RUN_STEPS = 2
 #: Bytes of values that are sorted in a step.
 SORTED_BYTES = 2 << 20
+#: The factor by which pages grow while few of their keys existed at the revision.
+PAGE_GROWTH = 8
 UNLIMITED = 1 << 63
 
 
@@ -51,7 +53,7 @@ class Readable(Protocol):
     index: Index
     key_runs: KeyRuns
     lease_of: dict[bytes, int]
-    revision: int
+    past_counts: PastCounts
     step: int
     swept_revision: int
 
@@ -112,6 +114,8 @@ class RangeReader:
         #: Keys in the range: known in advance, or counted while they are read.
         self._total: int | None = None
         self._counted = 0
+        #: The key at which a read in the order of keys has reached its limit.
+        self._last_key = b""
         #: Set by `measure`: the size of the records that were passed over instead of read.
         self._measured: Size | None = None
         if store.newest <= revision:
@@ -126,7 +130,8 @@ class RangeReader:
 
     def steps(self) -> Steps:
         """Read it. Raises CompactedError once a sweep may have removed a part of it."""
-        return self.guarded(self._work())
+        is_counted = self._total is not None or not self._request.range_end
+        return self.guarded(self._work() if is_counted else self._work_in_past())
 
     def measure(self) -> Generator[list[bytes], None, tuple[Size, Totals]]:
         """Instead of `steps`: return the size of what those would yield, and the totals."""
@@ -152,51 +157,44 @@ class RangeReader:
         raise CompactedError
 
     def _work(self) -> Steps:
-        if self._total is None and self._request.range_end:
-            yield from self._count_back()
         if self._request.count_only:
-            return (yield from self._count())
+            return self._count()
         if self._request.sort_target == RangeRequest.KEY:
-            if self._lists_keys:
-                return (yield from self._all_keys())
-            return (yield from self._by_key())
-        return (yield from self._sorted())
+            return self._all_keys() if self._lists_keys else self._by_key()
+        return self._sorted()
 
-    def _count_back(self) -> Generator[list[bytes], None, None]:
-        """Derive the key count at the revision from the current count, if few keys changed."""
-        index = self._store.index
+    def _work_in_past(self) -> Steps:
+        """As `_work`, for a range whose count the index does not have."""
+        index, counts = self._store.index, self._store.past_counts
         key, end = self._request.key, self._request.range_end
-        then, now = self._revision, self._store.newest
-        total = index.count(key, end)
-        turned = index.turned_since(then)
-        # A write in progress may change a key again between two steps.
-        most = self._step if now > self._store.revision else max(total, self._step)
-        if turned is None or len(turned) > most:
-            return
-        for start in range(0, len(turned), self._step):
-            if start:
-                yield []
-            for name in turned[start : start + self._step]:
-                if key <= name and (name < end or end == FROM_KEY):
-                    total += bool(index.entry_at(name, then)) - bool(index.entry_at(name, now))
-        self._total = total
+        if index.count_with_deleted(key, end) <= self._step // 16:
+            return (yield from self._work())  # too short to be worth deriving or remembering
+        self._total = yield from counts.derive(index, key, end, self._revision, self._step)
+        totals = yield from self._work()
+        counts.keep(key, end, self._revision, totals.total)
+        if totals.more and self._last_key and not (self._filtered or self._descending):
+            # Nearly all clients ask for this range next.
+            counts.keep(self._last_key + b"\0", end, self._revision, totals.total - self._limit)
+        return totals
 
     def pages(self) -> Iterator[Page]:
         """The keys of the range and their versions, in the order of keys, one step at a time."""
         return self._pages(self._step)
 
     def _pages(self, size: int) -> Iterator[Page]:
-        """The keys of the range, `size` at a time; pages may be empty."""
+        """The keys of the range, `size` at a time at first; pages may be empty."""
         store = self._store
         revision = self._revision
         reverse = self._by_key_descending
         rest: tuple[bytes, bytes] | None = (self._request.key, self._request.range_end)
-        while rest is not None:
+        while rest is not None and self._counted != self._total:
             page: Page
             if store.newest <= revision:
                 page, rest = store.index.page(*rest, size, reverse=reverse)
             else:
                 page, rest = store.index.page_at(*rest, revision, size, reverse=reverse)
+                if 2 * len(page[0]) <= size:
+                    size = min(self._step, PAGE_GROWTH * size)
             self._counted += len(page[0])
             yield page
 
@@ -214,16 +212,20 @@ class RangeReader:
         return self._totals(more=False)
 
     def _by_key(self) -> Steps:
-        """Read in the order of keys, up to the first key after the limit."""
+        """Read in the order of keys, up to the limit; with filters, up to one key more."""
         left = self._limit or UNLIMITED
         bounded = not self._filtered and self._total is not None
-        for page in self._pages(min(self._step, left + 1) if bounded else self._step):
+        for page in self._pages(min(self._step, left) if bounded else self._step):
             keys, entries = (yield from self._passing(page)) if self._filtered else page
             if len(keys) == self._step:
                 yield []  # finding them was a whole step
             wanted = max(0, left)
             yield from self._read((keys[:wanted], entries[:wanted]))
+            if 0 < left <= len(keys):
+                self._last_key = keys[left - 1]
             left -= len(keys)
+            if bounded and left <= 0:
+                return self._totals(more=self._limit < (self._total or 0))
             if left < 0 and self._total is not None:
                 break
         return self._totals(more=left < 0)

@@ -30,6 +30,7 @@ from pykvd.store.mvcc.index import Index, ids_of
 from pykvd.store.mvcc.integrity.page_format import Records
 from pykvd.store.mvcc.key_runs import KeyRuns
 from pykvd.store.mvcc.loading import Loaded
+from pykvd.store.mvcc.past_counts import PastCounts
 from pykvd.store.mvcc.ranges import RangeReader, Steps, has_filters
 from pykvd.store.mvcc.record import (
     LEASED,
@@ -122,6 +123,7 @@ class Store:
         self.step = STEP
         self.index = Index()
         self.key_runs = KeyRuns()
+        self.past_counts = PastCounts()
         self.revision = 1
         self.compact_revision = -1
         #: Records that only earlier revisions need may have been removed.
@@ -195,6 +197,7 @@ class Store:
         self.backend.written_ids = loaded.ids
         self.unindexed = []
         self.key_runs = KeyRuns()
+        self.past_counts = PastCounts()
         for key, value in self.backend.table(META_TABLE):
             if key == COMPACT_KEY:
                 self.compact_revision = int(value)
