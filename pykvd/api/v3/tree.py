@@ -1,8 +1,6 @@
 """The Tree service: the names directly below a prefix, as a file manager lists a folder."""
 
-from collections.abc import Iterator
 from functools import partial
-from heapq import merge
 from typing import Final
 
 from pykvd.api.v3.access import Access
@@ -11,17 +9,19 @@ from pykvd.cluster.node.read.local_reads import LocalReads
 from pykvd.common.etcd import methods
 from pykvd.common.etcd.errors import Failure
 from pykvd.common.etcd.keyrange import prefix_end
+from pykvd.common.steps import STEP
 from pykvd.net.transport import Call, UnaryHandler
 from pykvd.pb import pykvd_pb2 as pb
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.store.apply.applier import Applier
-from pykvd.store.mvcc.index import PAGE_BYTES
+from pykvd.store.mvcc.index import PAGE_BYTES, Resume
+from pykvd.store.mvcc.ranges import PAGE_GROWTH
 from pykvd.store.mvcc.record import LEASED, MAIN_SHIFT
 
 #: Most names in one response.
 MOST: Final = 1000
 #: Most keys scanned for one response at a past revision, at which some may not have existed.
-LOOKS: Final = 2000
+LOOKS: Final = 5000
 
 
 class TreeService:
@@ -58,18 +58,17 @@ class TreeService:
         response = pb.NamesResponse()
         # The prefix itself is a name one level up.
         start = max(request.start, prefix + b"\0")
-        while (key := next(self._keys(start, end, revision), None)) is not None:
-            record_id = index.id_at(key, revision or store.revision)
-            looks -= 1
-            if len(response.names) == limit or not looks or size > PAGE_BYTES:
+        while True:
+            key, looks = self._first((start, end), revision, looks)
+            if not key:
+                break
+            if len(response.names) == limit or looks <= 0 or size > PAGE_BYTES:
                 response.next = key
                 break
             size += len(key)
-            if not record_id:
-                start = key + b"\0"
-                continue
             path = name_of(key, len(prefix), request.separator)
             if path == key:
+                record_id = index.id_at(key, revision or store.revision)
                 written, leased = record_id >> MAIN_SHIFT, bool(record_id & LEASED)
                 response.names.add(path=key, mod_revision=written, leased=leased)
                 start = key + b"\0"
@@ -80,11 +79,21 @@ class TreeService:
                     break
         return self._applier.present_header() + response.SerializeToString()
 
-    def _keys(self, start: bytes, end: bytes, revision: int) -> Iterator[bytes]:
-        """Keys of a range in order; for a revision of the past also those that are deleted."""
-        index = self._applier.store.index
-        live = index.keys(start, end)
-        return merge(live, index.deleted(start, end)) if revision else live
+    def _first(self, bounds: Resume, revision: int, looks: int) -> tuple[bytes, int]:
+        """The first key of a range, or b"", and the looks that are left.
+
+        If none are left, the key is only where to go on.
+        """
+        index, size = self._applier.store.index, 1
+        if not revision:
+            return next(index.keys(*bounds), b""), looks
+        while looks > 0:
+            (keys, _), rest = index.page_at(*bounds, revision, size)
+            looks -= size
+            if keys or rest is None:
+                return keys[0] if keys else b"", looks
+            bounds, size = rest, min(STEP, PAGE_GROWTH * size)
+        return bounds[0], 0
 
 
 def name_of(key: bytes, start: int, separator: bytes) -> bytes:

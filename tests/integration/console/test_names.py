@@ -98,3 +98,15 @@ def test_names_of_the_past(endpoint: str) -> None:
     assert found["names"][1]["mod_revision"] == str(revision - 1)
     late = names(endpoint, b"", revision=revision + 1000)
     assert late["message"] == "etcdserver: mvcc: required revision is a future revision"
+
+
+def test_names_of_the_past_behind_many_keys_that_it_lacked(endpoint: str) -> None:
+    many = {f"/queue/{number}": "" for number in range(6000)}
+    with Client(endpoint) as client:
+        before = client.put("/queue/z", "").revision
+        client.put_many(many)
+        after = client.delete("/queue/", "/queue/z").revision
+        client.delete("/queue/z")
+    assert paths(names(endpoint, b"/queue/", revision=after)) == [(b"/queue/z", 0)]
+    start = names(endpoint, b"/queue/", revision=before)["next"]
+    assert paths(names(endpoint, b"/queue/", revision=before, start=start)) == [(b"/queue/z", 0)]

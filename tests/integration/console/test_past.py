@@ -70,3 +70,17 @@ def test_two_moments_are_compared(tab: Console, client: Client) -> None:
     page.get_by_text("changed: /moments/k").click()
     for side, value in (("removed", "one"), ("added", "two")):
         page.locator(f".diff td.{side}:not(.number)", has_text=value).wait_for()
+
+
+def test_a_deleted_folder_is_compared_a_page_at_a_time(tab: Console, client: Client) -> None:
+    client.put_many({f"/emptied/{number:04}": "" for number in range(1500)})
+    deleted = client.delete("/emptied/", "/emptied/1499").revision
+    page = tab.open(f"#/keys//emptied/?rev={deleted}")
+    page.get_by_role("button", name="Compare with another time").click()
+    page.get_by_label("or revision").fill(str(deleted - 1))
+    page.get_by_role("button", name="Show", exact=True).click()
+    page.get_by_text("removed: /emptied/0999").wait_for()
+    assert page.locator(".differences li").count() == 1000
+    page.get_by_role("button", name="Continue comparing").click()
+    page.get_by_text("removed: /emptied/1498").wait_for()
+    assert page.locator(".differences li").count() == 1499

@@ -1,7 +1,7 @@
 // Lists the keys that differ between two revisions, a batch at a time.
 
 import { below, range } from "./api.js";
-import { compare, show, toBase64 } from "./bytes.js";
+import { after, compare, show, toBase64 } from "./bytes.js";
 import { sideBySide } from "./diff.js";
 import { button, failure, h, replace } from "./dom.js";
 import { count, counted } from "./format.js";
@@ -12,6 +12,7 @@ import { comparable } from "./value.js";
 
 const KEYS = 20000;
 const FOUND = 200;
+const PAGE = 1000;
 
 /** Merge two lists of pairs in the order of keys into `[kind, key]`. */
 function differences(old, now) {
@@ -43,17 +44,20 @@ export function showComparison(root, prefix, { from, to, signal, query }) {
     more.remove();
     const [limit, enough] = [seen + KEYS, hits + FOUND];
     while (next && seen < limit && hits < enough) {
-      const part = await stretch(next, bounds.range_end, 1000, signal);
-      const body = { key: toBase64(next), range_end: part.range_end, keys_only: true };
+      const part = await stretch(next, bounds.range_end, PAGE, signal);
+      const body = { key: toBase64(next), range_end: part.range_end, keys_only: true, limit: PAGE };
       const [old, now] = await Promise.all([
         range({ ...body, revision: from }, { signal }),
         range({ ...body, revision: to }, { signal }),
       ]);
+      // The past may have far more keys than today: compare as far as both lists reach.
+      const [last] = [old, now].filter((side) => side.count > side.pairs.length).map((side) => side.pairs.at(-1).key).sort(compare);
+      if (last) for (const side of [old, now]) side.pairs = side.pairs.filter(({ key }) => compare(key, last) <= 0);
       const found = differences(old.pairs, now.pairs);
       list.append(...found.map(([kind, key]) => item(kind, key)));
       hits += found.length;
       seen += Math.max(old.pairs.length, now.pairs.length);
-      next = part.next;
+      next = last ? after(last) : part.next;
       state.textContent = `${counted(hits, "key")} of ${count(seen)} differ${hits === 1 ? "s" : ""}${next ? " so far" : ""}`;
     }
     if (next) root.append(more);
