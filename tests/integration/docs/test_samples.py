@@ -165,6 +165,7 @@ def until_interrupted(words: str, lines: int, **environment: str) -> str:
 
 def without_addresses(output: str) -> str:
     """The test's server has free ports, and a member's ID follows from its address."""
+    output = re.sub(r"\t\d{4}-[\d-]+T[\d:]+Z\t", "\tTIME\t", output)  # in the rows of a history
     return re.sub(r"http://[\w.]+:\d+", "URL", re.sub(r"(?m)^[0-9a-f]+(?=, started)", "ID", output))
 
 
