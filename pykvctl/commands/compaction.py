@@ -63,7 +63,7 @@ def _hint_at_newest(session: Session) -> str:
 
 def _keep(session: Session, age: str, *, physical: bool) -> None:
     try:
-        revision = revision_at(session.client, age, time.time_ns(), session.full_timeout_s)
+        revision = revision_at(session, age, time.time_ns(), session.full_timeout_s)
         if revision > 1:
             _compact(session, revision, physical=physical)
             return

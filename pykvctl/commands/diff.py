@@ -53,7 +53,7 @@ def diff(
     first, second = (
         each
         if isinstance(each, int)
-        else revision_at(client, each, now_ns, timeout_s, _BY_REVISION)
+        else revision_at(session, each, now_ns, timeout_s, _BY_REVISION)
         for each in moments
     )
     old = Pages(client, bounds, timeout_s, revision=first)

@@ -149,7 +149,7 @@ def get(
     if at:
         from pykvctl.tasks.timeline import revision_at  # noqa: PLC0415
 
-        request.revision = revision_at(client, at, time.time_ns(), session.timeout_s)
+        request.revision = revision_at(session, at, time.time_ns(), session.timeout_s)
 
     with ProgressLine(session, "reading") as progress:
         if stream:

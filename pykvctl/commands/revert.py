@@ -17,13 +17,14 @@ from pykvctl.tasks.delayed_jobs import warn_of_freed
 from pykvctl.tasks.timeline import CompactedError, revision_at
 from pykvctl.terminal.interrupts import ending_by_signal
 from pykvctl.terminal.progress_line import ProgressLine
+from pykvctl.terminal.prompt import read_line
 from pykvd.client import errors
 from pykvd.client.core.steps import Plan
 from pykvd.client.services.differences import Difference
-from pykvd.client.services.rescue_advice import FROM_BACKUP, command_line, revert_command
-from pykvd.client.services.reverting import Revert
+from pykvd.client.services.rescue_advice import after_compaction, command_line, revert_command
+from pykvd.client.services.reverting import Revert, oldest_revision
 from pykvd.client.values import RevertResult
-from pykvd.common.etcd.keyrange import FROM_KEY
+from pykvd.common.etcd.keyrange import FROM_KEY, ends_within_name
 from pykvd.common.flags.values import BOOL, INT, STRING
 
 T = TypeVar("T")
@@ -35,7 +36,7 @@ T = TypeVar("T")
     short_help="Rolls a prefix back to an earlier time or revision",
     help="Choose the target with --at or --rev; `history --prefix` lists the revisions. Newer\n"
     "keys are kept unless you pass --prune. Leased keys, such as locks, are skipped. It\n"
-    "prints a diff and the command that undoes the revert, and is safe to rerun.",
+    "prints a diff and the command that undoes the revert. Good writes go back too.",
 )
 @flag("--rev", type=INT, default=0, help="Revert to this revision")
 @flag("--at", type=STRING, default="", help="Revert to a time; 10m or 2d ago, 2026-01-01T10:00")
@@ -47,7 +48,7 @@ T = TypeVar("T")
     "--any-prefix",
     type=BOOL,
     default=False,
-    help="Allow an empty prefix, and with --prune one that does not end with a separator",
+    help="Allow an empty prefix, or one that does not end with a separator, without asking",
 )
 def revert(
     session: Session,
@@ -69,7 +70,10 @@ def revert(
     rev = _revision(session, prefix, rev, at)
     client, timeout_s = session.client, session.full_timeout_s
     client.check_readable(prefix or FROM_KEY, timeout_s)
-    job = Revert(client.engine, prefix, rev, seconds(timeout_s), prune=prune, dry_run=dry_run)
+    new_job = partial(Revert, client.engine, prefix, rev, seconds(timeout_s), prune=prune)
+    if ends_within_name(prefix) and not (any_prefix or dry_run) and _can_ask(session):
+        any_prefix = _confirm_neighbours(session, new_job(dry_run=True))
+    job = new_job(dry_run=dry_run)
     client.run(_explained(job.begin()))
     with ending_by_signal():
         try:
@@ -81,13 +85,38 @@ def revert(
             raise
         finally:
             warn_of_freed(session, job.result().freed_early, dry_run=dry_run)
-    for text in job.shortfalls():
-        session.streams.error_line(f"Warning: {text}")
+            if job.neighbours.count and not any_prefix:
+                session.warn(job.neighbours.warning("--any-prefix"))
+    for text in job.shortfalls(*session.cluster_flags):
+        session.warn(text)
     if job.result().skipped:
         again = _command(session, prefix, rev, prune=prune)
         raise CommandError(
-            "not all keys are reverted", hint=f"stop their writer, and run `{again}`"
+            "not all keys are reverted",
+            hint=f"only if their writer's changes are wrong too, stop it and run `{again}`, "
+            "which discards them; --dry-run lists them",
         )
+
+
+def _can_ask(session: Session) -> bool:
+    """Any redirection may be that of a script, which must not wait for an answer."""
+    streams = session.streams
+    return all(each.isatty() for each in (streams.stdin, streams.stdout, streams.stderr))
+
+
+def _confirm_neighbours(session: Session, trial: Revert) -> bool:
+    """Whether a dry run finds neighbours; raises CommandError unless the user then agrees."""
+    session.client.run(_explained(trial.begin()))
+    with ProgressLine(session, "comparing") as progress:
+        for _ in _steps(session, trial, progress):
+            pass
+    if not trial.neighbours.count:
+        return False
+    session.warn(trial.neighbours.warning("--any-prefix"))
+    session.streams.write(b"Revert them too? Type yes: ")
+    if read_line(session.streams).strip() != "yes":
+        raise CommandError("nothing was changed")
+    return True
 
 
 def _prefix(args: list[str], *, prune: bool, any_prefix: bool) -> bytes:
@@ -109,9 +138,10 @@ def _revision(session: Session, prefix: bytes, rev: int, at: str) -> int:
             f"`{command_line('history', prefix, '--prefix')}` lists the revisions",
         )
     try:
-        return rev or revision_at(session.client, at, time.time_ns(), session.full_timeout_s)
+        return rev or revision_at(session, at, time.time_ns(), session.full_timeout_s)
     except CompactedError as error:
-        raise CommandError(str(error), hint=FROM_BACKUP) from None
+        plan = oldest_revision(session.client.engine, prefix, seconds(session.full_timeout_s))
+        raise CommandError(str(error), hint=after_compaction(session.client.run(plan))) from None
 
 
 def _explained(plan: Plan[T]) -> Plan[T]:
@@ -122,13 +152,15 @@ def _explained(plan: Plan[T]) -> Plan[T]:
         raise CommandError("\n".join([str(error), *getattr(error, "__notes__", ())])) from None
 
 
+def _steps(session: Session, job: Revert, progress: ProgressLine) -> Iterator[Difference]:
+    progress.total = job.total
+    while not job.done:
+        yield from session.client.run(_explained(job.step()))
+        progress.reach(job.compared)
+
+
 def _run(session: Session, job: Revert, prefix: bytes, *, dry_run: bool, keys_only: bool) -> None:
     """Print each difference once it is written, and then the summary."""
-
-    def steps() -> Iterator[Difference]:
-        while not job.done:
-            yield from session.client.run(_explained(job.step()))
-            progress.reach(job.compared)
 
     def take_back() -> str | None:
         done = job.result()
@@ -137,11 +169,10 @@ def _run(session: Session, job: Revert, prefix: bytes, *, dry_run: bool, keys_on
         return _command(session, prefix, done.previous_revision, prune=bool(done.added))
 
     with ProgressLine(session, "reverting") as progress:
-        progress.total = job.total
         begun = job.result()
         show_differences(
             session,
-            progress.beside_output(steps()),
+            progress.beside_output(_steps(session, job, progress)),
             {"from": begun.previous_revision, "to": begun.revision, "dry_run": dry_run},
             keys_only=keys_only,
             readable=True,
@@ -173,6 +204,6 @@ def _fields(done: RevertResult) -> dict[str, object]:
     counts = ("added", "changed", "deleted", "unchanged", "newer", "leased")
     keys = ("skipped", "expiring", "freed_early")
     return {
-        **{name: getattr(done, name) for name in counts},
+        **{name: getattr(done, name) for name in (*counts, "leased_changed", "leased_missing")},
         **{name: list(map(base64, getattr(done, name))) for name in keys},
     }

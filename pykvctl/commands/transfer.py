@@ -74,7 +74,7 @@ def export(
     if at and rev:
         raise BadArgumentsError("`--at` and `--rev` cannot be set at the same time, choose one")
     if at:
-        rev = revision_at(session.client, at, time.time_ns(), session.timeout_s)
+        rev = revision_at(session, at, time.time_ns(), session.timeout_s)
     name = path_meant(args[1]) if len(args) > 1 else "-"
     suffix = name.rpartition(".")[2].lower()
     form = form or next((f for f in (suffix, session.flags.write_out) if f in FORMATS), "yaml")

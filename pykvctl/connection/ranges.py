@@ -1,7 +1,7 @@
 """Key ranges of the API: everything with a prefix, everything from a key on."""
 
 from pykvctl.errors import BadArgumentsError
-from pykvd.common.etcd.keyrange import FROM_KEY, prefix_end
+from pykvd.common.etcd.keyrange import FROM_KEY, is_beside, prefix_end
 from pykvd.common.gotext.quoting import quote
 
 __all__ = ["ZERO", "check_bounded", "is_beside", "key_range", "prefix_end"]
@@ -19,13 +19,6 @@ def key_range(
     if from_key:
         return key or ZERO, ZERO
     return key, range_end
-
-
-def is_beside(key: bytes, prefix: bytes) -> bool:
-    """Whether a key has the prefix without lying below it, as `/app-prod/db` has `/app`."""
-    if not (key.startswith(prefix) and prefix.decode(errors="replace")[-1:].isalnum()):
-        return False
-    return key[len(prefix) : len(prefix) + 1] not in {b"", b"/"}
 
 
 def check_bounded(prefix: str) -> None:

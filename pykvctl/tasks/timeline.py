@@ -1,9 +1,11 @@
 """Times on the command line, the revision that was the newest at one, and searches of the past."""
 
+import re
 import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
-from datetime import UTC, datetime
+from datetime import UTC, date, datetime
+from datetime import time as time_of_day
 
 from pykvctl.connection.client import Client, seconds
 from pykvctl.errors import BadArgumentsError, CommandError, RequestError
@@ -18,6 +20,22 @@ from pykvd.common.gotext.quoting import quote
 _NS = 1_000_000_000
 #: Seconds before a search shows a bar; the shortest at a quiet prefix takes 0.3.
 QUIET_S = 0.5
+# `fromisoformat` alone takes too much: 14.20 as 14:00:00.2, and 14-05 as 14:00 in the zone -05.
+_TIME = re.compile(
+    r"""
+    (?P<date> \d{4} (-\d\d-\d\d | \d{4} | -?W\d\d(-?\d)?) )?
+    (
+        (?(date) [^\d+] | (?=\d\d?:) )                  # without a date, a clock needs a colon
+        (?P<hour> \d\d | \d(?=[:.]) ) (?!-\d\d$)
+        (
+            (?P<mark> [:.]? ) (?P<minute> \d\d )
+            ( (?P=mark) (?P<second> \d\d ([.,]\d+)? ) )?
+        )?
+        ( \ ? (?P<zone> Z | [+-] (0\d|1[0-4]|\d\d(?=.)) (:?\d\d){0,2} ) )?
+    )?
+    """,
+    re.VERBOSE | re.ASCII,
+)
 
 
 class CompactedError(CommandError):
@@ -27,18 +45,40 @@ class CompactedError(CommandError):
 def parse_time(text: str, now_ns: int) -> int:
     """Nanoseconds since the epoch of a time or an age; raises BadArgumentsError.
 
-    `10m`, `2d` or `1d12h` ago; `2026-01-01`, `2026-01-01T10:00`, in the local time zone unless one
-    is given (`2026-01-01T10:00Z`).
+    `10m`, `1d12h` or `2d ago`; `2026-01-01`, `2026-01-01T10:00`, or `10:00` for today, in the local
+    time zone unless one is given (`2026-01-01T10:00Z`).
     """
     with suppress(ValueError):
-        return now_ns - parse_span(text)
-    try:
-        moment = datetime.fromisoformat(text)
-    except ValueError:
-        raise BadArgumentsError(
-            f"bad time {quote(text)}, expecting an age as 10m or 2d, or a time as 2026-01-01T10:00"
-        ) from None
+        return now_ns - parse_span(text.removesuffix(" ago"))
+    if text and (found := _TIME.fullmatch(text)):
+        with suppress(ValueError, OverflowError, OSError):
+            time_ns = _nanoseconds(found, now_ns)
+            if time_ns > now_ns and not found["date"]:
+                raise BadArgumentsError(f"{quote(text)} is in the future today; add the date")
+            return time_ns
+    raise BadArgumentsError(
+        f"bad time {quote(text)}, expecting an age as 10m or 2d, or a time as 2026-01-01T10:00"
+    )
+
+
+def _nanoseconds(found: re.Match[str], now_ns: int) -> int:
+    parts = found.groupdict("")
+    clock = time_of_day.fromisoformat(
+        "{hour:0>2}:{minute:0>2}:{second:0>2}{zone}".format_map(parts)
+    )
+    today = datetime.fromtimestamp(now_ns // _NS, clock.tzinfo)
+    moment = datetime.combine(date.fromisoformat(parts["date"]) if parts["date"] else today, clock)
     return int(moment.timestamp()) * _NS + moment.microsecond * 1000
+
+
+def read_time(session: Session, text: str, now_ns: int) -> int:
+    """As `parse_time`, and show on a terminal what was understood."""
+    time_ns = parse_time(text, now_ns)
+    if session.streams.stderr.isatty():
+        with suppress(ValueError, OverflowError, OSError):  # outside the years 1 to 9999
+            local = datetime.fromtimestamp(time_ns // _NS, UTC).astimezone()
+            session.streams.error_line(f"{quote(text)} is {local:%Y-%m-%d %H:%M:%S %z}")
+    return time_ns
 
 
 def format_time(time_ns: int) -> str:
@@ -47,10 +87,10 @@ def format_time(time_ns: int) -> str:
 
 
 def revision_at(
-    client: Client, text: str, now_ns: int, timeout_s: float | None, instead: str = "use --rev"
+    session: Session, text: str, now_ns: int, timeout_s: float | None, instead: str = "use --rev"
 ) -> int:
     """The newest revision at the time in `text`; raises CommandError."""
-    time_ns = parse_time(text, now_ns)
+    client, time_ns = session.client, read_time(session, text, now_ns)
     if time_ns > now_ns:
         raise BadArgumentsError(f"{quote(text)} is in the future")
     try:

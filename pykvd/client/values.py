@@ -316,6 +316,10 @@ class RevertResult:
     """The number of permanent keys that did not exist at `revision`, deleted or not."""
     leased: int
     """The number of keys that were left alone because they have a lease, or had one then."""
+    leased_changed: int = 0
+    """How many of the leased keys still have another value than at `revision`."""
+    leased_missing: int = 0
+    """How many of the leased keys stay deleted or expired, not counting locks and claims."""
     skipped: list[bytes]
     """Keys that were left alone because another client changed them during the call."""
     expiring: list[bytes]

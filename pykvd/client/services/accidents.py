@@ -48,6 +48,8 @@ class Candidate:
     """The lease of its first key."""
     written: int
     """The last revision that had written one of `keys`."""
+    leased: set[bytes]
+    """Those of `keys` that had a lease, which a revert does not put back."""
     missing: set[bytes] = field(default_factory=set)
     """Those of `keys` that were not written since."""
 
@@ -122,6 +124,7 @@ class Deletions:
             has_data=any(map(_is_data, pairs)),
             lease=pairs[0].lease,
             written=max(pair.mod_revision for pair in pairs),
+            leased={pair.key for pair in pairs if pair.lease},
             missing=set(keys),
         )
         self.last = found
@@ -183,17 +186,18 @@ def _earlier_parts(last: Candidate, rest: list[Candidate]) -> list[Candidate]:
 
 def moments_before(deletions: list[Candidate]) -> Counter[int]:
     """The revisions before the last series of deletions and before all, with counts of keys."""
+    deletions = [each for each in deletions if each.missing - each.leased]
     last = max((each.series for each in deletions), default=0)
     return _covering([each for each in deletions if each.series == last]) | _covering(deletions)
 
 
 def _covering(deletions: list[Candidate]) -> Counter[int]:
-    """The fewest revisions that have all missing keys of the deletions, and how many each has."""
+    """The fewest revisions that have all missing permanent keys, and how many each has."""
     moments, moment = Counter[int](), 0
     for each in sorted(deletions, key=lambda each: each.revision):
         if each.written > moment:
             moment = each.revision - 1
-        moments[moment] += len(each.missing)
+        moments[moment] += len(each.missing - each.leased)
     return moments
 
 

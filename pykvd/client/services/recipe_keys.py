@@ -36,7 +36,7 @@ def is_mark(key: bytes) -> bool:
     return CLAIMS in key or DELAYS in key
 
 
-def is_held(pair: KeyValue) -> bool:
+def is_held(pair: KeyValue | kv_pb2.KeyValue) -> bool:
     """Whether it surely stands for a client: in a lock, semaphore, double barrier or claim."""
     if is_named_after(pair.key, pair.lease) and _HOLDER.search(pair.value):
         return True

@@ -7,12 +7,17 @@ from contextlib import contextmanager
 from typing import TYPE_CHECKING, Final
 
 from pykvd.client import errors
+from pykvd.common.etcd.keyrange import ends_within_name
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
 FROM_BACKUP: Final = (
     "what a compaction has dropped is only in backups: see `pykvctl backup restore --into`"
+)
+REPEAT_DISCARDS: Final = (
+    "a repeat also discards what was written to existing keys meanwhile, good writes included: "
+    "counters go back, and a program may then reuse its ids and overwrite newer keys"
 )
 
 
@@ -34,7 +39,7 @@ def revert_command(prefix: bytes, revision: int | str, *flags: str, prune: bool 
     """The command that takes a prefix back to a revision."""
     if b"\0" in prefix:  # a shell would end the word there, and so widen the prefix
         return f"Client.{revert_call(prefix, revision, prune=prune)}"
-    is_wide = not prefix or (prune and prefix.decode(errors="replace")[-1].isalnum())
+    is_wide = not prefix or (prune and ends_within_name(prefix))
     options = f"--rev {revision}" + " --prune" * prune + " --any-prefix" * is_wide
     return command_line("revert", prefix, options, *flags)
 
@@ -42,6 +47,29 @@ def revert_command(prefix: bytes, revision: int | str, *flags: str, prune: bool 
 def revert_call(prefix: bytes, revision: int | str, *, prune: bool = False) -> str:
     """As `revert_command`, in Python."""
     return f"revert({prefix!r}, revision={revision}{', prune=True' * prune})"
+
+
+def after_compaction(oldest: int) -> str:
+    """What is left to do if the target of a revert is compacted; `oldest` is 0 if unknown."""
+    if not oldest:
+        return FROM_BACKUP
+    return (
+        f"the oldest available revision is {oldest}: if the damage came later, revert to that, "
+        "first in a dry run; for older data, see `pykvctl backup restore --into`"
+    )
+
+
+def repair_of_leased(prefix: bytes, revision: int, *flags: str) -> str:
+    """How to get the values of the leased keys that a revert skips."""
+    if b"\0" in prefix:  # as in `revert_command`
+        return f"`Client.scan({prefix!r}, prefix=True, revision={revision})` has their values"
+    file = f"revision-{revision}.yaml"
+    export = command_line("export", prefix, f"--rev {revision} --with-leased", *flags)
+    load = command_line("import", file.encode(), *flags)
+    return (
+        f"to repair them, run `{export} {file}` and `{load}`. "
+        "Missing keys come back without a TTL, so first remove locks and expired keys from the file"
+    )
 
 
 @contextmanager

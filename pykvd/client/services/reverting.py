@@ -4,19 +4,28 @@ from __future__ import annotations
 
 from bisect import bisect_right
 from collections import Counter
-from contextlib import contextmanager
+from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, TypeVar
 
 from pykvd.client import errors
 from pykvd.client.core import methods
+from pykvd.client.core.engine import prefix_of
 from pykvd.client.inputs import arguments, requests
 from pykvd.client.services import calls, delays, history
 from pykvd.client.services.differences import Difference, differences
 from pykvd.client.services.guarded_writes import KEYS_AT_ONCE, GuardedWrites
+from pykvd.client.services.neighbours import Neighbours
 from pykvd.client.services.paging import FIRST_PAGE, advance_page
-from pykvd.client.services.recipe_keys import queue_of
-from pykvd.client.services.rescue_advice import FROM_BACKUP, keeping_history, revert_call
+from pykvd.client.services.recipe_keys import is_held, queue_of
+from pykvd.client.services.replaying import compact_revision
+from pykvd.client.services.rescue_advice import (
+    REPEAT_DISCARDS,
+    after_compaction,
+    keeping_history,
+    repair_of_leased,
+    revert_call,
+)
 from pykvd.client.values import RevertResult
 from pykvd.common import clocks
 from pykvd.common.caller_warnings import warn_caller
@@ -29,6 +38,8 @@ if TYPE_CHECKING:
     from pykvd.client.core.steps import Plan
     from pykvd.common.clocks import Duration
     from pykvd.pb.kv_pb2 import KeyValue
+
+T = TypeVar("T")
 
 PAGE: Final = 2 * KEYS_AT_ONCE
 """The most keys in a page; large values may follow small ones."""
@@ -44,16 +55,20 @@ def revert(
     timeout: Duration | None,
     *,
     prune: bool,
+    any_prefix: bool,
     dry_run: bool,
 ) -> Plan[RevertResult]:
     """See `Client.revert`."""
     name = arguments.data("prefix", prefix)
     arguments.flag("prune", prune)
+    arguments.flag("any_prefix", any_prefix)
     arguments.flag("dry_run", dry_run)
     if (revision is None) == (at is None):
         raise ValueError("revision: name the moment with either revision or at")
     if revision is None:
-        revision = yield from _revision_at(engine, at, timeout)
+        revision = yield from _naming_oldest(
+            _revision_at(engine, at, timeout), engine, name, timeout
+        )
     revision = arguments.integer("revision", revision, 1)
     job = Revert(engine, name, revision, timeout, prune=prune, dry_run=dry_run)
     try:
@@ -64,7 +79,10 @@ def revert(
         if job.has_sent:
             error.add_note(job.how_to_go_on(revert_call))
         raise
-    for text in job.shortfalls():
+    finally:
+        if job.neighbours.count and not any_prefix:
+            warn_caller(job.neighbours.warning("any_prefix=True"), may_raise=False)
+    if text := "\n".join(job.shortfalls()):
         warn_caller(text, may_raise=False)
     return job.result()
 
@@ -73,16 +91,39 @@ def _revision_at(engine: Engine, at: object, timeout: Duration | None) -> Plan[i
     time_ns = history.nanoseconds(at, "at")
     if time_ns > history.nanoseconds(clocks.wall()):
         raise ValueError(f"at: {at} is in the future")
-    with _naming_backups():
-        return (yield from history.revision_at(engine, time_ns, timeout))
+    return (yield from history.revision_at(engine, time_ns, timeout))
 
 
-@contextmanager
-def _naming_backups() -> Iterator[None]:
+def restores_any(
+    engine: Engine, prefix: bytes, revision: int, timeout: Duration | None
+) -> Plan[bool]:
+    """Whether a revert would write a key; it reads only up to the first such key."""
+    job = Revert(engine, prefix, revision, timeout, prune=False, dry_run=True)
+    with suppress(errors.OutOfRange):
+        yield from job.begin()
+        while not job.done:
+            if (yield from job.step()):
+                return True
+    return False
+
+
+def oldest_revision(engine: Engine, prefix: bytes, timeout: Duration | None) -> Plan[int]:
+    """The revision of the last compaction; 0 if there was none, or the server does not tell."""
     try:
-        yield
+        keys = requests.range_request(prefix, prefix=True)
+        return (yield from compact_revision(engine, keys, timeout))
+    except errors.EtcdError:
+        return 0
+
+
+def _naming_oldest(
+    plan: Plan[T], engine: Engine, prefix: bytes, timeout: Duration | None
+) -> Plan[T]:
+    try:
+        return (yield from plan)
     except errors.Compacted as error:
-        error.add_note(f"hint: {FROM_BACKUP}")
+        error.compact_revision = yield from oldest_revision(engine, prefix, timeout)
+        error.add_note(f"hint: {after_compaction(error.compact_revision)}")
         raise
 
 
@@ -114,11 +155,14 @@ class Revert:
         self._counts = Counter[str]()
         self._skipped: list[bytes] = []
         self._expiring: list[bytes] = []
+        self._first_damaged = b""
         self._freed: list[bytes] = []
         self._delayed: dict[bytes, set[bytes]] = {}
         """By queue, the items that were delayed at the revision."""
         self.total = self.compared = 0
         """Numbers of the revision's keys."""
+        self.neighbours = Neighbours(prefix)
+        """Among the keys that `step` has returned."""
         self.has_sent = False
         """Whether a write may have been applied."""
 
@@ -130,8 +174,8 @@ class Revert:
             text = f"revision {self._revision} is in the future; the newest is {self._start}"
             raise errors.FutureRevision(text)
         count.revision = self._revision
-        with _naming_backups():
-            self.total = (yield from calls.range_(self._engine, count, self._timeout)).count
+        found = yield from self._reading(calls.range_(self._engine, count, self._timeout))
+        self.total = found.count
         # The damage may have used up the prefix's quota.
         for selects in [_frees_space] * self._prune + [self._must_restore]:
             self._passes.append((_Comparison(self._prefix, self._start, self._revision), selects))
@@ -144,8 +188,7 @@ class Revert:
     def step(self) -> Plan[list[Difference]]:
         """Compare a page or write a batch; returns what is written, or in a dry run would be."""
         if not self._writer.pending:
-            with _naming_backups():
-                yield from self._compare()
+            yield from self._reading(self._compare())
             return []
         if self._dry_run:
             written = self._writer.pending.popleft()
@@ -154,9 +197,14 @@ class Revert:
             with keeping_history(self._revision, "revert"):
                 written = yield from self._writer.write_next()
         self._counts.update(each.sign for each in written)
+        for each in written:
+            self.neighbours.note(each.key)
         added = (each.key for each in written if not each.before)
         self._freed += [key for key in added if key in self._delayed.get(queue_of(key), ())]
         return written
+
+    def _reading(self, plan: Plan[T]) -> Plan[T]:
+        return _naming_oldest(plan, self._engine, self._prefix, self._timeout)
 
     def _compare(self) -> Plan[None]:
         comparison, selects = self._passes[0]
@@ -175,9 +223,7 @@ class Revert:
         now, then = difference
         self.compared += bool(then)
         if any(pair and pair.lease for pair in difference):
-            self._counts["leased"] += 1
-            if then and not then.lease:
-                self._expiring.append(then.key)
+            self._count_leased(now, then)
         elif not then:
             self._counts["newer"] += 1
         elif now and now.value == then.value:
@@ -185,6 +231,16 @@ class Revert:
         else:
             return not (self._prune and _frees_space(difference))  # the first pass has done that
         return False
+
+    def _count_leased(self, now: KeyValue | None, then: KeyValue | None) -> None:
+        self._counts["leased"] += 1
+        if not then or is_held(then):  # a released lock is no damage
+            return
+        if not then.lease:
+            self._expiring.append(then.key)
+        if not now or now.value != then.value:
+            self._counts["leased_changed" if now else "leased_missing"] += 1
+            self._first_damaged = self._first_damaged or then.key
 
     def _skip(self, difference: Difference, refusal: errors.EtcdError | None) -> None:
         if refusal:
@@ -204,13 +260,15 @@ class Revert:
             unchanged=counts["unchanged"],
             newer=counts["newer"],
             leased=counts["leased"],
+            leased_changed=counts["leased_changed"],
+            leased_missing=counts["leased_missing"],
             skipped=self._skipped,
             expiring=self._expiring,
             freed_early=self._freed,
         )
 
-    def shortfalls(self) -> Iterator[str]:
-        """Warnings for a revert that has ended without reaching its aim."""
+    def shortfalls(self, *flags: str) -> Iterator[str]:
+        """Warnings for a revert that has ended short of its aim; `flags` are for their commands."""
         if not (self.total or self._counts["-"]):
             yield f"revision {self._revision} had no keys below {quote(self._prefix)}"
         for keys, which, remedy in (
@@ -220,6 +278,15 @@ class Revert:
             if keys:
                 count = f"{len(keys)}, such as {quote(keys[0])}"
                 yield f"keys {which} are left alone: {count}; {remedy}, and revert again"
+        if self._expiring or self._skipped:
+            yield REPEAT_DISCARDS
+        if self._first_damaged:
+            done, prefix = self.result(), prefix_of(self._engine) + self._prefix
+            yield (
+                f"keys with a TTL or lease are not reverted: {done.leased_changed} changed and "
+                f"{done.leased_missing} missing, such as {quote(self._first_damaged)}; "
+                + repair_of_leased(prefix, self._revision, *flags)
+            )
 
     def how_to_go_on(self, spell: Callable[..., str]) -> str:
         """After a stop; `spell` is `revert_command` or `revert_call`."""
@@ -227,7 +294,8 @@ class Revert:
         back = spell(self._prefix, self._start, prune=True)
         return (
             f"at least {self._writer.written} keys are reverted; `{rest}` does the rest while that "
-            f"revision is not compacted, and `{back}` undoes this"
+            f"revision is not compacted, and `{back}` undoes this; both discard later writes to "
+            "existing keys"
         )
 
 
@@ -241,7 +309,7 @@ def _frees_space(difference: Difference) -> bool:
 class _Pages:
     """The pairs of a revision that are read and not yet compared.
 
-    A server counts a whole range whatever its limit, so a list of keys gives each page its end.
+    etcd counts a whole range whatever its limit, so a list of keys gives each page its end.
     """
 
     def __init__(self, prefix: bytes, revision: int) -> None:

@@ -15,6 +15,7 @@ from pykvd.client.services.accidents import moments_before
 from pykvd.client.services.recipe_keys import is_held, is_mark, may_be_held
 from pykvd.client.services.replaying import replay_of_prefix
 from pykvd.client.services.rescue_advice import keeping_history, revert_command
+from pykvd.client.services.reverting import restores_any
 from pykvd.client.services.undo_choice import Choice, ended_leases
 from pykvd.client.values import Deletion, KeyChange, TxnResult, UndoResult
 from pykvd.common.gotext.quoting import quote
@@ -31,6 +32,10 @@ if TYPE_CHECKING:
 REFUSALS: Final = (errors.NothingToUndo, errors.KeyChanged, errors.LeaseNotFound, errors.Compacted)
 GO_BACK: Final = "to go back to an earlier moment instead"
 """How the advice of a refusal or a shortfall begins."""
+NO_REVERT: Final = (
+    "`pykvctl revert` would not restore these keys: it skips leased keys, and cannot reach "
+    "compacted values"
+)
 MOMENTS: Final = 3
 """The most commands in that advice."""
 
@@ -76,6 +81,8 @@ class _Work:
     """Written since."""
     differing: set[bytes] = field(default_factory=set)
     """Those of `skipped` that are missing again, or have another value."""
+    leased: set[bytes] = field(default_factory=set)
+    """Keys that had a lease, or have one now; a revert skips them."""
     overwritten: dict[bytes, int] = field(default_factory=dict)
     """Any permanent keys below the prefix that were overwritten since, and when that was last."""
 
@@ -120,7 +127,10 @@ class PrefixUndo:
             )
             if expired := self._choice.expired:
                 moments[min(expired.values())] += len(expired)
-            error.add_note(self._advice(moments))
+            if moments or self._choice.unrestored() or isinstance(error, errors.LeaseNotFound):
+                error.add_note((yield from self._advice(moments)))
+            else:  # no deletion is known, but values may have been overwritten
+                error.add_note(self._going_back({}))
             raise
 
     # Which deletion
@@ -182,6 +192,7 @@ class PrefixUndo:
         return deleted
 
     def _sort_by_lease(self, work: _Work, pairs: list[KeyValue], *, is_named: bool) -> Plan[None]:
+        work.leased = {kv.key for kv in pairs if kv.lease}
         # Their clients have gone on, and a lock that came back would block until its lease ends.
         work.held = {kv.key for kv in pairs if is_held(kv) or may_be_held(kv)}
         leased = [] if self._without_lease else [kv for kv in pairs if not is_held(kv)]
@@ -209,6 +220,8 @@ class PrefixUndo:
         for was, now in zip(old, new, strict=True):
             if not was or is_held(was):
                 continue
+            if was.lease or (now and now.lease):
+                work.leased.add(was.key)
             if now and now.value == was.value:
                 is_restored |= now.lease in {0, was.lease}
                 work.overwritten.pop(was.key, None)
@@ -257,7 +270,7 @@ class PrefixUndo:
         result.freed_early = [key for key in delayed if key not in overtaken]
         likely = {each.revision for each in self._choice.others(revision)}
         result.other_deletions = [each for each in described if each.revision in likely]
-        self._report(work, described, moments_before(others))
+        yield from self._report(work, described, moments_before(others))
         return result
 
     def _restore(self, revision: int, pairs: list[KeyValue]) -> Plan[list[KeyValue]]:
@@ -291,7 +304,7 @@ class PrefixUndo:
 
     # What is left
 
-    def _report(self, work: _Work, others: list[Deletion], moments: Counter[int]) -> None:
+    def _report(self, work: _Work, others: list[Deletion], moments: Counter[int]) -> Plan[None]:
         reasons, before = [], work.revision - 1
         before_overwrites = min(work.overwritten.values(), default=0) - 1
         expired = self._choice.expired.keys() - {kv.key for kv in work.pairs}
@@ -305,15 +318,25 @@ class PrefixUndo:
         ):
             if keys:
                 reasons.append(f"keys {which}: {len(keys)}, such as {quote(min(keys))}")
-                moments[moment] += len(keys)
+                # The expired keys were still permanent at their moment.
+                mended = keys if keys is expired else set(keys) - work.leased
+                moments[moment] += len(mended)
         if reasons or others:
-            self._on_shortfall(Shortfall(reasons, others, self._advice(moments, before)))
+            advice = yield from self._advice(+moments, before)
+            self._on_shortfall(Shortfall(reasons, others, advice))
 
-    def _advice(self, moments: Counter[int], undone: int = 0) -> str:
+    def _advice(self, moments: Counter[int], undone: int = 0) -> Plan[str]:
         """Names the undo's own moment or the latest, which takes back least; then the largest."""
         first = sorted(moments, key=lambda each: (each == undone, each))[-1:]
         named = {each: moments[each] for each in first} | dict(moments.most_common(MOMENTS - 1))
-        return going_back(prefix_of(self._engine) + self._prefix, named, self._flags)
+        with suppress(errors.EtcdError):  # a failed check must not hide the undo's own result
+            for each in list(named):
+                if not (yield from restores_any(self._engine, self._prefix, each, self._timeout)):
+                    del named[each]
+        return self._going_back(named) if named else NO_REVERT
+
+    def _going_back(self, moments: dict[int, int]) -> str:
+        return going_back(prefix_of(self._engine) + self._prefix, moments, self._flags)
 
 
 def going_back(prefix: bytes, moments: dict[int, int], flags: Sequence[str]) -> str:

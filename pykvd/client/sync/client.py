@@ -545,32 +545,44 @@ class Client:
         revision: int | None = None,
         at: datetime | timedelta | float | None = None,
         prune: bool = False,
+        any_prefix: bool = False,
         dry_run: bool = False,
         timeout: Duration | None = None,
     ) -> RevertResult:
         """Give each key below a prefix the value that it had at `revision`, or at the time `at`.
 
-        Keys that have a lease, or had one then, are left alone. So is a key that another client
-        changes during the call, with a RuntimeWarning. Many keys take several transactions; after
-        a failure, a note of the error has the call that does the rest.
+        Good writes go back too. Keys that have a lease, or had one then, are left alone, with a
+        RuntimeWarning if they differ. So is a key that another client changes during the call. Many
+        keys take several transactions; after a failure, a note of the error has the call that does
+        the rest.
 
         Args:
             prefix: what the keys begin with; empty for all keys.
-            revision: the last good revision; `history` with `prefix` lists the revisions.
+            revision: the one before the first bad entry of `history` with `prefix`.
             at: instead, a time as for `revision_at`.
             prune: also delete the keys that did not exist then.
+            any_prefix: do not warn if `/tenants/1` also changes keys of `/tenants/10/`.
             dry_run: only return what would be done.
             timeout: for each request.
 
         Raises:
-            Compacted: the moment is compacted; `pykvctl backup restore --into` may still reach it.
+            Compacted: the target is compacted; `compact_revision` is the oldest available one.
             FutureRevision: the store has not reached the revision.
             Unimplemented: `at` was given, and the server is etcd.
 
         """
         from pykvd.client.services.reverting import revert  # noqa: PLC0415 - starts sooner
 
-        plan = revert(self._engine, prefix, revision, at, timeout, prune=prune, dry_run=dry_run)
+        plan = revert(
+            self._engine,
+            prefix,
+            revision,
+            at,
+            timeout,
+            prune=prune,
+            any_prefix=any_prefix,
+            dry_run=dry_run,
+        )
         return self._runner.run(plan)
 
     def undo(

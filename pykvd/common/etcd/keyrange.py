@@ -12,6 +12,18 @@ def prefix_end(prefix: bytes) -> bytes:
     return stem[:-1] + bytes((stem[-1] + 1,)) if stem else FROM_KEY
 
 
+def ends_within_name(prefix: bytes) -> bool:
+    """Whether a prefix ends with a letter or digit, and so may have keys beside it."""
+    return prefix.decode(errors="replace")[-1:].isalnum()
+
+
+def is_beside(key: bytes, prefix: bytes) -> bool:
+    """Whether a key has the prefix without lying below it, as `/app-prod/db` has `/app`."""
+    if not (key.startswith(prefix) and ends_within_name(prefix)):
+        return False
+    return key[len(prefix) : len(prefix) + 1] not in {b"", b"/"}
+
+
 def common_prefix(keys: list[bytes]) -> bytes:
     """The longest prefix of all keys, of which there is at least one."""
     shared, last = min(keys), max(keys)

@@ -102,6 +102,36 @@ def test_leased_keys_are_left_alone_and_counted(app):
     assert (done.leased, done.newer, done.expiring) == (5 + lock_keys, 0, [b"was permanent"])
 
 
+def test_damaged_leased_keys_are_counted_apart(app, name):
+    app.put_many(dict.fromkeys("abcd", "good"), ttl=600)
+    with app.lock("lock"):
+        good = now(app)
+    intact = app.revert("", revision=good)
+    assert (intact.leased_changed, intact.leased_missing) == (0, 0)
+    app.put_many({"a": "bad", "b": "bad", "d": "good", "new": ""}, ttl=600)
+    app.delete("c")
+    with pytest.warns(RuntimeWarning, match=f"export '{re.escape(name)}' --rev {good} --with-"):
+        done = app.revert("", revision=good)
+    assert (done.leased_changed, done.leased_missing) == (2, 1)
+
+
+def test_the_first_neighbours_are_named(app):
+    good = spoil(app)
+    assert app.revert("0", revision=good, any_prefix=True).changed == 100
+    with pytest.warns(RuntimeWarning, match='100, in "100", .*"109" and more;'):
+        assert app.revert("1", revision=good).changed == 100
+
+
+def test_a_compacted_target_names_the_oldest_revision(make, own_server):
+    db = make(own_server.endpoint)
+    good = db.put("conf/db", "good").revision
+    db.compact(oldest := db.put("other", "").revision)
+    db.put("conf/db", "bad")
+    with pytest.raises(errors.Compacted, match=f"available revision is {oldest}:") as refusal:
+        db.revert("conf/", revision=good)
+    assert db.revert("conf/", revision=refusal.value.compact_revision).changed == 1
+
+
 def test_jobs_that_lose_their_delay_are_named(app):
     queue = app.queue("jobs")
     queue.put("today")
@@ -117,7 +147,7 @@ def test_a_concurrent_write_stays_until_the_next_run(app, server, name, monkeypa
     good = spoil(app)
     with Client(server.endpoint) as other:
         before_second_write(monkeypatch, lambda: other.put(name + "399", "theirs"))
-        with pytest.warns(RuntimeWarning, match='changed meanwhile.*"399"'):
+        with pytest.warns(RuntimeWarning, match='(?s)changed meanwhile.*"399".*discards'):
             assert app.revert("", revision=good).skipped == [b"399"]
     assert values(app) == MANY | {b"399": b"theirs"}
     assert (app.revert("", revision=good).changed, values(app)) == (1, MANY)

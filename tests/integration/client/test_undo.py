@@ -348,6 +348,33 @@ def test_keys_without_their_lease_are_named(app):
         app.undo("", prefix=True)
 
 
+@pytest.mark.parametrize(
+    ("rewritten", "dry_run"), [([], False), (["cart/1"], True), (["cart/1", "item/00"], False)]
+)
+def test_a_revert_is_offered_only_for_permanent_keys(app, name, rewritten, dry_run):
+    app.put_many(DATA)
+    with app.lease(600) as lease:
+        for key in ("cart/1", "cart/2"):
+            app.put(key, "1", lease=lease.id)
+        good = app.delete("", prefix=True).revision - 1
+    app.put_many(dict.fromkeys(rewritten, "other"))
+    with pytest.warns(RuntimeWarning) as warned:
+        app.undo("", prefix=True, dry_run=dry_run)
+    text, expected = str(warned[0].message), {good: 1} if "item/00" in rewritten else {}
+    assert (offered(name, text), text.count(" --rev ")) == (expected, len(expected))
+
+
+@pytest.mark.parametrize("is_named", [False, True])
+def test_a_refusal_offers_no_revert_for_leased_keys(app, is_named):
+    with app.lease(600) as first, app.lease(600) as second:
+        app.put("cart/1", "1", lease=first.id)
+        app.put("cart/2", "2", lease=second.id)
+        revision = app.delete("", prefix=True).revision
+    with pytest.raises(LeaseNotFound) as refusal:
+        app.undo("", prefix=True, revision=revision * is_named)
+    assert " --rev " not in str(refusal.value.__notes__)
+
+
 def test_a_program_undoes_its_own_deletion_every_time(app, rescuer):
     """Also where the history alone would leave a doubt, or show only everyday work."""
     accident(app)

@@ -14,6 +14,7 @@ from tests.harness.releases import REPOSITORY
 from tests.integration.client.test_revert import MANY, before_second_write, now, spoil, values
 from tests.integration.pykvctl.runner import run_cli
 from tests.integration.pykvctl.test_past import Cli, time_that_shows, warned
+from tests.integration.pykvctl.test_terminal import on_pty
 
 
 @pytest.fixture
@@ -94,8 +95,53 @@ def test_a_concurrent_write_is_no_success(client, cli, monkeypatch):
     before_second_write(monkeypatch, lambda: app.put("200", "theirs"))
     _, err, status = warned(cli, "revert", "/a/", f"--rev={good}")
     assert (status, '"/a/200"' in err, values(app)) == (1, True, MANY | {b"200": b"theirs"})
-    cli(*named(err, ""))
+    assert "counters go back" in err
+    cli(*named(err, ", which discards them"))
     assert values(app) == MANY
+
+
+TENANTS = dict.fromkeys([b"/t/1", b"/t/1/plan", b"/t/10/a", b"/t/10/b", b"/t/11/plan"], b"good")
+NEIGHBOURS = '3, in "/t/10/", "/t/11/"; "/t/1/" leaves them out'
+
+
+@pytest.mark.parametrize("flags", [[], ["--dry-run"], ["--any-prefix"]], ids=str)
+def test_a_script_is_warned_of_neighbours(client, cli, flags):
+    good = spoil(client, TENANTS)
+    _, err, status = warned(cli, "revert", "/t/1", f"--rev={good}", *flags)
+    assert (status, NEIGHBOURS in err) == (0, "--any-prefix" not in flags)
+    assert (values(client) == TENANTS) == ("--dry-run" not in flags)
+
+
+@pytest.mark.parametrize(("typed", "status"), [(b"yes\n", 0), (b"\n", 1), (b"\x04", 1)])
+def test_a_person_is_asked_before_the_first_write(client, cli, typed, status):
+    good = spoil(client, TENANTS)
+    shown = on_pty(["revert", "/t/1", f"--rev={good}"], cli.environ, status, typed)
+    assert shown.decode().count(NEIGHBOURS) == 1
+    assert set(values(client).values()) == {b"bad" if status else b"good"}
+
+
+@pytest.mark.parametrize("words", ["/t/1 --any-prefix", "/t/1 --dry-run", "/t/1/", "/t/10"])
+def test_nobody_is_asked_without_need(client, cli, words):
+    client.put("/t/100/intact", "good")
+    good = spoil(client, TENANTS)
+    shown = on_pty(["revert", f"--rev={good}", *words.split()], cli.environ, typed=b"\n")
+    assert b"Type yes" not in shown
+
+
+@pytest.mark.parametrize("prefix", ["carts/", "-it's/"])
+def test_the_named_commands_repair_leased_keys(client, cli, monkeypatch, tmp_path, prefix):
+    monkeypatch.chdir(tmp_path)
+    app = client.namespace(prefix)
+    app.put_many(dict.fromkeys("abcd", "good"), ttl=600)
+    had, words = values(app), ("revert", f"--rev={now(app)}", "-w", "json", "--", prefix)
+    app.put_many(dict.fromkeys("ab", "bad"), ttl=600)
+    app.delete("c")
+    out, err, status = warned(cli, *words)
+    counts = [json.loads(out)[f"leased{each}"] for each in ("", "_changed", "_missing")]
+    assert (status, counts, "2 changed and 1 missing" in err) == (0, [4, 2, 1], True)
+    cli(*named(err, " and"))
+    cli(*named(err, ". Missing"))
+    assert (values(app), bool(app.get("a").lease), warned(cli, *words)[1]) == (had, True, "")
 
 
 @pytest.mark.parametrize(
@@ -129,7 +175,8 @@ def test_a_time_until_it_is_compacted():
         assert cli("get", "k") == "k\ngood\n"
         cli("compaction", "4")
         for flag in (f"--at={moment}", "--rev=2"):
-            assert "`pykvctl backup restore --into`" in cli.fails("revert", "k", flag)[0]
+            hint, _ = cli.fails("revert", "k", flag)
+            assert re.search("available revision is 4:.*`pykvctl backup restore --into`", hint)
 
 
 def test_memory_does_not_follow_the_values():

@@ -33,7 +33,9 @@ def filled() -> Iterator[Server]:
         yield server
 
 
-def on_pty(words: list[str], environ: Mapping[str, str], status: int | None = 0) -> bytes:
+def on_pty(
+    words: list[str], environ: Mapping[str, str], status: int | None = 0, typed: bytes = b""
+) -> bytes:
     """What a command writes to a terminal; it must end with the status, if one is given."""
     master, slave = pty.openpty()
     process = Forked(
@@ -44,6 +46,7 @@ def on_pty(words: list[str], environ: Mapping[str, str], status: int | None = 0)
         stderr=slave,
         env={"PATH": os.environ["PATH"], "TERM": "xterm", "COLUMNS": "100", **environ},
     )
+    os.write(master, typed)
     os.close(slave)
     written = b""
     try:
@@ -226,3 +229,13 @@ def test_a_long_search_shows_its_progress(filled: Server) -> None:
     with relayed(filled, slowly) as endpoint:
         shown = on_pty(["history", "os/", "--prefix"], environ | {"ETCDCTL_ENDPOINTS": endpoint})
     assert b"searching" in shown
+
+
+@pytest.mark.parametrize(
+    "line", ["get k --at {}", "export k --at {}", "revert k/ --at {}", "diff {} 0"]
+)
+def test_people_see_the_time_that_was_understood(filled: Server, line: str) -> None:
+    words = line.format("2025-01-02_14.20").split()
+    shown = b'"2025-01-02_14.20" is 2025-01-02 14:20:00 '
+    assert shown in on_pty(words, environment(filled), None)
+    assert shown not in b"".join(run_cli(words, environment(filled))[:2])

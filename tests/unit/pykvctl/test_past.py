@@ -1,6 +1,8 @@
 """The pure parts of history, diff, tree, top, --at and of v2's ls."""
 
 from collections.abc import Iterator
+from datetime import datetime
+from itertools import product
 
 import pytest
 from hypothesis import given
@@ -83,6 +85,12 @@ NOW = 1_767_225_600 * SECOND  # 2026-01-01T00:00:00Z
         ("2d", 2 * 86_400 * SECOND),
         ("1d12h", 36 * 3600 * SECOND),
         ("0s", 0),
+        ("2d ago", 2 * 86_400 * SECOND),
+        ("2025-12-31 23.20Z", 2400 * SECOND),
+        ("2025-12-31_23.59.30Z", 30 * SECOND),
+        ("2025-12-31 23:00:00 +0000", 3600 * SECOND),
+        ("18:55-05:00", 300 * SECOND),
+        ("0:55+01:00", 300 * SECOND),
         ("2025-12-31T23:00Z", 3600 * SECOND),
         ("2025-12-31T23:59:59.25+00:00", 3 * SECOND // 4),
         ("2026-01-01T01:00:00+01:00", 0),
@@ -90,6 +98,41 @@ NOW = 1_767_225_600 * SECOND  # 2026-01-01T00:00:00Z
 )
 def test_times(text: str, ago: int) -> None:
     assert parse_time(text, NOW) == NOW - ago
+
+
+@pytest.mark.parametrize("day", ["2025-12-30", "20251230", "2025-W02-3"])
+def test_iso_times_are_read_as_python_does(day: str) -> None:
+    clocks = "14", "14:05", "1405", "14:05:30", "140530", "14:05:30.123456789", "14:05:30,5"
+    zones = "", "Z", "+01", "-05:00", "+0530"
+    for rest in ["", "T14:05-05", *map("".join, product("Tt _-", clocks, zones))]:
+        expected = datetime.fromisoformat(day + rest).timestamp()
+        assert parse_time(day + rest, NOW) / SECOND == pytest.approx(expected, abs=1e-6), rest
+
+
+def test_a_time_of_day_is_local_and_of_today() -> None:
+    now = parse_time("2026-01-01T15:00", NOW)
+    assert parse_time("14:05", now) == now - 55 * 60 * SECOND
+    with pytest.raises(BadArgumentsError, match="add the date"):
+        parse_time("15:05", now)
+
+
+@pytest.mark.parametrize(
+    "rest",
+    [
+        "_14-05",
+        "T14-20",
+        "_14-05-30",
+        " 14,20",
+        " 14.5",
+        " 14:20.30",
+        " 14:05-20",
+        "+01:00",
+        " ago",
+    ],
+)
+def test_a_doubtful_time_is_refused(rest: str) -> None:
+    with pytest.raises(BadArgumentsError, match="bad time"):
+        parse_time("2025-12-30" + rest, NOW)
 
 
 @pytest.mark.parametrize("text", ["", "10", "yesterday", "1d2", "d", "2026-13-01", "2026-01-01T25"])

@@ -1,0 +1,34 @@
+"""Notes the keys that only begin like a prefix, as `/tenants/10/plan` like `/tenants/1`. Pure."""
+
+from typing import Final
+
+from pykvd.common.etcd.keyrange import is_beside
+from pykvd.common.gotext.quoting import quote
+
+NAMED: Final = 10
+"""The most neighbours in a message."""
+
+
+class Neighbours:
+    """Counts such keys, and names their first folders."""
+
+    def __init__(self, prefix: bytes) -> None:
+        self._prefix = prefix
+        self._names: set[bytes] = set()
+        self.count = 0
+
+    def note(self, key: bytes) -> None:
+        """Take any key that has the prefix."""
+        if is_beside(key, self._prefix):
+            self.count += 1
+            if len(self._names) <= NAMED:
+                self._names.add(key[: key.find(b"/", len(self._prefix)) + 1] or key)
+
+    def warning(self, option: str) -> str:
+        """For a revert that includes them; `option` is how its user allows that."""
+        names = ", ".join(map(quote, sorted(self._names)[:NAMED]))
+        return (
+            f"the revert includes keys that only begin like {quote(self._prefix)}: {self.count}, "
+            f"in {names}{' and more' * (len(self._names) > NAMED)}; "
+            f"{quote(self._prefix + b'/')} leaves them out, and {option} allows them"
+        )
