@@ -20,7 +20,7 @@ from pykvctl.errors import BadArgumentsError
 from pykvctl.options.command import command, flag
 from pykvctl.options.new_member import new_member
 from pykvctl.session import Session
-from pykvctl.tasks.timeline import parse_time
+from pykvctl.tasks.timeline import read_time
 from pykvd.common.flags.values import BOOL, DATA_DIR, PATH, STRING, UINT, ListType
 
 _CALLER = "pykvctl/commands/backup_restore.py"
@@ -99,7 +99,7 @@ def restore(
 ) -> None:
     """Restore a moment."""
     url = archive_argument(args, "restore")
-    time_ns = moment(at, revision, latest=latest or (if_missing and not (at or revision)))
+    time_ns = moment(session, at, revision, latest=latest or (if_missing and not (at or revision)))
     from pykvd.backup.restore_point import Moment  # noqa: PLC0415 - slow to import
 
     with explained():
@@ -174,8 +174,8 @@ def restore(
     hint_at_start(session, member, directory, wal_dir, as_usual=replace or if_missing)
 
 
-def moment(at: str, revision: int, *, latest: bool) -> int | None:
+def moment(session: Session, at: str, revision: int, *, latest: bool) -> int | None:
     """The requested time, if any; BadArgumentsError unless exactly one moment is specified."""
     if bool(at) + bool(revision) + latest != 1:
         raise BadArgumentsError("backup restore needs one of --at, --revision and --latest")
-    return parse_time(at, time.time_ns()) if at else None
+    return read_time(session, at, time.time_ns()) if at else None

@@ -15,7 +15,7 @@ from pykvctl.options.command import Group, flag
 from pykvctl.provisioning.hosts import DIRECTORY, SSH_USER, parse_hosts
 from pykvctl.provisioning.release import read_release
 from pykvctl.session import Session
-from pykvctl.tasks.timeline import parse_time
+from pykvctl.tasks.timeline import read_time
 from pykvctl.terminal.prompt import read_line, read_password
 from pykvd.common.files import durable
 from pykvd.common.files.directories import path_meant
@@ -162,7 +162,7 @@ def restore(
         raise BadArgumentsError(f"{snapshot} is not a file")
     moment = "--latest" if latest else f"--revision={revision}"
     if at:  # in this machine's time zone
-        seconds, rest = divmod(parse_time(at, time.time_ns()), SECOND)
+        seconds, rest = divmod(read_time(session, at, time.time_ns()), SECOND)
         try:
             moment = f"--at={datetime.fromtimestamp(seconds, UTC):%FT%T}.{rest // 1000:06}Z"
         except (ValueError, OverflowError, OSError):

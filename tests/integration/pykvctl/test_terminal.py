@@ -239,3 +239,10 @@ def test_people_see_the_time_that_was_understood(filled: Server, line: str) -> N
     shown = b'"2025-01-02_14.20" is 2025-01-02 14:20:00 '
     assert shown in on_pty(words, environment(filled), None)
     assert shown not in b"".join(run_cli(words, environment(filled))[:2])
+
+
+@pytest.mark.parametrize("line", ["backup restore none --data-dir new", "hosts restore"])
+def test_a_restore_shows_its_time_first(line: str, tmp_path: Path, monkeypatch) -> None:
+    monkeypatch.chdir(tmp_path)
+    shown = on_pty([*line.split(), "--at=2025-01-02 14.20"], {}, None)
+    assert shown.startswith(b'"2025-01-02 14.20" is 2025-01-02 14:20:00 ')
