@@ -46,6 +46,7 @@ PARTS = {
     "slow-links": Part("slow-links --only leader --seconds 2", "--seconds 0.5", "mean latency, "),
     "bulk": Part("bulk --keys 50000", "--keys 1000"),
     "history": Part("history", "--revisions 500"),
+    "past": Part("past", "--keys 100"),
     "lists": Part("lists", "--megabytes 1"),
     "many-keys": Part("many-keys --keys 500000 --value-bytes 64", "--keys 1000"),
     "many-clients": Part(

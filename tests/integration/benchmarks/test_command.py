@@ -95,6 +95,13 @@ def test_history_is_measured_at_two_sizes():
     assert (result.exit_code, rows) == (0, (["50"] * 3 + ["500"] * 3) * 2), result.output
 
 
+@pytest.mark.long
+def test_reads_of_the_past_are_measured():
+    result = run("past", "--servers=pykvd", "--rounds=1", "--keys=30")
+    figures = re.findall(r"\| ([\d.,]+) \|", result.stdout)
+    assert (result.exit_code, len(figures)) == (0, 2 * 6), result.output
+
+
 def test_a_lone_caller_is_timed_during_each_job():
     result = run("bulk", "--servers=pykvd", "--rounds=1", "--keys=300", "--lone-caller")
     times = re.findall(r"\| ([\d.,]+) \|", result.stdout)
