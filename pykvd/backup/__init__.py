@@ -29,7 +29,7 @@ from pykvd.backup.verifying import Verified
 from pykvd.common.formats import BUMP_REVISION
 from pykvd.offline.restore import RestoreError, Target
 from pykvd.store.archive import ArchiveError, StoreError
-from pykvd.store.archive.history import Stretch
+from pykvd.store.archive.timeline import Stretch
 
 __all__ = [
     "BUMP_REVISION",

@@ -33,11 +33,11 @@ from pykvd.store.archive import (
     NewerArchiveError,
 )
 from pykvd.store.archive.catalog import Catalog
-from pykvd.store.archive.history import RestorableHistory, Stretch
 from pykvd.store.archive.links import Link, LinkKind
-from pykvd.store.archive.names import History
+from pykvd.store.archive.names import Timeline
 from pykvd.store.archive.objects import Archive
 from pykvd.store.archive.retention import to_remove
+from pykvd.store.archive.timeline import RestorableTimeline, Stretch
 from pykvd.store.mvcc.backend.environment import Environment
 from pykvd.store.mvcc.tables import META_TABLE
 
@@ -55,20 +55,20 @@ def list(place: str | Path, *, past: bool = False) -> builtins.list[Stretch]:  #
     return _catalog(Archive.open(place), place).stretches(past=past)
 
 
-def _catalog(archive: Archive, place: str | Path, history: str = "") -> Catalog:
-    return _checked(archive.catalog(), place, history)
+def _catalog(archive: Archive, place: str | Path, timeline: str = "") -> Catalog:
+    return _checked(archive.catalog(), place, timeline)
 
 
-def _checked(catalog: Catalog, place: str | Path, history: str) -> Catalog:
+def _checked(catalog: Catalog, place: str | Path, timeline: str) -> Catalog:
     """Raise ArchiveError if the catalog is empty, as the URL is probably wrong.
 
     Also if a part of it cannot be read, because the newest state may be there.
     """
     if catalog.format > FORMAT:
         raise NewerArchiveError(os.fspath(place), catalog.format)
-    if catalog.unreadable and not history:
+    if catalog.unreadable and not timeline:
         raise ArchiveError(f"list {place}/{catalog.unreadable[0]}: permission denied")
-    if not catalog.histories:
+    if not catalog.timelines:
         raise ArchiveError(f"there are no backups at {place}")
     return catalog
 
@@ -173,10 +173,10 @@ def restore_moment(
         return None
     archive = Archive.open(place, key_file)
     catalog = archive.catalog()
-    if if_missing and not (catalog.histories or catalog.unreadable or catalog.format > FORMAT):
+    if if_missing and not (catalog.timelines or catalog.unreadable or catalog.format > FORMAT):
         archive.check_parent()
         return None
-    _checked(catalog, place, moment.history)
+    _checked(catalog, place, moment.timeline)
     found: builtins.list[Restored] = []
 
     def fill(store: Path) -> int:
@@ -223,16 +223,16 @@ def _bump(catalog: Catalog, revision: int) -> int:
 
     It is a round number, so that all members get the same one while the archive grows.
     """
-    lost = max(history.newest.last for history in catalog.histories) - revision
+    lost = max(timeline.newest.last for timeline in catalog.timelines) - revision
     return BUMP_REVISION * (1 + (max(0, lost) + BUMP_REVISION // 2) // BUMP_REVISION)
 
 
-def _parent(catalog: Catalog, source_id: History | None) -> RestorableHistory:
-    """The history that the restored cluster follows: the end of its source's only lineage.
+def _parent(catalog: Catalog, source_id: Timeline | None) -> RestorableTimeline:
+    """The timeline that the restored cluster follows: the end of its source's only lineage.
 
     If that end has lost data of the source, the restore brings them back and follows the source.
     """
-    source = next(each for each in catalog.histories if each.id == source_id)
+    source = next(each for each in catalog.timelines if each.id == source_id)
     heads = [each[-1] for each in catalog.lineages() if source in each]
     is_past = len(heads) == 1 and source not in catalog.succession.lost(heads[0])
     return heads[0] if is_past else source
@@ -242,13 +242,13 @@ def _check_not_started(catalog: Catalog, target: Target, store: Environment, rev
     """Refuse what may be a late member of a restored cluster: it would get a higher revision."""
     members = parse_members(target.initial_cluster)
     bootstrap = new_cluster(target.name, members, target.initial_cluster_token)
-    for history in catalog.histories if len(members) > 1 else ():
-        bump = history.oldest.first - revision
-        cluster_id = restored_cluster_id(bootstrap, store, history.oldest.first)
-        if history.id.cluster_id == cluster_id and bump > 0 and bump % BUMP_REVISION == 0:
+    for timeline in catalog.timelines if len(members) > 1 else ():
+        bump = timeline.oldest.first - revision
+        cluster_id = restored_cluster_id(bootstrap, store, timeline.oldest.first)
+        if timeline.id.cluster_id == cluster_id and bump > 0 and bump % BUMP_REVISION == 0:
             raise ArchiveError(
                 f"a cluster with these members and this token was restored from revision "
-                f"{revision} and has run (timeline {history.id.short}): for a late member of it "
+                f"{revision} and has run (timeline {timeline.id.short}): for a late member of it "
                 f"add --bump-revision {bump}, for a new cluster use another --initial-cluster-token"
             )
 
@@ -264,7 +264,7 @@ def reading(
 ) -> Iterator[tuple[Restored, Iterator[KeyValue]]]:
     """Like `read`, but with an iterator over the pairs, which are kept in a file below TMPDIR."""
     archive = Archive.open(place, key_file)
-    catalog = _catalog(archive, place, moment.history)
+    catalog = _catalog(archive, place, moment.timeline)
     with tempfile.TemporaryDirectory(prefix="pykvd-read-") as name:
         scratch = Path(name)
         done = rebuild_moment(archive, catalog, moment, scratch, whole=False, progress=progress)
@@ -296,7 +296,7 @@ def read(
 def verify(
     place: str | Path, *, key_file: str | Path = "", progress: Progress = no_progress
 ) -> Verified:
-    """Read every object, and restore the newest state of each history to a temporary directory.
+    """Read every object, and restore the newest state of each timeline to a temporary directory.
 
     A store that has started empty or behind its archive is a problem too. Raises ArchiveError if
     the archive cannot be read at all.
@@ -323,9 +323,9 @@ def retire(place: str | Path, history: str, *, successor: str) -> None:
         archive.write_link(link, each.id)
 
 
-def _single(catalog: Catalog, history: str) -> RestorableHistory:
-    found = catalog.only(history).histories
-    if len(found) > 1 or not history:
+def _single(catalog: Catalog, timeline: str) -> RestorableTimeline:
+    found = catalog.only(timeline).timelines
+    if len(found) > 1 or not timeline:
         raise ArchiveError(f"name one timeline: {' or '.join(map(catalog.describe, found))}")
     return found[0]
 
@@ -349,7 +349,7 @@ def prune(
         raise ArchiveError(str(error)) from None
     archive = Archive.open(place)
     catalog = _catalog(archive, place, history)
-    heads = catalog.only(history).histories if history else catalog.succession.heads()
+    heads = catalog.only(history).timelines if history else catalog.succession.heads()
     chosen = [*map(catalog.lineage, heads), *map(catalog.succession.prunable, heads)]
     now_ns, absorbed = time.time_ns(), catalog.succession.absorbed()
     expired = (e for each in chosen for e in to_remove(each, rule, now_ns, absorbed=absorbed))

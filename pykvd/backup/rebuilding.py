@@ -15,10 +15,10 @@ from pykvd.offline.snapshot_file import revision_of as store_revision
 from pykvd.pb.rpc_pb2 import CORRUPT
 from pykvd.store.archive.changes import Changes, sampled_revision
 from pykvd.store.archive.format_1 import ReplayOfFormat1
-from pykvd.store.archive.history import RestorePlan
 from pykvd.store.archive.names import Name, ObjectKind
 from pykvd.store.archive.objects import Archive, BadObjectError, decode_log
 from pykvd.store.archive.replay import Entries, Replay
+from pykvd.store.archive.timeline import RestorePlan
 from pykvd.store.mvcc.backend.environment import Environment
 from pykvd.store.mvcc.integrity.running_crc import Digest
 from pykvd.store.mvcc.record import LEASED, MAIN_SHIFT, key_of, parse
@@ -34,7 +34,7 @@ from pykvd.store.mvcc.tables import (
     TIME_TABLE,
     LeaseRow,
 )
-from pykvd.store.mvcc.timeline import Timeline
+from pykvd.store.mvcc.timeline import RevisionTimes
 
 #: Records that are removed from a store in one transaction.
 REMOVED_AT_ONCE = 10_000
@@ -79,13 +79,13 @@ def discard(directory: Path) -> None:
         (directory / name).unlink(missing_ok=True)
 
 
-def timeline_of(archive: Archive, snapshot: Name, directory: Path) -> Timeline:
+def times_of(archive: Archive, snapshot: Name, directory: Path) -> RevisionTimes:
     """Fetch a snapshot, and read the times of its revisions."""
     discard(directory)
-    timeline = Timeline()
+    times = RevisionTimes()
     with opened(directory, fetch(archive, snapshot, directory).stat().st_size) as environment:
-        timeline.load(environment.table(TIME_TABLE))
-    return timeline
+        times.load(environment.table(TIME_TABLE))
+    return times
 
 
 def rebuild(
@@ -129,7 +129,7 @@ class _Builder:
         self._at = store_revision(environment)
         meta = dict(environment.table(META_TABLE))
         self._digest = Digest.decode(meta[DIGEST_KEY]) if DIGEST_KEY in meta else Digest()
-        is_old = plan.snapshot.history.format == 1
+        is_old = plan.snapshot.timeline.format == 1
         self._replay = ReplayOfFormat1(plan, environment) if is_old else Replay(plan)
         #: All samples of the times of revisions, including those that a compaction dropped.
         self._samples = dict(environment.table(TIME_TABLE))
@@ -178,9 +178,9 @@ class _Builder:
         entries |= {(META_TABLE, key): None for key, _ in meta if key.startswith(QUOTA_USE_KEY)}
         self._environment.write([], [], entries)
         corrupt = any(ALARM.unpack(key)[1] == CORRUPT for key in alarms)
-        timeline, until = Timeline(), self._last.until
-        timeline.load(self._samples.items())
-        time_ns = timeline.time_of(self._at, until) or 0
+        times, until = RevisionTimes(), self._last.until
+        times.load(self._samples.items())
+        time_ns = times.time_of(self._at, until) or 0
         label_ns = time_ns or self._sampled(self._at) or until
         base_ns = self._sampled(plan.snapshot.last)
         return Rebuilt(self._at, time_ns, label_ns, base_ns, replay.inexact, replay.known, corrupt)

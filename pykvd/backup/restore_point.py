@@ -12,14 +12,14 @@ from pykvd.backup.rebuilding import (
     discard,
     read_through,
     rebuild,
-    timeline_of,
+    times_of,
 )
 from pykvd.backup.time_lookup import Locator
 from pykvd.store.archive import ArchiveError, RefusedError
 from pykvd.store.archive.catalog import Catalog, Includes, has_revision, has_time, nearest
-from pykvd.store.archive.history import RestorePlan
-from pykvd.store.archive.names import History, Name, show_time
+from pykvd.store.archive.names import Name, Timeline, show_time
 from pykvd.store.archive.objects import Archive, BadObjectError
+from pykvd.store.archive.timeline import RestorePlan
 from pykvd.store.mvcc.tables import SHORT_TTL
 
 _NS = 10**9
@@ -51,7 +51,7 @@ class Restored:
     revision: int
     time_ns: int
     bumped_to: int
-    history: History | None = None
+    history: Timeline | None = None
     """The cluster whose changes were restored."""
     warnings: tuple[str, ...] = ()
     label_ns: int = 0
@@ -61,13 +61,13 @@ class Restored:
 class Moment:
     """The point to restore: a revision, a time, or else the newest state.
 
-    A time is a datetime or nanoseconds since the epoch. Among several clusters `history` chooses,
+    A time is a datetime or nanoseconds since the epoch. Among several clusters `timeline` chooses,
     or else `cluster_id`.
     """
 
     revision: int | None = None
     at: datetime | int | None = None
-    history: str = ""
+    timeline: str = ""
     cluster_id: int = 0
 
     def __post_init__(self) -> None:
@@ -91,8 +91,8 @@ class Moment:
         return None if self.revision is None else has_revision(self.revision)
 
     def among(self, catalog: Catalog) -> Catalog:
-        """The histories that may be meant. Raises ArchiveError."""
-        return catalog.only(self.history) if self.history else catalog
+        """The timelines that may be meant. Raises ArchiveError."""
+        return catalog.only(self.timeline) if self.timeline else catalog
 
 
 def rebuild_moment(
@@ -130,9 +130,9 @@ def rebuild_moment(
         else:
             warnings = [f"{text}; other objects were used instead" for text in bad.values()]
             warnings += [INEXACT] * found.inexact + [WAS_CORRUPT] * found.corrupt
-            revision, history = found.revision, plan.snapshot.history
+            revision, timeline = found.revision, plan.snapshot.timeline
             return Restored(
-                revision, found.time_ns, revision, history, (*warnings,), found.label_ns
+                revision, found.time_ns, revision, timeline, (*warnings,), found.label_ns
             )
 
 
@@ -163,7 +163,7 @@ def _attempt(
     lineage, time_ns = catalog.choose(moment.cluster_id, moment.includes), moment.time_ns
     locator = None
     if time_ns is not None:
-        times = partial(timeline_of, archive, directory=directory)
+        times = partial(times_of, archive, directory=directory)
         locator = Locator(archive, catalog, lineage, time_ns, times)
     plan = locator.locate() if locator else catalog.plan(moment.revision, moment.cluster_id)
     # The past in a snapshot of a rolled-back store lacks what was written and then lost.
@@ -171,7 +171,7 @@ def _attempt(
     if plan.keys_only and includes and (others := catalog.retired_with(lineage, includes)):
         raise ArchiveError(
             f"several timelines have that moment: choose with --timeline {others} or "
-            f"{plan.snapshot.history.short} (keys only)"
+            f"{plan.snapshot.timeline.short} (keys only)"
         )
     if plan.keys_only and whole:
         raise _inexact(moment, nearest(lineage, plan.revision or 0))

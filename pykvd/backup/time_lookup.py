@@ -12,19 +12,19 @@ from pykvd.backup.rebuilding import Rebuilt
 from pykvd.store.archive import ArchiveError
 from pykvd.store.archive.catalog import Catalog, has_time, refusal
 from pykvd.store.archive.changes import Step
-from pykvd.store.archive.history import Lineage, RestorableHistory, RestorePlan
 from pykvd.store.archive.names import Name, ObjectKind, show_time
 from pykvd.store.archive.objects import Archive, read_log
+from pykvd.store.archive.timeline import Lineage, RestorableTimeline, RestorePlan
 from pykvd.store.archive.timestamps import periods_of, trusted
 from pykvd.store.mvcc.errors import UncertainTimeError
-from pykvd.store.mvcc.timeline import TOLERANCE_NS, Timeline
+from pykvd.store.mvcc.timeline import TOLERANCE_NS, RevisionTimes
 
 #: A refusal lists at most this many states.
 CANDIDATES_MAX = 8
 
 
 class Locator:
-    """Finds a time in a lineage. `timeline_of` reads the times of a snapshot's revisions."""
+    """Finds a time in a lineage. `times_of` reads the times of a snapshot's revisions."""
 
     def __init__(
         self,
@@ -32,14 +32,14 @@ class Locator:
         catalog: Catalog,
         lineage: Lineage,
         time_ns: int,
-        timeline_of: Callable[[Name], Timeline],
+        times_of: Callable[[Name], RevisionTimes],
     ) -> None:
         self._read = partial(read_log, archive)
         self._catalog, self._lineage = catalog, lineage
         self._time_ns = time_ns
-        self._timeline_of = timeline_of
+        self._times_of = times_of
         self._periods = periods_of(lineage, catalog.now_ns)
-        self._runs = [(history, run) for history in lineage for run in history.runs]
+        self._runs = [(timeline, run) for timeline in lineage for run in timeline.runs]
         #: The object whose label is the last one before the time.
         self._after: Name | None = None
 
@@ -56,7 +56,7 @@ class Locator:
     def _in_a_run(self) -> RestorePlan | None:
         """The plan if a dated period has the time; of several, the last."""
         time_ns, places = self._time_ns, []
-        for history, run in self._runs:
+        for timeline, run in self._runs:
             for position, (name, _) in enumerate(run):
                 before, since, until, dated = self._periods[name]
                 if dated and since <= time_ns <= until:
@@ -64,12 +64,12 @@ class Locator:
                     is_raised = min(before.until, name.until) < since == time_ns
                     is_raised |= position == 0 and min(name.until, time_ns) < until
                     count = max(1, position + (time_ns == until))
-                    places.append((is_raised, history, run, count, name))
+                    places.append((is_raised, timeline, run, count, name))
         if not places:
             return None
-        _, history, run, count, name = min(reversed(places), key=lambda each: each[0])
+        _, timeline, run, count, name = min(reversed(places), key=lambda each: each[0])
         self._after = run[count - 1].name
-        return history.plan_time(run, count, name, time_ns, self._read)
+        return timeline.plan_time(run, count, name, time_ns, self._read)
 
     def _before_a_run(self) -> RestorePlan:
         """The plan for the keys in the past of a snapshot, by its own samples."""
@@ -78,8 +78,8 @@ class Locator:
         time_ns, times = self._time_ns, trusted(self._lineage, self._catalog.now_ns)
         for base in (run[0].name for _, run in self._runs):
             if times[base] and base.since <= time_ns < base.until:
-                timeline = self._timeline_of(base)
-                if revision := timeline.revision_at(time_ns, base.last, base.until):
+                stored = self._times_of(base)
+                if revision := stored.revision_at(time_ns, base.last, base.until):
                     return RestorePlan(base, (), max(revision, base.first), keys_only=True)
         raise self._catalog.lacks(
             self._lineage, show_time(time_ns), self._closest(), has_time(time_ns)
@@ -97,18 +97,18 @@ class Locator:
 
     # Refusals
 
-    def _crossings(self) -> Iterator[tuple[RestorableHistory, Name, Name]]:
+    def _crossings(self) -> Iterator[tuple[RestorableTimeline, Name, Name]]:
         """Successive objects whose labels lie on both sides of the time."""
-        for history, run in self._runs:
+        for timeline, run in self._runs:
             for (before, _), (name, _) in pairwise([run[0], *run]):
                 low, high = sorted((before.until, name.until))
                 if low <= self._time_ns <= high:
-                    yield history, before, name
+                    yield timeline, before, name
 
     def _candidates(self) -> Iterator[tuple[int, int, int]]:
         """The states whose own label and the next one's enclose the time: revision and both."""
-        for history, before, name in islice(self._crossings(), 2 * CANDIDATES_MAX):
-            steps = history.steps(name, self._read(name)) if name.kind is ObjectKind.LOG else []
+        for timeline, before, name in islice(self._crossings(), 2 * CANDIDATES_MAX):
+            steps = timeline.steps(name, self._read(name)) if name.kind is ObjectKind.LOG else []
             labelled = [Step(0, before.until, 0), *steps, Step(0, name.until, name.last)]
             for one, following in pairwise(labelled):
                 if one.time_ns <= self._time_ns <= following.time_ns:

@@ -13,8 +13,8 @@ from pykvd.backup.restore_point import Restored, no_progress
 from pykvd.offline.store_check import check_store
 from pykvd.store.archive import notices
 from pykvd.store.archive.catalog import Catalog
-from pykvd.store.archive.history import RestorableHistory, Stretch
 from pykvd.store.archive.objects import Archive, BadObjectError
+from pykvd.store.archive.timeline import RestorableTimeline, Stretch
 
 if TYPE_CHECKING:
     from pykvd.store.archive.names import Name
@@ -46,13 +46,13 @@ def verify_archive(archive: Archive, catalog: Catalog, place: str, progress: Pro
     key_advice = [*_key_advice(archive, catalog, place)] if problems else []
     restored: list[Restored] = []
     revision = 0
-    for history in dict.fromkeys(each for lineage in catalog.lineages() for each in lineage):
-        done, found = _try_newest(archive, history)
+    for timeline in dict.fromkeys(each for lineage in catalog.lineages() for each in lineage):
+        done, found = _try_newest(archive, timeline)
         revision = done.revision if done else 0
         restored += [done] if done else []
-        problems += [f"history {history.id.short}: {each}" for each in found]
+        problems += [f"history {timeline.id.short}: {each}" for each in found]
     problems += [*key_advice, *_losses(archive, catalog, place)]
-    sizes = [each.size for history in catalog.histories for each in history.objects]
+    sizes = [each.size for timeline in catalog.timelines for each in timeline.objects]
     stretches = catalog.stretches(past=False)
     return Verified(len(sizes), sum(sizes), revision, (*problems,), (*stretches,), (*restored,))
 
@@ -61,7 +61,7 @@ def survey(
     archive: Archive, catalog: Catalog, progress: Progress = no_progress
 ) -> tuple[Catalog, list[str]]:
     """Read every object; returns the catalog without the bad ones, and the problems."""
-    names = [each.name for history in catalog.histories for each in history.objects]
+    names = [each.name for timeline in catalog.timelines for each in timeline.objects]
     bad: dict[Name, str] = {}
     for number, (name, content) in enumerate(read_ahead(archive, names), 1):
         try:
@@ -72,51 +72,51 @@ def survey(
     if bad:
         # The leader may have pruned them meanwhile.
         catalog = archive.catalog().within(set(names))
-        bad = {n: bad[n] for history in catalog.histories for n, _ in history.objects if n in bad}
-    holes = (each for history in catalog.histories for each in history.orphans())
+        bad = {n: bad[n] for timeline in catalog.timelines for n, _ in timeline.objects if n in bad}
+    holes = (each for timeline in catalog.timelines for each in timeline.orphans())
     problems = [*bad.values(), *(f"the object before {each} is missing" for each in holes)]
     return catalog.without(bad), problems
 
 
 def _try_newest(
-    archive: Archive, history: RestorableHistory
+    archive: Archive, timeline: RestorableTimeline
 ) -> tuple[Restored | None, Sequence[str]]:
-    """Restore a history's newest state and check its records; returns it and the problems."""
-    plan = history.plan_newest()
+    """Restore a timeline's newest state and check its records; returns it and the problems."""
+    plan = timeline.plan_newest()
     if plan is None:
-        return None, [f"its newest state, revision {history.newest.last}, cannot be restored"]
+        return None, [f"its newest state, revision {timeline.newest.last}, cannot be restored"]
     with tempfile.TemporaryDirectory(prefix="pykvd-verify-") as scratch:
         try:
             found = rebuild(archive, plan, Path(scratch))
         except BadObjectError as error:
             return None, [str(error)]
         done = Restored(
-            found.revision, found.time_ns, found.revision, history.id, (), found.label_ns
+            found.revision, found.time_ns, found.revision, timeline.id, (), found.label_ns
         )
         return done, [each.text for each in check_store(Path(scratch) / "data.mdb")[1]]
 
 
 def _losses(archive: Archive, catalog: Catalog, place: str) -> Iterator[str]:
-    for history in catalog.succession.current():
-        lost = catalog.succession.lost(history)
-        if notice := notices.of_loss(catalog, history, lost, place, has_keys=archive.has_keys):
+    for timeline in catalog.succession.current():
+        lost = catalog.succession.lost(timeline)
+        if notice := notices.of_loss(catalog, timeline, lost, place, has_keys=archive.has_keys):
             yield f"{notice.text}: {notice.advice}"
 
 
 def _key_advice(archive: Archive, catalog: Catalog, place: str) -> Iterator[str]:
-    """How to pass again, for each history that needs another key."""
+    """How to pass again, for each timeline that needs another key."""
     has_usable_key = any(each.plan_newest() for each in catalog.succession.current())
-    for history in catalog.histories:
-        lacks_key = [archive.lacks_key(each) for each in (history.oldest, history.newest)]
+    for timeline in catalog.timelines:
+        lacks_key = [archive.lacks_key(each) for each in (timeline.oldest, timeline.newest)]
         if not any(lacks_key):
             continue
-        short = history.id.short
+        short = timeline.id.short
         text = f"timeline {short} needs another key: add it as a further line of --key-file"
-        if history.plan_newest():
+        if timeline.plan_newest():
             text += (
                 f", or give up its older backups with `pykvctl backup prune {shlex.quote(place)} "
                 f"--timeline {short} --keep AGE`, where AGE is below the age of the new key"
             )
         elif has_usable_key:
-            text += f", or delete {place}/{history.id} if you no longer need that timeline"
+            text += f", or delete {place}/{timeline.id} if you no longer need that timeline"
         yield text

@@ -1,4 +1,4 @@
-"""Records in a restored store which store it replaces, so that its archiver retires that history.
+"""Records in a restored store which store it replaces, so that its archiver retires that timeline.
 
 `pykvctl hosts restore` moves the data itself, and runs this module with the old and the new data
 directory.
@@ -26,7 +26,7 @@ def record_replaced(store: Environment, old_data_dir: Path | None) -> None:
 
 
 def _describe(data_dir: Path) -> bytes:
-    # No damage of the old store may stop its restore; its history is then kept and reported.
+    # No damage of the old store may stop its restore; its timeline is then kept and reported.
     with suppress(Exception), _store_of(data_dir, readonly=True) as store:
         meta = dict(store.table(META_TABLE))
         if IDENTITY_KEY not in meta:  # it was restored too, and has never run

@@ -151,7 +151,7 @@ def test_a_brief_run_lists_once_although_it_prunes(customer, has_disk):
 
 def test_links_that_cannot_be_deleted_cost_one_request_and_do_not_multiply(customer):
     customer.fill(100)
-    history = customer.snapshot.history
+    history = customer.snapshot.timeline
     for number in range(100):
         link = Link(LinkKind("postponed"), 0, history.number, (0, 0), number + 1)
         customer.bucket.objects[PREFIX + link.path_in(history)] = b"\n"

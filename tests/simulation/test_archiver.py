@@ -18,10 +18,10 @@ from pykvd.cluster.archiver.spilling import Spiller
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.store.archive import StoreError, retention
 from pykvd.store.archive.catalog import Catalog
-from pykvd.store.archive.history import RestorableHistory
 from pykvd.store.archive.names import Name, ObjectKind
 from pykvd.store.archive.replay import Part, Replay
 from pykvd.store.archive.succession import Succession
+from pykvd.store.archive.timeline import RestorableTimeline
 from tests.harness.excuses import assert_few_skip
 from tests.harness.models import new_seeds, seeds
 from tests.simulation.simulator.archive_catching_up import run_slow
@@ -196,8 +196,8 @@ def _a_cluster_is_guessed(patch: pytest.MonkeyPatch) -> None:
 
 def _all_histories_are_pruned(patch: pytest.MonkeyPatch) -> None:
     def everything(
-        self: Succession, history: RestorableHistory, *_: int
-    ) -> list[RestorableHistory]:
+        self: Succession, history: RestorableTimeline, *_: int
+    ) -> list[RestorableTimeline]:
         return [*(each for each in self._histories if each is not history), history]
 
     patch.setattr(Succession, "prunable", everything)
@@ -224,7 +224,7 @@ def _format_1_repeats_nothing(patch: pytest.MonkeyPatch) -> None:
 def _only_the_newest_snapshot_is_used(patch: pytest.MonkeyPatch) -> None:
     """Refusals are safe, but no backup."""
     patch.setattr(
-        RestorableHistory,
+        RestorableTimeline,
         "is_base",
         lambda self, name: name in [e.name for e in self.snapshots[-1:]] and name not in self._bad,
     )

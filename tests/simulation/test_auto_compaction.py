@@ -10,7 +10,7 @@ import pytest
 from pykvd.cluster.maintenance.autocompaction import AutoCompactor
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.store.apply.commands import Command
-from pykvd.store.mvcc.timeline import Timeline
+from pykvd.store.mvcc.timeline import RevisionTimes
 from tests.simulation.simulator.loop import ProcessLoop, Scheduler
 
 HOUR = 3600
@@ -31,7 +31,7 @@ class WrittenEverySecond:
     def __init__(self, earlier: int = 0, down: int = 0) -> None:
         self._scheduler = Scheduler()
         self.compactions: list[tuple[int, int]] = []
-        self.machine, self.timeline, self.clock_error = self, Timeline(), 0
+        self.machine, self.timeline, self.clock_error = self, RevisionTimes(), 0
         self._first = 1 + earlier // 60
         for minute in range(1, self._first):
             self.timeline.note((START - down - earlier + 60 * minute) * 10**9, minute)

@@ -21,7 +21,7 @@ import pytest
 import pykvd
 from pykvctl.commands import top
 from pykvctl.errors import CommandError
-from pykvd.cluster.archiver.archive_formats import history_of
+from pykvd.cluster.archiver.archive_formats import timeline_of
 from pykvd.cluster.node import feature_level, publisher
 from pykvd.common.etcd.errors import Failure
 from pykvd.common.formats import NewerFormatError
@@ -298,9 +298,9 @@ def records_have_checksums(level):
         return machine.disk.backend.environment.contents.checked_from == 0
 
 
-@gate("history_of", outcomes={1: 1, 2: 2})
+@gate("timeline_of", outcomes={1: 1, 2: 2})
 def the_format_of_a_new_archive(level):
-    return history_of(SimpleNamespace(level=level, cluster_id=1, identity="1" * 32)).format
+    return timeline_of(SimpleNamespace(level=level, cluster_id=1, identity="1" * 32)).format
 
 
 # Between members

@@ -1,4 +1,4 @@
-"""Checks that the newest moment of a history can be restored, at a small and bounded cost.
+"""Checks that the newest moment of a timeline can be restored, at a small and bounded cost.
 
 Each check lists the objects from the newest snapshot on, and reads some of them back: those of a
 directory in turn, and those of an object store only once, because downloads cost money.
@@ -10,9 +10,9 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 from pykvd.store.archive.catalog import Catalog
-from pykvd.store.archive.history import Archived, RestorableHistory
 from pykvd.store.archive.names import Name
 from pykvd.store.archive.objects import Archive, BadObjectError
+from pykvd.store.archive.timeline import Archived, RestorableTimeline
 
 #: Bytes that are read back for each second between two checks, and in one check at most.
 BYTES_PER_SECOND = 512 << 10
@@ -28,12 +28,12 @@ class Verdict(NamedTuple):
 
     problem: str = ""
     until_ns: int = 0
-    history: RestorableHistory | None = None
+    timeline: RestorableTimeline | None = None
     """What was listed."""
 
 
 class Inspector:
-    """Checks a history, and remembers which objects it has read. Its calls block."""
+    """Checks a timeline, and remembers which objects it has read. Its calls block."""
 
     def __init__(self, archive: Archive, interval_s: float) -> None:
         self._archive = archive
@@ -78,22 +78,22 @@ class Inspector:
 
     def check(self, catalog: Catalog, base: Name, reached: int) -> Verdict:
         """Whether a snapshot and the logs after it lead to a position. Raises StoreError."""
-        if history := catalog.history(base.history):
-            self._read_back(history)
-        history = catalog.without(self._bad).history(base.history)
-        if history is None or not history.runs:
+        if timeline := catalog.timeline(base.timeline):
+            self._read_back(timeline)
+        timeline = catalog.without(self._bad).timeline(base.timeline)
+        if timeline is None or not timeline.runs:
             return Verdict(self._bad.get(base, f"{base} is missing"))
-        end = history.runs[-1][-1].name
+        end = timeline.runs[-1][-1].name
         # A restore may have a way around a bad object, but that way has not been read back.
-        if end.span[1] >= reached and history.plan_newest() and not self._bad:
-            return Verdict(history=history)
+        if end.span[1] >= reached and timeline.plan_newest() and not self._bad:
+            return Verdict(timeline=timeline)
         missing = f"the object that follows {end} is missing"
-        return Verdict(next(reversed(self._bad.values()), missing), end.until, history)
+        return Verdict(next(reversed(self._bad.values()), missing), end.until, timeline)
 
-    def _read_back(self, history: RestorableHistory) -> None:
-        plan = history.plan_newest()
+    def _read_back(self, timeline: RestorableTimeline) -> None:
+        plan = timeline.plan_newest()
         needed = {plan.snapshot, *plan.logs} if plan else set()
-        sizes = {name: size for name, size in history.objects if name in needed}
+        sizes = {name: size for name, size in timeline.objects if name in needed}
         self._bad = {name: text for name, text in self._bad.items() if name in needed}
         self._read_at = {name: self._read_at.get(name, 0) for name in sizes}
         for name, size in sizes.items():

@@ -1,4 +1,4 @@
-"""What differs between the archive's formats when a history is written.
+"""What differs between the archive's formats when a timeline is written.
 
 Format 2 names entries of the Raft log, so each object says where it belongs. Format 1, which is
 written below feature level 2, has only revisions and labels.
@@ -14,8 +14,8 @@ from pykvd.common.levels import Level
 from pykvd.store.archive import ArchiveError
 from pykvd.store.archive.changes import TABLES, TableChange
 from pykvd.store.archive.format_1 import is_keyless
-from pykvd.store.archive.history import RestorableHistory
-from pykvd.store.archive.names import History, Name
+from pykvd.store.archive.names import Name, Timeline
+from pykvd.store.archive.timeline import RestorableTimeline
 from pykvd.store.mvcc.backend.environment import Environment
 from pykvd.store.mvcc.backend.export import Export
 from pykvd.store.mvcc.timeline import RESOLUTION_NS
@@ -29,7 +29,7 @@ _TICK_NS = 10**6
 
 
 class Tip(NamedTuple):
-    """Where a history ends: the entry, the revision and checksum after it, and a time."""
+    """Where a timeline ends: the entry, the revision and checksum after it, and a time."""
 
     entry: int
     revision: int
@@ -44,17 +44,17 @@ class Tables(NamedTuple):
     complete: bool = False
 
 
-def history_of(local: LocalMember) -> History:
-    """The history that a cluster begins; members of 0.2.0 can continue only format 1."""
+def timeline_of(local: LocalMember) -> Timeline:
+    """The timeline that a cluster begins; members of 0.2.0 can continue only format 1."""
     if local.level < Level.V0_3:
-        return History(local.cluster_id, 0, 1)
-    return History(local.cluster_id, int(local.identity[:8], 16), identity=local.identity)
+        return Timeline(local.cluster_id, 0, 1)
+    return Timeline(local.cluster_id, int(local.identity[:8], 16), identity=local.identity)
 
 
 class Format2:
     """The decisions of one writer of format 2."""
 
-    #: Whether names have an identity and entries: a follower may then add to the history too.
+    #: Whether names have an identity and entries: a follower may then add to the timeline too.
     has_entries = True
 
     def __init__(self, source: Source, journal: Journal) -> None:
@@ -68,24 +68,24 @@ class Format2:
         #: Up to this revision, names would not show that a snapshot is older than listed objects.
         self.listed_revision = 0
 
-    def new_history(self, own: History, *, is_taken: bool) -> History:
-        """The history to begin; the cluster's `own` one `is_taken` if it cannot be continued."""
+    def new_timeline(self, own: Timeline, *, is_taken: bool) -> Timeline:
+        """The timeline to begin; the cluster's `own` one `is_taken` if it cannot be continued."""
         if not is_taken:
             return own
         return own._replace(number=self._source.local.machine.rng.getrandbits(32))
 
-    def ends(self, history: RestorableHistory) -> list[Name]:
-        """Take up a history; returns the objects from which it may go on, the best first."""
+    def ends(self, timeline: RestorableTimeline) -> list[Name]:
+        """Take up a timeline; returns the objects from which it may go on, the best first."""
         # A change of leader can leave a hole before the last run, which this member may fill.
-        return [run[-1].name for run in history.runs[-2:]]
+        return [run[-1].name for run in timeline.runs[-2:]]
 
     async def resume(self, name: Name) -> int | None:
         """The entry at which an object ends, if all table changes since then can be given."""
         is_covered = await self._journal.reach_back(name.end, name.last)
         return name.end if is_covered else None
 
-    def seen(self, history: RestorableHistory) -> None:
-        """Note what a check has listed of the history's end."""
+    def seen(self, timeline: RestorableTimeline) -> None:
+        """Note what a check has listed of the timeline's end."""
 
     def position(self, tip: Tip) -> int:
         """A tip in the terms of `Name.span`."""
@@ -99,7 +99,7 @@ class Format2:
         return end.time_ns
 
     def snapshot_is_head(self, end: Tip, export: Export) -> None:
-        """Note that the history is to go on from a snapshot, which is not being read yet."""
+        """Note that the timeline is to go on from a snapshot, which is not being read yet."""
 
     def log(self, head: Tip, end: Tip, since: int, earliest: int) -> tuple[int, int, Tables]:
         """The two labels and the table changes of a log. Raises ArchiveError.
@@ -134,29 +134,29 @@ class Format1(Format2):
         self._quiet_ns = 0
         #: The revision, entry and label of the latest objects.
         self._labelled: list[tuple[int, int, int]] = []
-        #: Whether the history has objects, whose table changes a snapshot may skip.
+        #: Whether the timeline has objects, whose table changes a snapshot may skip.
         self._has_past = False
 
-    def new_history(self, own: History, *, is_taken: bool) -> History:
-        """Without an identity, every history has a random number."""
+    def new_timeline(self, own: Timeline, *, is_taken: bool) -> Timeline:
+        """Without an identity, every timeline has a random number."""
         del is_taken
         return own._replace(number=self._source.local.machine.rng.getrandbits(32))
 
-    def ends(self, history: RestorableHistory) -> list[Name]:
+    def ends(self, timeline: RestorableTimeline) -> list[Name]:
         """Only the last run: names of format 1 would not show a hole that a new log spans."""
-        last = self.listed_revision = history.newest.last
-        names = [each.name for each in history.objects if each.name.last == last]
+        last = self.listed_revision = timeline.newest.last
+        names = [each.name for each in timeline.objects if each.name.last == last]
         self._labelled, self._has_past = [(last, -1, each.until) for each in names], True
         if keyless := [each.since for each in names if is_keyless(each)]:
             # An undated log with all tables also ends a doubt about their order.
-            self._keyless = last, min(keyless) if history.plan_newest() else 0
-        return [run[-1].name for run in history.runs[-1:]]
+            self._keyless = last, min(keyless) if timeline.plan_newest() else 0
+        return [run[-1].name for run in timeline.runs[-1:]]
 
-    def seen(self, history: RestorableHistory) -> None:
+    def seen(self, timeline: RestorableTimeline) -> None:
         """Begin anew if a deposed leader has written meanwhile: its label may sort last."""
-        last = history.newest.last
+        last = timeline.newest.last
         known = {label // _TICK_NS for revision, _, label in self._labelled if revision == last}
-        listed = {name.until // _TICK_NS for name, _ in history.objects if name.last == last}
+        listed = {name.until // _TICK_NS for name, _ in timeline.objects if name.last == last}
         self.is_spent |= bool(known and listed - known)
 
     async def resume(self, name: Name) -> int | None:
@@ -229,7 +229,7 @@ class Format1(Format2):
         """A label that sorts an object by its entry among those of its revision."""
         local = self._source.local
         is_deposed = not local.is_leader or self._source.raft.term != self._term
-        if is_deposed and history_of(local).format > 1:
+        if is_deposed and timeline_of(local).format > 1:
             raise ArchiveError("the next leader has begun a history of format 2")
         same = [(at, label) for revision, at, label in self._labelled if revision == end.revision]
         earlier = [label + _TICK_NS for at, label in same if at <= end.entry]
@@ -242,6 +242,6 @@ class Format1(Format2):
         return label
 
 
-def format_of(history: History, source: Source, journal: Journal) -> Format2:
-    """The decisions for a new writer of a history."""
-    return (Format2 if history.format > 1 else Format1)(source, journal)
+def format_of(timeline: Timeline, source: Source, journal: Journal) -> Format2:
+    """The decisions for a new writer of a timeline."""
+    return (Format2 if timeline.format > 1 else Format1)(source, journal)

@@ -38,7 +38,7 @@ class ArchiveState:
     behind: "Notice | None" = None
     """That the store has started empty or behind its archive."""
     kept: "Notice | None" = None
-    """That related histories are not pruned."""
+    """That related timelines are not pruned."""
     bytes: int = 0
     objects: int = 0
     failures: int = 0

@@ -1,11 +1,11 @@
-"""Finds the end of this cluster's history in the archive, on the leader and on the others.
+"""Finds the end of this cluster's timeline in the archive, on the leader and on the others.
 
 A follower that never finds it uses a different object store, and would split the archive as leader.
 """
 
-from pykvd.cluster.archiver.archive_formats import history_of
+from pykvd.cluster.archiver.archive_formats import timeline_of
 from pykvd.cluster.archiver.archive_state import Trouble
-from pykvd.cluster.archiver.own_history import own_histories
+from pykvd.cluster.archiver.own_timeline import own_timelines
 from pykvd.cluster.archiver.parts import Parts
 from pykvd.common.etcd.errors import Code, RpcError
 from pykvd.common.logs import get_logger
@@ -37,16 +37,16 @@ class TipFinder:
         self._revisions.clear()
 
     async def own_catalog(self, base: Name | None) -> tuple[Catalog, bool]:
-        """List the end of this cluster's history if it is intact, else the whole object store.
+        """List the end of this cluster's timeline if it is intact, else the whole object store.
 
         Also returns whether the listing is whole.
         """
-        own = history_of(self._source.local)
-        if base and own.identity and base.history.identity == own.identity:
+        own = timeline_of(self._source.local)
+        if base and own.identity and base.timeline.identity == own.identity:
             end = await self._list(base)
-            # Where there are copies, `base` may be of another store's history.
+            # Where there are copies, `base` may be of another store's timeline.
             has_copies = any(each.kind in COPIES for each in end.links)
-            if end.histories and end.histories[-1].runs and not has_copies:
+            if end.timelines and end.timelines[-1].runs and not has_copies:
                 return end, False
         return await self._list(None), True
 
@@ -59,10 +59,10 @@ class TipFinder:
         wanted = self._revisions[0] if is_due else 0
         for since in (base, None) if base else (None,):
             catalog = await self._list(since)
-            for history in own_histories(catalog, local):
-                if history.snapshots and history.newest.last >= wanted:
+            for timeline in own_timelines(catalog, local):
+                if timeline.snapshots and timeline.newest.last >= wanted:
                     self._unseen.end()
-                    return history.snapshots[-1].name
+                    return timeline.snapshots[-1].name
         if len(self._revisions) == LOOKS and self._unseen.begin(UNSHARED):
             _log.warn(UNSHARED)
         return base
@@ -81,8 +81,8 @@ class TipFinder:
     async def _list(self, since: Name | None) -> Catalog:
         def work() -> Catalog:
             catalog = self._archive.catalog(since)
-            for history in catalog.histories:
-                _ = history.runs  # computed here, because a week of logs would block the loop
+            for timeline in catalog.timelines:
+                _ = timeline.runs  # computed here, because a week of logs would block the loop
             return catalog
 
         catalog: Catalog = await self._run(work)

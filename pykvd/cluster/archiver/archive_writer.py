@@ -1,8 +1,8 @@
-"""Writes the objects of one history: finds where it ends, and continues it from there.
+"""Writes the objects of one timeline: finds where it ends, and continues it from there.
 
 Only committed entries are archived, and each object says which. So members that write at the same
 time, such as a leader that was frozen and its successor, only repeat each other. An object
-counts once a listing after its upload shows no other store in the history.
+counts once a listing after its upload shows no other store in the timeline.
 """
 
 import asyncio
@@ -13,13 +13,13 @@ from itertools import accumulate
 
 import google_crc32c
 
-from pykvd.cluster.archiver.archive_formats import Tip, format_of, history_of
+from pykvd.cluster.archiver.archive_formats import Tip, format_of, timeline_of
 from pykvd.cluster.archiver.backlog import Backlog, Log
 from pykvd.cluster.archiver.change_feed import ChangeFeed
 from pykvd.cluster.archiver.losses import find_continuable
 from pykvd.cluster.archiver.marks import NO_MAJORITY
 from pykvd.cluster.archiver.origin import Origin
-from pykvd.cluster.archiver.own_history import own_histories
+from pykvd.cluster.archiver.own_timeline import own_timelines
 from pykvd.cluster.archiver.parts import Parts
 from pykvd.cluster.archiver.relations import write_links
 from pykvd.cluster.archiver.sole_writer import CONFIRM_S, SoleWriter
@@ -27,8 +27,8 @@ from pykvd.common.etcd.errors import RpcError
 from pykvd.store.archive import ArchiveError
 from pykvd.store.archive.catalog import Catalog
 from pykvd.store.archive.changes import STEP, Changes, revision_of
-from pykvd.store.archive.history import RestorableHistory
-from pykvd.store.archive.names import History, Name, ObjectKind
+from pykvd.store.archive.names import Name, ObjectKind, Timeline
+from pykvd.store.archive.timeline import RestorableTimeline
 from pykvd.store.datadir.storage import APPLIED
 from pykvd.store.mvcc.backend.export import PIPE_BYTES, Export
 from pykvd.store.mvcc.backend.export_spill import Receiver
@@ -40,8 +40,8 @@ from pykvd.store.mvcc.timeline import EMPTY, RESOLUTION_NS, TOLERANCE_NS
 #: A log object is written once it has this many bytes of records. If that is before the lag is
 #: over, the load is high and the changes are not compressed.
 LOG_BYTES = 8 << 20
-#: In format 1 the object store may also have the histories of other clusters with the same ID.
-HISTORIES_TRIED = 3
+#: In format 1 the object store may also have the timelines of other clusters with the same ID.
+TIMELINES_TRIED = 3
 _FORGOTTEN = "the changes since the last backup are no longer known"
 
 
@@ -54,10 +54,10 @@ class Writer:
         self._store = self._source.applier.store
         self._machine = self._source.local.machine
         self.feed = feed
-        self.history = self._begun = history_of(self._source.local)
-        self.format = format_of(self.history, self._source, self._journal)
+        self.timeline = self._begun = timeline_of(self._source.local)
+        self.format = format_of(self.timeline, self._source, self._journal)
         self.joined = False
-        #: Where the archive ends; None while only a snapshot can continue the history.
+        #: Where the archive ends; None while only a snapshot can continue the timeline.
         self.tip: Tip | None = None
         #: Where the next log begins: after the backlog, and the snapshot that is to become the tip.
         self.head: Tip | None = None
@@ -65,8 +65,8 @@ class Writer:
         self._encoding = asyncio.Lock()
         self._spool = Spool(self._source.local.directory, self._store.backend, quota)
         self._parent = 0
-        #: The history that the new one takes over, after a restore with --if-missing.
-        self.absorbed: History | None = None
+        #: The timeline that the new one takes over, after a restore with --if-missing.
+        self.absorbed: Timeline | None = None
         self.sole = SoleWriter(parts)
         #: The journal's `jumps` at the last snapshot.
         self._jumps = 0
@@ -75,7 +75,7 @@ class Writer:
     @property
     def is_current(self) -> bool:
         """Whether it can go on: the cluster has the identity and feature level of its start."""
-        return history_of(self._source.local) == self._begun and not self.format.is_spent
+        return timeline_of(self._source.local) == self._begun and not self.format.is_spent
 
     def drop(self) -> None:
         """Give up the changes that are not archived; the next snapshot ends the gap."""
@@ -84,28 +84,28 @@ class Writer:
         if self.feed:
             self.feed.release()
 
-    # Choosing the history
+    # Choosing the timeline
 
     async def join(
-        self, catalog: Catalog, *, leads: bool = True, shared: History | None = None
-    ) -> RestorableHistory | None:
-        """Continue the history that leads to this store's state; returns it if there is one.
+        self, catalog: Catalog, *, leads: bool = True, shared: Timeline | None = None
+    ) -> RestorableTimeline | None:
+        """Continue the timeline that leads to this store's state; returns it if there is one.
 
-        Unless this member `leads`, it only adds to a history that is behind it. After it has met
-        another store in the history `shared`, it begins a new one.
+        Unless this member `leads`, it only adds to a timeline that is behind it. After it has met
+        another store in the timeline `shared`, it begins a new one.
         """
-        histories = own_histories(catalog, self._source.local)
-        histories = histories if self.format.has_entries else histories[:HISTORIES_TRIED]
-        if not leads and not (histories and histories[0].newest.end < self._journal.index):
+        timelines = own_timelines(catalog, self._source.local)
+        timelines = timelines if self.format.has_entries else timelines[:TIMELINES_TRIED]
+        if not leads and not (timelines and timelines[0].newest.end < self._journal.index):
             return None
         found = None
         if not shared:
-            found = await find_continuable(self._parts, histories)
-        is_taken = bool(histories or shared)
-        self.history = (
-            found.id if found else self.format.new_history(self._begun, is_taken=is_taken)
+            found = await find_continuable(self._parts, timelines)
+        is_taken = bool(timelines or shared)
+        self.timeline = (
+            found.id if found else self.format.new_timeline(self._begun, is_taken=is_taken)
         )
-        origin = Origin(self._parts, catalog, self.history)
+        origin = Origin(self._parts, catalog, self.timeline)
         if found:
             origin.continues(found)
         elif shared:
@@ -114,9 +114,9 @@ class Writer:
             await origin.begins()
         self._parent, self.absorbed = origin.parent, origin.absorbed
         if leads:
-            await write_links(self._parts, self.history, origin.links, is_new=not found)
+            await write_links(self._parts, self.timeline, origin.links, is_new=not found)
         if self.format.has_entries and (found or leads):
-            has_majority = await self._marks.open(self.history, leads=leads)
+            has_majority = await self._marks.open(self.timeline, leads=leads)
             if not has_majority:
                 raise ArchiveError(NO_MAJORITY)
         if found:
@@ -315,7 +315,7 @@ class Writer:
         changes = Changes(*content, *tables, steps)
         self.format.log_is_head(name, tables)
         self.head = end
-        return name, end, Chunk(b"".join(changes.encode(self.history.format)))
+        return name, end, Chunk(b"".join(changes.encode(self.timeline.format)))
 
     def note_quiet(self) -> None:
         """Record that nothing has changed until now."""
@@ -399,7 +399,7 @@ class Writer:
         """A name that no other writer uses."""
         revisions, times = (first.revision, end.revision), (first.time_ns, end.time_ns)
         name = Name(
-            self.history, kind, *revisions, *times, end.crc, self._machine.rng.getrandbits(32)
+            self.timeline, kind, *revisions, *times, end.crc, self._machine.rng.getrandbits(32)
         )
         term = self._source.raft.term_of(end.entry) or 0
         name = name._replace(start=first.entry, end=end.entry, term=term, parent=self._parent)

@@ -4,16 +4,16 @@ from itertools import pairwise
 
 from pykvd.cluster.archiver.losses import find_continuable, has_all_of, is_unchanged_since
 from pykvd.cluster.archiver.marks import OPEN
-from pykvd.cluster.archiver.own_history import find_own, histories_like, own_histories
+from pykvd.cluster.archiver.own_timeline import find_own, own_timelines, timelines_like
 from pykvd.cluster.archiver.parts import Parts
 from pykvd.common.logs import get_logger
 from pykvd.store.apply.cluster_state import is_split_from
 from pykvd.store.archive import DEPLOYED_KEY, PARENT_END_KEY, PARENT_KEY, REPLACED_KEY
 from pykvd.store.archive.catalog import Catalog
-from pykvd.store.archive.history import RestorableHistory
 from pykvd.store.archive.links import Link, LinkKind
-from pykvd.store.archive.names import History, Name
-from pykvd.store.archive.succession import Histories
+from pykvd.store.archive.names import Name, Timeline
+from pykvd.store.archive.succession import Timelines
+from pykvd.store.archive.timeline import RestorableTimeline
 from pykvd.store.membership import cluster_id
 from pykvd.store.mvcc.tables import META_TABLE
 
@@ -23,48 +23,48 @@ _log = get_logger("backup")
 class Origin:
     """Call one of `continues`, `splits` and `begins`; then read the attributes."""
 
-    def __init__(self, parts: Parts, catalog: Catalog, history: History) -> None:
+    def __init__(self, parts: Parts, catalog: Catalog, timeline: Timeline) -> None:
         self._parts, self._source = parts, parts.source
-        self._catalog, self._succession, self._history = catalog, catalog.succession, history
+        self._catalog, self._succession, self._timeline = catalog, catalog.succession, timeline
         self._now_ns = self._source.local.machine.time_ns()
         self._bootstrap_id = cluster_id(self._source.applier.membership.members)
-        #: The number of the history that this one follows, or 0.
+        #: The number of the timeline that this one follows, or 0.
         self.parent = 0
-        #: That history, if --if-missing has restored all of its data.
-        self.absorbed: History | None = None
-        #: Each link, with its earlier history.
-        self.links: dict[Link, History | None] = {}
+        #: That timeline, if --if-missing has restored all of its data.
+        self.absorbed: Timeline | None = None
+        #: Each link, with its earlier timeline.
+        self.links: dict[Link, Timeline | None] = {}
 
-    def _link(self, kind: LinkKind, *earlier: RestorableHistory | None) -> None:
+    def _link(self, kind: LinkKind, *earlier: RestorableTimeline | None) -> None:
         for each in earlier:
             number, end = (each.id.number, each.newest.order) if each else (0, (0, 0))
-            link = Link(kind, number, self._history.number, end, self._now_ns, self._bootstrap_id)
+            link = Link(kind, number, self._timeline.number, end, self._now_ns, self._bootstrap_id)
             self.links[link] = each.id if each else None
 
     def _link_members(self, known_ids: set[int]) -> None:
         """Record the ID that these members would get on empty disks, if no link has it."""
-        if self._history.identity and not self.links and self._bootstrap_id not in known_ids:
+        if self._timeline.identity and not self.links and self._bootstrap_id not in known_ids:
             self._link(LinkKind.SAME_SERVER, None)
 
-    def continues(self, history: RestorableHistory) -> None:
-        """The store goes on in its history, which may have been retired meanwhile."""
-        self.parent = history.parent
-        others = (each for each in self._succession.current() if each is not history)
-        if self._history.identity:
+    def continues(self, timeline: RestorableTimeline) -> None:
+        """The store goes on in its timeline, which may have been retired meanwhile."""
+        self.parent = timeline.parent
+        others = (each for each in self._succession.current() if each is not timeline)
+        if self._timeline.identity:
             self._link(
-                LinkKind.BEHIND, *(e for e in others if history in self._succession.prunable(e))
+                LinkKind.BEHIND, *(e for e in others if timeline in self._succession.prunable(e))
             )
-        self._link_members(self._succession.cluster_ids(history))
+        self._link_members(self._succession.cluster_ids(timeline))
 
-    def splits(self, shared: History) -> None:
-        """The store leaves a history in which another store writes."""
-        self._link(LinkKind.SPLIT, self._catalog.history(shared))
+    def splits(self, shared: Timeline) -> None:
+        """The store leaves a timeline in which another store writes."""
+        self._link(LinkKind.SPLIT, self._catalog.timeline(shared))
 
     async def begins(self) -> None:
-        """No history leads to the store's state."""
-        if not self._history.identity:
+        """No timeline leads to the store's state."""
+        if not self._timeline.identity:
             return
-        if ahead := own_histories(self._catalog, self._source.local):
+        if ahead := own_timelines(self._catalog, self._source.local):
             for each in self._succession.successors(ahead):
                 has_all = False
                 if each in ahead:
@@ -72,14 +72,14 @@ class Origin:
                 self._link(LinkKind.SPLIT if has_all else LinkKind.BEHIND, each)
             return
         mark = self._parts.marks.mark
-        if mark.identity == self._history.identity and mark.until != OPEN:
+        if mark.identity == self._timeline.identity and mark.until != OPEN:
             _log.warn(
                 "the archive lacks this store's earlier backups, and cannot show a rollback",
                 advice="unless --backup-to is a new place, stop the server and mount the archive",
             )
         backend, former = self._source.applier.store.backend, self._source.applier.cluster.former
         meta = dict(await backend.read(lambda environment: environment.table(META_TABLE)))
-        of_format_1 = histories_like(self._catalog, History(self._history.cluster_id, 0, 1))
+        of_format_1 = timelines_like(self._catalog, Timeline(self._timeline.cluster_id, 0, 1))
         forced, shared = self._of_former_identities(former)
         is_restored = PARENT_KEY in meta or REPLACED_KEY in meta
         if forced:
@@ -96,25 +96,25 @@ class Origin:
             self._link(LinkKind.LACKS_DATA, *self._with_same_ids())
         elif not self.parent:
             self._link(LinkKind.SAME_SERVER, *self._with_same_ids())
-        self._link_members({self._history.cluster_id})
+        self._link_members({self._timeline.cluster_id})
 
-    def _of_former_identities(self, former: tuple[str, ...]) -> tuple[Histories, Histories]:
-        """The histories that this store has left by force, and those before its last split."""
-        forced: Histories = []
+    def _of_former_identities(self, former: tuple[str, ...]) -> tuple[Timelines, Timelines]:
+        """The timelines that this store has left by force, and those before its last split."""
+        forced: Timelines = []
         has_split = False
-        for later, earlier in pairwise((self._history.identity, *former)):
-            found = [e for e in self._catalog.histories[::-1] if e.id.identity == earlier]
+        for later, earlier in pairwise((self._timeline.identity, *former)):
+            found = [e for e in self._catalog.timelines[::-1] if e.id.identity == earlier]
             has_split |= is_split_from(later, earlier)
             if has_split and found:
                 return forced, found
             forced += found
         return forced, []
 
-    def _follows(self, kind: LinkKind, parent: RestorableHistory | None) -> None:
+    def _follows(self, kind: LinkKind, parent: RestorableTimeline | None) -> None:
         self.parent = parent.id.number if parent else 0
         self._link(kind, parent)
 
-    async def _forced(self, former: list[RestorableHistory]) -> None:
+    async def _forced(self, former: list[RestorableTimeline]) -> None:
         """The user has given up the other members, but may not know what they had archived."""
         own = await find_continuable(self._parts, former)
         parent = own or former[0]
@@ -125,32 +125,32 @@ class Origin:
         self._link(LinkKind.RETIRED if has_all else LinkKind.LACKS_DATA, parent)
 
     async def _restored(self, meta: dict[bytes, bytes]) -> None:
-        histories = self._catalog.histories
+        timelines = self._catalog.timelines
         identity, _, crc = meta.get(REPLACED_KEY, b"").decode().partition(" ")
-        replaced = [each for each in histories if identity and each.id.identity == identity]
+        replaced = [each for each in timelines if identity and each.id.identity == identity]
         if len(replaced) > 1:  # copies share an identity
             replaced = [each for each in replaced if each.newest.crc == int(crc)]
         self._link(LinkKind.RETIRED, *replaced)
         if PARENT_KEY in meta:
-            source = (each for each in histories if each.id.short == meta[PARENT_KEY].decode())
+            source = (each for each in timelines if each.id.short == meta[PARENT_KEY].decode())
             parent = next(source, None)
             self._follows(LinkKind.RESTORED, parent)
             if parent and parent.id.identity and parent not in replaced:
                 await self._compare_with_end(parent, meta)
         else:
             self._follows(LinkKind.FILE, replaced[-1] if replaced else None)
-        # What the replaced store lacked is still lost, except the history that was restored.
+        # What the replaced store lacked is still lost, except the timeline that was restored.
         for lost in (e for each in replaced for e in self._succession.lost(each)):
             self._link(
                 LinkKind.RETIRED if lost.id.number == self.parent else LinkKind.LACKS_DATA, lost
             )
         self._link(LinkKind.LACKS_DATA, *(e for e in self._earlier_starts() if e not in replaced))
 
-    async def _compare_with_end(self, parent: RestorableHistory, meta: dict[bytes, bytes]) -> None:
+    async def _compare_with_end(self, parent: RestorableTimeline, meta: dict[bytes, bytes]) -> None:
         """The old container may have archived more between the restore and this start."""
         restored = Name.parse(meta.get(PARENT_END_KEY, b"").decode())
         # A restore by a release up to 0.10 leaves the key of an earlier restore in place.
-        if restored is None or restored.history != parent.id:
+        if restored is None or restored.timeline != parent.id:
             return
         has_all = await is_unchanged_since(self._parts, parent, restored)
         if not has_all:
@@ -159,19 +159,19 @@ class Origin:
             self._link(LinkKind.SAME_SERVER, parent)
             self.absorbed = parent.id if has_all else None
 
-    def _earlier_starts(self) -> list[RestorableHistory]:
-        """The histories of other stores that began with the same restored data.
+    def _earlier_starts(self) -> list[RestorableTimeline]:
+        """The timelines of other stores that began with the same restored data.
 
         Say a disk is restored, saved as an image, used for a week, and rolled back to the image.
         Both starts have the same parent and cluster ID, and the second lacks that week.
         """
-        histories, succession = self._catalog.histories, self._succession
-        parents = [each for each in histories if each.id.number == self.parent]
-        same = (each for each in histories if each.id.cluster_id == self._history.cluster_id)
+        timelines, succession = self._catalog.timelines, self._succession
+        parents = [each for each in timelines if each.id.number == self.parent]
+        same = (each for each in timelines if each.id.cluster_id == self._timeline.cluster_id)
         return succession.successors([e for e in same for p in parents if succession.follows(e, p)])
 
-    def _with_same_ids(self) -> list[RestorableHistory]:
-        succession, ids = self._succession, {self._history.cluster_id, self._bootstrap_id}
-        same = [each for each in self._catalog.histories if ids & succession.cluster_ids(each)]
-        # A history without an identity may be this cluster's own, from before its upgrade.
+    def _with_same_ids(self) -> list[RestorableTimeline]:
+        succession, ids = self._succession, {self._timeline.cluster_id, self._bootstrap_id}
+        same = [each for each in self._catalog.timelines if ids & succession.cluster_ids(each)]
+        # A timeline without an identity may be this cluster's own, from before its upgrade.
         return [each for each in succession.successors(same) if each.id.identity]

@@ -1,8 +1,8 @@
 """Removes the backups that the leader's retention does not keep.
 
-A leader that continues a history may be a clone. So it prunes only once the original has had time
+A leader that continues a timeline may be a clone. So it prunes only once the original has had time
 to notice what it wrote. If it stops before that, a link passes the wait on to the next leader.
-The same holds for a leader that absorbs a history, because it may be a rehearsal.
+The same holds for a leader that absorbs a timeline, because it may be a rehearsal.
 """
 
 from collections.abc import Awaitable, Callable
@@ -17,7 +17,7 @@ from pykvd.config.backup import Keep
 from pykvd.store.archive import StoreError
 from pykvd.store.archive.catalog import Catalog
 from pykvd.store.archive.links import Link, LinkKind
-from pykvd.store.archive.names import History, Name
+from pykvd.store.archive.names import Name, Timeline
 from pykvd.store.archive.retention import to_remove_by_store
 from pykvd.store.archive.spent_links import remove_spent_links
 
@@ -32,7 +32,7 @@ _log = get_logger("backup")
 
 
 def is_postponement(link: Link) -> bool:
-    """Whether a link only passes a wait on, and says nothing about two histories."""
+    """Whether a link only passes a wait on, and says nothing about two timelines."""
     return link.kind is LinkKind.PRUNING_POSTPONED
 
 
@@ -42,14 +42,14 @@ class Pruner:
     def __init__(self, parts: Parts, config: "Config", check_s: float) -> None:
         _, self._archive, _, self._state, self._run, _ = parts
         self._config, self._answer_s = config, ANSWER_CHECKS * check_s
-        self.start_over(is_new_history=False)
+        self.start_over(is_new_timeline=False)
 
-    def start_over(self, *, is_new_history: bool) -> None:
-        """Note that a writer has joined a history, or begun one."""
-        #: Whether a clone can have noticed this leader, by a snapshot; a new history has no clone.
-        self._is_announced = is_new_history
+    def start_over(self, *, is_new_timeline: bool) -> None:
+        """Note that a writer has joined a timeline, or begun one."""
+        #: Whether a clone can have noticed this leader, by a snapshot; a new timeline has no clone.
+        self._is_announced = is_new_timeline
         #: The monotonic times from which pruning is allowed, and at which it is next due.
-        self._allowed_from, self._due = 0.0 if is_new_history else inf, inf
+        self._allowed_from, self._due = 0.0 if is_new_timeline else inf, inf
         #: The wall-clock time since which this leader or an earlier one has waited to prune.
         self._waiting_since_ns: int | None = None
         #: The postponements that this leader has removed, and those that it could not remove.
@@ -69,28 +69,28 @@ class Pruner:
         """Whether it is wanted and allowed."""
         return self._state.clock() >= self._due
 
-    async def postpone(self, history: History) -> bool:
+    async def postpone(self, timeline: Timeline) -> bool:
         """Leave a wait to the next leader; False if the store takes no write and may be full."""
         # A locked link already passes a wait on, and further ones would pile up.
         if self._waiting_since_ns and not self._locked:
             link = Link(
-                LinkKind.PRUNING_POSTPONED, 0, history.number, (0, 0), self._waiting_since_ns
+                LinkKind.PRUNING_POSTPONED, 0, timeline.number, (0, 0), self._waiting_since_ns
             )
             try:
-                await self._run(partial(self._archive.write_link, link, history))
+                await self._run(partial(self._archive.write_link, link, timeline))
             except StoreError:
                 return self._is_announced
         return True
 
-    async def resume(self, links: set[Link], history: History) -> None:
+    async def resume(self, links: set[Link], timeline: Timeline) -> None:
         """Take over a postponed wait, so that no clone finds its link while this store runs."""
         untried = filter(is_postponement, links - self._removed - self._locked)
-        own = sorted(each for each in untried if each.later == history.number)
+        own = sorted(each for each in untried if each.later == timeline.number)
         if not own:
             return
         removed: list[Link] = []
         with suppress(StoreError):  # then no object can be removed either
-            removed = await self._run(partial(self._archive.remove_links, own, history))
+            removed = await self._run(partial(self._archive.remove_links, own, timeline))
         self._removed.update(removed)
         self._locked.update({*own} - self._removed)
         if removed:
@@ -133,18 +133,18 @@ class Pruner:
     def _remove(
         self, base: Name, age_ns: int, now_ns: int, catalog: Catalog, catalog_age_s: float
     ) -> tuple[int, int]:
-        history = catalog.history(base.history)
-        if history is None or not history.snapshots:
+        timeline = catalog.timeline(base.timeline)
+        if timeline is None or not timeline.snapshots:
             return 0, 0
         old = to_remove_by_store(
             catalog.succession,
-            history,
+            timeline,
             Keep.parse(self._config.backup_keep),
             now_ns,
             answer_ns=int((self._answer_s + catalog_age_s) * _NS),
             every_ns=int(self._config.backup_every * _NS),
-            waited_ns=age_ns if history.snapshots[-1].name == base else 0,
+            waited_ns=age_ns if timeline.snapshots[-1].name == base else 0,
         )
         removed = self._archive.remove(old)
-        remove_spent_links(self._archive, catalog, history)
+        remove_spent_links(self._archive, catalog, timeline)
         return len(old), len(removed)

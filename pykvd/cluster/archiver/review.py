@@ -1,7 +1,7 @@
-"""Keeps the leader's reports about other histories up to date, with few whole listings.
+"""Keeps the leader's reports about other timelines up to date, with few whole listings.
 
 A busy week fills 76 pages. So the listing of a start also serves the first check, and a pruning
-that follows at once. Later checks list only the ends of histories, until one of them has news.
+that follows at once. Later checks list only the ends of timelines, until one of them has news.
 """
 
 from collections import deque
@@ -17,7 +17,7 @@ from pykvd.store.archive.links import Link
 from pykvd.store.archive.names import Name
 
 if TYPE_CHECKING:
-    from pykvd.store.archive.history import Archived
+    from pykvd.store.archive.timeline import Archived
 
 
 class _Listing(NamedTuple):
@@ -37,13 +37,13 @@ class Reviewer:
         self._of_start = _Listing(whole, self._parts.state.clock()) if whole else None
         #: The links of the last review; None if a review is due.
         self._links: set[Link] | None = None
-        #: The newest object of each history that is reported as lost.
+        #: The newest object of each timeline that is reported as lost.
         self._lost: deque[Name] = deque()
         #: The snapshots of this store, and of those that it was restored from.
         self.snapshots: list[Archived] = []
 
     async def check(self, writer: Writer, end: Catalog) -> None:
-        """Review the archive if there is news; `end` lists the end of the writer's history."""
+        """Review the archive if there is news; `end` lists the end of the writer's timeline."""
         if self._links is not None:
             self._drop_old_listing()
             has_news = bool(_new_links(end, self._links))
@@ -68,7 +68,7 @@ class Reviewer:
             self._of_start = None
 
     async def _review(self, writer: Writer, listing: _Listing | None) -> Catalog | None:
-        """Report, and answer links; returns None unless the history is this store's alone."""
+        """Report, and answer links; returns None unless the timeline is this store's alone."""
         parts = self._parts
         catalog = None
         if listing:
@@ -76,12 +76,12 @@ class Reviewer:
         if catalog is None:
             self._of_start = None
             catalog = await parts.run(parts.archive.catalog)
-        own = catalog.history(writer.history)
+        own = catalog.timeline(writer.timeline)
         is_alone = await writer.sole.confirm(own)
         if not is_alone:
             return None
-        report(parts, catalog, writer.history, self._place)
-        await answer_links(parts, catalog, writer.history)
+        report(parts, catalog, writer.timeline, self._place)
+        await answer_links(parts, catalog, writer.timeline)
         self._links, self._lost = catalog.links, deque()
         if own:
             self._lost.extend(each.newest for each in catalog.succession.lost(own))
@@ -91,22 +91,22 @@ class Reviewer:
     async def _update(self, old: Catalog, writer: Writer) -> Catalog | None:
         """Add what the writer has written since a listing; None if another store has news."""
         parts = self._parts
-        catalog: Catalog = await parts.run(partial(parts.archive.relist, old, writer.history))
-        own = catalog.history(writer.history)
+        catalog: Catalog = await parts.run(partial(parts.archive.relist, old, writer.timeline))
+        own = catalog.timeline(writer.timeline)
         if not own or any(each.later != own.id.number for each in _new_links(catalog, old.links)):
             return None
         # In a deployment, the old container may archive its last writes after the new one's start.
-        parent = next((each for each in old.histories if each.id.number == own.parent), None)
+        parent = next((each for each in old.timelines if each.id.number == own.parent), None)
         if parent is None:
             return catalog
         has_gone_on = await self._has_changed(parent.newest, catalog.links)
         return None if has_gone_on else catalog
 
     async def _has_changed(self, newest: Name, links: set[Link]) -> bool:
-        """Whether a history no longer ends with an object, or has other links than these."""
+        """Whether a timeline no longer ends with an object, or has other links than these."""
         end: Catalog = await self._parts.run(partial(self._parts.archive.catalog, newest))
-        history = end.history(newest.history)
-        return not history or history.newest.order != newest.order or bool(_new_links(end, links))
+        timeline = end.timeline(newest.timeline)
+        return not timeline or timeline.newest.order != newest.order or bool(_new_links(end, links))
 
 
 def _new_links(catalog: Catalog, known: set[Link]) -> list[Link]:

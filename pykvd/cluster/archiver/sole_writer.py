@@ -1,22 +1,22 @@
-"""Notices that another store, such as a clone of this one, writes into this store's history."""
+"""Notices that another store, such as a clone of this one, writes into this store's timeline."""
 
 import asyncio
 from collections.abc import Iterator
 from functools import partial
 
-from pykvd.cluster.archiver.own_history import had_state
+from pykvd.cluster.archiver.own_timeline import had_state
 from pykvd.cluster.archiver.parts import Parts
 from pykvd.common.etcd.errors import RpcError
 from pykvd.store.archive import ArchiveError
-from pykvd.store.archive.history import Archived, RestorableHistory
 from pykvd.store.archive.names import Name
+from pykvd.store.archive.timeline import Archived, RestorableTimeline
 
 #: Seconds to wait for a majority to confirm that this member has all committed entries.
 CONFIRM_S = 1.0
 
 
 class SoleWriter:
-    """Compares each object of a history that this writer does not know with the store's past."""
+    """Compares each object of a timeline that this writer does not know with the store's past."""
 
     def __init__(self, parts: Parts) -> None:
         self._parts, self._source = parts, parts.source
@@ -29,10 +29,10 @@ class SoleWriter:
         #: An object of another store, once one is found.
         self.foreign: Name | None = None
 
-    def begin_after(self, history: RestorableHistory) -> None:
+    def begin_after(self, timeline: RestorableTimeline) -> None:
         """Take the listed objects as this cluster's."""
-        self._listed = history.newest
-        self._known = {name for name, _ in history.objects if not self._is_passed(name)}
+        self._listed = timeline.newest
+        self._known = {name for name, _ in timeline.objects if not self._is_passed(name)}
 
     async def write(self, name: Name, content: Iterator[bytes], *, compress: bool) -> int:
         """Write an object, and take it back if another store has written too; returns its size.
@@ -43,13 +43,13 @@ class SoleWriter:
         self._known.add(name)
         size: int = await run(partial(archive.write, name, content, compress=compress))
         catalog = await run(partial(archive.catalog, self._listed or name))
-        await self.confirm(catalog.history(name.history))
+        await self.confirm(catalog.timeline(name.timeline))
         if self.foreign:
             await run(partial(archive.remove, [Archived(name, size)]))
-            raise ArchiveError(f"another store writes into timeline {name.history.short}")
+            raise ArchiveError(f"another store writes into timeline {name.timeline.short}")
         return size
 
-    async def confirm(self, listed: RestorableHistory | None) -> bool:
+    async def confirm(self, listed: RestorableTimeline | None) -> bool:
         """Whether all listed objects are this cluster's; False also if that cannot be told now."""
         for name, _ in reversed(listed.objects if listed else ()):
             if self.foreign or self._is_passed(name):

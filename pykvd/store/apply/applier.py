@@ -39,7 +39,7 @@ from pykvd.store.mvcc.errors import CompactedError, FutureRevisionError
 from pykvd.store.mvcc.operations import CONVERTERS, DeleteOp, PutOp, TxnOp
 from pykvd.store.mvcc.store import Events, Store
 from pykvd.store.mvcc.tables import ALARM, ALARM_TABLE, META_TABLE, TIME_TABLE
-from pykvd.store.mvcc.timeline import Entry, Timeline
+from pykvd.store.mvcc.timeline import Entry, RevisionTimes
 
 #: The serialized response, or the remaining steps of the command, which return it.
 Outcome = bytes | Work[bytes]
@@ -80,7 +80,7 @@ class Applier:
         self.tokens: Tokens = tokens or SimpleTokens(DEFAULT_TTL, clock)
         self.permissions = permissions = Permissions(self.auth, self.lessor)
         self.auth_commands = AuthCommands(self.auth, self.tokens)
-        self.timeline = Timeline()
+        self.timeline = RevisionTimes()
         self.header = header
         self.listeners: list[Callable[[int, Events], None]] = []
         self.compacted: Callable[[], None] = lambda: None

@@ -1,7 +1,7 @@
 """The archive of a cluster: its objects, their names and their format.
 
-Start reading at `names`, `history` and `catalog`: what a listing can restore. Then
-`timestamps` (at which times), `replay` and `retention`. `succession` relates histories by their
+Start reading at `names`, `timeline` and `catalog`: what a listing can restore. Then
+`timestamps` (at which times), `replay` and `retention`. `succession` relates timelines by their
 `links`, `spent_links` removes old ones, and `notices` tells the user;
 `format_1` has the old format's exceptions. `container` and `changes` are the formats of objects;
 `objects` keeps them in `stores` or an `object_store`. This package does not use a server:
@@ -11,9 +11,9 @@ Start reading at `names`, `history` and `catalog`: what a listing can restore. T
 from pykvd.common import formats
 
 FORMAT = formats.BACKUP
-#: In the table `meta` of a restored store: the number of the history that it follows, in hex.
+#: In the table `meta` of a restored store: the number of the timeline that it follows, in hex.
 PARENT_KEY = b"backup_parent"
-#: There too, if its newest state was restored: the name of that history's last object then.
+#: There too, if its newest state was restored: the name of that timeline's last object then.
 PARENT_END_KEY = b"backup_parent_end"
 #: There too, if --if-missing restored that state.
 DEPLOYED_KEY = b"backup_deployed"

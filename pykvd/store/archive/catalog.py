@@ -1,6 +1,6 @@
-"""Groups the histories of an archive by cluster, and chooses the one to restore.
+"""Groups the timelines of an archive by cluster, and chooses the one to restore.
 
-A restored cluster begins a new history, which follows the old one (`succession`). Such histories
+A restored cluster begins a new timeline, which follows the old one (`succession`). Such timelines
 are a *lineage*. A restore chooses by itself only within one lineage.
 """
 
@@ -9,12 +9,12 @@ from copy import copy
 from itertools import groupby, pairwise
 
 from pykvd.store.archive import FORMAT, ArchiveError, RefusedError
-from pykvd.store.archive.format_1 import HistoryOfFormat1
-from pykvd.store.archive.history import Archived, Lineage, RestorableHistory, RestorePlan, Stretch
+from pykvd.store.archive.format_1 import TimelineOfFormat1
 from pykvd.store.archive.links import Link
-from pykvd.store.archive.names import History, Name, show_time
+from pykvd.store.archive.names import Name, Timeline, show_time
 from pykvd.store.archive.stores import UNREADABLE
 from pykvd.store.archive.succession import Succession
+from pykvd.store.archive.timeline import Archived, Lineage, RestorableTimeline, RestorePlan, Stretch
 from pykvd.store.archive.timestamps import Period, periods_of
 
 Includes = Callable[[Stretch], bool]
@@ -27,85 +27,85 @@ _HOW_TO_RETIRE = (
 
 
 class Catalog:
-    """All histories of an archive, shown in the order of their last labels."""
+    """All timelines of an archive, shown in the order of their last labels."""
 
     def __init__(self, listing: Iterable[tuple[str, int]], now_ns: int) -> None:
         """`listing` has paths and sizes; other files than objects of an archive are ignored."""
-        objects: dict[History, list[Archived]] = {}
+        objects: dict[Timeline, list[Archived]] = {}
         self.now_ns = now_ns
-        #: The highest format of any object; objects of unknown formats are not in `histories`.
+        #: The highest format of any object; objects of unknown formats are not in `timelines`.
         self.format = FORMAT
-        #: Directories of histories that this user may not read.
+        #: Directories of timelines that this user may not read.
         self.unreadable: list[str] = []
         #: Each link by its path; most have two.
         self.link_files: dict[str, Link] = {}
         for path, size in listing:
             if name := Name.parse(path):
-                objects.setdefault(name.history, []).append(Archived(name, size))
+                objects.setdefault(name.timeline, []).append(Archived(name, size))
             elif link := Link.parse(path):
                 self.link_files[path] = link
-            elif history_id := History.parse(path.rpartition("/")[0]):
-                self.format = max(self.format, history_id.format)
-                self.unreadable += [str(history_id)] if size == UNREADABLE else []
+            elif timeline_id := Timeline.parse(path.rpartition("/")[0]):
+                self.format = max(self.format, timeline_id.format)
+                self.unreadable += [str(timeline_id)] if size == UNREADABLE else []
         self.links = set(self.link_files.values())
-        histories = (_history(each) for each in objects.values())
-        self.histories = sorted(histories, key=lambda each: (each.newest.until, each.id.number))
-        self.succession = Succession(self.histories, self.links, now_ns)
+        timelines = (_timeline(each) for each in objects.values())
+        self.timelines = sorted(timelines, key=lambda each: (each.newest.until, each.id.number))
+        self.succession = Succession(self.timelines, self.links, now_ns)
         #: Also those that `only` has left out, for refusals.
-        self._all = self.histories
+        self._all = self.timelines
 
-    def _with(self, histories: Iterable[RestorableHistory]) -> "Catalog":
+    def _with(self, timelines: Iterable[RestorableTimeline]) -> "Catalog":
         chosen = copy(self)
-        chosen.histories = list(histories)
-        chosen.succession = Succession(chosen.histories, self.links, self.now_ns)
+        chosen.timelines = list(timelines)
+        chosen.succession = Succession(chosen.timelines, self.links, self.now_ns)
         return chosen
 
     def without(self, bad: Container[Name]) -> "Catalog":
         """A catalog of what can be restored if these objects cannot be read."""
-        return self._whole(_history(each.objects, bad) for each in self.histories)
+        return self._whole(_timeline(each.objects, bad) for each in self.timelines)
 
     def within(self, names: Container[Name]) -> "Catalog":
         """A catalog of only these objects."""
-        kept = ([e for e in each.objects if e.name in names] for each in self.histories)
-        return self._whole(map(_history, filter(None, kept)))
+        kept = ([e for e in each.objects if e.name in names] for each in self.timelines)
+        return self._whole(map(_timeline, filter(None, kept)))
 
-    def with_end(self, history_id: History, revision: int, end: "Catalog") -> "Catalog":
-        """A copy that has a later listing of one history, from a revision on."""
-        old, new = self.history(history_id), end.history(history_id)
+    def with_end(self, timeline_id: Timeline, revision: int, end: "Catalog") -> "Catalog":
+        """A copy that has a later listing of one timeline, from a revision on."""
+        old, new = self.timeline(timeline_id), end.timeline(timeline_id)
         objects = [each for each in old.objects if each.name.last < revision] if old else []
         objects += new.objects if new else []
-        others = [each for each in self.histories if each is not old]
+        others = [each for each in self.timelines if each is not old]
         later = copy(self)
         later.links, later.now_ns = self.links | end.links, end.now_ns
-        return later._whole([*others, _history(objects)] if objects else others)
+        return later._whole([*others, _timeline(objects)] if objects else others)
 
-    def _whole(self, histories: Iterable[RestorableHistory]) -> "Catalog":
-        catalog = self._with(histories)
-        catalog._all = catalog.histories
+    def _whole(self, timelines: Iterable[RestorableTimeline]) -> "Catalog":
+        catalog = self._with(timelines)
+        catalog._all = catalog.timelines
         return catalog
 
-    def history(self, history_id: History) -> RestorableHistory | None:
-        """The objects of a history, if it has any."""
-        return next((each for each in self.histories if each.id == history_id), None)
+    def timeline(self, timeline_id: Timeline) -> RestorableTimeline | None:
+        """The objects of a timeline, if it has any."""
+        return next((each for each in self.timelines if each.id == timeline_id), None)
 
     def only(self, text: str) -> "Catalog":
-        """The histories whose directory, number or identity is `text`. Raises ArchiveError."""
+        """The timelines whose directory, number or identity is `text`. Raises ArchiveError."""
         chosen = self._with(
             each
-            for each in self.histories
+            for each in self.timelines
             if text.lower() in (str(each.id), each.id.short, each.id.identity)
         )
-        if not chosen.histories:
-            known = ", ".join(each.id.short for each in self.histories)
+        if not chosen.timelines:
+            known = ", ".join(each.id.short for each in self.timelines)
             raise ArchiveError(f"the archive has no timeline {text!r}; it has: {known or 'none'}")
         return chosen
 
-    def lineage(self, history: RestorableHistory) -> list[RestorableHistory]:
-        """A history and those that it follows, in order."""
-        return self.succession.lineage(history)
+    def lineage(self, timeline: RestorableTimeline) -> list[RestorableTimeline]:
+        """A timeline and those that it follows, in order."""
+        return self.succession.lineage(timeline)
 
-    def lineages(self) -> list[list[RestorableHistory]]:
-        """The lineage of each history that no other follows."""
+    def lineages(self) -> list[list[RestorableTimeline]]:
+        """The lineage of each timeline that no other follows."""
         return [self.lineage(each) for each in self.succession.heads()]
 
     def stretches(self, *, past: bool = True) -> list[Stretch]:
@@ -114,11 +114,11 @@ class Catalog:
         `past` includes the keys from before a store's oldest snapshot.
         """
         found: list[Stretch] = []
-        listed: set[History] = set()
+        listed: set[Timeline] = set()
         for lineage in self.lineages():
-            histories = [each for each in lineage if each.id not in listed]
-            listed.update(each.id for each in histories)
-            own = list(stretches_of(histories, periods_of(lineage, self.now_ns)))
+            timelines = [each for each in lineage if each.id not in listed]
+            listed.update(each.id for each in timelines)
+            own = list(stretches_of(timelines, periods_of(lineage, self.now_ns)))
             for before, each in zip([None, *own], own, strict=False):
                 is_first = not (before and _is_one_store(before.history, each.history))
                 if past or not (is_first and each.keys_only):
@@ -187,38 +187,38 @@ class Catalog:
         return refusal(reason, lineage, near)
 
     def retired_with(self, lineage: Lineage, includes: Includes) -> str:
-        """Describe the histories outside a lineage that it has retired, with all of a moment."""
-        retired: dict[RestorableHistory, None] = {}
-        for history in reversed(lineage):
-            if history not in retired:  # else all that it has retired is there too
-                retired |= dict.fromkeys(self.succession.prunable(history))
+        """Describe the timelines outside a lineage that it has retired, with all of a moment."""
+        retired: dict[RestorableTimeline, None] = {}
+        for timeline in reversed(lineage):
+            if timeline not in retired:  # else all that it has retired is there too
+                retired |= dict.fromkeys(self.succession.prunable(timeline))
         inside = set(lineage)
         outside = (each for each in retired if each not in inside)
         beside = {e: None for each in outside for e in self.lineage(each) if e not in inside}
         return self._holders(lambda each: includes(each) and not each.gap, [*beside])
 
-    def _holders(self, includes: Includes, histories: Lineage) -> str:
-        """Describe those of the histories that hold a moment; empty if there are none."""
-        found = {each: [*filter(includes, self._alone(each))] for each in histories}
-        whole = [each for each in histories if not all(e.keys_only for e in found[each])]
-        rest = [each for each in histories if found[each] and each not in whole]
+    def _holders(self, includes: Includes, timelines: Lineage) -> str:
+        """Describe those of the timelines that hold a moment; empty if there are none."""
+        found = {each: [*filter(includes, self._alone(each))] for each in timelines}
+        whole = [each for each in timelines if not all(e.keys_only for e in found[each])]
+        rest = [each for each in timelines if found[each] and each not in whole]
         partly = (self.describe(each, "keys only, ") for each in rest)
         return " or ".join([*map(self.describe, whole), *partly])
 
-    def describe(self, history: RestorableHistory, remark: str = "") -> str:
-        """A history's number, last revision, time span and origin."""
-        since, until = show_time(history.oldest.until), show_time(history.newest.until)
-        origin = self.succession.origin(history)
-        if self.succession.was_shared(history):
+    def describe(self, timeline: RestorableTimeline, remark: str = "") -> str:
+        """A timeline's number, last revision, time span and origin."""
+        since, until = show_time(timeline.oldest.until), show_time(timeline.newest.until)
+        origin = self.succession.origin(timeline)
+        if self.succession.was_shared(timeline):
             origin += ", its last writes may be a clone's"
         return (
-            f"{history.id.short} ({remark}cluster {history.id.cluster_id:x}, revision "
-            f"{history.newest.last} at {until}) [since {since}, {origin}]"
+            f"{timeline.id.short} ({remark}cluster {timeline.id.cluster_id:x}, revision "
+            f"{timeline.newest.last} at {until}) [since {since}, {origin}]"
         )
 
-    def _alone(self, history: RestorableHistory) -> list[Stretch]:
+    def _alone(self, timeline: RestorableTimeline) -> list[Stretch]:
         """The stretches of which --timeline restores at least the keys."""
-        stretches = stretches_of([history], periods_of([history], self.now_ns))
+        stretches = stretches_of([timeline], periods_of([timeline], self.now_ns))
         return [e for e in stretches if e.keys_only or not e.gap]
 
 
@@ -234,7 +234,7 @@ def has_time(time_ns: int) -> Includes:
 
 def nearest(lineage: Lineage, revision: int) -> int | None:
     """The revision closest to one that can be restored whole; None if there is none."""
-    close = {history.closest(run, revision) for history in lineage for run in history.runs}
+    close = {timeline.closest(run, revision) for timeline in lineage for run in timeline.runs}
     for each in sorted(close, key=lambda each: (abs(each - revision), each)):
         if (plan := _plan(lineage, each)) and not plan.keys_only:
             return each
@@ -249,18 +249,18 @@ def refusal(reason: str, lineage: Lineage, near: int) -> RefusedError:
     return RefusedError(f"{reason}; the nearest that can be restored is --revision {found}", found)
 
 
-def _history(objects: Sequence[Archived], bad: Container[Name] = ()) -> RestorableHistory:
-    kind = RestorableHistory if objects[0].name.history.format > 1 else HistoryOfFormat1
+def _timeline(objects: Sequence[Archived], bad: Container[Name] = ()) -> RestorableTimeline:
+    kind = RestorableTimeline if objects[0].name.timeline.format > 1 else TimelineOfFormat1
     return kind(objects, bad)
 
 
 def _plan(lineage: Lineage, revision: int) -> RestorePlan | None:
     plans: list[RestorePlan] = []
-    for history in reversed(lineage):
-        plan = history.plan_revision(revision)
+    for timeline in reversed(lineage):
+        plan = timeline.plan_revision(revision)
         plans += [plan] if plan else []
-        # This history covers the moment, so earlier ones, which diverged from it, do not count.
-        if history.oldest.last < revision <= history.newest.last:
+        # This timeline covers the moment, so earlier ones, which diverged from it, do not count.
+        if timeline.oldest.last < revision <= timeline.newest.last:
             break
     return next((each for each in plans if not each.keys_only), plans[-1] if plans else None)
 
@@ -271,17 +271,17 @@ def _span(stretch: Stretch) -> str:
     return f"{period if stretch.dated else 'an unknown time'} ({revisions})"
 
 
-def stretches_of(histories: Lineage, periods: dict[Name, Period]) -> Iterator[Stretch]:
-    """The spans of successive histories, with the gaps between and after them."""
+def stretches_of(timelines: Lineage, periods: dict[Name, Period]) -> Iterator[Stretch]:
+    """The spans of successive timelines, with the gaps between and after them."""
     stretches: list[Stretch] = []
-    for history in histories:
-        own = list(_of_history(history, periods))
-        if not history.plan_newest():
-            oldest, newest = history.oldest, history.newest
+    for timeline in timelines:
+        own = list(_of_timeline(timeline, periods))
+        if not timeline.plan_newest():
+            oldest, newest = timeline.oldest, timeline.newest
             first, since = (own[-1].last, own[-1].until) if own else (0, periods[oldest].until)
             own.append(
                 Stretch(
-                    history.id,
+                    timeline.id,
                     first or oldest.first,
                     newest.last,
                     since,
@@ -290,12 +290,12 @@ def stretches_of(histories: Lineage, periods: dict[Name, Period]) -> Iterator[St
                 )
             )
         if stretches and own[0].keys_only and own[0].first <= stretches[-1].last <= own[0].last:
-            # The previous history restores these revisions fully, not only their keys.
+            # The previous timeline restores these revisions fully, not only their keys.
             own[0] = own[0]._replace(first=stretches[-1].last, since=stretches[-1].until)
         stretches += own
     yield from stretches[:1]
     for before, after in pairwise(stretches):
-        # Between two histories time passes, in which users may change, even if keys do not.
+        # Between two timelines time passes, in which users may change, even if keys do not.
         is_seam = after.history != before.history and not (before.gap or after.gap)
         is_apart = after.first > before.last or (is_seam and after.since > before.until)
         if is_apart and _is_one_store(before.history, after.history):
@@ -310,15 +310,15 @@ def stretches_of(histories: Lineage, periods: dict[Name, Period]) -> Iterator[St
         yield after
 
 
-def _is_one_store(earlier: History, later: History) -> bool:
+def _is_one_store(earlier: Timeline, later: Timeline) -> bool:
     """Whether no restore lies between them: nothing was written in the jump of a restore."""
     return earlier == later or (earlier.format == 1 and earlier.cluster_id == later.cluster_id)
 
 
-def _of_history(history: RestorableHistory, periods: dict[Name, Period]) -> Iterator[Stretch]:
-    """What one history can restore, whole or keys only, in order."""
+def _of_timeline(timeline: RestorableTimeline, periods: dict[Name, Period]) -> Iterator[Stretch]:
+    """What one timeline can restore, whole or keys only, in order."""
     before: Stretch | None = None
-    for run in history.runs:
+    for run in timeline.runs:
         base = run[0].name
         if base.first < base.last or (before and base.first <= before.last):
             first, since = base.first, base.since or base.until
@@ -326,14 +326,14 @@ def _of_history(history: RestorableHistory, periods: dict[Name, Period]) -> Iter
                 first, since = before.last, before.until
             until = min(base.until, periods[base].since)
             yield Stretch(
-                history.id, first, base.last, min(since, until), until, gap=True, keys_only=True
+                timeline.id, first, base.last, min(since, until), until, gap=True, keys_only=True
             )
         for dated, group in groupby(run, lambda each: periods[each.name].dated):
             names, sizes = zip(*group, strict=True)
             start, end = periods[names[0]], names[-1]
-            snapshots = sum(map(history.is_base, names))
+            snapshots = sum(map(timeline.is_base, names))
             before = Stretch(
-                history.id,
+                timeline.id,
                 start.before.last,
                 end.last,
                 start.since,

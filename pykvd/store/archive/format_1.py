@@ -18,16 +18,16 @@ from pykvd.store.archive.changes import (
     first_after,
     sampled_revision,
 )
-from pykvd.store.archive.history import (
+from pykvd.store.archive.names import Name, ObjectKind
+from pykvd.store.archive.replay import Entries, Part, Replay, entries_upto
+from pykvd.store.archive.timeline import (
     Archived,
     Read,
-    RestorableHistory,
+    RestorableTimeline,
     RestorePlan,
     Run,
     connected,
 )
-from pykvd.store.archive.names import Name, ObjectKind
-from pykvd.store.archive.replay import Entries, Part, Replay, entries_upto
 from pykvd.store.mvcc.backend.environment import Environment
 from pykvd.store.mvcc.errors import UncertainTimeError
 from pykvd.store.mvcc.tables import (
@@ -46,8 +46,8 @@ def is_keyless(name: Name) -> bool:
     return name.kind is ObjectKind.LOG and name.first == name.last
 
 
-class HistoryOfFormat1(RestorableHistory):
-    """A history in which a hole may lie within one revision."""
+class TimelineOfFormat1(RestorableTimeline):
+    """A timeline in which a hole may lie within one revision."""
 
     def _ordered(self, objects: Iterable[Archived]) -> list[Archived]:
         by_label = super()._ordered(objects)
@@ -158,7 +158,7 @@ def _in_order(names: Sequence[Name], leaving: Name | None) -> bool:
     return not (leaving and leaving.until + TOLERANCE_NS < names[-1].until)
 
 
-def is_upgrade(child: RestorableHistory, parent: RestorableHistory) -> bool:
+def is_upgrade(child: RestorableTimeline, parent: RestorableTimeline) -> bool:
     """Whether a parent of format 1 ends where its child begins, but for a deposed leader's log."""
     if parent.id.format > 1 or parent.id.cluster_id != child.id.cluster_id:
         return False
@@ -166,14 +166,14 @@ def is_upgrade(child: RestorableHistory, parent: RestorableHistory) -> bool:
     return beyond in ([], [ObjectKind.LOG])
 
 
-def follows(later: RestorableHistory, history: RestorableHistory) -> bool:
-    """Whether `later` continued or raised the revisions of a history, which has no identity."""
-    ahead, is_old = later.oldest.last - history.newest.last, later.id.format == 1
-    if history.id.format > 1 or ahead < 0:
+def follows(later: RestorableTimeline, timeline: RestorableTimeline) -> bool:
+    """Whether `later` continued or raised the revisions of a timeline, which has no identity."""
+    ahead, is_old = later.oldest.last - timeline.newest.last, later.id.format == 1
+    if timeline.id.format > 1 or ahead < 0:
         return False
-    if (is_old or not later.snapshots) and later.newest.last == history.newest.last:
+    if (is_old or not later.snapshots) and later.newest.last == timeline.newest.last:
         return False  # only their time labels could order them
-    return later.id.cluster_id == history.id.cluster_id or (is_old and ahead >= BUMP_REVISION // 2)
+    return later.id.cluster_id == timeline.id.cluster_id or (is_old and ahead >= BUMP_REVISION // 2)
 
 
 class ReplayOfFormat1(Replay):

@@ -1,8 +1,8 @@
-"""Links: recorded facts about two histories, from which `succession` decides.
+"""Links: recorded facts about two timelines, from which `succession` decides.
 
-    HISTORY/link-FORMAT-KIND-EARLIER-LATER-POSITION-LABEL-TIME-BOOTSTRAP_ID
+    TIMELINE/link-FORMAT-KIND-EARLIER-LATER-POSITION-LABEL-TIME-BOOTSTRAP_ID
 
-The name is the whole content. A link lies in the directories of both histories, and sorts after
+The name is the whole content. A link lies in the directories of both timelines, and sorts after
 their objects, so that a writer sees it whenever it lists the end of its own.
 """
 
@@ -11,11 +11,11 @@ from enum import StrEnum
 from typing import NamedTuple
 
 from pykvd.common.formats import BACKUP_LINK
-from pykvd.store.archive.names import History
+from pykvd.store.archive.names import Timeline
 
 
 class LinkKind(StrEnum):
-    """What a link says about the store of the later history."""
+    """What a link says about the store of the later timeline."""
 
     RESTORED = "restored"
     """It was restored from this archive."""
@@ -28,7 +28,7 @@ class LinkKind(StrEnum):
     BEHIND = "behind"
     """It was started on an older copy of the earlier store."""
     SPLIT = "split"
-    """It left the earlier history, because another store wrote there too, or met its clone."""
+    """It left the earlier timeline, because another store wrote there too, or met its clone."""
     RETIRED = "retired"
     """The user has put it in the place of the earlier store."""
     CONTINUED = "continued"
@@ -36,7 +36,7 @@ class LinkKind(StrEnum):
     SAME_SERVER = "members"
     """It is the same server as the earlier store: by its IDs, or beside RESTORED by --if-missing.
 
-    Without an earlier history the link only records its `bootstrap_id`.
+    Without an earlier timeline the link only records its `bootstrap_id`.
     """
     PRUNING_POSTPONED = "postponed"
     """It has waited since `time_ns` to prune, and stopped. The next leader removes this link."""
@@ -51,21 +51,21 @@ _LINK = re.compile(
 
 
 class Link(NamedTuple):
-    """A fact about the histories with the numbers `earlier`, which may be 0, and `later`."""
+    """A fact about the timelines with the numbers `earlier`, which may be 0, and `later`."""
 
     kind: LinkKind
     earlier: int
     later: int
     end: tuple[int, int]
-    """The `Name.order` with which the earlier history ended then."""
+    """The `Name.order` with which the earlier timeline ended then."""
     time_ns: int
     bootstrap_id: int = 0
     """The cluster ID that follows from the later store's members, as at a start without data."""
 
-    def path_in(self, history: History) -> str:
-        """Its path in the directory of a history."""
+    def path_in(self, timeline: Timeline) -> str:
+        """Its path in the directory of a timeline."""
         return (
-            f"{history}/link-{BACKUP_LINK}-{self.kind}-{self.earlier:08x}-{self.later:08x}"
+            f"{timeline}/link-{BACKUP_LINK}-{self.kind}-{self.earlier:08x}-{self.later:08x}"
             f"-{self.end[0]}-{self.end[1]}-{self.time_ns}-{self.bootstrap_id:016x}"
         )
 
@@ -73,7 +73,7 @@ class Link(NamedTuple):
     def parse(cls, path: str) -> "Link | None":
         """Parse a path in the archive; None if it is not a link of a known format."""
         directory, _, rest = path.rpartition("/")
-        if not (History.parse(directory) and (found := _LINK.fullmatch(rest))):
+        if not (Timeline.parse(directory) and (found := _LINK.fullmatch(rest))):
             return None
         earlier, later, bootstrap_id = (int(each, 16) for each in found.group(2, 3, 7))
         position, label, time_ns = map(int, found.group(4, 5, 6))

@@ -2,7 +2,7 @@
 
     FORMAT-CLUSTER-NUMBER/LAST-KIND-FIRST-SINCE-UNTIL-CRC-WRITER-START-TERM.INDEX-PARENT-IDENTITY
 
-The directory is a *history*: the states of one cluster with one identity, in the order of its Raft
+The directory is a *timeline*: the states of one cluster with one identity, in the order of its Raft
 log. An object leads from the state after entry START, where its predecessor ends, to the state
 after entry INDEX. Times are only labels. WRITER is random, so that two members never write the same
 object.
@@ -19,7 +19,7 @@ from pykvd.store.archive import FORMAT
 
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 _NS = 10**9
-_HISTORY = re.compile(r"([0-9]{1,9})-([0-9a-f]{16})-([0-9a-f]{8})")
+_TIMELINE = re.compile(r"([0-9]{1,9})-([0-9a-f]{16})-([0-9a-f]{8})")
 _TIME = r"([0-9]{8}T[0-9]{9}(?:[0-9]{6})?)Z"
 _OBJECT = re.compile(
     rf"([0-9]{{20}})-(snapshot|log)-([0-9]{{1,20}})-{_TIME}-{_TIME}-([0-9a-f]{{8}})-([0-9a-f]{{8}})"
@@ -36,7 +36,7 @@ class ObjectKind(StrEnum):
     """The changes that lead from revision `first` to `last`."""
 
 
-class History(NamedTuple):
+class Timeline(NamedTuple):
     """The successive states of a cluster.
 
     `number` is the beginning of `identity`. It is random in format 1, which has no identity, and
@@ -57,9 +57,9 @@ class History(NamedTuple):
         return f"{self.number:08x}"
 
     @classmethod
-    def parse(cls, text: str) -> "History | None":
-        """Parse a directory's name; None if it is not that of a history."""
-        found = _HISTORY.fullmatch(text)
+    def parse(cls, text: str) -> "Timeline | None":
+        """Parse a directory's name; None if it is not that of a timeline."""
+        found = _TIMELINE.fullmatch(text)
         return cls(int(found[2], 16), int(found[3], 16), int(found[1])) if found else None
 
 
@@ -71,7 +71,7 @@ class Name(NamedTuple):
     since its previous object of that kind.
     """
 
-    history: History
+    timeline: Timeline
     kind: ObjectKind
     first: int
     last: int
@@ -86,12 +86,12 @@ class Name(NamedTuple):
     term: int = 0
     """Its term; 0 if the writer did not know it."""
     parent: int = 0
-    """The number of the history that this one follows, or 0."""
+    """The number of the timeline that this one follows, or 0."""
 
     @property
     def span(self) -> tuple[int, int]:
-        """The start and end of the object in its history: log indexes, or revisions in format 1."""
-        if self.history.format > 1:
+        """Its start and end in the timeline: log indexes, or revisions in format 1."""
+        if self.timeline.format > 1:
             return self.start, self.end
         return self.first if self.kind is ObjectKind.LOG else self.last, self.last
 
@@ -101,33 +101,33 @@ class Name(NamedTuple):
         return self.span[1], self.until
 
     def __str__(self) -> str:
-        is_old = self.history.format == 1
+        is_old = self.timeline.format == 1
         since, until = (_format_time(each, 3 if is_old else 9) for each in (self.since, self.until))
         text = (
-            f"{self.history}/{self.last:020d}-{self.kind}-{self.first}-{since}-{until}"
+            f"{self.timeline}/{self.last:020d}-{self.kind}-{self.first}-{since}-{until}"
             f"-{self.crc:08x}-{self.writer:08x}"
         )
-        more = f"-{self.start}-{self.term}.{self.end}-{self.parent:08x}-{self.history.identity}"
+        more = f"-{self.start}-{self.term}.{self.end}-{self.parent:08x}-{self.timeline.identity}"
         return text if is_old else text + more
 
     @classmethod
     def parse(cls, text: str) -> "Name | None":
         """Parse a path in the archive; None if it is not an object of a known format."""
         directory, _, rest = text.rpartition("/")
-        history, found = History.parse(directory), _OBJECT.fullmatch(rest)
-        if history is None or found is None:
+        timeline, found = Timeline.parse(directory), _OBJECT.fullmatch(rest)
+        if timeline is None or found is None:
             return None
         last, kind, first, since, until, crc, writer, start, term, end, parent, identity = (
             found.groups("")
         )
-        if history.format != (FORMAT if identity else 1):
+        if timeline.format != (FORMAT if identity else 1):
             return None
         try:
             times = _parse_time(since), _parse_time(until)
         except ValueError:
             return None
         name = cls(
-            history._replace(identity=identity),
+            timeline._replace(identity=identity),
             *(
                 ObjectKind(kind),
                 int(first),

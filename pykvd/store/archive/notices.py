@@ -1,13 +1,13 @@
-"""What the log, the doctor and `backup verify` say about histories that need a decision."""
+"""What the log, the doctor and `backup verify` say about timelines that need a decision."""
 
 import shlex
 from collections.abc import Sequence
 from typing import NamedTuple
 
 from pykvd.store.archive.catalog import Catalog
-from pykvd.store.archive.history import RestorableHistory
+from pykvd.store.archive.timeline import RestorableTimeline
 
-#: A notice names at most this many unpruned histories, the newest.
+#: A notice names at most this many unpruned timelines, the newest.
 KEPT_MAX = 10
 
 
@@ -22,13 +22,13 @@ class Notice(NamedTuple):
 
 def of_loss(
     catalog: Catalog,
-    history: RestorableHistory,
-    lost: Sequence[RestorableHistory],
+    timeline: RestorableTimeline,
+    lost: Sequence[RestorableTimeline],
     place: str,
     *,
     has_keys: bool,
 ) -> Notice | None:
-    """That the store of a history lacks what the `lost` ones hold; None if there are none."""
+    """That the store of a timeline lacks what the `lost` ones hold; None if there are none."""
     if not lost:
         return None
     restores = " or ".join(
@@ -36,58 +36,58 @@ def of_loss(
         f"--replace --data-dir DIR{' --key-file FILE' * has_keys}`"
         for each in lost
     )
-    # A store that was restored from a lost history may be a rehearsal, or have taken over.
-    restored = (e for e in catalog.succession.successors(lost) if e not in (*lost, history))
+    # A store that was restored from a lost timeline may be a rehearsal, or have taken over.
+    restored = (e for e in catalog.succession.successors(lost) if e not in (*lost, timeline))
     if_gone = "".join(
-        f"; if the store of {history.id.short} is gone, run {_retire(each, [history], place)}"
+        f"; if the store of {timeline.id.short} is gone, run {_retire(each, [timeline], place)}"
         for each in restored
     )
-    origin = catalog.succession.origin(history).replace("restored", "was restored")
+    origin = catalog.succession.origin(timeline).replace("restored", "was restored")
     return Notice(
-        f"the store of timeline {history.id.short} {origin}, and lacks "
+        f"the store of timeline {timeline.id.short} {origin}, and lacks "
         f"the data of timeline {' and '.join(map(catalog.describe, lost))}",
         "if the store that wrote the data still runs, this report ends at its next check; "
         "if it was a clone or a rehearsal, restore nothing and accept the loss; "
         "to restore them, stop the server and run (in a cluster on all members, each with its "
         f"--name, --initial-cluster and --initial-advertise-peer-urls) {restores}, "
         "which sets the present data aside; to accept the loss, run "
-        f"{_retire(history, lost, place)}{if_gone}",
+        f"{_retire(timeline, lost, place)}{if_gone}",
     )
 
 
-def of_kept(catalog: Catalog, history: RestorableHistory, place: str) -> Notice | None:
-    """That the store of a history leaves related ones unpruned; None if there are none."""
+def of_kept(catalog: Catalog, timeline: RestorableTimeline, place: str) -> Notice | None:
+    """That the store of a timeline leaves related ones unpruned; None if there are none."""
     succession = catalog.succession
-    kept = succession.kept(history)
+    kept = succession.kept(timeline)
     current = succession.current()
     rivals = [each for each in current if each in kept]
-    if rivals and history in current and succession.is_deployment(history):
-        return _of_overlap(catalog, history, rivals, place)
+    if rivals and timeline in current and succession.is_deployment(timeline):
+        return _of_overlap(catalog, timeline, rivals, place)
     if not kept:
         return None
     shown = kept[-KEPT_MAX:]
     more = f" and {len(kept) - len(shown)} older ones" if shown != kept else ""
     return Notice(
-        f"the retention policy of timeline {history.id.short} skips timelines that may be in use: "
+        f"the retention policy of timeline {timeline.id.short} skips timelines that may be in use: "
         f"{' and '.join(map(catalog.describe, shown))}{more}",
-        f"if their store is permanently gone, run {_retire(history, shown, place)}",
+        f"if their store is permanently gone, run {_retire(timeline, shown, place)}",
     )
 
 
 def _of_overlap(
-    catalog: Catalog, history: RestorableHistory, rivals: Sequence[RestorableHistory], place: str
+    catalog: Catalog, timeline: RestorableTimeline, rivals: Sequence[RestorableTimeline], place: str
 ) -> Notice:
     return Notice(
         "the next restore with --if-missing will fail, because another store has run beside that "
-        f"of timeline {history.id.short}: {' and '.join(map(catalog.describe, rivals))}",
+        f"of timeline {timeline.id.short}: {' and '.join(map(catalog.describe, rivals))}",
         "this store lacks whatever the other wrote meanwhile, which `pykvctl backup restore` with "
         "--timeline and --into can copy; once the other store is permanently gone, run "
-        f"{_retire(history, rivals, place)}; always stop the old server before the restore",
+        f"{_retire(timeline, rivals, place)}; always stop the old server before the restore",
         blocks_start=True,
     )
 
 
-def _retire(successor: RestorableHistory, others: Sequence[RestorableHistory], place: str) -> str:
+def _retire(successor: RestorableTimeline, others: Sequence[RestorableTimeline], place: str) -> str:
     return " and ".join(
         f"`pykvctl backup retire {shlex.quote(place)} --timeline {each.id.short} "
         f"--successor {successor.id.short}`"

@@ -12,7 +12,7 @@ from typing import Any
 from pykvd.common.files.oserrors import reason
 from pykvd.store.archive import ArchiveError, MissingError, StoreError
 from pykvd.store.archive.credentials import hide_credentials
-from pykvd.store.archive.names import History
+from pykvd.store.archive.names import Timeline
 from pykvd.store.archive.stores import Data
 
 #: The part size of an upload; S3 allows 10,000 parts, which makes 80 GB.
@@ -117,7 +117,7 @@ class ObjectStore:
                 if directory:
                     raise
                 directories = self._library.list_with_delimiter(self._store)["common_prefixes"]
-                for each in filter(History.parse, directories):
+                for each in filter(Timeline.parse, directories):
                     yield from (item for item in self._list(each, "") if item[0] not in listed)
 
     def _list(self, directory: str, after: str) -> Iterator[tuple[str, int]]:

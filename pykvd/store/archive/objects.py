@@ -13,11 +13,11 @@ from pykvd.store.archive import ArchiveError, NewerArchiveError, StoreError, Wro
 from pykvd.store.archive.catalog import Catalog
 from pykvd.store.archive.changes import Changes
 from pykvd.store.archive.container import damaged, pack, read_keys, unpack
-from pykvd.store.archive.history import Archived
 from pykvd.store.archive.links import Link
-from pykvd.store.archive.names import History, Name
+from pykvd.store.archive.names import Name, Timeline
 from pykvd.store.archive.object_store import ObjectStore
 from pykvd.store.archive.stores import Data, DirectoryStore, Store
+from pykvd.store.archive.timeline import Archived
 
 T = TypeVar("T")
 
@@ -72,14 +72,16 @@ class Archive:
         self.progress += 1
 
     def catalog(self, since: Name | None = None) -> Catalog:
-        """List all objects, or a history's from one object's revision on. Raises StoreError."""
-        return self._list(str(since.history), f"{since.last:020d}") if since else self._list("", "")
+        """List all objects, or a timeline's from one object's revision on. Raises StoreError."""
+        return (
+            self._list(str(since.timeline), f"{since.last:020d}") if since else self._list("", "")
+        )
 
-    def relist(self, catalog: Catalog, history: History) -> Catalog:
-        """Bring one history of a catalog up to date, from its last snapshot. Raises StoreError."""
-        old = catalog.history(history)
+    def relist(self, catalog: Catalog, timeline: Timeline) -> Catalog:
+        """Bring one timeline of a catalog up to date, from its last snapshot. Raises StoreError."""
+        old = catalog.timeline(timeline)
         revision = old.snapshots[-1].name.last if old and old.snapshots else 0
-        return catalog.with_end(history, revision, self._list(str(history), f"{revision:020d}"))
+        return catalog.with_end(timeline, revision, self._list(str(timeline), f"{revision:020d}"))
 
     def _list(self, directory: str, after: str) -> Catalog:
         listing = list(self._progressing(self._store.list(directory, after)))
@@ -117,7 +119,7 @@ class Archive:
     def write(self, name: Name, content: Iterable[bytes], *, compress: bool = True) -> int:
         """Write an object; returns its size. Raises StoreError."""
         path, key = str(name), self._keys[0] if self._keys else None
-        packed = pack(content, path, key, compress=compress, version=name.history.format)
+        packed = pack(content, path, key, compress=compress, version=name.timeline.format)
         return self._upload(path, packed)
 
     def _upload(self, path: str, pieces: Iterable[Data]) -> int:
@@ -132,22 +134,22 @@ class Archive:
             self.progress += 1
             self._uploading.pop(path, None)
 
-    def write_link(self, link: Link, history: History) -> None:
-        """Put a link into the directory of a history. Raises StoreError."""
-        self._upload(link.path_in(history), [b"\n"])
+    def write_link(self, link: Link, timeline: Timeline) -> None:
+        """Put a link into the directory of a timeline. Raises StoreError."""
+        self._upload(link.path_in(timeline), [b"\n"])
 
-    def remove_links(self, links: Sequence[Link], history: History) -> list[Link]:
-        """Take links out of a history's directory; returns those that are gone.
+    def remove_links(self, links: Sequence[Link], timeline: Timeline) -> list[Link]:
+        """Take links out of a timeline's directory; returns those that are gone.
 
         If the first is locked, the others are not tried. Raises StoreError.
         """
-        first, *others = (each.path_in(history) for each in links)
+        first, *others = (each.path_in(timeline) for each in links)
         locked = self._store.delete([first])
         if locked:
             return []
         if others:
             locked = self._store.delete(others)
-        return [each for each in links if each.path_in(history) not in locked]
+        return [each for each in links if each.path_in(timeline) not in locked]
 
     def remove(self, objects: Sequence[Archived]) -> list[Archived]:
         """Remove objects; returns those that are gone, not locked ones. Raises StoreError."""
@@ -167,7 +169,7 @@ def read_log(archive: Archive, name: Name) -> Changes:
 def decode_log(name: Name, content: Iterable[bytes]) -> Changes:
     """As `read_log`, from what `Archive.read` yields."""
     try:
-        return Changes.decode(b"".join(content), name.history.format)
+        return Changes.decode(b"".join(content), name.timeline.format)
     except ValueError:
         raise BadObjectError(name, str(damaged(str(name)))) from None
 

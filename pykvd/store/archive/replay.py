@@ -4,8 +4,8 @@ from collections.abc import Iterable
 from typing import NamedTuple
 
 from pykvd.store.archive.changes import Changes, TableChange, sampled_revision
-from pykvd.store.archive.history import RestorePlan
 from pykvd.store.archive.names import Name
+from pykvd.store.archive.timeline import RestorePlan
 from pykvd.store.mvcc.tables import TIME_TABLE
 
 Entries = dict[tuple[str, bytes], bytes | None]

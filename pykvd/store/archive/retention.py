@@ -10,9 +10,9 @@ from itertools import accumulate, pairwise, takewhile, zip_longest
 from statistics import median_low
 
 from pykvd.config.backup import Keep
-from pykvd.store.archive.history import Archived, RestorableHistory
 from pykvd.store.archive.names import Name
 from pykvd.store.archive.succession import Succession
+from pykvd.store.archive.timeline import Archived, RestorableTimeline
 
 _NS = 10**9
 _HOUR_NS = 3600 * _NS
@@ -25,7 +25,7 @@ _INTERVALS = 8
 
 def to_remove_by_store(
     succession: Succession,
-    history: RestorableHistory,
+    timeline: RestorableTimeline,
     keep: Keep,
     now_ns: int,
     *,
@@ -33,31 +33,31 @@ def to_remove_by_store(
     every_ns: int,
     waited_ns: int,
 ) -> list[Archived]:
-    """As `to_remove`, for the store of a history: nothing that a running store may have written.
+    """As `to_remove`, for the store of a timeline: nothing that a running store may have written.
 
     A retired store gets the kept time, and at least `answer_ns`, to show that it still runs.
     """
-    shared = succession.shared_until(history)
+    shared = succession.shared_until(timeline)
     retired_until = now_ns - max(keep.seconds * _NS, answer_ns)
-    histories = succession.prunable(history, retired_until)
+    timelines = succession.prunable(timeline, retired_until)
     absorbed = succession.absorbed()
     old = to_remove(
-        histories, keep, now_ns, every_ns=every_ns, waited_ns=waited_ns, absorbed=absorbed
+        timelines, keep, now_ns, every_ns=every_ns, waited_ns=waited_ns, absorbed=absorbed
     )
-    if shared:  # then the retired histories are the copy's past too
-        return [e for e in old if e.name.history == history.id and e.name.order > shared]
-    spared = {each.id for each in succession.spared(history, retired_until)}
-    return [each for each in old if each.name.history not in spared]
+    if shared:  # then the retired timelines are the copy's past too
+        return [e for e in old if e.name.timeline == timeline.id and e.name.order > shared]
+    spared = {each.id for each in succession.spared(timeline, retired_until)}
+    return [each for each in old if each.name.timeline not in spared]
 
 
 def to_remove(
-    lineage: Sequence[RestorableHistory],
+    lineage: Sequence[RestorableTimeline],
     keep: Keep,
     now_ns: int,
     *,
     every_ns: int = 0,
     waited_ns: int = 0,
-    absorbed: Container[RestorableHistory] = (),
+    absorbed: Container[RestorableTimeline] = (),
 ) -> list[Archived]:
     """The objects of a lineage that `keep` does not keep, the oldest first.
 
@@ -65,7 +65,7 @@ def to_remove(
     identity that is not `absorbed`. `every_ns` is the interval of snapshots; `waited_ns` is the
     time since the last one, by a monotonic clock.
     """
-    snapshots = [each.name for history in lineage for each in history.snapshots]
+    snapshots = [each.name for timeline in lineage for each in timeline.snapshots]
     intervals = [max(0, later.until - each.until) for each, later in pairwise(snapshots)]
     usual = every_ns or median_low(intervals[-_INTERVALS:] or [0])
     ages = _ages(snapshots, now_ns, usual, waited_ns)
@@ -81,17 +81,17 @@ def to_remove(
     ):
         kept.update(_last_of_periods(snapshots, base, now_ns, usual, length, count))
     found: list[Archived] = []
-    for history in lineage:
-        if history.id == base.history:
-            return found + _before(history, base, kept)
-        is_last_state = history.id.format > 1 and history.snapshots and history not in absorbed
-        found += _before(history, history.snapshots[-1].name if is_last_state else None, kept)
+    for timeline in lineage:
+        if timeline.id == base.timeline:
+            return found + _before(timeline, base, kept)
+        is_last_state = timeline.id.format > 1 and timeline.snapshots and timeline not in absorbed
+        found += _before(timeline, timeline.snapshots[-1].name if is_last_state else None, kept)
     return found
 
 
-def _before(history: RestorableHistory, base: Name | None, kept: set[Name]) -> list[Archived]:
+def _before(timeline: RestorableTimeline, base: Name | None, kept: set[Name]) -> list[Archived]:
     """The objects that a restore from `base` does not need; all of them if `base` is None."""
-    old = takewhile(lambda each: each.name != base, history.objects)
+    old = takewhile(lambda each: each.name != base, timeline.objects)
     return [each for each in old if each.name not in kept]
 
 

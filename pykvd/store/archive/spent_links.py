@@ -1,4 +1,4 @@
-"""Removes the links of histories that were absorbed and have no object left.
+"""Removes the links of timelines that were absorbed and have no object left.
 
 Say A keeps a weekly snapshot, B has absorbed A and is pruned, and C has absorbed B. Then a link
 from A to C replaces that from A to B. `Succession` reads the archive alike before, during and after
@@ -6,26 +6,26 @@ that change, so it may stop anywhere.
 """
 
 from pykvd.store.archive.catalog import Catalog
-from pykvd.store.archive.history import RestorableHistory
-from pykvd.store.archive.names import History
+from pykvd.store.archive.names import Timeline
 from pykvd.store.archive.objects import Archive
+from pykvd.store.archive.timeline import RestorableTimeline
 
 
-def remove_spent_links(archive: Archive, catalog: Catalog, own: RestorableHistory) -> None:
-    """Do so for the past of one history; `catalog` is the whole archive's. Raises StoreError."""
-    if catalog.unreadable:  # such a history only seems to have no object
+def remove_spent_links(archive: Archive, catalog: Catalog, own: RestorableTimeline) -> None:
+    """Do so for the past of one timeline; `catalog` is the whole archive's. Raises StoreError."""
+    if catalog.unreadable:  # such a timeline only seems to have no object
         return
     succession = catalog.succession
-    present = {each.id.number: each.id for each in catalog.histories}
+    present = {each.id.number: each.id for each in catalog.timelines}
     prunable = {each.id.number for each in succession.prunable(own)}
     gone = {number for number, heirs in succession.heirs.items() if prunable.issuperset(heirs)}
     inherited = {
         e for link in catalog.links if link.later in gone for e in succession.inherited(link)
     }
     for link in sorted(inherited):
-        for history in filter(None, map(present.get, (link.later, link.earlier))):
-            if link.path_in(history) not in catalog.link_files:
-                archive.write_link(link, history)
+        for timeline in filter(None, map(present.get, (link.later, link.earlier))):
+            if link.path_in(timeline) not in catalog.link_files:
+                archive.write_link(link, timeline)
     # The oldest first: the newer links lead to them.
     spent = sorted(
         (link.time_ns, path)
@@ -37,6 +37,6 @@ def remove_spent_links(archive: Archive, catalog: Catalog, own: RestorableHistor
 
 
 def _directory(path: str) -> int:
-    history = History.parse(path.rpartition("/")[0])
-    assert history
-    return history.number
+    timeline = Timeline.parse(path.rpartition("/")[0])
+    assert timeline
+    return timeline.number

@@ -19,8 +19,8 @@ from itertools import groupby, pairwise
 from math import inf
 from typing import NamedTuple
 
-from pykvd.store.archive.history import Lineage, Run
 from pykvd.store.archive.names import Name, ObjectKind
+from pykvd.store.archive.timeline import Lineage, Run
 from pykvd.store.mvcc.timeline import RESOLUTION_NS, TOLERANCE_NS
 
 #: Successive labels that differ by at most this count as one clock's, even in different terms.
@@ -41,11 +41,11 @@ def periods_of(lineage: Lineage, now_ns: int) -> dict[Name, Period]:
     times = trusted(lineage, now_ns)
     disputed = list(_disputed(times))
     periods = {}
-    for history in lineage:
-        previous = {b.name: a.name for run in history.runs for a, b in pairwise(run)}
-        starts = {run[0].name: _start_of(run, times) for run in history.runs}
+    for timeline in lineage:
+        previous = {b.name: a.name for run in timeline.runs for a, b in pairwise(run)}
+        starts = {run[0].name: _start_of(run, times) for run in timeline.runs}
         marked_from = inf  # the first position of the marked logs that end here or later
-        for name, _ in reversed(history.objects):
+        for name, _ in reversed(timeline.objects):
             if name.kind is ObjectKind.LOG and not 0 < name.since <= name.until + TOLERANCE_NS:
                 marked_from = min(marked_from, name.span[0])
             before = previous.get(name, name)
@@ -88,7 +88,7 @@ def _disputed(times: dict[Name, int | None]) -> Iterator[tuple[int, int]]:
 
 def trusted(lineage: Lineage, now_ns: int) -> dict[Name, int | None]:
     """The label of each object, in order; None unless it is among the most that ascend."""
-    names = [each.name for history in lineage for each in history.objects]
+    names = [each.name for timeline in lineage for each in timeline.objects]
     times: list[int] = []
     for name in names:
         # Members' clocks differ, so a label slightly before the previous one is raised to it.

@@ -41,7 +41,7 @@ _U64 = Struct(">Q")
 _VAGUE = 1 << 63
 
 
-class Timeline:
+class RevisionTimes:
     """Samples in the order of revisions, and except for the breaks also of time."""
 
     def __init__(self) -> None:

@@ -46,7 +46,7 @@ def write(cluster, count: int, *, compacts: bool = False) -> int:
 def wait_archived(place: Path, revision: int) -> None:
     def ends() -> list[int]:
         # A new cluster may write format 1 until its level rises.
-        histories = Archive.open(str(place)).catalog().histories
+        histories = Archive.open(str(place)).catalog().timelines
         return [each.newest.last for each in histories if each.id.identity]
 
     wait_until(lambda: place.exists() and revision in ends(), "the archive", 60)

@@ -47,7 +47,7 @@ class Backups:
         archive = Archive.open(self.place)
 
         def holds() -> bool:
-            return any(history.newest.last >= revision for history in archive.catalog().histories)
+            return any(history.newest.last >= revision for history in archive.catalog().timelines)
 
         wait_until(holds, "the archive")
         return revision

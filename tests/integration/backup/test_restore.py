@@ -48,7 +48,7 @@ class Site:
 
     def archived(self, revision: int) -> int:
         archive = Archive.open(self.place)
-        wait_until(lambda: archive.catalog().histories[-1].newest.last >= revision, "the archive")
+        wait_until(lambda: archive.catalog().timelines[-1].newest.last >= revision, "the archive")
         return revision
 
     def restore(self, name: str, member: dict[str, str] | None = None, **moment: Any) -> Restored:
@@ -113,14 +113,14 @@ def test_every_restore_begins_beyond_all_revisions_before(site: Site) -> None:
     assert site.restore("three", three, revision=6).bumped_to == 2 * BUMP_REVISION + 6
     # Had the members of that cluster begun to archive, a late one would get another revision.
     archive = Archive.open(site.place)
-    name = archive.catalog().histories[-1].snapshots[0].name
+    name = archive.catalog().timelines[-1].snapshots[0].name
     members = parse_members(three["initial_cluster"])
-    history = name.history._replace(
+    history = name.timeline._replace(
         cluster_id=new_cluster("a", members, "etcd-cluster").identity.cluster_id, number=7
     )
     begun = 2 * BUMP_REVISION + 6
-    archive.write(name._replace(history=history, first=begun, last=begun), [b""])
-    source = archive.catalog().histories[0].id.short
+    archive.write(name._replace(timeline=history, first=begun, last=begun), [b""])
+    source = archive.catalog().timelines[0].id.short
     with pytest.raises(ArchiveError, match=f"late member of it add --bump-revision {begun - 6}"):
         site.restore("four", three, revision=6, history=source)
     late = site.restore("four", three, revision=6, history=source, bump_revision=begun - 6)

@@ -234,7 +234,7 @@ def test_a_backup_has_the_quotas_of_its_moment(server, client, place, tmp_path):
     client.quotas.set("a", max_keys=1)
     client.quotas.delete("b")
     last = client.put("c", "v").revision
-    histories = lambda: Archive.open(str(place)).catalog().histories  # noqa: E731
+    histories = lambda: Archive.open(str(place)).catalog().timelines  # noqa: E731
     wait_until(lambda: any(history.newest.last >= last for history in histories()), "the archive")
     restore = "backup", "restore", place, "--revision", moment
     with restored(server, tmp_path, *restore) as other:

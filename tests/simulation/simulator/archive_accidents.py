@@ -157,7 +157,7 @@ class Server:
     @property
     def timeline(self):
         """The one that it has written to last."""
-        return [name.history.short for name, by in self.site.writers.items() if by is self][-1]
+        return [name.timeline.short for name, by in self.site.writers.items() if by is self][-1]
 
 
 class Site:
@@ -400,8 +400,8 @@ class Site:
 
     def check(self):
         assert not self.violations, self.violations[0]
-        for history in {name.history for name in self.writers}:
-            writers = (by for name, by in self.writers.items() if name.history == history)
+        for history in {name.timeline for name in self.writers}:
+            writers = (by for name, by in self.writers.items() if name.timeline == history)
             assert len([*groupby(writers)]) <= 2, "two stores go on in one timeline"
         recent = [each for each in self._moments if time.time_ns() - each[0] < KEEP * 10**9]
         for at, value in [*recent, (None, self._moments[-1][1])]:
@@ -421,7 +421,7 @@ class Site:
     def check_retention(self):
         self.wait(KEEP + 3 * EVERY)
         assert not backup.verify(self.place).problems
-        left = Counter(name.history.short for name in self.writers if name.kind == "snapshot")
+        left = Counter(name.timeline.short for name in self.writers if name.kind == "snapshot")
         assert left.pop(self.production.timeline) <= KEEP / EVERY + 3
         assert set(left.values()) <= {1}, f"retired timelines are not pruned: {left}"
         directories = {each.name[-8:] for each in self.place.iterdir()}

@@ -79,7 +79,7 @@ class SlowWorld(ArchiveWorld):
         if self.healed:
             return
         self.scheduler.after(0.5, self._look)
-        ends = (run[-1].name.until for each in self.catalog().histories for run in each.runs)
+        ends = (run[-1].name.until for each in self.catalog().timelines for run in each.runs)
         age = (self.now_ns - max(ends, default=0)) / SECOND
         if age <= CAUGHT_UP_SECONDS < self.scheduler.now - self._event_at:
             self.caught_up = True

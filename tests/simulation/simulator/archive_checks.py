@@ -32,7 +32,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
 
     from pykvd.store.archive.catalog import Catalog
-    from pykvd.store.archive.history import Lineage, RestorableHistory, Stretch
+    from pykvd.store.archive.timeline import Lineage, RestorableTimeline, Stretch
     from tests.simulation.simulator.archive_world import ArchiveWorld
 
 SETTLE_SECONDS = 5.0
@@ -58,32 +58,32 @@ class Restores:
         world = self._world
         recent = self._model.during(world.now_ns - int(SETTLE_SECONDS * SECOND), world.now_ns)
         own = world.catalog(self._now_ns)
-        moments = [Moment(history=each[-1].id.short) for each in own.lineages()]
+        moments = [Moment(timeline=each[-1].id.short) for each in own.lineages()]
         found = [self._restore(own, each) for each in moments]
         guessed = self._restore(self._archive.catalog(), Moment())
         if not any(_among(each, recent) for each in found) or (
             guessed and not _among(guessed, recent)
         ):
             raise Violation(f"the newest restore is {guessed or found}, not {recent[0]} or later")
-        # Two leaders may each begin a history of format 1, and nothing in them says so.
-        is_forked = sum(each.id.format == 1 for each in own.histories) > 1
-        is_forked |= self._is_unlinked(own.histories)
+        # Two leaders may each begin a timeline of format 1, and nothing in them says so.
+        is_forked = sum(each.id.format == 1 for each in own.timelines) > 1
+        is_forked |= self._is_unlinked(own.timelines)
         if len(moments) > 1 and not (world.plan.disaster or is_forked):
             raise Violation("the cluster has several histories")
 
-    def _is_unlinked(self, histories: Sequence[RestorableHistory]) -> bool:
+    def _is_unlinked(self, timelines: Sequence[RestorableTimeline]) -> bool:
         """Whether format 2 followed format 1 without proof, and a wrong label speaks against it."""
-        ends = [each.newest if each.id.format == 1 else each.oldest for each in histories]
-        is_upgraded = {each.id.format for each in histories} == {1, 2}
+        ends = [each.newest if each.id.format == 1 else each.oldest for each in timelines]
+        is_upgraded = {each.id.format for each in timelines} == {1, 2}
         is_wrong = not all(self._store.written[str(each)].is_right for each in ends)
-        numbers = {each.id.number for each in histories}
-        return is_upgraded and is_wrong and not any(each.parent in numbers for each in histories)
+        numbers = {each.id.number for each in timelines}
+        return is_upgraded and is_wrong and not any(each.parent in numbers for each in timelines)
 
     def check_moments(self) -> None:
         """Restore the newest state, some revisions and some times of each lineage."""
         surveyed = survey(self._archive, self._world.catalog(self._now_ns))[0]
         for lineage in surveyed.lineages():
-            names = {name for history in lineage for name, _ in history.objects}
+            names = {name for timeline in lineage for name, _ in timeline.objects}
             catalog, promised = (
                 self._world.catalog(self._now_ns).within(names),
                 surveyed.restorable(lineage),
@@ -134,19 +134,19 @@ class Restores:
         advice = _ADVICE.search(error)
         if not advice or hops > bool(self._store.damaged):
             raise Violation(f"the refusal of {moment} names nothing that works: {error}")
-        if (named := (int(advice[1]), moment.history)) not in self._followed or hops:
+        if (named := (int(advice[1]), moment.timeline)) not in self._followed or hops:
             self._followed.add(named)
             hops += 2 if "; without it, " in error else 1
-            self._restore(catalog, Moment(named[0], history=moment.history), hops)
+            self._restore(catalog, Moment(named[0], timeline=moment.timeline), hops)
 
-    def _reach(self, history: RestorableHistory) -> list[tuple[Name, Name]]:
+    def _reach(self, timeline: RestorableTimeline) -> list[tuple[Name, Name]]:
         """Each whole snapshot, and the last object to which whole logs lead from it."""
         damaged = self._store.damaged
-        names = [each.name for each in history.objects]
-        if history.id.format == 1 and damaged & {*map(str, names)}:
+        names = [each.name for each in timeline.objects]
+        if timeline.id.format == 1 and damaged & {*map(str, names)}:
             return []  # its names do not say what a damaged object is needed for
         found = []
-        for base in (e.name for e in history.snapshots if str(e.name) not in damaged):
+        for base in (e.name for e in timeline.snapshots if str(e.name) not in damaged):
             end = base
             for name in names[names.index(base) :]:
                 is_whole = name.kind is ObjectKind.SNAPSHOT or str(name) not in damaged
@@ -157,19 +157,19 @@ class Restores:
     def _whole_revisions(self, lineage: Lineage) -> set[int]:
         """Those whose objects are whole. Inside a new leader's first log, format 1 lacks tables."""
         found: set[int] = set()
-        for history in lineage:
-            own = {r for base, end in self._reach(history) for r in range(base.last, end.last + 1)}
-            for name, _ in history.logs if own and history.id.format == 1 else ():
+        for timeline in lineage:
+            own = {r for base, end in self._reach(timeline) for r in range(base.last, end.last + 1)}
+            for name, _ in timeline.logs if own and timeline.id.format == 1 else ():
                 if read_log(self._archive, name).complete:
                     own -= {*range(name.first + 1, name.last)}
             found |= own
         return found
 
-    def _check_latest(self, catalog: Catalog, history: RestorableHistory) -> None:
+    def _check_latest(self, catalog: Catalog, timeline: RestorableTimeline) -> None:
         found = self._restore(catalog, Moment())
-        if found and found.revision != history.newest.last:
-            raise Violation(f"the newest state is {found}, not revision {history.newest.last}")
-        if not found and any(end == history.newest for _, end in self._reach(history)):
+        if found and found.revision != timeline.newest.last:
+            raise Violation(f"the newest state is {found}, not revision {timeline.newest.last}")
+        if not found and any(end == timeline.newest for _, end in self._reach(timeline)):
             raise Violation("the newest state is refused, although its objects are whole")
 
     def _check_revisions(self, catalog: Catalog, lineage: Lineage, promised: list[Stretch]) -> None:
@@ -188,15 +188,15 @@ class Restores:
                 raise Violation(f"revision {revision} gives {found}, not {allowed[-1]}")
 
     def _is_in_a_fork(self, catalog: Catalog, revision: int) -> bool:
-        """Whether --timeline restores it: two histories of format 1 may be of two clusters."""
-        forks = [each.id.short for each in catalog.histories if each.id.format == 1]
-        moments = (Moment(revision, history=each) for each in forks)
+        """Whether --timeline restores it: two timelines of format 1 may be of two clusters."""
+        forks = [each.id.short for each in catalog.timelines if each.id.format == 1]
+        moments = (Moment(revision, timeline=each) for each in forks)
         return len(forks) > 1 and any(self._restore(catalog, each) for each in moments)
 
     def _check_times(self, catalog: Catalog, lineage: Lineage, promised: list[Stretch]) -> None:
         world, rng = self._world, self._rng
         errors = sorted(world.jumping.errors)
-        labels = [each.name.until for history in lineage for each in history.objects]
+        labels = [each.name.until for timeline in lineage for each in timeline.objects]
         by_names = catalog.stretches() if self._store.damaged else []
         for _ in range(MOMENTS):
             at = right_time(rng.uniform(0.0, min(world.scheduler.now, world.plan.seconds + 3)))
@@ -233,27 +233,27 @@ class Restores:
 
     def _check_covered_times(self, catalog: Catalog, lineage: Lineage) -> None:
         """With right clocks, a time between any two objects restores if whole ones lead there."""
-        # As for revisions: between simultaneous histories of format 1 the operator has to choose.
+        # As for revisions: between simultaneous timelines of format 1 the operator has to choose.
         old = [each for each in lineage if each.id.format == 1]
         is_forked = any(
             later.oldest.last < each.newest.last or later.oldest.until < each.newest.until
             for each, later in pairwise(old)
         )
-        for history in lineage:
-            chosen = catalog.only(history.id.short) if is_forked and history in old else catalog
-            covered = [self._covered(*each) for each in self._reach(history)]
+        for timeline in lineage:
+            chosen = catalog.only(timeline.id.short) if is_forked and timeline in old else catalog
+            covered = [self._covered(*each) for each in self._reach(timeline)]
             edges = {edge for each in covered for edge in (each.start, each.stop)}
-            edges |= {name.until for name, _ in history.objects}
+            edges |= {name.until for name, _ in timeline.objects}
             for since, until in pairwise(sorted(edges)):
                 at = self._rng.randrange(since, until)
                 if not any(at in each for each in covered):
                     continue
-                if any(at in each for each in self._undatable(history)):
+                if any(at in each for each in self._undatable(timeline)):
                     self._world.count("covered time that its writer could not date")
                 else:
-                    self._must_restore(chosen, at, exact=history.id.format > 1)
+                    self._must_restore(chosen, at, exact=timeline.id.format > 1)
 
-    def _undatable(self, history: RestorableHistory) -> Iterator[range]:
+    def _undatable(self, timeline: RestorableTimeline) -> Iterator[range]:
         """The times around marks that right clocks allow.
 
         A commit, or the last write before a lost majority, is as old as by a slow clock; or a
@@ -262,11 +262,11 @@ class Restores:
         """
         late = TOLERANCE_NS - SECOND
         slow = [e.revision for e in self._model.versions if 0 < e.proposed < e.applied - late]
-        names = [each.name for each in history.objects]
+        names = [each.name for each in timeline.objects]
         for position, name in enumerate(names):
             is_old = self._store.written[str(name)].error_ns < -late
             is_old |= any(name.first <= each <= name.last for each in slow)
-            if not name.since and (is_old or history.id.format == 1 or self._lost_times(name)):
+            if not name.since and (is_old or timeline.id.format == 1 or self._lost_times(name)):
                 first = sum(each.span[1] < name.span[0] for each in names)
                 labels = [each.until for each in names[max(first - 1, 0) : position + 2]]
                 yield range(min(labels), max(labels) + 1)
@@ -306,8 +306,8 @@ class Restores:
         world, store = self._world, self._store
         around = [
             (store.written[str(one)], store.written[str(other)])
-            for history in lineage
-            for run in history.runs
+            for timeline in lineage
+            for run in timeline.runs
             for (one, _), (other, _) in pairwise(run)
             if one.until <= at <= other.until
         ]

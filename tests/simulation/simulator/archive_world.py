@@ -21,14 +21,14 @@ from pykvd.cluster.archiver import (
     archive_writer,
     archiver,
     change_journal,
-    own_history,
+    own_timeline,
 )
 from pykvd.config import Config
 from pykvd.server.wiring import source_of
 from pykvd.store.archive import StoreError
 from pykvd.store.archive.catalog import Catalog
 from pykvd.store.archive.links import Link
-from pykvd.store.archive.names import History, Name
+from pykvd.store.archive.names import Name, Timeline
 from pykvd.store.archive.objects import Archive
 from pykvd.store.mvcc.backend import export_spill, spool
 from pykvd.store.mvcc.timeline import TOLERANCE_NS
@@ -306,11 +306,11 @@ def archiving(*, old_format: bool = False) -> Iterator[None]:
         patch.setattr(export_spill, "READ_SHARE", 2.0)
         patch.setattr(spool, "RESERVE_BYTES", -(1 << 40))  # whatever room this machine has
         for module in (
-            (archiver, archive_formats, archive_tip, archive_writer, own_history)
+            (archiver, archive_formats, archive_tip, archive_writer, own_timeline)
             if old_format
             else ()
         ):
-            patch.setattr(module, "history_of", lambda local: History(local.cluster_id, 0, 1))
+            patch.setattr(module, "timeline_of", lambda local: Timeline(local.cluster_id, 0, 1))
         yield
 
 

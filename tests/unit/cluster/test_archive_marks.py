@@ -5,9 +5,9 @@ from unittest.mock import AsyncMock, Mock
 
 from pykvd.cluster.archiver.marks import MarkKeeper
 from pykvd.common.etcd.errors import Failure
-from pykvd.store.archive.names import History
+from pykvd.store.archive.names import Timeline
 
-HISTORY = History(1, 2, identity="cluster")
+HISTORY = Timeline(1, 2, identity="cluster")
 
 
 async def test_a_mark_that_only_a_minority_has_is_not_enough_at_a_retry(tmp_path):

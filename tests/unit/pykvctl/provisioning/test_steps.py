@@ -128,7 +128,7 @@ def test_the_timeline_of_the_replaced_cluster_is_named_and_retired(site, capfd):
     with pykvd.serve(config, data_dir=site.data, port=None) as server:
         server.client().put("k", "new")
     catalog = Archive.open(place).catalog()
-    old, new = catalog.histories
+    old, new = catalog.timelines
     assert catalog.succession.prunable(new) == [old, new]
     assert any(each.endswith(f"from timeline {old.id.short}") for each in site.said)
     assert "Read revision" in capfd.readouterr().err  # where the restore's warnings go too

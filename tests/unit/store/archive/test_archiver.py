@@ -176,7 +176,7 @@ async def test_snapshots_come_by_the_clock_and_go_by_the_retention(tmp_path: Pat
             await eventually(lambda: member.archiver.state.snapshot_age < HOUR)
             await member.archived()
             del hour
-        await eventually(lambda: len(Archive(store).catalog().histories[0].snapshots) <= 4)
+        await eventually(lambda: len(Archive(store).catalog().timelines[0].snapshots) <= 4)
         stretch = Archive(store).catalog().stretches()[-1]
         assert 2 <= stretch.snapshots <= 4
         assert stretch.last == 13
@@ -190,7 +190,7 @@ async def test_without_the_log_only_snapshots_are_archived(tmp_path: Path) -> No
         await put(member, 5)
         member.skip(HOUR)
         await eventually(lambda: len(store.paths("snapshot")) == 2)
-    (history,) = Archive(store).catalog().histories
+    (history,) = Archive(store).catalog().timelines
     assert (len(history.snapshots), history.logs) == (2, [])
 
 
@@ -208,7 +208,7 @@ async def test_a_large_backlog_is_cut_into_objects(
         store.failure = None
         await member.archived()
         assert whole(store) == (1, 102)
-    (history,) = Archive(store).catalog().histories
+    (history,) = Archive(store).catalog().timelines
     assert len(history.logs) > 4
 
 
@@ -379,6 +379,6 @@ async def test_an_older_copy_of_the_data_begins_a_history_of_its_own(tmp_path: P
             await put(member, count)
             await member.archived()
     catalog = member.archive.catalog()
-    assert sorted(history.newest.last for history in catalog.histories) == [2, 6]
+    assert sorted(history.newest.last for history in catalog.timelines) == [2, 6]
     with pytest.raises(ArchiveError, match="several clusters"):
         catalog.plan()

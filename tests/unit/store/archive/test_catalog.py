@@ -10,38 +10,42 @@ from pykvd.config.backup import Keep
 from pykvd.store.archive import ArchiveError
 from pykvd.store.archive.catalog import Catalog, nearest
 from pykvd.store.archive.changes import Changes
-from pykvd.store.archive.history import RestorePlan
-from pykvd.store.archive.names import History, Name, ObjectKind
+from pykvd.store.archive.names import Name, ObjectKind, Timeline
 from pykvd.store.archive.objects import Archive
 from pykvd.store.archive.retention import to_remove
+from pykvd.store.archive.timeline import RestorePlan
 from pykvd.store.archive.timestamps import periods_of
-from pykvd.store.mvcc.timeline import Timeline
+from pykvd.store.mvcc.timeline import RevisionTimes
 from tests.unit.store.archive.cluster import MemoryStore
 
 S = 10**9
 HOUR, DAY = 3600, 86400
-ONE, TWO = History(1, 1, 1), History(1, 2, 1)
-ELSEWHERE = History(9, 3, 1)
-A, B = (History(1, number, 2, f"{number:032x}") for number in (10, 11))
+ONE, TWO = Timeline(1, 1, 1), Timeline(1, 2, 1)
+ELSEWHERE = Timeline(9, 3, 1)
+A, B = (Timeline(1, number, 2, f"{number:032x}") for number in (10, 11))
 NOW = 1000 * DAY * S
 
 
-def snapshot(last: int, at: int, first: int = -1, since: int = -1, history: History = ONE) -> Name:
+def snapshot(
+    last: int, at: int, first: int = -1, since: int = -1, timeline: Timeline = ONE
+) -> Name:
     first, since = first if first > 0 else last, since if since >= 0 else at
-    return placed(Name(history, ObjectKind.SNAPSHOT, first, last, since * S, at * S, 0, last), last)
+    return placed(
+        Name(timeline, ObjectKind.SNAPSHOT, first, last, since * S, at * S, 0, last), last
+    )
 
 
 def log(
-    first: int, last: int, since: int, until: int, history: History = ONE, writer: int = 0
+    first: int, last: int, since: int, until: int, timeline: Timeline = ONE, writer: int = 0
 ) -> Name:
     return placed(
-        Name(history, ObjectKind.LOG, first, last, since * S, until * S, 0, writer), first
+        Name(timeline, ObjectKind.LOG, first, last, since * S, until * S, 0, writer), first
     )
 
 
 def placed(name: Name, start: int) -> Name:
     """In format 2, with indexes that equal the revisions."""
-    return name._replace(start=start, end=name.last) if name.history.format > 1 else name
+    return name._replace(start=start, end=name.last) if name.timeline.format > 1 else name
 
 
 def catalog(*names: Name) -> Catalog:
@@ -51,12 +55,12 @@ def catalog(*names: Name) -> Catalog:
 def plan_at(found: Catalog, seconds: int) -> RestorePlan:
     """The plan for a time. All changes of a log or a snapshot's past are made at its end."""
     archive = Archive(MemoryStore())
-    for name, _ in (each for history in found.histories for each in history.logs):
+    for name, _ in (each for timeline in found.timelines for each in timeline.logs):
         changes = Changes([], [], [], steps=[name.end, name.until, name.first])
-        archive.write(name, changes.encode(name.history.format))
+        archive.write(name, changes.encode(name.timeline.format))
 
-    def timeline_of(name: Name) -> Timeline:
-        timeline = Timeline()
+    def timeline_of(name: Name) -> RevisionTimes:
+        timeline = RevisionTimes()
         timeline.note(name.since - S, name.first - 1)
         timeline.note(name.until, name.first)
         return timeline
@@ -122,22 +126,22 @@ def test_a_time_without_changes_is_covered() -> None:
         plan_at(found, 5001)
 
 
-def test_after_a_restore_the_history_of_the_time_counts() -> None:
-    found = catalog(snapshot(10, 100), log(10, 20, 100, 110), snapshot(1000, 500, history=TWO))
-    assert plan_at(found, 105).snapshot.history == ONE
-    assert found.plan().snapshot.history == TWO
+def test_after_a_restore_the_timeline_of_the_time_counts() -> None:
+    found = catalog(snapshot(10, 100), log(10, 20, 100, 110), snapshot(1000, 500, timeline=TWO))
+    assert plan_at(found, 105).snapshot.timeline == ONE
+    assert found.plan().snapshot.timeline == TWO
     assert spans(found) == [(10, 20, False), (20, 999, True), (1000, 1000, False)]
-    assert found.only("00000001").plan().snapshot.history == ONE
+    assert found.only("00000001").plan().snapshot.timeline == ONE
     with pytest.raises(ArchiveError, match="no timeline 'x'; it has: 00000001, 00000002"):
         found.only("x")
 
 
 def test_the_past_that_a_restored_cluster_brings_along_does_not_count() -> None:
     old = [snapshot(10, 100), log(10, 20, 100, 200)]
-    restored = snapshot(12, 500, first=1, since=50, history=B)._replace(parent=ONE.number)
+    restored = snapshot(12, 500, first=1, since=50, timeline=B)._replace(parent=ONE.number)
     found = catalog(*old, restored)
-    assert plan_at(found, 150).snapshot.history == ONE
-    assert plan_at(found, 500).snapshot.history == B
+    assert plan_at(found, 150).snapshot.timeline == ONE
+    assert plan_at(found, 500).snapshot.timeline == B
     # Where nothing else has a time, the later snapshot has its keys.
     assert plan_at(found, 60) == RestorePlan(restored, (), 1, keys_only=True)
 
@@ -146,29 +150,29 @@ def test_two_live_clusters_at_one_place_are_told_apart() -> None:
     found = catalog(
         snapshot(10, 100),
         log(10, 20, 100, 5000),
-        snapshot(15, 1000, history=ELSEWHERE),
-        log(15, 30, 1000, 5001, history=ELSEWHERE),
+        snapshot(15, 1000, timeline=ELSEWHERE),
+        log(15, 30, 1000, 5001, timeline=ELSEWHERE),
     )
     with pytest.raises(ArchiveError, match=r"--timeline 00000001 .* or 00000003 \(cluster 9, "):
         found.plan()
-    assert found.plan(12, cluster_id=1).snapshot.history == ONE
+    assert found.plan(12, cluster_id=1).snapshot.timeline == ONE
 
 
-def test_a_history_after_an_upgrade_continues_that_of_format_1() -> None:
+def test_a_timeline_after_an_upgrade_continues_that_of_format_1() -> None:
     left_by_pruning = log(5, 10, 90, 95)
     old = [left_by_pruning, snapshot(10, 100), log(10, 20, 100, 110)]
-    found = catalog(*old, snapshot(20, 120, first=1, since=50, history=A))
+    found = catalog(*old, snapshot(20, 120, first=1, since=50, timeline=A))
     assert spans(found) == [(10, 20, False), (20, 20, True), (20, 20, False)]
     # Users may have changed between the two, although no key did.
     seam = found.stretches()[1]
     assert (seam.keys_only, seam.since, seam.until) == (True, 110 * S, 120 * S)
-    assert (found.plan(15).snapshot.history, found.plan().snapshot.history) == (ONE, A)
-    assert found.histories[0].orphans() == []
+    assert (found.plan(15).snapshot.timeline, found.plan().snapshot.timeline) == (ONE, A)
+    assert found.timelines[0].orphans() == []
 
 
 def test_the_last_log_of_a_deposed_leader_of_format_1_makes_no_second_cluster() -> None:
     old = [snapshot(1, 100), log(1, 3, 100, 102, writer=3)]
-    upgraded = snapshot(3, 102, history=A)._replace(parent=ONE.number)
+    upgraded = snapshot(3, 102, timeline=A)._replace(parent=ONE.number)
     late = log(3, 5, 102, 103, writer=4)
     assert catalog(*old, upgraded, late).plan().snapshot == upgraded
     with pytest.raises(ArchiveError, match="several clusters"):
@@ -181,36 +185,36 @@ def test_nothing_there() -> None:
 
 
 @pytest.mark.parametrize("old", [ONE, A], ids=["format 1", "format 2"])
-def test_a_missing_log_refuses_the_newest_state(old: History) -> None:
-    orphan = log(30, 40, 120, 130, history=old)
-    found = catalog(snapshot(10, 100, history=old), log(10, 20, 100, 110, history=old), orphan)
+def test_a_missing_log_refuses_the_newest_state(old: Timeline) -> None:
+    orphan = log(30, 40, 120, 130, timeline=old)
+    found = catalog(snapshot(10, 100, timeline=old), log(10, 20, 100, 110, timeline=old), orphan)
     assert spans(found) == [(10, 20, False), (20, 40, True)]
-    assert found.histories[0].orphans() == [orphan]
+    assert found.timelines[0].orphans() == [orphan]
     with pytest.raises(ArchiveError, match=r"revision 40, cannot be restored.* --revision 20"):
         found.plan()
 
 
 @pytest.mark.parametrize(("old", "new"), [(ONE, TWO), (A, B)], ids=["format 1", "format 2"])
-def test_a_restart_on_an_empty_disk_is_another_cluster(old: History, new: History) -> None:
-    found = catalog(snapshot(10, 100, history=old), snapshot(1, 9000, history=new))
+def test_a_restart_on_an_empty_disk_is_another_cluster(old: Timeline, new: Timeline) -> None:
+    found = catalog(snapshot(10, 100, timeline=old), snapshot(1, 9000, timeline=new))
     for revision in (None, 10):
         with pytest.raises(ArchiveError, match="several clusters: choose with --timeline"):
             found.plan(revision)
-    assert found.lineage(found.histories[-1]) == found.histories[-1:]
+    assert found.lineage(found.timelines[-1]) == found.timelines[-1:]
 
 
 def test_a_restored_cluster_replaces_only_one_that_has_ended() -> None:
-    old = snapshot(10, 100, history=A)
-    restored = snapshot(99, 200, history=B)._replace(parent=A.number)
+    old = snapshot(10, 100, timeline=A)
+    restored = snapshot(99, 200, timeline=B)._replace(parent=A.number)
     assert catalog(old, restored).plan().snapshot == restored
     with pytest.raises(ArchiveError, match="several clusters"):
-        catalog(old, restored, log(10, 11, 100, 201, history=A)).plan()
+        catalog(old, restored, log(10, 11, 100, 201, timeline=A)).plan()
 
 
 def test_the_log_orders_objects_whatever_their_times() -> None:
     times = [100, 110, 30 * DAY, 30 * DAY + 1, 120, 130, 140, 150]
-    logs = [log(at, at + 1, times[at - 1], times[at], history=A) for at in range(1, len(times))]
-    found = catalog(snapshot(1, 100, history=A), *logs)
+    logs = [log(at, at + 1, times[at - 1], times[at], timeline=A) for at in range(1, len(times))]
+    found = catalog(snapshot(1, 100, timeline=A), *logs)
     assert found.plan().logs == logs
     dated = [(each.first, each.last, each.dated) for each in found.stretches()]
     assert dated == [(1, 2, True), (2, 5, False), (5, 8, True)]
@@ -220,12 +224,12 @@ def test_the_log_orders_objects_whatever_their_times() -> None:
 
 
 def test_a_label_s_own_time_gives_its_state_and_not_that_of_a_clock_a_little_behind() -> None:
-    start = [snapshot(1, 100, history=A), log(1, 5, 100, 110, history=A)]
-    behind = [snapshot(12, 101, history=A), log(12, 14, 101, 102, history=A)]
-    assert plan_at(catalog(*start, log(5, 12, 110, 109, history=A)), 110).revision == 5
+    start = [snapshot(1, 100, timeline=A), log(1, 5, 100, 110, timeline=A)]
+    behind = [snapshot(12, 101, timeline=A), log(12, 14, 101, 102, timeline=A)]
+    assert plan_at(catalog(*start, log(5, 12, 110, 109, timeline=A)), 110).revision == 5
     # Further apart, either clock may be the wrong one.
     with pytest.raises(ArchiveError, match=r"a clock was wrong .* --revision 5$"):
-        plan_at(catalog(*start, log(5, 12, 110, 101, history=A), *behind), 110)
+        plan_at(catalog(*start, log(5, 12, 110, 101, timeline=A), *behind), 110)
     with pytest.raises(ArchiveError, match=r"a clock was wrong .* --revision 5$"):
         plan_at(catalog(*start, *behind), 110)  # after a gap it may be far behind
 
@@ -233,14 +237,14 @@ def test_a_label_s_own_time_gives_its_state_and_not_that_of_a_clock_a_little_beh
 def test_an_undated_label_that_goes_back_is_not_taken_for_clocks_that_differ_a_little() -> None:
     """The first clock was 15 s ahead, and nothing was archived for 8 s."""
     ahead = [
-        snapshot(1, 120, history=A),
-        log(1, 3, 120, 121, history=A),
-        log(3, 5, 121, 125, history=A),
+        snapshot(1, 120, timeline=A),
+        log(1, 3, 120, 121, timeline=A),
+        log(3, 5, 121, 125, timeline=A),
     ]
     right = [
-        log(5, 9, 0, 118, history=A),
-        log(9, 10, 118, 123, history=A),
-        log(10, 11, 123, 130, history=A),
+        log(5, 9, 0, 118, timeline=A),
+        log(9, 10, 118, 123, timeline=A),
+        log(10, 11, 123, 130, timeline=A),
     ]
     with pytest.raises(ArchiveError, match="a clock was wrong"):
         plan_at(catalog(*ahead, *right), 122)
@@ -249,8 +253,8 @@ def test_an_undated_label_that_goes_back_is_not_taken_for_clocks_that_differ_a_l
 def test_labels_that_go_back_for_good_leave_both_sides_in_doubt() -> None:
     """The clock was ahead from revision 3 on, or has been behind since revision 6."""
     times = [100, 110, 5000, 5010, 5020, 200, 210]
-    logs = [log(at, at + 1, times[at - 1], times[at], history=A) for at in range(1, len(times))]
-    found = catalog(snapshot(1, 100, history=A), *logs)
+    logs = [log(at, at + 1, times[at - 1], times[at], timeline=A) for at in range(1, len(times))]
+    found = catalog(snapshot(1, 100, timeline=A), *logs)
     assert plan_at(found, 105).revision == 1
     for seconds in (150, 5005):
         with pytest.raises(ArchiveError, match="a clock was wrong"):
@@ -261,12 +265,14 @@ def test_labels_that_go_back_for_good_leave_both_sides_in_doubt() -> None:
 
 @pytest.mark.parametrize("error", [-50 * DAY, 0, 50 * DAY])
 @pytest.mark.parametrize("old", [ONE, A], ids=["format 1", "format 2"])
-def test_a_history_is_linked_to_its_parent_whatever_the_clocks(old: History, error: int) -> None:
+def test_a_timeline_is_linked_to_its_parent_whatever_the_clocks(old: Timeline, error: int) -> None:
     now = 100 * DAY
-    before = [snapshot(10, now, history=old), log(10, 20, now, now + 10, history=old, writer=77)]
-    child = snapshot(10**9 + 15, now + 20 + error, history=B)._replace(parent=old.number, writer=77)
+    before = [snapshot(10, now, timeline=old), log(10, 20, now, now + 10, timeline=old, writer=77)]
+    child = snapshot(10**9 + 15, now + 20 + error, timeline=B)._replace(
+        parent=old.number, writer=77
+    )
     assert catalog(*before, child).plan().snapshot == child
-    went_on = log(20, 21, now + 10, now + 30, history=old)._replace(writer=78)
+    went_on = log(20, 21, now + 10, now + 30, timeline=old)._replace(writer=78)
     if old.format > 1:
         with pytest.raises(ArchiveError, match="several clusters"):
             catalog(*before, child, went_on).plan()
@@ -282,11 +288,11 @@ def test_a_refusal_names_the_nearest_revision_that_works() -> None:
             plan_at(found, seconds)
 
 
-@pytest.mark.parametrize(("history", "named"), [(ONE, 20), (A, 18)], ids=["format 1", "format 2"])
-def test_format_1_advises_only_the_ends_of_objects(history: History, named: int) -> None:
-    orphan = log(12, 17, 102, 107, history=history)
+@pytest.mark.parametrize(("timeline", "named"), [(ONE, 20), (A, 18)], ids=["format 1", "format 2"])
+def test_format_1_advises_only_the_ends_of_objects(timeline: Timeline, named: int) -> None:
+    orphan = log(12, 17, 102, 107, timeline=timeline)
     found = catalog(
-        snapshot(10, 100, history=history), orphan, log(10, 20, 100, 110, history=history)
+        snapshot(10, 100, timeline=timeline), orphan, log(10, 20, 100, 110, timeline=timeline)
     )
     assert nearest(found.choose(), 18) == named
 
@@ -297,9 +303,9 @@ def test_format_1_takes_a_deposed_leader_s_log_after_its_successor_s() -> None:
     assert catalog(*start, late, newest).plan() == RestorePlan(newest, [])
 
 
-def test_format_1_does_not_let_a_deposed_leader_s_last_log_replace_a_history() -> None:
-    """The rest of its own history is lost, and its successor's clock is behind."""
-    whole, stray = snapshot(3, 100), log(3, 3, 0, 100 + HOUR, history=TWO)
+def test_format_1_does_not_let_a_deposed_leader_s_last_log_replace_a_timeline() -> None:
+    """The rest of its own timeline is lost, and its successor's clock is behind."""
+    whole, stray = snapshot(3, 100), log(3, 3, 0, 100 + HOUR, timeline=TWO)
     assert len(catalog(whole, stray).lineages()) == 2
 
 
@@ -316,28 +322,28 @@ def test_format_1_refuses_logs_that_nothing_puts_in_order() -> None:
 
 
 def test_a_bad_snapshot_is_replaced_by_an_older_one_and_logs() -> None:
-    old, new = snapshot(1, 100, history=A), snapshot(5, 110, history=A)
-    logs = [log(1, 7, 100, 120, history=A)]
+    old, new = snapshot(1, 100, timeline=A), snapshot(5, 110, timeline=A)
+    logs = [log(1, 7, 100, 120, timeline=A)]
     found = catalog(old, new, *logs)
     assert found.plan() == RestorePlan(new, logs)
     assert found.without({new}).plan() == RestorePlan(old, logs)
 
 
-def hourly(count: int, history: History = A, first: int = 0) -> list[Name]:
+def hourly(count: int, timeline: Timeline = A, first: int = 0) -> list[Name]:
     return [
-        snapshot(hour + 1, hour * HOUR, history=history) for hour in range(first, first + count)
+        snapshot(hour + 1, hour * HOUR, timeline=timeline) for hour in range(first, first + count)
     ]
 
 
 def removed(names: list[Name], keep: Keep, now: float, **more: int) -> list[Name]:
     found = catalog(*names)
-    lineage = found.lineage(found.histories[-1])
+    lineage = found.lineage(found.timelines[-1])
     return [each.name for each in to_remove(lineage, keep, int(now * S), **more)]
 
 
 def test_retention_keeps_every_moment_of_its_time() -> None:
     hours = hourly(4)
-    logs = [log(at + 1, at + 2, at * HOUR, (at + 1) * HOUR - 1, history=A) for at in range(3)]
+    logs = [log(at + 1, at + 2, at * HOUR, (at + 1) * HOUR - 1, timeline=A) for at in range(3)]
     gone = removed([*hours, *logs], Keep(1.5 * HOUR), 3 * HOUR)
     assert gone == [hours[0], logs[0]]
     # However old the newest state is, it stays.
@@ -351,7 +357,7 @@ def test_a_clock_that_jumps_removes_nothing(every: int) -> None:
     right = removed(hours, keep, 29 * HOUR, every_ns=every)
     assert right == hours[:5]
     assert removed(hours, keep, 30 * DAY, every_ns=every) == right
-    jumped = [*hours, snapshot(31, 30 * DAY, history=A)]
+    jumped = [*hours, snapshot(31, 30 * DAY, timeline=A)]
     assert removed(jumped, keep, 30 * DAY, every_ns=every) == right
     assert removed(jumped, keep, 29 * HOUR, every_ns=every) == right
 
@@ -359,14 +365,14 @@ def test_a_clock_that_jumps_removes_nothing(every: int) -> None:
 def test_retention_thins_out_what_is_older() -> None:
     hours = [snapshot(hour + 1, hour * HOUR) for hour in range(24 * 21)]
     now = (24 * 21 * HOUR - 60) * S
-    gone = {each.name for each in to_remove(catalog(*hours).histories, Keep(DAY, 0, 3, 2), now)}
+    gone = {each.name for each in to_remove(catalog(*hours).timelines, Keep(DAY, 0, 3, 2), now)}
     kept = [each.until // (HOUR * S) for each in hours if each not in gone]
     # The epoch was a Thursday: weeks end after hour 95, 263 and 431.
     assert kept == [431, 455, *range(479, 504)]
 
 
 @pytest.mark.parametrize(("old", "left"), [(ONE, 0), (A, 1)], ids=["format 1", "format 2"])
-def test_a_history_that_was_replaced_goes_when_its_time_is_over(old: History, left: int) -> None:
+def test_a_timeline_that_was_replaced_goes_when_its_time_is_over(old: Timeline, left: int) -> None:
     """The last state of another identity stays: that cluster may only be idle."""
     ended = hourly(3, old)
     later = [each._replace(parent=old.number) for each in hourly(3, B, first=3)]
@@ -388,7 +394,7 @@ def test_no_clock_makes_pruning_take_what_is_not_due(seed: int) -> None:
             if rng.random() < 0.04 and number < 60:
                 error = rng.choice((-1, 1)) * rng.choice((2, 3, 30, 365)) * DAY
                 right_again, jumps = now + rng.choice((HOUR, DAY, 4 * DAY)), jumps + 1
-        present.append(snapshot(number, now + error, history=A))
+        present.append(snapshot(number, now + error, timeline=A))
         made[present[-1]] = now
         gone = removed(present, keep, now + error, every_ns=every * S)
         present = [each for each in present if each not in gone]
@@ -402,25 +408,25 @@ def test_no_clock_makes_pruning_take_what_is_not_due(seed: int) -> None:
 
 @pytest.mark.parametrize("error", [-2 * DAY, 365 * DAY])
 def test_a_wrong_clock_leaves_the_daily_snapshots(error: int) -> None:
-    days = [snapshot(day, day * DAY - HOUR, history=A) for day in range(100, 104)]
+    days = [snapshot(day, day * DAY - HOUR, timeline=A) for day in range(100, 104)]
     first = 103 * DAY
-    today = [snapshot(200 + hour, first + hour * HOUR, history=A) for hour in range(4)]
-    wrong = [snapshot(300 + hour, first + hour * HOUR + error, history=A) for hour in range(4, 12)]
+    today = [snapshot(200 + hour, first + hour * HOUR, timeline=A) for hour in range(4)]
+    wrong = [snapshot(300 + hour, first + hour * HOUR + error, timeline=A) for hour in range(4, 12)]
     now, keep = wrong[-1].until / S, Keep(2 * HOUR, daily=14)
     gone = removed([*days, *today, *wrong], keep, now, every_ns=HOUR * S)
     assert gone == [*today[:-1], *wrong[:-3]]
 
 
 def test_a_refusal_gives_no_period_where_a_clock_was_wrong() -> None:
-    found = catalog(snapshot(1, DAY, history=A), log(1, 5, 0, 100, history=A))
+    found = catalog(snapshot(1, DAY, timeline=A), log(1, 5, 0, 100, timeline=A))
     with pytest.raises(ArchiveError, match=r"it has an unknown time \(revisions 1 to 5\);"):
         found.plan(9)
 
 
-def test_a_history_of_format_1_without_a_link_outlives_the_parent_of_format_2() -> None:
+def test_a_timeline_of_format_1_without_a_link_outlives_the_parent_of_format_2() -> None:
     """Only its label speaks, and by that it may be another cluster that still runs."""
     stray = snapshot(1, DAY)
-    upgraded = snapshot(12, DAY - HOUR, history=A)._replace(parent=TWO.number)
+    upgraded = snapshot(12, DAY - HOUR, timeline=A)._replace(parent=TWO.number)
     found = catalog(stray, upgraded)
     with pytest.raises(ArchiveError, match=f"choose with --timeline {A.short}"):
         found.plan()
@@ -428,10 +434,10 @@ def test_a_history_of_format_1_without_a_link_outlives_the_parent_of_format_2() 
 
 
 @pytest.mark.parametrize("label", [105, 500])
-def test_histories_of_format_1_that_end_at_one_revision_are_not_ordered(label: int) -> None:
+def test_timelines_of_format_1_that_end_at_one_revision_are_not_ordered(label: int) -> None:
     """A deposed leader began one, while leases went on changing in the other (seed 7701871)."""
     names = snapshot(21, 100), log(21, 22, 100, 110), log(22, 22, 110, 120)
-    late = snapshot(22, label, history=TWO)
+    late = snapshot(22, label, timeline=TWO)
     with pytest.raises(ArchiveError, match="choose with --timeline"):
         catalog(*names, late).plan()
     assert catalog(*names, late, log(22, 23, label, 600, TWO)).plan().snapshot == late
@@ -439,26 +445,26 @@ def test_histories_of_format_1_that_end_at_one_revision_are_not_ordered(label: i
 
 def test_an_early_snapshot_after_an_undated_one_makes_nothing_due() -> None:
     """The clock was set back before the one, and forward during a restart (seed 7830352)."""
-    first, last = snapshot(1, HOUR, history=A), snapshot(3, 4 * HOUR, history=A)
+    first, last = snapshot(1, HOUR, timeline=A), snapshot(3, 4 * HOUR, timeline=A)
     for since, gone in ((HOUR, [first]), (0, [])):
-        names = [first, snapshot(2, 2 * HOUR, since=since, history=A), last]
+        names = [first, snapshot(2, 2 * HOUR, since=since, timeline=A), last]
         assert removed(names, Keep(HOUR), 4 * HOUR, every_ns=DAY * S) == gone
 
 
 def test_retention_counts_a_write_from_its_label_however_late_it_was_committed() -> None:
     """No kept time gives the revision before it, with or without pruning (seed 7840221)."""
-    old = [snapshot(6, 8, history=A), log(6, 7, 8, 12, history=A)]
-    kept = [snapshot(7, 13, history=A), log(7, 8, 13, 18, history=A), snapshot(8, 23, history=A)]
+    old = [snapshot(6, 8, timeline=A), log(6, 7, 8, 12, timeline=A)]
+    kept = [snapshot(7, 13, timeline=A), log(7, 8, 13, 18, timeline=A), snapshot(8, 23, timeline=A)]
     assert removed(old + kept, Keep(6), 23, every_ns=10 * S) == old
     assert plan_at(catalog(*old, *kept), 17).revision == plan_at(catalog(*kept), 17).revision == 7
 
 
 @pytest.mark.parametrize("later", [A, B], ids=["one history", "two"])
-def test_labels_that_descend_across_a_gap_are_not_taken_for_skew(later: History) -> None:
+def test_labels_that_descend_across_a_gap_are_not_taken_for_skew(later: Timeline) -> None:
     """The time that the gap lasted hides a part of the jump (seed 7850748)."""
-    ahead = snapshot(1, 115, history=A), log(1, 2, 115, 117, history=A)
-    right = [snapshot(22, 112, history=later)]
-    right += [log(22 + n, 23 + n, 112 + 6 * n, 118 + 6 * n, history=later) for n in range(3)]
+    ahead = snapshot(1, 115, timeline=A), log(1, 2, 115, 117, timeline=A)
+    right = [snapshot(22, 112, timeline=later)]
+    right += [log(22 + n, 23 + n, 112 + 6 * n, 118 + 6 * n, timeline=later) for n in range(3)]
     parent = {"parent": A.number, "writer": 0} if later is B else {}
     found = catalog(*ahead, *(each._replace(**parent) for each in right))
     with pytest.raises(ArchiveError, match="a clock was wrong"):
@@ -474,7 +480,7 @@ def test_a_time_that_two_leaders_claim_is_refused() -> None:
     """The first one's clock is ahead, and the second one's labels catch up (seed 8140656)."""
     ahead = [log(n, n + 1, 100 + 4 * n, 104 + 4 * n, A) for n in range(1, 6)]
     found = catalog(
-        *led(2, snapshot(1, 104, history=A), *ahead),
+        *led(2, snapshot(1, 104, timeline=A), *ahead),
         *led(3, log(6, 7, 0, 110, A), log(7, 8, 110, 130, A), log(8, 9, 130, 140, A)),
     )
     with pytest.raises(ArchiveError, match="a clock was wrong"):
@@ -485,7 +491,7 @@ def test_a_time_that_two_leaders_claim_is_refused() -> None:
 def test_a_clock_that_is_set_right_between_leaders_claims_nothing() -> None:
     right = [log(n, n + 1, 100 + 4 * n, 104 + 4 * n, A) for n in range(1, 6)]
     found = catalog(
-        *led(2, snapshot(1, 104, history=A), *right),
+        *led(2, snapshot(1, 104, timeline=A), *right),
         *led(3, log(6, 7, 0, 10, A)),
         *led(4, log(7, 8, 10, 130, A)),
     )
@@ -495,7 +501,7 @@ def test_a_clock_that_is_set_right_between_leaders_claims_nothing() -> None:
 def test_a_time_that_later_labels_contradict_is_refused() -> None:
     """A snapshot's clock is 15 s ahead, and the next label shows only 8 of them (seed 8142314)."""
     found = catalog(
-        *(snapshot(1, 111, history=A), log(1, 3, 111, 117, A), snapshot(4, 129, history=A)),
+        *(snapshot(1, 111, timeline=A), log(1, 3, 111, 117, A), snapshot(4, 129, timeline=A)),
         *(log(3, 5, 117, 121, A), log(5, 6, 121, 131, A), log(6, 7, 131, 140, A)),
     )
     with pytest.raises(ArchiveError, match="a clock was wrong"):
@@ -526,10 +532,10 @@ def test_a_skewed_label_disputes_the_times_by_which_it_goes_back() -> None:
         plan_at(labelled(100, 235, 237, 239, 232, 233, 336), 236)
 
 
-@pytest.mark.parametrize("earlier", [log(4, 5, 90, 101, A), snapshot(5, 101, history=A)])
+@pytest.mark.parametrize("earlier", [log(4, 5, 90, 101, A), snapshot(5, 101, timeline=A)])
 def test_a_run_begins_at_the_label_of_a_snapshot_that_was_overtaken(earlier):
     """A snapshot takes its label before it waits for the store's commit (seed 9960854)."""
-    overtaken = snapshot(5, 100, history=A)._replace(end=6)
+    overtaken = snapshot(5, 100, timeline=A)._replace(end=6)
     found = catalog(earlier, overtaken, log(5, 9, 101, 110, A))
     assert plan_at(found, 100).revision == 5
     assert [(e.since // S, e.until // S) for e in found.stretches() if e.dated] == [(100, 110)]
@@ -538,14 +544,16 @@ def test_a_run_begins_at_the_label_of_a_snapshot_that_was_overtaken(earlier):
 
 
 def test_an_overtaken_snapshot_yields_to_an_earlier_run_that_has_the_time():
-    found = catalog(snapshot(4, 90, history=A), log(4, 5, 90, 101, A), snapshot(9, 100, history=A))
+    found = catalog(
+        snapshot(4, 90, timeline=A), log(4, 5, 90, 101, A), snapshot(9, 100, timeline=A)
+    )
     assert [plan_at(found, at).revision for at in (100, 101)] == [4, 5]
 
 
 @pytest.mark.parametrize(("term", "dated"), [(2, [100, 200, 500]), (1, [100, 200])])
 def test_the_example_of_the_rule_for_times(term, dated):
-    names = [snapshot(1, 100, history=A)._replace(term=1)]
+    names = [snapshot(1, 100, timeline=A)._replace(term=1)]
     for first, (label, writer) in enumerate([(200, 1), (9000, term), (400, 3), (500, 3)], 1):
         names.append(log(first, first + 1, label, label, A)._replace(term=writer))
-    periods = periods_of(catalog(*names).histories, 1000 * S)
+    periods = periods_of(catalog(*names).timelines, 1000 * S)
     assert [each.until // S for each in names if periods[each].dated] == dated

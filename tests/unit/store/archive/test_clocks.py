@@ -24,9 +24,9 @@ from pykvd.common.levels import Level
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.store.archive import ArchiveError, StoreError
 from pykvd.store.archive.catalog import Catalog
-from pykvd.store.archive.history import RestorePlan
-from pykvd.store.archive.names import History, Name, ObjectKind
+from pykvd.store.archive.names import Name, ObjectKind, Timeline
 from pykvd.store.archive.objects import Archive, read_log
+from pykvd.store.archive.timeline import RestorePlan
 from pykvd.store.mvcc.backend.environment import Environment
 from pykvd.store.mvcc.tables import LEASE_ID
 from tests.harness import eventually
@@ -149,7 +149,7 @@ async def test_a_first_snapshot_by_a_slow_clock_claims_no_time(tmp_path, held, m
         await archive(member, put())
         late = await archive(member, put())
         await archive(member, put())
-        assert member.archive.catalog().histories[0].oldest.until < early - HOUR
+        assert member.archive.catalog().timelines[0].oldest.until < early - HOUR
         with pytest.raises(ArchiveError, match="a clock was wrong"):
             restore(member.archive, Moment(at=early), tmp_path)
         assert restore(member.archive, Moment(at=late), tmp_path) == (3, [1])
@@ -283,7 +283,7 @@ async def test_a_slow_write_during_the_confirmation_is_not_dated_before_it_began
     monkeypatch.setattr(member.node.reads, "read_barrier", write_meanwhile)
     await archive(member, put())
     ((revision, time_ns),) = began.items()
-    (history,) = member.archive.catalog().histories
+    (history,) = member.archive.catalog().timelines
     assert min(name.until for name, _ in history.logs if name.last == revision) >= time_ns
 
 
@@ -378,7 +378,7 @@ async def test_a_refusal_for_damage_advises_nothing_damaged(member: Member, tmp_
 
 def test_a_hole_in_one_history_of_format_1_is_filled_from_another_only_by_name() -> None:
     """Two leaders each began one, and nothing says that they are of one cluster (seed 7501281)."""
-    deposed, successor, later = History(1, 1, 1), History(1, 2, 1), History(1, 3, 1)
+    deposed, successor, later = Timeline(1, 1, 1), Timeline(1, 2, 1), Timeline(1, 3, 1)
     objects = [
         (deposed, ObjectKind.SNAPSHOT, 1, 1),
         (deposed, ObjectKind.LOG, 1, 4),

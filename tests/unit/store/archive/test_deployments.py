@@ -1,11 +1,11 @@
-"""A series of restores with --if-missing is read and pruned like one history."""
+"""A series of restores with --if-missing is read and pruned like one timeline."""
 
 import pytest
 
 from pykvd.config.backup import Keep
 from pykvd.store.archive import ArchiveError, notices
 from pykvd.store.archive.links import Link, LinkKind
-from pykvd.store.archive.names import History
+from pykvd.store.archive.names import Timeline
 from pykvd.store.archive.objects import Archive
 from pykvd.store.archive.retention import to_remove_by_store
 from pykvd.store.archive.spent_links import remove_spent_links
@@ -26,8 +26,8 @@ class Series:
 
     def begin(self, kinds=DEPLOYED, after=None):
         hour = len(self.names) + 1
-        own = History(hour, hour, 2, f"{hour:032x}")
-        self.names[hour] = snapshot(hour, hour * HOUR, history=own)
+        own = Timeline(hour, hour, 2, f"{hour:032x}")
+        self.names[hour] = snapshot(hour, hour * HOUR, timeline=own)
         self.store.write(str(self.names[hour]), [])
         for kind in kinds if hour > 1 else ():
             self.link(kind, after or hour - 1, hour)
@@ -35,22 +35,22 @@ class Series:
     def link(self, kind, earlier, later):
         link = Link(kind, earlier, later, self.names[earlier].order, len(self.names) * HOUR * S)
         for each in earlier, later:
-            self.archive.write_link(link, self.names[each].history)
+            self.archive.write_link(link, self.names[each].timeline)
 
     def prune(self, keep):
         """As the newest store does; returns the numbers that are left."""
         catalog = self.archive.catalog()
-        own, times = catalog.histories[-1], {"answer_ns": S, "every_ns": HOUR * S, "waited_ns": 0}
+        own, times = catalog.timelines[-1], {"answer_ns": S, "every_ns": HOUR * S, "waited_ns": 0}
         old = to_remove_by_store(
             catalog.succession, own, Keep.parse(keep), own.newest.until, **times
         )
         self.archive.remove(old)
         remove_spent_links(self.archive, catalog, own)
-        return numbers(self.archive.catalog().histories)
+        return numbers(self.archive.catalog().timelines)
 
 
-def numbers(histories):
-    return [each.id.number for each in histories]
+def numbers(timelines):
+    return [each.id.number for each in timelines]
 
 
 @pytest.mark.parametrize("kinds", [DEPLOYED, [LinkKind.RESTORED]], ids=["today", "0.10.0"])
@@ -59,10 +59,10 @@ def test_over_a_thousand_restores_are_listed_and_restored(kinds):
     assert (catalog.plan().snapshot.last, len(catalog.stretches())) == (1100, 1100)
     with pytest.raises(ArchiveError, match="does not hold"):
         catalog.plan(5000)
-    assert len(str(notices.of_kept(catalog, catalog.histories[-1], "place"))) < 3000
+    assert len(str(notices.of_kept(catalog, catalog.timelines[-1], "place"))) < 3000
 
 
-def test_daily_snapshots_and_a_kept_history_stay_in_the_lineage():
+def test_daily_snapshots_and_a_kept_timeline_stay_in_the_lineage():
     series = Series(2, [LinkKind.RESTORED])
     for _ in range(80):
         series.begin()
@@ -89,7 +89,7 @@ def test_the_removal_of_links_may_stop_anywhere():
         series.store.objects = dict.fromkeys(paths, b"")
         catalog = series.archive.catalog()
         assert numbers(catalog.choose()) == series.prune("1h") == [1, 5, 6]
-        assert numbers(catalog.succession.lost(catalog.histories[-1])) == [1]
+        assert numbers(catalog.succession.lost(catalog.timelines[-1])) == [1]
         ends.add(frozenset(series.store.objects))
     (end,) = ends
     assert {int(each.partition("/")[0][-8:], 16) for each in end} == {1, 5, 6}
@@ -110,10 +110,10 @@ def test_a_rehearsal_beside_stopped_production_can_be_retired():
     assert numbers(series.archive.catalog().choose()) == [1]
 
 
-def test_pruning_the_end_of_a_history_does_not_revive_the_links_of_a_rehearsal():
+def test_pruning_the_end_of_a_timeline_does_not_revive_the_links_of_a_rehearsal():
     series = Series(2, [LinkKind.RESTORED, LinkKind.RETIRED])
     series.names[1] = series.names[1]._replace(end=9)  # it went on, and that object is pruned
     series.begin(after=1)
     catalog = series.archive.catalog()
     assert [*map(numbers, catalog.lineages())] == [[2], [1, 3]]
-    assert numbers(catalog.succession.prunable(catalog.histories[1])) == [2]
+    assert numbers(catalog.succession.prunable(catalog.timelines[1])) == [2]

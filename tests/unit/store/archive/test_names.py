@@ -2,11 +2,11 @@
 
 import pytest
 
-from pykvd.store.archive.names import History, Name, ObjectKind
+from pykvd.store.archive.names import Name, ObjectKind, Timeline
 
-HISTORY = History(0xCDF818194E3A8C32, 0x5F3A9C1E, 1)
+TIMELINE = Timeline(0xCDF818194E3A8C32, 0x5F3A9C1E, 1)
 NAME = Name(
-    HISTORY, ObjectKind.LOG, 12, 345, 1_700_000_000_001_000_000, 1_700_000_010_999_000_000, 7, 9
+    TIMELINE, ObjectKind.LOG, 12, 345, 1_700_000_000_001_000_000, 1_700_000_010_999_000_000, 7, 9
 )
 TEXT = (
     "1-cdf818194e3a8c32-5f3a9c1e/"
@@ -20,11 +20,13 @@ def test_a_name_is_read_back() -> None:
 
 
 def test_a_name_of_format_2_has_its_place_in_the_log() -> None:
-    history = HISTORY._replace(format=2, identity="5f3a9c1e" + "ab" * 12)
-    name = NAME._replace(history=history, until=NAME.until + 5, start=30, end=41, term=3, parent=10)
+    timeline = TIMELINE._replace(format=2, identity="5f3a9c1e" + "ab" * 12)
+    name = NAME._replace(
+        timeline=timeline, until=NAME.until + 5, start=30, end=41, term=3, parent=10
+    )
     text = (
         "2-cdf818194e3a8c32-5f3a9c1e/00000000000000000345-log-12-20231114T221320001000000Z-"
-        f"20231114T221330999000005Z-00000007-00000009-30-3.41-0000000a-{history.identity}"
+        f"20231114T221330999000005Z-00000007-00000009-30-3.41-0000000a-{timeline.identity}"
     )
     assert (str(name), Name.parse(text), name.span) == (text, name, (30, 41))
 

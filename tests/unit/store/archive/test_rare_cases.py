@@ -76,7 +76,7 @@ async def test_a_log_behind_a_damaged_snapshot_dates_the_next_snapshot(tmp_path:
 async def test_only_labels_link_an_upgrade_after_an_unarchived_compaction(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, old_error: int, new_error: int, is_linked: bool
 ) -> None:
-    """The store can no longer prove that the older history is its own (seeds 700865, 711549)."""
+    """The store can no longer prove that the older timeline is its own (seeds 700865, 711549)."""
     monkeypatch.setattr(archive_state, "PAUSE_S", LAG_S)
     store = MemoryStore()
     member = Member(tmp_path / "member", store, hold_level=True)
@@ -99,7 +99,7 @@ async def test_only_labels_link_an_upgrade_after_an_unarchived_compaction(
         await archive(member, put())
     member.error_ns = 0
     member.skip(2 * 3600)  # no label is in the future, where it would not count
-    old, new = sorted(member.archive.catalog().histories, key=lambda each: each.id.format)
+    old, new = sorted(member.archive.catalog().timelines, key=lambda each: each.id.format)
     assert (old.id.format, new.id.format, new.parent) == (1, 2, 0)
     if is_linked:
         assert restore(member.archive, Moment(), tmp_path).revision == 5
@@ -107,8 +107,8 @@ async def test_only_labels_link_an_upgrade_after_an_unarchived_compaction(
         with pytest.raises(ArchiveError, match="several clusters: choose with --timeline") as error:
             restore(member.archive, Moment(), tmp_path)
         assert all(each.id.short in str(error.value) for each in (old, new))
-    assert restore(member.archive, Moment(history=old.id.short), tmp_path).revision == 2
-    assert restore(member.archive, Moment(history=new.id.short), tmp_path).revision == 5
+    assert restore(member.archive, Moment(timeline=old.id.short), tmp_path).revision == 2
+    assert restore(member.archive, Moment(timeline=new.id.short), tmp_path).revision == 5
 
 
 @pytest.mark.parametrize("is_confirmed", [False, True])
@@ -206,7 +206,7 @@ async def test_all_tables_are_not_dated_by_the_previous_log_without_a_majority(t
         member.node.reads.read_barrier = no_majority
         member.hand_over()
         await eventually(lambda: len(store.paths("log")) > logs)
-    newest = member.archive.catalog().histories[0].newest
+    newest = member.archive.catalog().timelines[0].newest
     assert not newest.since
     assert newest.until > granted
 

@@ -22,7 +22,7 @@ def test_each_link_has_all_its_fields() -> None:
 def test_the_links_decide_what_is_restored_and_retired() -> None:
     catalog = Archive.open(PLACE).catalog()
     succession = catalog.succession
-    by_origin = {succession.origin(each): each for each in catalog.histories}
+    by_origin = {succession.origin(each): each for each in catalog.timelines}
     restored = by_origin["restored from a backup"]
     assert succession.current() == [restored]
     assert succession.lineage(restored) == [by_origin["started as a new store"], restored]

@@ -93,7 +93,7 @@ async def test_every_moment_comes_back(tmp_path: Path) -> None:
         await member.archived()
     catalog = member.archive.catalog()
     assert [stretch.gap for stretch in catalog.stretches()] == [False]
-    assert len(catalog.histories[-1].snapshots) > 2
+    assert len(catalog.timelines[-1].snapshots) > 2
     for revision, pairs in event_log.at.items():
         moment = Moment(revision)
         assert restored(member.archive, moment, tmp_path / f"r{revision}") == (revision, pairs)

@@ -190,7 +190,7 @@ async def test_changes_are_not_archived_without_their_snapshot(tmp_path):
         store.failure = None
         await member.archived()
         assert whole(store) == (21, 21)
-        assert not member.archive.catalog().histories[0].orphans()
+        assert not member.archive.catalog().timelines[0].orphans()
 
 
 async def test_a_stop_archives_the_backlog(tmp_path):

@@ -80,9 +80,9 @@ async def test_the_last_log_waits_for_no_other_work(member, hangs, monkeypatch):
     member.archiver.stop()
     store.answers.clear()
     if hangs == "deletion":
-        history = Name.parse(store.paths("snapshot")[0]).history
-        link = Link(LinkKind("postponed"), 0, history.number, (0, 0), 1)
-        member.archive.write_link(link, history)
+        timeline = Name.parse(store.paths("snapshot")[0]).timeline
+        link = Link(LinkKind("postponed"), 0, timeline.number, (0, 0), 1)
+        member.archive.write_link(link, timeline)
     else:
         member.skip(HOUR)
     await put(member, 1)

@@ -1,4 +1,4 @@
-"""Links decide which history follows which, and what a store may prune."""
+"""Links decide which timeline follows which, and what a store may prune."""
 
 import pytest
 
@@ -20,8 +20,10 @@ def catalog(names, *kinds):
 
 def pruned(found, by=B, answer_s=60):
     times = {"answer_ns": answer_s * S, "every_ns": HOUR * S, "waited_ns": 0}
-    old = to_remove_by_store(found.succession, found.history(by), Keep(HOUR), 6 * HOUR * S, **times)
-    return [each.name for each in old if each.name.history == A]
+    old = to_remove_by_store(
+        found.succession, found.timeline(by), Keep(HOUR), 6 * HOUR * S, **times
+    )
+    return [each.name for each in old if each.name.timeline == A]
 
 
 def test_the_name_of_a_link_stays_as_it_is():
@@ -33,14 +35,14 @@ def test_the_name_of_a_link_stays_as_it_is():
 
 @pytest.mark.parametrize("error", [-2 * HOUR, 50 * DAY])
 def test_a_link_holds_whatever_the_clocks(error):
-    child = snapshot(99, 3 * HOUR + error, history=B)
+    child = snapshot(99, 3 * HOUR + error, timeline=B)
     assert catalog([*OLD, child], LinkKind.RESTORED).plan().snapshot == child
 
 
-def test_only_a_retired_history_is_pruned_and_only_after_its_store_could_answer():
+def test_only_a_retired_timeline_is_pruned_and_only_after_its_store_could_answer():
     for unretired in (catalog(OLD + NEW), catalog(OLD + NEW, LinkKind.RESTORED)):
         assert pruned(unretired) == []
-        assert unretired.succession.kept(unretired.history(B)) == [unretired.history(A)]
+        assert unretired.succession.kept(unretired.timeline(B)) == [unretired.timeline(A)]
     retired = catalog(OLD + NEW, LinkKind.RESTORED, LinkKind.RETIRED)
     assert (pruned(retired), pruned(retired, answer_s=DAY)) == (OLD[:-1], [])
 
@@ -49,7 +51,7 @@ def test_only_a_retired_history_is_pruned_and_only_after_its_store_could_answer(
     ("objects", "links"),
     [
         ([log(3, 4, 1, 2, A)], []),
-        ([snapshot(3, 4 * HOUR, history=A)], []),
+        ([snapshot(3, 4 * HOUR, timeline=A)], []),
         ([], [LinkKind.CONTINUED]),
     ],
     ids=["a write by a wrong clock", "an idle snapshot", "an answer"],
@@ -69,14 +71,14 @@ def test_the_past_that_a_copy_shares_is_kept():
 
 def test_without_links_a_repeated_writer_does_not_prove_that_a_store_has_ended():
     """Up to 0.9, all snapshots of a restored store had the same writer."""
-    before, after = (snapshot(3, at, history=A)._replace(parent=1) for at in (100, 300))
-    rehearsal = snapshot(99, 200, history=B)._replace(parent=A.number, writer=before.writer)
+    before, after = (snapshot(3, at, timeline=A)._replace(parent=1) for at in (100, 300))
+    rehearsal = snapshot(99, 200, timeline=B)._replace(parent=A.number, writer=before.writer)
     assert catalog([before, rehearsal]).plan().snapshot == rehearsal
     with pytest.raises(ArchiveError, match="several clusters"):
         catalog([before, rehearsal, after]).plan()
 
 
-def test_a_refusal_describes_the_histories_that_hold_the_moment():
+def test_a_refusal_describes_the_timelines_that_hold_the_moment():
     found = catalog(OLD + NEW, LinkKind.LACKS_DATA)
     for chosen in (found, found.only(A.short)):
         with pytest.raises(ArchiveError) as error:

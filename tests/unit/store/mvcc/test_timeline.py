@@ -7,7 +7,7 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 from pykvd.store.mvcc.errors import UncertainTimeError
-from pykvd.store.mvcc.timeline import EMPTY, MAX_BREAKS, RESOLUTION_NS, Entry, Timeline
+from pykvd.store.mvcc.timeline import EMPTY, MAX_BREAKS, RESOLUTION_NS, Entry, RevisionTimes
 
 #: The present, where no clock is ahead of it.
 FUTURE = 1 << 62
@@ -15,9 +15,9 @@ FUTURE = 1 << 62
 steps = st.lists(st.integers(-5, 40), max_size=60)
 
 
-def written(deltas: list[int]) -> tuple[Timeline, list[int]]:
+def written(deltas: list[int]) -> tuple[RevisionTimes, list[int]]:
     """A timeline of changes, and the time of each; change i makes revision EMPTY + 1 + i."""
-    timeline = Timeline()
+    timeline = RevisionTimes()
     times: list[int] = []
     now = 100 * RESOLUTION_NS
     for position, delta in enumerate(deltas):
@@ -70,8 +70,8 @@ def test_forgetting_keeps_all_that_can_still_be_read(deltas: list[int], revision
 @given(steps)
 def test_a_table_loads_what_was_noted(deltas: list[int]) -> None:
     timeline, times = written(deltas)
-    kept = Timeline()
-    again, now = Timeline(), 100 * RESOLUTION_NS
+    kept = RevisionTimes()
+    again, now = RevisionTimes(), 100 * RESOLUTION_NS
     entries = []
     for position, delta in enumerate(deltas):
         now += delta * RESOLUTION_NS // 10
@@ -83,7 +83,7 @@ def test_a_table_loads_what_was_noted(deltas: list[int]) -> None:
 
 
 def test_clocks_that_differ_a_little_move_time_forward_only() -> None:
-    timeline = Timeline()
+    timeline = RevisionTimes()
     timeline.note(20 * RESOLUTION_NS, EMPTY)
     assert not timeline.is_due(11 * RESOLUTION_NS)
     assert not timeline.is_due(21 * RESOLUTION_NS - 1)
@@ -106,7 +106,7 @@ def test_one_wrong_clock_spoils_no_times(
     gaps: list[int], wrong: int, length: int, error: int, tenths: int
 ) -> None:
     """Some changes are dated wrongly: all answers are right at any moment, or uncertain."""
-    timeline, table, times = Timeline(), {}, []
+    timeline, table, times = RevisionTimes(), {}, []
     now = 2 * DAY
     asked = now + tenths * RESOLUTION_NS // 10
     for position, gap in enumerate(gaps):
@@ -122,7 +122,7 @@ def test_one_wrong_clock_spoils_no_times(
         times.append(now)
         if timeline.is_due(now):
             save(table, timeline.note(now, EMPTY + len(times) - 1))
-    again = Timeline()
+    again = RevisionTimes()
     again.load(sorted(table.items()))
     for each in (timeline, again):
         check_answers(each, times, asked, now)
@@ -140,7 +140,7 @@ def save(table: dict[bytes, bytes], entries: list[Entry]) -> None:
             table[key] = value
 
 
-def check_answers(timeline: Timeline, times: list[int], asked: int, now: int) -> None:
+def check_answers(timeline: RevisionTimes, times: list[int], asked: int, now: int) -> None:
     newest = EMPTY + len(times)
     try:
         told = timeline.revision_at(asked, newest, now)
@@ -155,7 +155,7 @@ def check_answers(timeline: Timeline, times: list[int], asked: int, now: int) ->
 
 
 def test_clocks_that_never_agree_cost_no_memory() -> None:
-    timeline, now = Timeline(), 2 * DAY
+    timeline, now = RevisionTimes(), 2 * DAY
     for revision in range(EMPTY, 2000):
         now += RESOLUTION_NS // 3
         told = now + revision % 2 * DAY
@@ -167,13 +167,13 @@ def test_clocks_that_never_agree_cost_no_memory() -> None:
 
 
 def test_an_empty_store_was_always_empty() -> None:
-    assert Timeline().revision_at(1, EMPTY, FUTURE) == EMPTY
-    assert Timeline().revision_at(1, EMPTY + 1, FUTURE) is None
+    assert RevisionTimes().revision_at(1, EMPTY, FUTURE) == EMPTY
+    assert RevisionTimes().revision_at(1, EMPTY + 1, FUTURE) is None
 
 
 def test_a_compaction_does_not_hide_that_clocks_disagree() -> None:
     """Without the sample before the wrong one, the wrong one would look right."""
-    timeline = Timeline()
+    timeline = RevisionTimes()
     right, wrong = 10**18, 10**18 - 86_400 * 10**9
     timeline.note(right, 1)
     timeline.note(wrong, 3)
@@ -188,11 +188,11 @@ def test_a_restart_changes_no_sample_however_many_clocks_are_wrong(clocks, tick,
     """Else members' tables differ (seed 7831300). Coarse clocks show the same time twice."""
     rng = Random(clocks)
     for _ in range(100):
-        running, table, now = Timeline(), {}, 0
+        running, table, now = RevisionTimes(), {}, 0
         for revision in range(EMPTY, 60):
             now += rng.randrange(0, 3 * RESOLUTION_NS, tick)
             told = now + rng.randrange(clocks) * apart * RESOLUTION_NS
-            restarted = Timeline()
+            restarted = RevisionTimes()
             restarted.load(table.items())
             assert restarted.is_due(told) == running.is_due(told)
             if running.is_due(told):
@@ -205,7 +205,7 @@ def test_a_restart_changes_no_sample_however_many_clocks_are_wrong(clocks, tick,
 
 def test_two_samples_of_one_nanosecond_are_both_stored():
     """A slow clock's two batches enclose another member's (seed 8141750)."""
-    timeline, table = Timeline(), {}
+    timeline, table = RevisionTimes(), {}
     for revision, time_ns in enumerate((DAY, 2 * DAY, DAY), EMPTY):
         save(table, timeline.note(time_ns, revision))
     assert len(table) == len(timeline) == 3

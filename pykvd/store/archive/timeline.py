@@ -1,4 +1,4 @@
-"""Finds out what one history can restore, from the positions in the names of its objects.
+"""Finds out what one timeline can restore, from the positions in the names of its objects.
 
 A snapshot and the logs that follow it without a hole are a *run*: every state in it can be
 restored. A snapshot also has the past of its keys back to the last compaction, but not that of
@@ -11,7 +11,7 @@ from itertools import dropwhile
 from typing import NamedTuple
 
 from pykvd.store.archive.changes import STEP, Changes, Step, first_after
-from pykvd.store.archive.names import History, Name, ObjectKind
+from pykvd.store.archive.names import Name, ObjectKind, Timeline
 
 
 class Archived(NamedTuple):
@@ -32,7 +32,7 @@ class Stretch(NamedTuple):
     the keys if `keys_only`. If not `dated`, a clock was wrong: restore by revision, not by time.
     """
 
-    history: History
+    history: Timeline
     """The cluster that made these revisions."""
     first: int
     last: int
@@ -69,8 +69,8 @@ class RestorePlan(NamedTuple):
     """Format 1, which has no entries: it is any one of the last log's states with `revision`."""
 
 
-class RestorableHistory:
-    """The objects of one history, in order; there is at least one. `bad` ones cannot be read."""
+class RestorableTimeline:
+    """The objects of one timeline, in order; there is at least one. `bad` ones cannot be read."""
 
     def __init__(self, objects: Iterable[Archived], bad: Container[Name] = ()) -> None:
         self._bad = bad
@@ -79,14 +79,14 @@ class RestorableHistory:
         self.logs = [each for each in self.objects if each.name.kind is ObjectKind.LOG]
         #: The objects that end first and last, whether they can be restored or not.
         self.oldest, self.newest = self.objects[0].name, self.objects[-1].name
-        self.id = self.newest.history
+        self.id = self.newest.timeline
 
     def _ordered(self, objects: Iterable[Archived]) -> list[Archived]:
         return sorted(objects, key=lambda each: each.name.order)
 
     @property
     def parent(self) -> int:
-        """The number of the history that this one follows, or 0."""
+        """The number of the timeline that this one follows, or 0."""
         return self.oldest.parent
 
     def is_base(self, name: Name) -> bool:
@@ -173,7 +173,7 @@ class RestorableHistory:
         return name.span[0] <= at < name.span[1]
 
 
-Lineage = Sequence[RestorableHistory]
+Lineage = Sequence[RestorableTimeline]
 
 
 def connected(objects: Sequence[Archived]) -> Iterator[list[Archived]]:

@@ -1,0 +1,69 @@
+"""Finds this cluster's timeline among those of an archive."""
+
+from pykvd.cluster.archiver.archive_formats import timeline_of
+from pykvd.cluster.archiver.change_feed import ChangeFeed
+from pykvd.cluster.archiver.parts import Parts
+from pykvd.cluster.node.local_member import LocalMember
+from pykvd.store.archive.catalog import Catalog
+from pykvd.store.archive.names import Name, Timeline
+from pykvd.store.archive.timeline import RestorableTimeline
+
+
+def own_timelines(catalog: Catalog, local: LocalMember) -> list[RestorableTimeline]:
+    """The timelines that may be this cluster's, the newest first."""
+    return timelines_like(catalog, timeline_of(local))
+
+
+def timelines_like(catalog: Catalog, timeline_id: Timeline) -> list[RestorableTimeline]:
+    """The timelines that differ from one only in their number, the newest first."""
+    own = timeline_id._replace(number=0)
+    found = [each for each in catalog.timelines[::-1] if each.id._replace(number=0) == own]
+    # The head of a lineage comes before what it has replaced, whatever their labels say.
+    return sorted(found, key=lambda each: -len(catalog.lineage(each))) if found[1:] else found
+
+
+async def find_own(parts: Parts, timelines: list[RestorableTimeline]) -> RestorableTimeline | None:
+    """The timeline whose newest state this store had.
+
+    If compaction has removed the proof, the same identity is enough. Format 1 has no identity.
+    """
+    unproven = None
+    # The longest first: this store also had the last state of a timeline that it has left.
+    for timeline in sorted(timelines, key=lambda each: -each.newest.end):
+        proof = await had_state(parts, timeline.newest)
+        if proof:
+            has_left = await _has_left(parts, timeline, timelines)
+            return None if has_left else timeline
+        if proof is None and timeline.id.identity:
+            unproven = unproven or timeline
+    return unproven
+
+
+async def _has_left(
+    parts: Parts, timeline: RestorableTimeline, others: list[RestorableTimeline]
+) -> bool:
+    """Whether this store went on in another timeline, and was then rolled back."""
+    for other in others:
+        later = next((name for name, _ in other.objects if name.end > timeline.newest.end), None)
+        if later is None:
+            continue
+        had_later = await had_state(parts, later)
+        if had_later:
+            return True
+    return False
+
+
+async def had_state(parts: Parts, name: Name) -> bool | None:
+    """Whether this store had the state at an object's end; None if it can no longer tell."""
+    if name.end > parts.journal.index or name.last > parts.journal.revision:
+        # A later leader wrote it, unless the data directory is an older copy.
+        await parts.source.reads.read_barrier()
+    term = parts.source.raft.term_of(name.end)
+    if name.end > parts.journal.index or (term and name.term and term != name.term):
+        return False
+    return await had_keys(parts, name)
+
+
+async def had_keys(parts: Parts, name: Name) -> bool | None:
+    """As `had_state`, for the keys alone."""
+    return await ChangeFeed(parts.source, 0).leads_on_from(name.last, name.crc)
