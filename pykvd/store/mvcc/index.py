@@ -38,6 +38,7 @@ PAGE_BYTES: Final = STEP * ITEM_BYTES
 CHURN_KEPT: Final = 50_000
 #: Searching this many turns takes about as long as looking up one key at an old revision.
 TURNS_PER_KEY: Final = 4
+_NO_IDS: Final[list[int]] = []
 
 
 class Index:
@@ -255,9 +256,11 @@ class Index:
         # As `entry_at`, but in bulk passes, so that the CPU overlaps their cache misses.
         entries: list[LiveEntry] = list(map(self.live.get, names, repeat(bound)))
         changed = [at for at, each in enumerate(ids_of(entries)) if each >= bound]
-        pasts = list(map(self.past.get, [names[at] for at in changed]))
-        for at, ids in zip(changed, pasts, strict=True):
-            entries[at] = _last_before(ids, bound)
+        pasts = list(map(self.past.get, [names[at] for at in changed], repeat(_NO_IDS)))
+        positions = list(map(bisect_left, pasts, repeat(bound)))
+        for at, ids, position in zip(changed, pasts, positions, strict=True):
+            last = ids[position - 1] if position else 0
+            entries[at] = 0 if last & TOMBSTONE else last
         if changed and not all(entries):
             names, entries = list(compress(names, entries)), list(filter(None, entries))
         return (names, entries), rest
@@ -267,7 +270,7 @@ class Index:
     ) -> list[bytes]:
         """The first deleted keys of a range; those deleted up to `revision` may be left out."""
         names = _first(self._deleted, key, end, limit, reverse=reverse)
-        if not names or self.past[names[-1]][-1] >> MAIN_SHIFT > revision:
+        if not names or self.id_at(names[-1], revision):
             return names
         # Many more old deletions may follow, as in a queue. The later ones are among the turns.
         turned = self.turned_since(revision, TURNS_PER_KEY * len(names))
