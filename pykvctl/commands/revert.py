@@ -77,7 +77,7 @@ def revert(
     client.run(_explained(job.begin()))
     with ending_by_signal():
         try:
-            _run(session, job, prefix, dry_run=dry_run, keys_only=keys_only)
+            _run(session, job, dry_run=dry_run, keys_only=keys_only)
         except (CommandError, RequestError, KeyboardInterrupt, OSError):
             if job.has_sent:
                 advice = job.how_to_go_on(partial(_command, session))
@@ -159,14 +159,14 @@ def _steps(session: Session, job: Revert, progress: ProgressLine) -> Iterator[Di
         progress.reach(job.compared)
 
 
-def _run(session: Session, job: Revert, prefix: bytes, *, dry_run: bool, keys_only: bool) -> None:
+def _run(session: Session, job: Revert, *, dry_run: bool, keys_only: bool) -> None:
     """Print each difference once it is written, and then the summary."""
 
     def take_back() -> str | None:
         done = job.result()
         if dry_run or not (done.added or done.changed or done.deleted):
             return None
-        return _command(session, prefix, done.previous_revision, prune=bool(done.added))
+        return _command(session, job.written_prefix, done.previous_revision, prune=bool(done.added))
 
     with ProgressLine(session, "reverting") as progress:
         begun = job.result()

@@ -25,8 +25,8 @@ _TIME = re.compile(
     r"""
     (?P<date> \d{4} (-\d\d-\d\d | \d{4} | -?W\d\d(-?\d)?) )?
     (
-        (?(date) [^\d+] | (?=\d\d?:) )                  # without a date, a clock needs a colon
-        (?P<hour> \d\d | \d(?=[:.]) ) (?!-\d\d$)
+        (?(date) [^\d+] | (?=\d\d:) )                   # without a date, a clock needs a colon
+        (?P<hour> \d\d ) (?!-\d\d$)                     # 5:43 might mean the afternoon
         (
             (?P<mark> [:.]? ) (?P<minute> \d\d )
             ( (?P=mark) (?P<second> \d\d ([.,]\d+)? ) )?

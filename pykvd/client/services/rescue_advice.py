@@ -67,8 +67,9 @@ def repair_of_leased(prefix: bytes, revision: int, *flags: str) -> str:
     export = command_line("export", prefix, f"--rev {revision} --with-leased", *flags)
     load = command_line("import", file.encode(), *flags)
     return (
-        f"to repair them, run `{export} {file}` and `{load}`. "
-        "Missing keys come back without a TTL, so first remove locks and expired keys from the file"
+        f"to repair them, run `{export} {file}`, keep only the damaged keys in the file, and run "
+        f"`{load}`. That overwrites each key of the file, so try --dry-run first. Missing keys may "
+        "just have expired, and come back without a TTL"
     )
 
 

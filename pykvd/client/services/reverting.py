@@ -29,6 +29,7 @@ from pykvd.client.services.rescue_advice import (
 from pykvd.client.values import RevertResult
 from pykvd.common import clocks
 from pykvd.common.caller_warnings import warn_caller
+from pykvd.common.etcd.keyrange import ends_within_name
 from pykvd.common.gotext.quoting import quote
 
 if TYPE_CHECKING:
@@ -82,7 +83,7 @@ def revert(
     finally:
         if job.neighbours.count and not any_prefix:
             warn_caller(job.neighbours.warning("any_prefix=True"), may_raise=False)
-    if text := "\n".join(job.shortfalls()):
+    if text := "\n".join(job.shortfalls("--endpoints=...")):
         warn_caller(text, may_raise=False)
     return job.result()
 
@@ -163,6 +164,8 @@ class Revert:
         """Numbers of the revision's keys."""
         self.neighbours = Neighbours(prefix)
         """Among the keys that `step` has returned."""
+        self.written_prefix = prefix + b"/" * ends_within_name(prefix)
+        """Has all keys that it may have written, and leaves the neighbours out if it can."""
         self.has_sent = False
         """Whether a write may have been applied."""
 
@@ -212,6 +215,8 @@ class Revert:
         if comparison.done:
             del self._passes[0]
         for each in wanted:
+            if not each.key.startswith(self.written_prefix):
+                self.written_prefix = self._prefix
             if not each.before and (queue := queue_of(each.key)) and queue not in self._delayed:
                 self._delayed[queue] = yield from delays.delayed_in_queues_of(
                     self._engine, [each.key], self._revision, self._timeout
@@ -291,7 +296,7 @@ class Revert:
     def how_to_go_on(self, spell: Callable[..., str]) -> str:
         """After a stop; `spell` is `revert_command` or `revert_call`."""
         rest = spell(self._prefix, self._revision, prune=self._prune)
-        back = spell(self._prefix, self._start, prune=True)
+        back = spell(self.written_prefix, self._start, prune=True)
         return (
             f"at least {self._writer.written} keys are reverted; `{rest}` does the rest while that "
             f"revision is not compacted, and `{back}` undoes this; both discard later writes to "

@@ -110,7 +110,8 @@ def test_damaged_leased_keys_are_counted_apart(app, name):
     assert (intact.leased_changed, intact.leased_missing) == (0, 0)
     app.put_many({"a": "bad", "b": "bad", "d": "good", "new": ""}, ttl=600)
     app.delete("c")
-    with pytest.warns(RuntimeWarning, match=f"export '{re.escape(name)}' --rev {good} --with-"):
+    export = f"export '{re.escape(name)}' --rev {good} --with-leased --endpoints=..."
+    with pytest.warns(RuntimeWarning, match=export):
         done = app.revert("", revision=good)
     assert (done.leased_changed, done.leased_missing) == (2, 1)
 

@@ -128,6 +128,16 @@ def test_nobody_is_asked_without_need(client, cli, words):
     assert b"Type yes" not in shown
 
 
+@pytest.mark.parametrize("lost", [b"/t/1/plan", b"/t/1", b"/t/10/a"])
+def test_taking_back_includes_neighbours_only_if_it_must(client, cli, lost):
+    client.put_many(TENANTS)
+    good = client.delete(lost).revision - 1
+    out, _, _ = warned(cli, "revert", "/t/1", f"--rev={good}")
+    client.put("/t/10/order", "new")
+    cli(*named(out, " undoes"))
+    assert (client.get(lost), bool(client.get("/t/10/order"))) == (None, lost == b"/t/1/plan")
+
+
 @pytest.mark.parametrize("prefix", ["carts/", "-it's/"])
 def test_the_named_commands_repair_leased_keys(client, cli, monkeypatch, tmp_path, prefix):
     monkeypatch.chdir(tmp_path)
@@ -139,8 +149,8 @@ def test_the_named_commands_repair_leased_keys(client, cli, monkeypatch, tmp_pat
     out, err, status = warned(cli, *words)
     counts = [json.loads(out)[f"leased{each}"] for each in ("", "_changed", "_missing")]
     assert (status, counts, "2 changed and 1 missing" in err) == (0, [4, 2, 1], True)
-    cli(*named(err, " and"))
-    cli(*named(err, ". Missing"))
+    cli(*named(err, ", keep only the damaged keys"))
+    cli(*named(err, ". That overwrites"))
     assert (values(app), bool(app.get("a").lease), warned(cli, *words)[1]) == (had, True, "")
 
 

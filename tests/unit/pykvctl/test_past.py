@@ -90,7 +90,7 @@ NOW = 1_767_225_600 * SECOND  # 2026-01-01T00:00:00Z
         ("2025-12-31_23.59.30Z", 30 * SECOND),
         ("2025-12-31 23:00:00 +0000", 3600 * SECOND),
         ("18:55-05:00", 300 * SECOND),
-        ("0:55+01:00", 300 * SECOND),
+        ("00:55+01:00", 300 * SECOND),
         ("2025-12-31T23:00Z", 3600 * SECOND),
         ("2025-12-31T23:59:59.25+00:00", 3 * SECOND // 4),
         ("2026-01-01T01:00:00+01:00", 0),
@@ -124,6 +124,7 @@ def test_a_time_of_day_is_local_and_of_today() -> None:
         "_14-05-30",
         " 14,20",
         " 14.5",
+        " 5:43",
         " 14:20.30",
         " 14:05-20",
         "+01:00",
@@ -135,7 +136,9 @@ def test_a_doubtful_time_is_refused(rest: str) -> None:
         parse_time("2025-12-30" + rest, NOW)
 
 
-@pytest.mark.parametrize("text", ["", "10", "yesterday", "1d2", "d", "2026-13-01", "2026-01-01T25"])
+@pytest.mark.parametrize(
+    "text", ["", "10", "5:43", "yesterday", "1d2", "d", "2026-13-01", "2026-01-01T25"]
+)
 def test_what_is_no_time(text: str) -> None:
     with pytest.raises(BadArgumentsError, match="bad time"):
         parse_time(text, NOW)
