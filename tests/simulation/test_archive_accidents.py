@@ -92,8 +92,18 @@ def test_a_deployment_prunes_nothing_before_the_old_store_could_answer():
         site.restore(site.staging, replaces=False, if_missing=True)
         site.staging.start(2.0)
         assert written < site.writers.keys()
-        site.wait(EVERY)
+        site.wait(2 * EVERY)
         assert written - site.writers.keys()
+
+
+def test_a_rehearsal_with_short_intervals_waits_for_an_idle_production_with_long_ones():
+    with site_of(0) as site:
+        site.production.config = replace(site.production.config, backup_lag=20, backup_every=3600)
+        site.deploy()
+        written = set(site.writers)
+        site.restore(site.staging, replaces=False, if_missing=True)
+        site.staging.start(55.0)
+        assert written <= site.writers.keys()
 
 
 @pytest.mark.parametrize("late", ["nothing", "a restart", "a role", "an earlier moment"])

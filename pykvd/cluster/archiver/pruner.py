@@ -8,10 +8,12 @@ The same holds for a leader that absorbs a timeline, because it may be a rehears
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
+from itertools import pairwise
 from math import inf
 from typing import TYPE_CHECKING
 
 from pykvd.cluster.archiver.parts import Parts
+from pykvd.cluster.archiver.schedule import CHECK_MAX_S
 from pykvd.common.logs import get_logger
 from pykvd.config.backup import Keep
 from pykvd.store.archive import StoreError
@@ -20,6 +22,7 @@ from pykvd.store.archive.links import Link, LinkKind
 from pykvd.store.archive.names import Name, Timeline
 from pykvd.store.archive.retention import to_remove_by_store
 from pykvd.store.archive.spent_links import remove_spent_links
+from pykvd.store.archive.timeline import RestorableTimeline
 
 if TYPE_CHECKING:
     from pykvd.config import Config
@@ -36,6 +39,13 @@ def is_postponement(link: Link) -> bool:
     return link.kind is LinkKind.PRUNING_POSTPONED
 
 
+def _longest_silence_s(timeline: RestorableTimeline) -> float:
+    """A running store shows itself by a check or a snapshot; its settings may differ from ours."""
+    pairs = pairwise(each.name.until for each in timeline.snapshots)
+    every_s = max((abs(later - each) / _NS for each, later in pairs), default=inf)
+    return ANSWER_CHECKS * min(every_s, CHECK_MAX_S)
+
+
 class Pruner:
     """Says when pruning is due, and does it. `check_s` is the time between two checks."""
 
@@ -44,8 +54,11 @@ class Pruner:
         self._config, self._answer_s = config, ANSWER_CHECKS * check_s
         self.start_over(is_new_timeline=False)
 
-    def start_over(self, *, is_new_timeline: bool) -> None:
+    def start_over(
+        self, *, is_new_timeline: bool, absorbed: RestorableTimeline | None = None
+    ) -> None:
         """Note that a writer has joined a timeline, or begun one."""
+        self._wait_s = max(self._answer_s, _longest_silence_s(absorbed) if absorbed else 0)
         #: Whether a clone can have noticed this leader, by a snapshot; a new timeline has no clone.
         self._is_announced = is_new_timeline
         #: The monotonic times from which pruning is allowed, and at which it is next due.
@@ -59,7 +72,7 @@ class Pruner:
     def want(self, *, has_written: bool) -> None:
         """Note that a snapshot was written, or that a write has failed: the store may be full."""
         if self._allowed_from == inf or (has_written and not self._is_announced):
-            self._allowed_from = self._state.clock() + self._answer_s
+            self._allowed_from = self._state.clock() + self._wait_s
         self._is_announced |= has_written
         self._due = self._due if self.is_due else self._allowed_from
         self._waiting_since_ns = self._waiting_since_ns or self._state.time_ns()

@@ -4,6 +4,9 @@ import math
 
 #: Part of the lag that may pass until changes are archived; the rest is for a slower upload.
 LAG_SHARE = 0.8
+#: The time between two checks of the archive as a multiple of the lag, and its bounds in seconds.
+CHECK_LAGS = 3
+CHECK_MIN_S, CHECK_MAX_S = 1.0, 60.0
 
 
 class Schedule:

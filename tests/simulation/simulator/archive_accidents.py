@@ -21,6 +21,7 @@ import pytest
 
 from pykvd import Config, backup
 from pykvd.cluster.archiver.archiver import Archiver
+from pykvd.cluster.archiver.schedule import CHECK_MAX_S
 from pykvd.cluster.node.machine import Machine
 from pykvd.cluster.node.node import Node
 from pykvd.config.urls import parse_members
@@ -175,6 +176,7 @@ class Site:
         self._moments = []
         #: The timelines that must vanish in time, and the values of those that must not.
         self._absorbed, self._last_states = set(), {}
+        self._deployed_at = float("-inf")
         self._numbers = count()
 
     def wait(self, seconds):
@@ -348,7 +350,7 @@ class Site:
 
     def next_container(self, **moment):
         server = Server(self, f"container {next(self._numbers)}", KEEP)
-        server.config = self.production.config
+        server.config, self._deployed_at = self.production.config, self.scheduler.now
         self.restore(server, replaces=False, if_missing=True, **moment)
         return server
 
@@ -419,7 +421,8 @@ class Site:
         assert not (report := state.behind or state.kept or state.error), report
 
     def check_retention(self):
-        self.wait(KEEP + 3 * EVERY)
+        first_pruning = self._deployed_at + 2 * CHECK_MAX_S - self.scheduler.now
+        self.wait(max(KEEP, first_pruning) + 3 * EVERY)
         assert not backup.verify(self.place).problems
         left = Counter(name.timeline.short for name in self.writers if name.kind == "snapshot")
         assert left.pop(self.production.timeline) <= KEEP / EVERY + 3
