@@ -9,6 +9,10 @@ from pykvd.store.archive.timeline import RestorableTimeline
 
 #: A notice names at most this many unpruned timelines, the newest.
 KEPT_MAX = 10
+_COPY = (
+    "`--into ENDPOINT --prefix PREFIX --only-missing` copies the missing keys "
+    "(try --dry-run first: deleted keys return too)"
+)
 
 
 class Notice(NamedTuple):
@@ -50,7 +54,8 @@ def of_loss(
         "if it was a clone or a rehearsal, restore nothing and accept the loss; "
         "to restore them, stop the server and run (in a cluster on all members, each with its "
         f"--name, --initial-cluster and --initial-advertise-peer-urls) {restores}, "
-        "which sets the present data aside; to accept the loss, run "
+        "which sets the present data aside, with all writes since the start; in place of "
+        f"--replace and --data-dir, {_COPY}; to accept the loss, run "
         f"{_retire(timeline, lost, place)}{if_gone}",
     )
 
@@ -80,8 +85,8 @@ def _of_overlap(
     return Notice(
         "the next restore with --if-missing will fail, because another store has run beside that "
         f"of timeline {timeline.id.short}: {' and '.join(map(catalog.describe, rivals))}",
-        "this store lacks whatever the other wrote meanwhile, which `pykvctl backup restore` with "
-        "--timeline and --into can copy; once the other store is permanently gone, run "
+        "this store lacks whatever the other wrote meanwhile: `pykvctl backup restore` with "
+        f"--latest, --timeline and {_COPY}; once the other store is permanently gone, run "
         f"{_retire(timeline, rivals, place)}; always stop the old server before the restore",
         blocks_start=True,
     )

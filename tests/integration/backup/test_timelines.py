@@ -462,3 +462,17 @@ def test_a_write_after_a_restore_of_the_latest_is_reported_until_it_is_restored(
     with site.serving("two") as client:
         assert client.get("key").value == b"late"
     assert not pykvd.backup.verify(site.place).problems
+
+
+def test_the_advice_for_a_late_write_can_keep_the_newer_writes(site):
+    site.restore("two", if_missing=True)
+    with site.serving("one") as client:
+        client.put("shop/late", "1")
+    with site.serving("two") as client:
+        client.put("shop/newer", "1")
+        wait_until(lambda: is_behind(site), "the metric", 20)
+        advice = "`pykvctl ([^`]*)--replace --data-dir DIR`.*`(--into[^`]*)`"
+        command = "".join(re.search(advice, doctor(site)).groups())
+        command = command.replace("ENDPOINT", site.endpoint).replace("PREFIX", "shop/")
+        assert ctl(*shlex.split(command))[0] == 0
+        assert client.range("shop/", prefix=True).count == 2
