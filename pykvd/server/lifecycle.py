@@ -189,14 +189,14 @@ class Lifecycle:
 
     async def _replace(self, error: BaseException) -> None:
         self.serving = False
-        identity = self.member.node.local.identity if self.member.node else ""
+        removed_by = self.member.node.removed_by() if self.member.node else ""
         self._closing = asyncio.create_task(self.member.stop(None))
         await shield(self._closing)
         directory = self.member.directory
         if isinstance(error, RemovedError):
             self.member.waiting_for = f"it has left its cluster; delete {directory.member / LEFT}"
             await stay_out(directory)
-            mark_removed(directory, identity)
+            mark_removed(directory, removed_by)
         if isinstance(error, OthersLostError):
             self._config = replace(self._config, force_new_cluster=True)
         else:

@@ -413,5 +413,6 @@ class SplitBrainGuard:
             from pykvd.server.advice import beside_successor  # noqa: PLC0415
 
             self._event_log.replaced = beside_successor(self._config, stop.witness)
+            self._event_log.successor = stop.witness.identity
         self._controls.leave()
         return None

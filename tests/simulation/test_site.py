@@ -7,6 +7,7 @@ import pytest
 from pykvd.cluster.autopilot.bootstrap import to_propose
 from pykvd.cluster.autopilot.startup_policy import Serve
 from pykvd.store.apply.cluster_state import identity_request
+from pykvd.store.datadir.known_cluster import KnownCopies
 from tests.harness.excuses import assert_few_skip
 from tests.harness.models import new_seed
 from tests.simulation.simulator.run import SeedFailed
@@ -49,6 +50,22 @@ PLANTED = {
 @pytest.mark.quick
 def test_no_cluster_splits_or_takes_an_old_disk(seed):
     assert run_site(seed)["clusters"]
+
+
+def test_members_rejoin_the_survivor_that_removed_them_although_one_took_it_for_a_copy():
+    with site_of(layout=Layout(3)) as site:
+        for machine in site.machines:
+            machine.start()
+        site.wait(15.0)
+        for machine in site.machines:
+            machine.stop()
+        survivor = site.machines[0]
+        survivor.start(forced=True)
+        site.wait(10.0, lambda: survivor.serving)
+        KnownCopies(survivor.node.local.directory).note({survivor.node.local.identity})
+        for machine in site.machines:
+            machine.start()
+        site.await_one_cluster()
 
 
 @pytest.mark.long

@@ -87,6 +87,8 @@ class EventLog:
         self.calling_clusters: list[str] = []
         #: Which cluster has replaced this member's by force, and the ways out.
         self.replaced = ""
+        #: That cluster's identity.
+        self.successor = ""
         #: Why addresses did not answer the last question, which precedes all connections.
         self.unanswered: Mapping[str, str] = {}
         self._split = _Lasting()

@@ -248,6 +248,10 @@ class Node:
         await self.publisher.offer_identity()
         await self.publisher.publish_name()
 
+    def removed_by(self) -> str:
+        """After a removal, the identity of the cluster that has removed this member."""
+        return self.event_log.successor or self.local.identity
+
     async def update_log_format(self) -> None:
         """Make the log's file for a level that has just risen, instead of at the next write."""
         if not self._storage.wal.has_old_format:

@@ -167,16 +167,17 @@ class Machine:
     def _end(self, reason: str, *, sets_aside: bool = False) -> None:
         """The process exits, and is started again."""
         loop = self.loop
+        removed_by = self.node.removed_by() if self.node else self.disk.identity
 
         def restart() -> None:
             if self.loop is not loop or not self.is_on:
                 return
             if sets_aside and not (self.disk.directory / "member" / LEFT).exists():
                 self.stop()
-                identity, self.disk = self.disk.identity, self.site.new_disk()
+                self.disk = self.site.new_disk()
                 (kept := self.disk.directory / "member.set-aside-1").mkdir(parents=True)
                 if reason == "removed":
-                    (kept / WAS_REMOVED).write_text(identity)
+                    (kept / WAS_REMOVED).write_text(removed_by)
             self.start()
 
         def exit_() -> None:
