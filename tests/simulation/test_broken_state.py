@@ -27,7 +27,8 @@ from tests.simulation.test_broken_rules import first_failure
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-USERS = {"users": ("u1", "u2"), "weights": {"put": 3.0, "delete": 1.0, "txn": 1.0}}
+#: No drawn plan has both users and lasting faults, whose client does not log in.
+USERS = {"users": ("u1", "u2"), "lasting": (), "weights": {"put": 3.0, "delete": 1.0, "txn": 1.0}}
 
 
 def on_leader_only(method: Callable[..., Any], otherwise: object = None) -> Callable[..., Any]:
