@@ -29,6 +29,10 @@ if TYPE_CHECKING:
 
 #: No drawn plan has both users and lasting faults, whose client does not log in.
 USERS = {"users": ("u1", "u2"), "lasting": (), "weights": {"put": 3.0, "delete": 1.0, "txn": 1.0}}
+#: A small cluster without costly troubles, so that a long run is cheap.
+SMALL = {"size": 1, "greedy": 0} | dict.fromkeys(
+    ("membership", "disaster", "rot", "rollout"), False
+)
 
 
 def on_leader_only(method: Callable[..., Any], otherwise: object = None) -> Callable[..., Any]:
@@ -65,7 +69,7 @@ def test_rights_of_an_old_revision(monkeypatch: pytest.MonkeyPatch) -> None:
 
     monkeypatch.setattr(AuthStore, "_changed", change)
     # Whichever comes first: a command that is judged wrongly or differently, or a read.
-    failure = first_failure((), **USERS, readers=0)
+    failure = first_failure((), **USERS, **SMALL, readers=0, seconds=40.0)
     signs = ("expected=", "others found", "was refused, though its user may")
     assert any(words in failure for words in signs)
 
