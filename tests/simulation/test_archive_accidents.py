@@ -96,6 +96,18 @@ def test_a_deployment_prunes_nothing_before_the_old_store_could_answer():
         assert written - site.writers.keys()
 
 
+def test_a_write_of_the_old_container_is_noticed_before_the_first_pruning():
+    with site_of(0) as site:
+        site.production.config = replace(site.production.config, backup_lag=20, backup_every=3600)
+        site.deploy()
+        site.restore(site.staging, replaces=False, if_missing=True)
+        site.staging.start(10.0)
+        site.production.put(b"late")
+        site.production.stop()  # before its check could answer the link
+        site.wait(10.0)
+        assert site.staging.archiver.state.kept.blocks_start
+
+
 def test_a_rehearsal_with_short_intervals_waits_for_an_idle_production_with_long_ones():
     with site_of(0) as site:
         site.production.config = replace(site.production.config, backup_lag=20, backup_every=3600)

@@ -37,8 +37,8 @@ class Reviewer:
         self._of_start = _Listing(whole, self._parts.state.clock()) if whole else None
         #: The links of the last review; None if a review is due.
         self._links: set[Link] | None = None
-        #: The newest object of each timeline that is reported as lost.
-        self._lost: deque[Name] = deque()
+        #: The newest object of each timeline that is reported as lost, or was just absorbed.
+        self._watched: deque[Name] = deque()
         #: The snapshots of this store, and of those that it was restored from.
         self.snapshots: list[Archived] = []
 
@@ -47,9 +47,9 @@ class Reviewer:
         if self._links is not None:
             self._drop_old_listing()
             has_news = bool(_new_links(end, self._links))
-            if self._lost and not has_news:
-                self._lost.rotate()  # one request for each check, however many there are
-                has_news = await self._has_changed(self._lost[0], self._links)
+            if self._watched and not has_news:
+                self._watched.rotate()  # one request for each check, however many there are
+                has_news = await self._has_changed(self._watched[0], self._links)
             if not has_news:
                 return
             self._links = self._of_start = None
@@ -82,9 +82,11 @@ class Reviewer:
             return None
         report(parts, catalog, writer.timeline, self._place)
         await answer_links(parts, catalog, writer.timeline)
-        self._links, self._lost = catalog.links, deque()
+        self._links, self._watched = catalog.links, deque()
         if own:
-            self._lost.extend(each.newest for each in catalog.succession.lost(own))
+            self._watched.extend(each.newest for each in catalog.succession.lost(own))
+            if listing and writer.absorbed and (old := catalog.timeline(writer.absorbed)):
+                self._watched.append(old.newest)  # a store that writes on answers no link
             self.snapshots = [e for each in catalog.lineage(own) for e in each.snapshots]
         return catalog
 
