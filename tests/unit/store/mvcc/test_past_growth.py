@@ -5,6 +5,7 @@ from itertools import zip_longest
 
 import pytest
 
+from pykvd.common.version import build
 from pykvd.pb.rpc_pb2 import RangeRequest
 from pykvd.store.mvcc.past_counts import KEPT_BYTES
 from pykvd.store.mvcc.record import parse
@@ -32,6 +33,8 @@ def delete(store, prefix):
 
 def growth(prepare):
     """By what factor the steps grow from SIZE keys to FACTOR times as many."""
+    if build() == "compiled":
+        pytest.skip("counts lines of Python")
     steps = []
     for size in (SIZE, FACTOR * SIZE):
         disk = Disk()
