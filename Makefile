@@ -36,7 +36,7 @@ LONG := -p tests.harness.long -n 3 --dist worksteal --hypothesis-profile=long --
 
 .PHONY: help run cluster test integration interop long lint format check generate protos twins conformance bench crash sim sim-many fuzz soak audit \
 	recipes recipes-many hosts full-size released lowest dist compiled docs clean
-.PHONY: windows arm64
+.PHONY: windows arm64 mutants
 
 help:
 	@echo "make run          one node on $(CLIENT_URL), data in ./$(DATA_DIR)"
@@ -64,6 +64,7 @@ help:
 	@echo "make sim-many     run N seeds of the simulation, from FIRST on, on all cores"
 	@echo "make recipes      show the run of SEED in the model of the client's recipes, line by line"
 	@echo "make recipes-many run N seeds of that model, from FIRST on, on all cores"
+	@echo "make mutants      plant small faults in FILES, and list those that the quick tests, or TESTS, miss"
 	@echo "make fuzz         fuzz each of our parsers, or TARGETS, for FUZZ_SECONDS"
 	@echo "make soak         ROUNDS of each kind of use, then a cluster for MINUTES; fails if they keep growing"
 	@echo "make audit        look for known vulnerabilities in the pinned packages"
@@ -186,6 +187,9 @@ recipes: $(VENV)/.test
 
 recipes-many: $(VENV)/.test
 	$(BIN)/python -m tests.unit.client.simulated --first $(FIRST) --many $(N) $(FLAGS)
+
+mutants: $(VENV)/.test
+	$(BIN)/python -m tests.mutants $(FILES) --tests $(filter-out tests,$(TESTS)) $(FLAGS)
 
 fuzz: $(VENV)/.dev
 	$(INSTALL) atheris==3.0.0
