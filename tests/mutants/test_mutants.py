@@ -1,0 +1,78 @@
+"""`make mutants` tells caught faults from survivors, in a small project with weak tests."""
+
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+SOURCE = """\
+class Poll:
+    def __init__(self, votes):
+        self.votes = votes
+
+    @property
+    def is_won(self):
+        return 2 * sum(self.votes) > len(self.votes)
+
+def may_lead(is_voter, is_up):
+    return is_voter and is_up
+
+def lowest(numbers):
+    return min(numbers)
+
+def count_down(number):
+    while number:
+        number = number - 1
+"""
+TESTS = """\
+from voting import *
+
+def test_fails_anyway():
+    assert may_lead(False, True)
+
+def test_poll():
+    assert Poll([1, 1, 0]).is_won
+
+def test_down():
+    assert not may_lead(True, False)
+
+def test_an_iterator():
+    assert lowest(iter([1, 2])) == 1
+
+def test_loop():
+    count_down(2)
+"""
+EDGE = (
+    "voting.py:7  2 * sum(self.votes) > len(self.votes)  ->  2 * sum(self.votes) >= len(self.votes)"
+)
+LEFT_OUT = "left out, as it fails without a mutant: test_it.py::test_fails_anyway"
+UNREACHED = "SURVIVES voting.py:10  is_voter and is_up  ->  is_up  # ran 0 of 0 tests"
+
+
+def mutants(folder: Path, *flags: str) -> str:
+    words = [sys.executable, "-m", "tests.mutants", "voting.py", *flags, "--tests", "test_it.py"]
+    variables = os.environ | {"PYTHONPATH": f"{folder}:{Path(__file__).parents[2]}"}
+    return subprocess.check_output(words, cwd=folder, env=variables, text=True).strip()
+
+
+def test_survivors_are_listed_until_a_test_catches_them(tmp_path):
+    (tmp_path / "voting.py").write_text(SOURCE)
+    (tmp_path / "test_it.py").write_text(TESTS)
+    first = mutants(tmp_path)
+    assert first.splitlines() == [
+        LEFT_OUT,
+        f"SURVIVES {EDGE}  # ran 1 of 1 tests",
+        UNREACHED,
+        "caught voting.py:10  is_voter and is_up  ->  is_voter  # test_it.py::test_down",
+        "caught voting.py:13  min(numbers)  ->  max(numbers)  # test_it.py::test_an_iterator",
+        "caught voting.py:17  number - 1  ->  number  # a test crashes or never ends",
+        "2 of 5 mutants survive",
+    ]
+    (tmp_path / "first.txt").write_text(first)
+    (tmp_path / "test_it.py").write_text(TESTS + "def test_tie(): assert not Poll([1, 0]).is_won")
+    assert mutants(tmp_path, "--again=first.txt").splitlines() == [
+        LEFT_OUT,
+        f"caught {EDGE}  # test_it.py::test_tie",
+        UNREACHED,
+        "1 of 2 mutants survive",
+    ]
