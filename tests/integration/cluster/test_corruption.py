@@ -63,6 +63,7 @@ def test_a_value_changed_on_one_disk_is_found_and_named(role: str) -> None:
         victim = cluster.leader() if role == "leader" else cluster.followers()[0]
         other = next(each for each in cluster if each is not victim)
         change_in_place(store_file(victim.data), SECRET, b"T")
+        wait_until(lambda: cluster.leader() is not victim, "a sound member to lead")
         accused = [(victim.id, rpc_pb2.CORRUPT)]
         for member in cluster:
             wait_until(lambda: alarms(member) == accused, f"{member.name} to be alarmed")  # noqa: B023
