@@ -9,6 +9,7 @@ from enum import IntEnum
 from typing import TYPE_CHECKING
 
 from pykvd.common.gotext.quoting import visible
+from pykvd.common.hints import REPLACE_CLIENT
 from pykvd.common.platforms import server_refusal
 from pykvd.common.status import DEADLINE, Code
 
@@ -109,11 +110,11 @@ def needs_package(error: ImportError) -> str:
     if not isinstance(error, ModuleNotFoundError) or remedy(error):
         return remedy(error) or str(error)
     if not (error.name or "").startswith("pykvd"):
-        return f"{error}: install pykvd-client with its extra `pykvctl`"
+        return f'{error}: in a checkout of pykvd, run `pip install "./packaging/client[pykvctl]"`'
     # Where no server runs, installing pykvd helps only --discovery-srv.
     if (refusal := server_refusal("this command")) and error.name != "pykvd.cluster":
         return refusal
-    return f"this needs {error.name}, which pykvd-client lacks: install pykvd in its place"
+    return f"this needs {error.name}, which pykvd-client lacks: {REPLACE_CLIENT}"
 
 
 def _is_unmapped(text: str) -> bool:

@@ -93,8 +93,9 @@ def _load(name: str) -> object:
         _refuse_both_distributions()
         if not _is_installed(name):
             import_module("pykvd.common.platforms").require_unix(f"pykvd.{name}")
+            advice = import_module("pykvd.common.hints").REPLACE_CLIENT
             raise ModuleNotFoundError(
-                f"pykvd.{name} is not part of pykvd-client: install pykvd in its place",
+                f"pykvd.{name} is not part of pykvd-client: {advice}",
                 name=_HOMES[name],
             )
         value = import_module("pykvd.common.lazy").load(_HOMES[name], name)
@@ -113,7 +114,8 @@ def _refuse_both_distributions() -> None:
     if {"pykvd", "pykvd_client"} <= {name for name, _, rest in installed if rest.endswith("-info")}:
         raise ImportError(
             "both pykvd and pykvd-client are installed, and own the same files: run `pip uninstall "
-            "pykvd pykvd-client`, then install one of them. pykvd includes the client"
+            "pykvd pykvd-client`, then install one of them from a checkout, not from PyPI. "
+            "pykvd includes the client"
         )
 
 

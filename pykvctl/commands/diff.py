@@ -1,6 +1,7 @@
 """diff: what changed between two revisions."""
 
 import os
+import shlex
 import time
 from contextlib import suppress
 
@@ -11,6 +12,7 @@ from pykvctl.options.command import command, flag
 from pykvctl.output.differences import show_differences
 from pykvctl.session import Session
 from pykvctl.tasks.timeline import parse_time, revision_at
+from pykvctl.terminal.hints import hint_at_prefix
 from pykvd.client.services.differences import differences
 from pykvd.common.flags.values import BOOL
 from pykvd.common.gotext.numbers import parse_int
@@ -66,6 +68,9 @@ def diff(
         keys_only=keys_only,
         decode=decode,
     )
+    if key and not (old.count or new.count):
+        typed = shlex.join(["diff", *args[:2]])
+        hint_at_prefix(session.streams, typed, args[2], is_range=bool(bounds[1]))
 
 
 def _moment(text: str, now_ns: int) -> int | str:

@@ -9,7 +9,7 @@ from typing import Any
 from pykvctl.commands.make_mirror import other_flags
 from pykvctl.commands.needed_quota import quota_flag, tell_quota_of_member
 from pykvctl.commands.snapshot import fetch
-from pykvctl.commands.snapshot_file import tell_of_lone_member
+from pykvctl.commands.snapshot_file import log_lone_member
 from pykvctl.connection.client import Client
 from pykvctl.connection.members import answers
 from pykvctl.connection.metrics import http_get
@@ -88,7 +88,8 @@ def migrate_from(
             member = {name: str(value) for name, value in flags.items() if "source" not in name}
             _restore(session, source, Path(data_dir), member)
             tell_quota_of_member(session, Path(data_dir))
-            tell_of_lone_member(session, member)
+            if text := log_lone_member(session, member):
+                session.tell_people(text)
             session.streams.line(f"restored to {data_dir}: start the server on it now")
         moving = _move(session, source, max_txn_ops, until_level=until_level, finish=finish)
         if asyncio.run(moving):

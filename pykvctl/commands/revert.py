@@ -7,6 +7,7 @@ from functools import partial
 from typing import TypeVar
 
 from pykvctl.connection.client import seconds
+from pykvctl.connection.full_prefixes import with_advice
 from pykvctl.connection.ranges import check_bounded
 from pykvctl.errors import BadArgumentsError, CommandError, RequestError
 from pykvctl.options.command import command, flag
@@ -15,13 +16,19 @@ from pykvctl.output.json import base64
 from pykvctl.session import Session
 from pykvctl.tasks.delayed_jobs import warn_of_freed
 from pykvctl.tasks.timeline import CompactedError, revision_at
+from pykvctl.terminal.fancy import is_fancy
 from pykvctl.terminal.interrupts import ending_by_signal
 from pykvctl.terminal.progress_line import ProgressLine
 from pykvctl.terminal.prompt import read_line
 from pykvd.client import errors
 from pykvd.client.core.steps import Plan
 from pykvd.client.services.differences import Difference
-from pykvd.client.services.rescue_advice import after_compaction, command_line, revert_command
+from pykvd.client.services.rescue_advice import (
+    after_compaction,
+    command_line,
+    counted,
+    revert_command,
+)
 from pykvd.client.services.reverting import Revert, oldest_revision
 from pykvd.client.values import RevertResult
 from pykvd.common.etcd.keyrange import FROM_KEY, ends_within_name
@@ -74,7 +81,7 @@ def revert(
     if ends_within_name(prefix) and not (any_prefix or dry_run) and _can_ask(session):
         any_prefix = _confirm_neighbours(session, new_job(dry_run=True))
     job = new_job(dry_run=dry_run)
-    client.run(_explained(job.begin()))
+    client.run(_explained(session, job.begin()))
     with ending_by_signal():
         try:
             _run(session, job, dry_run=dry_run, keys_only=keys_only)
@@ -106,7 +113,7 @@ def _can_ask(session: Session) -> bool:
 
 def _confirm_neighbours(session: Session, trial: Revert) -> bool:
     """Whether a dry run finds neighbours; raises CommandError unless the user then agrees."""
-    session.client.run(_explained(trial.begin()))
+    session.client.run(_explained(session, trial.begin()))
     with ProgressLine(session, "comparing") as progress:
         for _ in _steps(session, trial, progress):
             pass
@@ -144,18 +151,18 @@ def _revision(session: Session, prefix: bytes, rev: int, at: str) -> int:
         raise CommandError(str(error), hint=after_compaction(session.client.run(plan))) from None
 
 
-def _explained(plan: Plan[T]) -> Plan[T]:
+def _explained(session: Session, plan: Plan[T]) -> Plan[T]:
     """Keep the client's own texts and hints, which a RequestError would drop."""
     try:
         return (yield from plan)
     except (errors.OutOfRange, errors.ResourceExhausted, errors.RequestTooLarge) as error:
-        raise CommandError("\n".join([str(error), *getattr(error, "__notes__", ())])) from None
+        raise CommandError(with_advice(session.client, error)) from None
 
 
 def _steps(session: Session, job: Revert, progress: ProgressLine) -> Iterator[Difference]:
     progress.total = job.total
     while not job.done:
-        yield from session.client.run(_explained(job.step()))
+        yield from session.client.run(_explained(session, job.step()))
         progress.reach(job.compared)
 
 
@@ -179,25 +186,37 @@ def _run(session: Session, job: Revert, *, dry_run: bool, keys_only: bool) -> No
             totals=lambda: _fields(job.result()) | {"take_back": take_back()},
         )
     if session.printer.name == "simple":
-        for line in _summary(job.result(), dry_run=dry_run):
+        for line in _summary(session, job.result(), dry_run=dry_run):
             session.streams.line(line)
         if back := take_back():
-            session.streams.line(f"`{back}` undoes this and all later writes")
+            prunes = job.result().added
+            rest = " and all later writes" if prunes else ", and overwrites later changes"
+            session.streams.line(f"`{back}` undoes this{rest}")
 
 
 def _command(session: Session, prefix: bytes, revision: int, *, prune: bool) -> str:
     return revert_command(prefix, revision, *session.cluster_flags, prune=prune)
 
 
-def _summary(done: RevertResult, *, dry_run: bool) -> Iterator[str]:
+def _summary(session: Session, done: RevertResult, *, dry_run: bool) -> Iterator[str]:
     yield (
         f"{'would revert' if dry_run else 'reverted'} to revision {done.revision}: {done.added} "
         f"added, {done.changed} changed, {done.deleted} deleted, {done.unchanged} unchanged"
     )
+    # Scripts may read these lines, so a pipe keeps their released wording.
+    is_for_people = is_fancy(session.streams.stdout, session.environ)
     if kept := done.newer - done.deleted:
-        yield f"newer keys that stay: {kept}; --prune deletes them"
+        yield (
+            f"kept {counted(kept, 'newer key')}, which --prune deletes"
+            if is_for_people
+            else f"newer keys that stay: {kept}; --prune deletes them"
+        )
     if done.leased:
-        yield f"keys that have or had a lease, neither changed nor put back: {done.leased}"
+        yield (
+            f"skipped {counted(done.leased)} with a TTL or lease"
+            if is_for_people
+            else f"keys that have or had a lease, neither changed nor put back: {done.leased}"
+        )
 
 
 def _fields(done: RevertResult) -> dict[str, object]:

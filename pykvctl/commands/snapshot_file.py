@@ -147,26 +147,28 @@ def hint_at_start(
 
     words = ["pykvd", "--name", member["name"], "--data-dir", str(directory)]
     words += ["--wal-dir", wal_dir] if wal_dir else []
+    made = str(directory)
     if is_applications(directory):
         how = f"it with pykvd.open({str(directory)!r})"
     else:
-        flags = "" if tell_of_lone_member(session, member) else " and the member's usual flags"
+        flags = " and the member's usual flags"
+        if log_lone_member(session, member):
+            made, flags = f"{directory} as a cluster of one member", ""
         # A service cannot open the files that the command makes when root runs it.
         how = "the server as usual" if as_usual else f"it with `{shlex.join(words)}`{flags}"
-    text = f"wrote {directory}, and changed no running server; start {how}"
+    text = f"wrote {made}, and changed no running server; start {how}"
     hint(session.streams, visible(text))
 
 
-def tell_of_lone_member(session: Session, member: dict[str, str]) -> bool:
-    """Say what a restore without --initial-cluster has made; False for others."""
+def log_lone_member(session: Session, member: dict[str, str]) -> str:
+    """Log and return what a restore without --initial-cluster has made; empty for others."""
     if member["initial_cluster"] != ALONE:
-        return False
+        return ""
     text = (
         f"without --initial-cluster this is a cluster of one member, {ALONE}, whatever flags it is "
         "started with. For several members, restore each with its own --name and "
         "--initial-advertise-peer-urls, and all with the same --initial-cluster NAME=URL,NAME=URL,"
         "...; with --join, restore only one, and start the others without data"
     )
-    session.tell_people(text)
     session.log("info", text, caller=_CALLER)  # as when ssh or a playbook runs it
-    return True
+    return text

@@ -3,6 +3,7 @@
 import os
 
 from pykvctl.connection.client import seconds
+from pykvctl.connection.full_prefixes import with_advice
 from pykvctl.errors import BadArgumentsError, CommandError, RequestError
 from pykvctl.options.command import command, flag
 from pykvctl.output.differences import INDENT
@@ -14,7 +15,7 @@ from pykvctl.tasks.timeline import progress_of_search
 from pykvctl.terminal.fancy import is_fancy
 from pykvd.client import errors
 from pykvd.client.core.steps import Plan
-from pykvd.client.services.rescue_advice import FROM_BACKUP, command_line
+from pykvd.client.services.rescue_advice import command_line, counted
 from pykvd.client.services.undo_choice import listing
 from pykvd.client.services.undoing import Undo, WouldNotExpireError, is_touch
 from pykvd.client.services.undoing_prefix import GO_BACK, Shortfall, Stop, going_back
@@ -22,6 +23,7 @@ from pykvd.client.values import UndoResult
 from pykvd.common.etcd.keyrange import FROM_KEY
 from pykvd.common.flags.values import BOOL, INT
 from pykvd.common.gotext.quoting import quote
+from pykvd.common.hints import FROM_BACKUP
 
 LEASE_ENDED = "its lease has ended; --without-lease restores it without one"
 
@@ -100,7 +102,7 @@ def _run(session: Session, undoing: Undo, key: bytes, revision: int, *, prefix: 
     try:
         with progress_of_search(session) as progress:
             undoing = undoing._replace(progress=progress, on_stop=on_stop)
-            return session.client.run(_explained(undoing, key, revision, prefix=prefix))
+            return session.client.run(_explained(session, undoing, key, revision, prefix=prefix))
     except (CommandError, RequestError) as error:
         if hints:
             raise CommandError(str(error), hint=hints[0]) from None
@@ -111,7 +113,9 @@ def _run(session: Session, undoing: Undo, key: bytes, revision: int, *, prefix: 
         raise
 
 
-def _explained(undoing: Undo, key: bytes, revision: int, *, prefix: bool) -> Plan[UndoResult]:
+def _explained(
+    session: Session, undoing: Undo, key: bytes, revision: int, *, prefix: bool
+) -> Plan[UndoResult]:
     history = f"`{command_line('history', key, '--prefix')}` lists all revisions"
     choose = f"{_by_revision(key)}, and {history}"
     try:
@@ -124,7 +128,7 @@ def _explained(undoing: Undo, key: bytes, revision: int, *, prefix: bool) -> Pla
     except errors.Compacted as error:
         raise CommandError(_with_revert(error), hint=FROM_BACKUP if prefix else "") from None
     except errors.NoSpace as error:
-        raise CommandError("\n".join([str(error), *getattr(error, "__notes__", ())])) from None
+        raise CommandError(with_advice(session.client, error)) from None
     except (errors.KeyChanged, WouldNotExpireError) as error:
         raise CommandError(_with_revert(error), hint=choose if prefix else "") from None
     except errors.LeaseNotFound as error:
@@ -162,7 +166,7 @@ def _prefix_hint(undoing: Undo, key: bytes) -> Plan[str]:
         return deleted if error.deletions else ""
     except errors.EtcdError:
         return ""
-    keys = "1 key" if _total(found) == 1 else f"{_total(found)} keys"
+    keys = counted(_total(found))
     return (
         f"{quote(key)} is no key. Revision {found.revision} deleted {keys} below "
         f"it; bring them back with {command}"

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 
 from pykvctl.errors import RequestError
 from pykvd.client.inputs.requests import puts_of
+from pykvd.client.services.rescue_advice import FULL_PREFIX
 from pykvd.common.etcd.methods import PUT, QUOTA_LIST, TXN
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.pb.quota_pb2 import Quota, QuotaListRequest
@@ -39,3 +40,11 @@ def full_prefixes(client: "Client") -> list[Quota]:
         elif quota.use_hidden:
             hidden.append(quota)
     return full or hidden
+
+
+def with_advice(client: "Client", error: Exception) -> str:
+    """An error's text and notes; no advice to compact if a prefix is known to be full."""
+    notes = getattr(error, "__notes__", ())
+    if FULL_PREFIX in notes and any(not each.use_hidden for each in full_prefixes(client)):
+        notes = [FULL_PREFIX]
+    return "\n".join([str(error), *notes])

@@ -7,12 +7,13 @@ from collections.abc import Iterable
 from pykvctl.terminal.streams import Streams
 from pykvd.common.etcd.errors import Failure
 from pykvd.common.gotext.quoting import visible
-from pykvd.common.hints import USE_PREFIX, hint_for
+from pykvd.common.hints import FROM_BACKUP, USE_PREFIX, hint_for
 
 #: As `HINTS`, for errors that scripts get without a hint.
 _TERMINAL_HINTS = {
     Failure.BAD_TRANSFEREE.text: "name a voting member; `pykvctl member list` has the IDs",
     Failure.USER_EMPTY.text: "auth is on: log in with --user NAME, or set ETCDCTL_USER",
+    "^Error: .*required revision has been compacted$": FROM_BACKUP,
     "is not a data directory of etcd": (
         "if it is an archive of --backup-to, type `pykvctl backup restore DIR --latest`"
     ),
@@ -48,5 +49,5 @@ def hint_about(streams: Streams, messages: Iterable[str]) -> None:
 def hint_at_prefix(streams: Streams, command: str, key: str, *, is_range: bool) -> None:
     """On a terminal, name --prefix if a key looks like a folder or a pattern."""
     if key.endswith("*") or (key.endswith("/") and not is_range):
-        words = shlex.join([command, key.rstrip("*")])
+        words = f"{command} {shlex.quote(key.rstrip('*'))}"
         hint(streams, USE_PREFIX.format(visible(words)))

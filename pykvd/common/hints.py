@@ -140,7 +140,7 @@ HINTS = {
     ),
     "listen tcp .*: address already in use": (
         "stop the process that has this port, or choose another: a second server needs its own "
-        "--listen-client-urls, --listen-peer-urls and --data-dir"
+        "--listen-client-urls, --advertise-client-urls, --listen-peer-urls and --data-dir"
     ),
     "data-dir .*: not a directory|: it is no directory": (
         "if this file is a snapshot, restore it first: "
@@ -193,6 +193,11 @@ HINTS = {
 WAIT_FOR_SERVER = (
     "hint: to wait for a server that is starting, give the client wait_for_server=True"
 )
+REPLACE_CLIENT = (
+    "uninstall that, and run `pip install .` in a checkout of pykvd (the pykvd on PyPI is an "
+    "unrelated package)"
+)
+FROM_BACKUP = "for data from before the last compaction, see `pykvctl backup restore --into`"
 USE_OPEN = "for a directory, use pykvd.open(path)"
 ONE_VALUE = "only the first word after the key was stored: put quotes around a value with spaces"
 USE_PREFIX = (

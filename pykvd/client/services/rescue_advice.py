@@ -8,17 +8,24 @@ from typing import TYPE_CHECKING, Final
 
 from pykvd.client import errors
 from pykvd.common.etcd.keyrange import ends_within_name
+from pykvd.common.hints import FROM_BACKUP
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-FROM_BACKUP: Final = (
-    "what a compaction has dropped is only in backups: see `pykvctl backup restore --into`"
+FULL_PREFIX: Final = (
+    "hint: if the quota of a prefix is full (`pykvctl quota list`), raise it, or delete keys, as "
+    "`revert --prune` does first"
 )
 REPEAT_DISCARDS: Final = (
     "a repeat also discards what was written to existing keys meanwhile, good writes included: "
     "counters go back, and a program may then reuse its ids and overwrite newer keys"
 )
+
+
+def counted(number: int, noun: str = "key") -> str:
+    """`1 key`, or `2 keys`."""
+    return f"{number} {noun}{'s' * (number != 1)}"
 
 
 def _word(key: bytes) -> str:
@@ -75,15 +82,14 @@ def repair_of_leased(prefix: bytes, revision: int, *flags: str) -> str:
 
 @contextmanager
 def keeping_history(revision: int, verb: str) -> Iterator[None]:
-    """Add a note to NoSpace: the usual way to free space drops the values of `revision`."""
+    """Add notes to NoSpace: the usual way to free space drops the values of `revision`."""
     try:
         yield
     except errors.NoSpace as error:
+        error.add_note(FULL_PREFIX)
         error.add_note(
-            "hint: a compaction of all history would drop the old values for good. If you make "
-            f"room so, go no further than `pykvctl compaction --physical {revision}`, "
-            f"whatever the doctor suggests; then `pykvctl defrag --cluster`, and {verb} again. "
-            "If it is the quota of a prefix (`pykvctl quota list`), only a higher one helps, "
-            "or deleting keys, as `revert --prune` does first"
+            "hint: if the store is full, a compaction of all history would drop the old values for "
+            f"good. Go no further than `pykvctl compaction --physical {revision}`, whatever the "
+            f"doctor suggests; then `pykvctl defrag --cluster`, and {verb} again"
         )
         raise

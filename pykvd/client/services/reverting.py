@@ -22,6 +22,7 @@ from pykvd.client.services.replaying import compact_revision
 from pykvd.client.services.rescue_advice import (
     REPEAT_DISCARDS,
     after_compaction,
+    counted,
     keeping_history,
     repair_of_leased,
     revert_call,
@@ -276,13 +277,16 @@ class Revert:
         """Warnings for a revert that has ended short of its aim; `flags` are for their commands."""
         if not (self.total or self._counts["-"]):
             yield f"revision {self._revision} had no keys below {quote(self._prefix)}"
-        for keys, which, remedy in (
-            (self._expiring, "that were permanent and now have a lease", "delete them"),
-            (self._skipped, "that another client changed meanwhile", "stop it"),
-        ):
-            if keys:
-                count = f"{len(keys)}, such as {quote(keys[0])}"
-                yield f"keys {which} are left alone: {count}; {remedy}, and revert again"
+        if keys := self._expiring:
+            yield (
+                f"skipped keys that were permanent and now have a lease: {len(keys)}, such as "
+                f"{quote(keys[0])}; delete them, and revert again"
+            )
+        if keys := self._skipped:
+            yield (
+                f"skipped {counted(len(keys))} that changed during the revert, such as "
+                f"{quote(keys[0])}"
+            )
         if self._expiring or self._skipped:
             yield REPEAT_DISCARDS
         if self._first_damaged:

@@ -14,7 +14,7 @@ from pykvd.client.services import batches, delays
 from pykvd.client.services.accidents import moments_before
 from pykvd.client.services.recipe_keys import is_held, is_mark, may_be_held
 from pykvd.client.services.replaying import replay_of_prefix
-from pykvd.client.services.rescue_advice import keeping_history, revert_command
+from pykvd.client.services.rescue_advice import counted, keeping_history, revert_command
 from pykvd.client.services.reverting import restores_any
 from pykvd.client.services.undo_choice import Choice, ended_leases
 from pykvd.client.values import Deletion, KeyChange, TxnResult, UndoResult
@@ -343,7 +343,7 @@ def going_back(prefix: bytes, moments: dict[int, int], flags: Sequence[str]) -> 
     """The advice to revert; `moments` has revisions, and how many keys each is known to mend."""
 
     def command(revision: int | str, count: int) -> str:
-        purpose = f" for {count} key{'s' * (count > 1)}" if count else ""
+        purpose = f" for {counted(count)}" if count else ""
         return f"`{revert_command(prefix, revision, *flags)}`{purpose}"
 
     commands = " or ".join(starmap(command, moments.items())) or command("REVISION", 0)

@@ -148,7 +148,7 @@ def test_a_concurrent_write_stays_until_the_next_run(app, server, name, monkeypa
     good = spoil(app)
     with Client(server.endpoint) as other:
         before_second_write(monkeypatch, lambda: other.put(name + "399", "theirs"))
-        with pytest.warns(RuntimeWarning, match='(?s)changed meanwhile.*"399".*discards'):
+        with pytest.warns(RuntimeWarning, match='(?s)1 key that changed during.*"399".*discards'):
             assert app.revert("", revision=good).skipped == [b"399"]
     assert values(app) == MANY | {b"399": b"theirs"}
     assert (app.revert("", revision=good).changed, values(app)) == (1, MANY)

@@ -70,3 +70,10 @@ def test_troubleshooting_quotes_messages_of_the_programs() -> None:
     quoted = re.findall(r"`([^`]+)`", "".join(re.findall(r"^\| (`[^|]+)\|", page, re.MULTILINE)))
     assert len(quoted) > 40
     assert [part for each in quoted for part in each.split(" ... ") if part not in source] == []
+
+
+def test_no_command_installs_our_names_from_an_index() -> None:
+    """On PyPI, `pykvd` is an unrelated package."""
+    by_name = re.compile(r"""\b(?:(?:pip[x3]?|uv tool) install|uv add|uvx)(?: -\S+)* ['"]?pykv""")
+    files = {*PAGES, *SOURCES, *ROOT.glob("*.md"), ROOT / "packaging/client/README.md"}
+    assert [file for file in files if by_name.search(file.read_text())] == []

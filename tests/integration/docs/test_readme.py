@@ -2,12 +2,14 @@
 
 import os
 import re
+import shlex
 import sys
 from pathlib import Path
 
 import pytest
 
 import pykvd
+from pykvd.embedded.__main__ import PORTS
 from tests.harness.ports import free_port
 from tests.integration.docs.samples import ROOT, samples
 from tests.integration.docs.test_samples import run
@@ -17,7 +19,7 @@ pytestmark = pytest.mark.quick
 
 def lines(part: str) -> list[str]:
     (block,) = (each.text for each in samples(ROOT / "README.md") if part in each.text)
-    return block.replace(":22380", f":{free_port()}").splitlines()
+    return block.replace(":42380", f":{free_port()}").splitlines()
 
 
 def paste(line: str, server: pykvd.BackgroundServer, directory: Path) -> None:
@@ -38,6 +40,28 @@ def test_a_member_is_added_and_removed(tmp_path: Path) -> None:
         assert [each.name for each in db.cluster.members()] == ["default"]
 
 
+def test_the_new_member_is_none_of_make_cluster() -> None:
+    (port,) = set(re.findall(r"pykvctl member .*:(\d+)", (ROOT / "README.md").read_text()))
+    assert int(port) not in PORTS
+
+
+def test_the_linked_command_starts_the_new_member(tmp_path: Path, monkeypatch) -> None:
+    monkeypatch.chdir(tmp_path)
+    page = (ROOT / "docs/operating.md").read_text().replace("\\\n", "")
+    block = re.search("(pykvctl member add .*)\n +pykvd (.*)", page)
+    assert block[1] in (ROOT / "README.md").read_text()
+    ports = {port: str(free_port()) for port in ("2380", "42379", "42380")}
+    add, flags = (re.sub(r"\d{4,}", lambda port: ports[port[0]], each) for each in block.groups())
+    url = f"http://localhost:{ports['2380']}"
+    config = pykvd.Config(
+        listen_peer_urls=url, initial_advertise_peer_urls=url, initial_cluster=f"default={url}"
+    )
+    with pykvd.serve(config, port=0) as server, server.client() as db:
+        paste(add, server, tmp_path)
+        with pykvd.serve(pykvd.Config.from_args(shlex.split(flags), {})):
+            assert {each.name for each in db.cluster.members()} == {"default", "n4"}
+
+
 def test_a_snapshot_is_saved_and_restored(tmp_path: Path) -> None:
     save, restore = lines("snapshot save")
     with pykvd.serve() as server, server.client() as db:
@@ -45,6 +69,6 @@ def test_a_snapshot_is_saved_and_restored(tmp_path: Path) -> None:
         paste(save, server, tmp_path)
         db.put("greeting", "later")
         paste(restore, server, tmp_path)
-    (copy,) = re.findall(r"`pykvd --data-dir (\S+)`", (ROOT / "README.md").read_text())
+    (copy,) = re.findall(r"`--data-dir (\S+)`", (ROOT / "README.md").read_text())
     with pykvd.serve(data_dir=tmp_path / copy) as server, server.client() as db:
         assert db.get_text("greeting") == "saved"

@@ -107,6 +107,7 @@ def test_a_second_server(first):
     text, hint = refusal(f"--listen-peer-urls={first.config.listen_peer_urls[0]}")
     assert "address already in use" in text
     assert "--listen-peer-urls" in hint
+    assert "--advertise-client-urls" in hint
 
 
 def test_a_start_before_member_add(first):

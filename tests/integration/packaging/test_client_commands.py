@@ -239,5 +239,5 @@ def test_the_other_commands_say_what_to_install(process, tmp_path):
     for line in NEED_THE_SERVER:
         done = subprocess.run(**process(line), input="", capture_output=True, check=False)
         assert done.returncode == 1, line
-        assert "install pykvd in its place" in done.stderr.splitlines()[-1], line
+        assert "`pip install .` in a checkout" in done.stderr.splitlines()[-1], line
         assert os.listdir(tmp_path) == ["s.db"], line

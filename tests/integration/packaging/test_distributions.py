@@ -158,7 +158,10 @@ with pykvd.Client(sys.argv[1]) as client:
     bare = subprocess.run(version, capture_output=True, text=True, check=False)
     assert (bare.returncode, bare.stderr) == (
         1,
-        "Error: No module named 'click': install pykvd-client with its extra `pykvctl`\n",
+        (
+            "Error: No module named 'click': in a checkout of pykvd, run "
+            '`pip install "./packaging/client[pykvctl]"`\n'
+        ),
     )
     (site / "click").symlink_to(Path(click.__file__).parent)
     said = run(*version, directory=tmp_path)
@@ -174,7 +177,10 @@ except ImportError as error:
     print(error)
 """
     said = run(sys.executable, "-I", "-S", "-c", program, directory=tmp_path)
-    assert said == "pykvd.serve is not part of pykvd-client: install pykvd in its place\n"
+    assert said == (
+        "pykvd.serve is not part of pykvd-client: uninstall that, and run `pip install .` in a "
+        "checkout of pykvd (the pykvd on PyPI is an unrelated package)\n"
+    )
 
 
 def test_commands_are_installed(programs: Path, tmp_path: Path) -> None:

@@ -110,6 +110,8 @@ def test_an_error_that_names_the_step_needs_no_hint(ctl, line, step):
         ("history /app/", "`pykvctl history /app/ --prefix`"),
         ("history /app/*", "`pykvctl history /app/ --prefix`"),
         ("history /app/* --prefix", "`pykvctl history /app/ --prefix`"),
+        ("diff 1 0 /app/", "`pykvctl diff 1 0 /app/ --prefix`"),
+        ("diff '1d ago' 0 /app/* --prefix", "`pykvctl diff '1d ago' 0 /app/ --prefix`"),
         ("del '/my app/'", "`pykvctl del '/my app/' --prefix`"),
     ],
 )
@@ -129,6 +131,9 @@ def test_a_success_has_a_hint_only_on_a_terminal(ctl, line, step):
         "get /no/ --prefix",
         "get /x/ /y/",
         "del none",
+        "diff 1 1",
+        "diff 0 0 /folder/",
+        "diff 1 0 /no/ --prefix",
         "history none",
         "history /folder/",
         "history /no/ --prefix",
@@ -252,6 +257,30 @@ def test_help_says_what_is_easy_to_miss(command, words):
     assert words in " ".join(run_cli([*command.split(), "--help"], {})[0].decode().split())
 
 
+def test_a_compacted_revision(ctl):
+    with pykvd.serve() as server, server.client() as db:
+        db.compact([db.put("k", value) for value in "abc"][-1].revision)
+        for flag in ("--rev=2", "--at=1d"):
+            status, lines = ctl(f"export k out.yaml {flag}", endpoint=server.endpoint)
+            assert (status, Path("out.yaml").exists()) == (1, False)
+            assert re.search("available revision is 4;.*backup restore", the_hint(lines))
+        for line in ("export k --rev=2", "get k --rev=2", "diff 2 0", "revert k --rev=2"):
+            assert "backup restore" in the_hint(ctl(line, Terminal, server.endpoint)[1])
+
+
+@pytest.mark.parametrize("line", ["revert a/ --rev=2", "undo a/1", "undo a/ --prefix"])
+def test_a_full_prefix_gets_no_advice_to_compact(ctl, line):
+    with pykvd.serve() as server, server.client() as db:
+        db.quotas.set("a/", max_keys=2)
+        db.put_many({"a/1": "v", "a/2": "v"})
+        db.delete("a/", prefix=True)
+        db.put_many({"a/3": "v", "a/4": "v"})
+        status, lines = ctl(line, endpoint=server.endpoint)
+    assert (status, "compaction" in "".join(lines)) == (1, False)
+    assert "--prune" in the_hint(lines)
+    assert lines[-1].startswith('No room in the quota of "a/"')
+
+
 def test_a_full_store(tmp_path):
     with pykvd.serve(pykvd.Config(quota_backend_bytes=1), data_dir=tmp_path, port=0) as full:
         words = ["put", "k", "v", "--command-timeout=60s"]
@@ -267,11 +296,12 @@ def test_a_restore_without_a_cluster_says_what_it_has_made(ctl, tmp_path, line):
         source.client().put("k", "v")
         assert ctl("snapshot save s.db", endpoint=source.endpoint)[0] == 0
         wait_until(lambda: ctl("backup restore archive --latest --data-dir t")[0] == 0, "a backup")
-    said = "\n".join(ctl(f"{line} --data-dir alone", Terminal)[1])
+    lines = ctl(f"{line} --data-dir alone", Terminal)[1]
+    assert [each for each in lines if "one member" in each] == [the_hint(lines)]
+    assert "usual flags" not in the_hint(lines)
+    said = "\n".join(ctl(f"{line} --data-dir piped")[1])
     assert "a cluster of one member, default=http://localhost:2380" in said
     assert all(each in said for each in ("--name", "--initial-advertise-peer-urls", "--join"))
-    assert "usual flags" not in said
-    assert "a cluster of one member" in "\n".join(ctl(f"{line} --data-dir piped")[1])
 
     two = "--initial-cluster default=http://localhost:2380,n2=http://n2:2380"
     said = "\n".join(ctl(f"{line} --data-dir first {two}", Terminal)[1])

@@ -60,6 +60,19 @@ keys that have or had a lease, neither changed nor put back: 1
     assert list(values(client)) == [b"/a/changed", b"/a/gone", b"/a/same", b"/a/session", b"/b"]
 
 
+def test_the_summary_on_a_terminal(client, cli):
+    good = client.put("/a/changed", "1").revision
+    client.put_many({"/a/changed": "2", "/a/new": "2"})
+    client.put_many({"/a/x": "", "/a/y": ""}, ttl=600)
+    start = now(client)
+    shown = on_pty(["revert", "/a/", f"--rev={good}"], {**cli.environ, "TERM": "xterm"})
+    assert shown.decode().splitlines()[-3:] == [
+        "kept 1 newer key, which --prune deletes",
+        "skipped 2 keys with a TTL or lease",
+        f"`pykvctl revert /a/ --rev {start}` undoes this, and overwrites later changes",
+    ]
+
+
 @pytest.mark.parametrize("prefix", [b"", b"app", b"-x/", b"it's $a/", b"\xff\n", "é".encode()])
 def test_the_named_command_takes_it_back(client, server, prefix):
     client.put_many({prefix + b"changed": "1", prefix + b"gone": "1"})
