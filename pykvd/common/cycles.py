@@ -2,6 +2,9 @@
 
 A future or a task holds its error, the error its traceback, and that the frames with their
 variables: the request, and often the future itself.
+
+A call, connection or job that has ended must leave no cycle: drop its callbacks, and keep its
+errors apart from their frames.
 """
 
 import asyncio

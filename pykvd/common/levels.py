@@ -1,6 +1,9 @@
 """Feature levels: what all members of a cluster can apply (docs/upgrading.md).
 
 A new command, comparison, table or file format is used only from the level that brings it.
+
+Each of those, and another effect of an old command, needs an unreleased level. Add it here and to
+`formats.py`, and check the cluster's level before you use it.
 """
 
 from enum import IntEnum

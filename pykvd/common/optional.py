@@ -1,4 +1,7 @@
-"""What to say when this Python or this machine lacks something (docs/reference/platforms.md)."""
+"""What to say when this Python or this machine lacks something (docs/reference/platforms.md).
+
+Import a module that a Python may lack where it is used, and log a fallback with `warn_once`.
+"""
 
 import os
 import sys

@@ -1,6 +1,10 @@
 """What the client does differently on Windows, and the refusal of everything else there.
 
 `pykvctl.terminal.platforms` has those of the commands. No other module checks for Windows.
+
+The client and `pykvctl` run on Windows, so their code that needs Unix calls `require_unix`, and
+`make lint` forbids a bare `os.open` in them. The client takes its random bytes from here, where
+programs cannot patch them.
 """
 
 from __future__ import annotations

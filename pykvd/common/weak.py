@@ -1,6 +1,8 @@
 """Weak mappings that run no Python code when an object is freed.
 
 Those of `weakref` do. If a signal's handler raises there, as for Ctrl-C, Python drops the error.
+
+For the same reason, write no `__del__`, and detach a `weakref.finalize` at `close`.
 """
 
 from functools import partial

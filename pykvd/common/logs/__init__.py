@@ -3,6 +3,8 @@
 Modules take a `Logger` by `get_logger` and give each message fields. Nothing is set up at import:
 a program that embeds pykvd sees ordinary records of loggers named `pykvd...` whose message reads
 `text key=value ...`, and gets handlers only by `open_log`.
+
+Call a module's logger `_log`, and pass values as fields, not as formatted text.
 """
 
 from __future__ import annotations
