@@ -1,6 +1,6 @@
 """Three members behind a real kube-apiserver.
 
-The members use mutual TLS. Each of 16 callers updates a ConfigMap of 0.2 to 10 kB four times for
+The members use mutual TLS. Each of 16 clients updates a ConfigMap of 0.2 to 10 kB four times for
 each time it reads it. conda-forge has the API server in kubernetes-server.
 """
 

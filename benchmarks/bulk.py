@@ -114,7 +114,7 @@ def _cpu_times(server: Server, jobs: Jobs) -> Readings:
 
 
 def time_puts_beside(server: Server, jobs: Jobs) -> Readings:
-    """Run the jobs; the readings are the times of a lone caller's Puts meanwhile."""
+    """Run the jobs; the readings are the times of a single client's Puts meanwhile."""
     # A process of its own, because the jobs' client holds the GIL for long.
     spawn = multiprocessing.get_context("spawn")
     ours, theirs = spawn.Pipe()
@@ -132,7 +132,7 @@ def time_puts_beside(server: Server, jobs: Jobs) -> Readings:
             yield row, {"median Put, ms": median(found), "p99 of Puts, ms": p99}
             time.sleep(_COMMIT_SECONDS)
     except EOFError:
-        raise BenchmarkError("a Put of the lone caller has failed") from None
+        raise BenchmarkError("a Put of the single client has failed") from None
     finally:
         caller.kill()
         caller.join()

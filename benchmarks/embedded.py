@@ -126,7 +126,7 @@ def command(name: str) -> Readings:
     yield from read_rates(name) if name in READERS else ((row, {}) for row in READS)
     if name in STORES:
         yield from rates(name)
-        yield "idle server", {"wake-ups a second": idle_wake_ups(name)}
+        yield "idle server", {"wake-ups/s": idle_wake_ups(name)}
     if name == "open":
         with TemporaryDirectory() as root:
             for row, seconds in [*starts(root), *busy_threads(root)]:

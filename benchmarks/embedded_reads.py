@@ -15,7 +15,7 @@ import pykvd
 from benchmarks.embedded_tasks import SECONDS, SETTLE_S, SPAWN, VALUE
 from benchmarks.report import Readings
 
-TITLE = "gets a second"
+TITLE = "gets/s"
 READERS = ("open", "diskcache")
 READS = REPEATED, BESIDE_WRITER, FIRST = (
     "repeated get",

@@ -27,7 +27,7 @@ PROCESSES = 8
 VALUE = b"v" * 256
 SPAWN = multiprocessing.get_context("spawn")
 #: The seconds that are added to each sync.
-DISKS = {"tasks a second, fast disk": 0.0, "tasks a second, syncs of 2 ms": 0.002}
+DISKS = {"tasks/s, fast disk": 0.0, "tasks/s, syncs of 2 ms": 0.002}
 BATCH = 10_000
 #: Their rates count keys, not calls. Redis gets a pipeline.
 BATCH_ROWS = {

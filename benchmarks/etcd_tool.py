@@ -1,7 +1,7 @@
 """The load of etcd's own `benchmark`.
 
 Build that program with `go build ./tools/benchmark` in etcd's source, and put it on the PATH. Each
-row has fresh servers. A lone caller knows all members and calls them in turn, as clients do. Many
+row has fresh servers. A single client knows all members and calls them in turn. Many
 callers share connections to the leader, ten on each.
 """
 
@@ -19,15 +19,15 @@ _PUT = "put --key-size=8 --sequential-keys --key-space-size=1000000 --val-size="
 _STM = "stm --keys=10000 --keys-per-txn=3 --isolation=s"
 #: The label, the tool's command, the callers and the calls.
 ROWS = {
-    "put-1": ("Put, 1 caller", f"{_PUT}256", 1, 3000),
-    "put": ("Put, 100 callers", f"{_PUT}256", 100, 30_000),
-    "put-1000": ("Put, 1000 callers", f"{_PUT}256", 1000, 40_000),
-    "put-10k": ("Put of 10 kB, 100 callers", f"{_PUT}10000", 100, 10_000),
-    "stm": ("STM transaction, 100 callers", _STM, 100, 6000),
-    "cluster-put-1": ("3 members: Put, 1 caller", f"{_PUT}256", 1, 1500),
-    "cluster-put": ("3 members: Put, 1000 callers", f"{_PUT}256", 1000, 30_000),
-    "cluster-get": ("3 members: Get, 1000 callers", "range key --consistency=l", 1000, 40_000),
-    "cluster-stm": ("3 members: STM transaction, 100 callers", _STM, 100, 5000),
+    "put-1": ("Put, 1 client", f"{_PUT}256", 1, 3000),
+    "put": ("Put, 100 clients", f"{_PUT}256", 100, 30_000),
+    "put-1000": ("Put, 1000 clients", f"{_PUT}256", 1000, 40_000),
+    "put-10k": ("Put of 10 kB, 100 clients", f"{_PUT}10000", 100, 10_000),
+    "stm": ("STM transaction, 100 clients", _STM, 100, 6000),
+    "cluster-put-1": ("3 members: Put, 1 client", f"{_PUT}256", 1, 1500),
+    "cluster-put": ("3 members: Put, 1000 clients", f"{_PUT}256", 1000, 30_000),
+    "cluster-get": ("3 members: Get, 1000 clients", "range key --consistency=l", 1000, 40_000),
+    "cluster-stm": ("3 members: STM transaction, 100 clients", _STM, 100, 5000),
 }
 
 

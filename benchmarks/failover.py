@@ -36,9 +36,9 @@ _REQUEST = framed(rpc_pb2.PutRequest(key=b"failover", value=VALUE))
 ROWS = {
     "killed": "leader killed",
     "frozen": "leader frozen",
-    "stopped": "leader stopped in order",
+    "stopped": "graceful leader shutdown",
     "restarted": "all three restarted",
-    "failover": "leader killed, for a lone caller that was connected to it",
+    "failover": "leader killed, for a single client that was connected to it",
 }
 _SIGNALS = {"killed": signal.SIGKILL, "frozen": signal.SIGSTOP, "stopped": signal.SIGTERM}
 

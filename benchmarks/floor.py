@@ -30,9 +30,9 @@ _WAYS = ("leader", "follower")
 
 
 LOADS: dict[str, Callable[[Share], Awaitable[Outcome]]] = {
-    "1 caller": ClosedLoop(1, 1, put_calls),
-    "200 a second": partial(at_random_times, 200),
-    "200 callers": ClosedLoop(200, 10, put_calls),
+    "1 client": ClosedLoop(1, 1, put_calls),
+    "200/s": partial(at_random_times, 200),
+    "200 clients": ClosedLoop(200, 10, put_calls),
 }
 
 

@@ -17,10 +17,10 @@ from benchmarks.workloads import dataset
 def _usage(server: Server) -> dict[str, float]:
     server.check()
     return {
-        "CPU time, ms a second": server.cpu_seconds() * 1000,
-        "wake-ups a second": server.wake_ups(),
-        "written, B a second": server.counter("wchar", "io"),
-        "written to disk, B a second": server.counter("write_bytes", "io"),
+        "CPU time, ms/s": server.cpu_seconds() * 1000,
+        "wake-ups/s": server.wake_ups(),
+        "written, B/s": server.counter("wchar", "io"),
+        "written to disk, B/s": server.counter("write_bytes", "io"),
     }
 
 

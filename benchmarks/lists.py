@@ -132,10 +132,10 @@ def command(name: str, megabytes: int) -> Readings:
             server.stop()
             server.start()
             yield f"{clients} of {keys / 1000:g} MB", _burst(server, clients, keys)
-        job = f"beside 30 of {small / 1000:g} MB", partial(_burst, server, 30, small)
+        job = f"during 30 lists of {small / 1000:g} MB", partial(_burst, server, 30, small)
         yield from time_puts_beside(server, iter([job]))
         for clients in (0, 1, 30):
             server.stop()
             server.start()
-            row = f"beside {clients} stalled of {large / 1000:g} MB"
+            row = f"during {clients} stalled lists of {large / 1000:g} MB"
             yield row, _maintain_beside(server, clients, large)

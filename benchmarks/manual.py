@@ -33,6 +33,8 @@ class Part(NamedTuple):
     call: str
     trial: str = ""
     titles: str = ""
+    #: A pattern for further titles, which are shown at the mark `NAME-details`.
+    details: str = ""
 
 
 PARTS = {
@@ -40,7 +42,7 @@ PARTS = {
     "etcd-tool": Part(
         "etcd-tool --only 'put(-1|-10k)?|stm|cluster-(put-1|put|get)'", "--scale 0.02"
     ),
-    "outages": Part("outages --only '(?!failover).*'", "--only killed"),
+    "outages": Part("outages --only '(?!failover).*'", "--only killed", "pause", "(?!pause)"),
     "neighbours": Part("neighbours --only 'lists|delete'", "--only lists", "worst (Put|Get)"),
     "embedded": Part("embedded"),
     "slow-links": Part("slow-links --only leader --seconds 2", "--seconds 0.5", "mean latency, "),
@@ -66,7 +68,7 @@ def _single_figures(parts: dict[str, Tables]) -> dict[str, float]:
     """What the README quotes."""
     figures: dict[str, float] = {}
     if "etcd-tool" in parts:
-        puts = parts["etcd-tool"][RATE]["Put, 100 callers"]
+        puts = parts["etcd-tool"][RATE]["Put, 100 clients"]
         figures |= {f"puts-{name}": rate for name, rate in puts.items()}
     if "outages" in parts:
         pauses = parts["outages"]["pause of writes, s"]["leader killed"]
@@ -79,10 +81,11 @@ def write(machine: str, release: str, rounds: dict[str, list[Round]], root: Path
     parts, blocks = {}, {"machine": machine}
     for name, done in rounds.items():
         part, found = PARTS[name], medians(done)
-        parts[name] = {title: found[title] for title in found if re.match(part.titles, title)}
         call = f"python -m benchmarks {part.call}"
-        tables = markdown(parts[name], list(done[0]))
-        blocks[name] = f"{tables}\n\nMedians of {len(done)} rounds of `{call}`, with {release}."
+        source = f"Medians of {len(done)} rounds of `{call}`, with {release}."
+        for mark, titles in ((name, part.titles), (f"{name}-details", part.details)):
+            parts[mark] = {title: found[title] for title in found if re.match(titles, title)}
+            blocks[mark] = f"{markdown(parts[mark], list(done[0]))}\n\n{source}"
     texts = {name: f"\n\n{block}\n\n" for name, block in blocks.items()}
     texts |= {name: number(value) for name, value in _single_figures(parts).items()}
     for page in map(root.joinpath, PAGES):

@@ -5,7 +5,7 @@ from decimal import Decimal
 from statistics import median
 
 #: The only quantity of which more is better.
-RATE = "calls a second"
+RATE = "requests/s"
 CPU = "CPU time of a call, µs"
 
 #: Rows with their figures by quantity. A measurement of only one row leaves its name empty.

@@ -198,7 +198,7 @@ async def _measure(cluster: Cluster, row: str, seconds: float) -> dict[str, floa
         for connection in clients.opened:
             await connection.closed.wait()
     return {
-        "CPU time, ms a second": used / seconds * 1e3,
+        "CPU time, ms/s": used / seconds * 1e3,
         "median latency, ms": median(latencies) * 1e3,
         "p99 latency, ms": latencies[len(latencies) * 99 // 100] * 1e3,
     }

@@ -61,7 +61,7 @@ async def log_in(share: Share, *, tls: bool = False) -> str:
 
 
 async def put_with_token(share: Share) -> Outcome:
-    """Puts to random keys, by 100 callers, each with the user's token."""
+    """Puts to random keys, by 100 clients, each with the user's token."""
     token = await log_in(share)
 
     def source(share: Share) -> CallSource:
@@ -77,7 +77,7 @@ async def put_with_token(share: Share) -> Outcome:
 AUTH_WORKLOADS = (
     Workload(
         "auth-put-100",
-        "Put 256 B with auth on, ten grants, 100 callers",
+        "Put 256 B with auth on, ten grants, 100 clients",
         put_with_token,
         prepare=enable_auth,
     ),

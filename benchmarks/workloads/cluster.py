@@ -52,45 +52,45 @@ async def put_by_turns(share: Share) -> Outcome:
 THREE_MEMBER_WORKLOADS = (
     Workload(
         "cluster-put-leader-1",
-        "3 members: Put 256 B through the leader, 1 caller",
+        "3 members: Put 256 B through the leader, 1 client",
         ClosedLoop(1, 1, put_calls),
         single_process=True,
     ),
     Workload(
         "cluster-put-leader-100",
-        "the same, 100 callers, 10 connections",
+        "the same, 100 clients, 10 connections",
         ClosedLoop(100, 10, put_calls),
     ),
     Workload(
         "cluster-put-leader-1000",
-        "the same, 1000 callers, 100 connections",
+        "the same, 1000 clients, 100 connections",
         ClosedLoop(1000, 100, put_calls),
     ),
     Workload(
         "cluster-put-all-1",
-        "3 members: Put 256 B through each in turn, 1 caller",
+        "3 members: Put 256 B through each in turn, 1 client",
         put_by_turns,
         single_process=True,
     ),
     Workload(
         "cluster-put-all-100",
-        "Put through all, 100 callers, 10 connections",
+        "Put through all, 100 clients, 10 connections",
         ClosedLoop(100, 10, put_calls, all_members=True),
     ),
     Workload(
         "cluster-put-all-1000",
-        "Put through all, 1000 callers, 100 connections",
+        "Put through all, 1000 clients, 100 connections",
         ClosedLoop(1000, 100, put_calls, all_members=True),
     ),
     Workload(
         "cluster-range-linearizable-100",
-        "Range through all, linearizable, 100 callers",
+        "Range through all, linearizable, 100 clients",
         ClosedLoop(100, 10, linearizable_calls, min_reply_bytes=VALUE_SIZE, all_members=True),
         needs_keys=True,
     ),
     Workload(
         "cluster-range-serializable-100",
-        "Range through all, serializable, 100 callers",
+        "Range through all, serializable, 100 clients",
         ClosedLoop(100, 10, serializable_calls, min_reply_bytes=VALUE_SIZE, all_members=True),
         needs_keys=True,
     ),

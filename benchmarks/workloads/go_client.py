@@ -116,14 +116,14 @@ async def _secure_stm(share: Share) -> Outcome:
 GO_WORKLOADS = (
     Workload(
         "go-put-100",
-        "as Go's client: Put 256 B, 100 callers",
+        "as Go's client: Put 256 B, 100 clients",
         ClosedLoop(100, 10, put_calls, pings=True),
     ),
-    Workload("go-put-1000", "the same, 1000 callers", ClosedLoop(1000, 100, put_calls, pings=True)),
-    Workload("go-stm-100", "STM: read 3 keys, write 1, 100 callers", _STM),
+    Workload("go-put-1000", "the same, 1000 clients", ClosedLoop(1000, 100, put_calls, pings=True)),
+    Workload("go-stm-100", "STM: read 3 keys, write 1, 100 clients", _STM),
     Workload(
         "go-put-10k",
-        "Put 10 kB, 100 callers",
+        "Put 10 kB, 100 clients",
         ClosedLoop(100, 10, partial(put_calls, value=bytes(10_000)), pings=True),
     ),
 )
@@ -131,16 +131,16 @@ GO_WORKLOADS = (
 GO_CLUSTER_WORKLOADS = (
     Workload(
         "go-cluster-put-1000",
-        "3 members, as Go's client: Put 256 B, 1000 callers",
+        "3 members, as Go's client: Put 256 B, 1000 clients",
         ClosedLoop(1000, 100, put_calls, pings=True, all_members=True),
     ),
     Workload(
         "go-cluster-range-1000",
-        "Range, linearizable, 1000 callers",
+        "Range, linearizable, 1000 clients",
         ClosedLoop(1000, 100, _range_calls, len(VALUE), pings=True, all_members=True),
         prepare=_put_read_key,
     ),
-    Workload("go-cluster-stm-100", "STM: read 3 keys, write 1, 100 callers", _STM),
+    Workload("go-cluster-stm-100", "STM: read 3 keys, write 1, 100 clients", _STM),
 )
 
 GO_SECURE_WORKLOADS = (

@@ -94,7 +94,7 @@ async def keep_alive(share: Share) -> Outcome:
 LEASE_WORKLOADS = (
     Workload(
         "lease-grant-100",
-        "LeaseGrant, 100 callers, 10 connections",
+        "LeaseGrant, 100 clients, 10 connections",
         ClosedLoop(100, 10, grant_calls),
     ),
     Workload("lease-keepalive-100", "LeaseKeepAlive, 100 streams, 10 connections", keep_alive),

@@ -18,7 +18,7 @@ def mixed_calls(share: Share) -> CallSource:
 MIXED_WORKLOADS = (
     Workload(
         "mixed-80-20-100",
-        "80 % linearizable Range, 20 % Put, 100 callers",
+        "80 % linearizable Range, 20 % Put, 100 clients",
         ClosedLoop(100, 10, mixed_calls),
         needs_keys=True,
     ),

@@ -1,4 +1,4 @@
-"""Put of 256 bytes to random keys, by 1, 100 and 1000 callers, and with deadlines."""
+"""Put of 256 bytes to random keys, by 1, 100 and 1000 clients, and with deadlines."""
 
 import asyncio
 import time
@@ -52,14 +52,14 @@ async def at_random_times(rate: int, share: Share) -> Outcome:
 
 
 PUT_WORKLOADS = (
-    Workload("put-1", "Put 256 B, 1 caller", ClosedLoop(1, 1, put_calls), single_process=True),
-    Workload("put-100", "Put 256 B, 100 callers, 10 connections", ClosedLoop(100, 10, put_calls)),
+    Workload("put-1", "Put 256 B, 1 client", ClosedLoop(1, 1, put_calls), single_process=True),
+    Workload("put-100", "Put 256 B, 100 clients, 10 connections", ClosedLoop(100, 10, put_calls)),
     Workload(
-        "put-1000", "Put 256 B, 1000 callers, 100 connections", ClosedLoop(1000, 100, put_calls)
+        "put-1000", "Put 256 B, 1000 clients, 100 connections", ClosedLoop(1000, 100, put_calls)
     ),
     Workload(
         "put-deadline-100",
-        "Put 256 B with a new deadline each, 100 callers",
+        "Put 256 B with a new deadline each, 100 clients",
         ClosedLoop(100, 10, put_calls_with_deadline),
     ),
 )

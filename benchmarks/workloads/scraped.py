@@ -34,5 +34,5 @@ async def _scrape_forever(port: int) -> None:
 
 
 SCRAPED_WORKLOADS = (
-    Workload("put-100-scraped", "Put 256 B, 100 callers, metrics read every second", put_scraped),
+    Workload("put-100-scraped", "Put 256 B, 100 clients, metrics read every second", put_scraped),
 )

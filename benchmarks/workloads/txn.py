@@ -89,22 +89,22 @@ class Updater(Caller):
 
 TXN_WORKLOADS = (
     Workload(
-        "txn-100", "Txn: compare a version, put 256 B, 100 callers", ClosedLoop(100, 10, txn_calls)
+        "txn-100", "Txn: compare a version, put 256 B, 100 clients", ClosedLoop(100, 10, txn_calls)
     ),
-    Workload("txn-put-100", "Txn: put 256 B, 100 callers", ClosedLoop(100, 10, txn_put_calls)),
+    Workload("txn-put-100", "Txn: put 256 B, 100 clients", ClosedLoop(100, 10, txn_put_calls)),
     Workload(
         "txn-put-1000",
-        "the same, 1000 callers, 100 connections",
+        "the same, 1000 clients, 100 connections",
         ClosedLoop(1000, 100, txn_put_calls),
     ),
     Workload(
         "update-100",
-        "Txn: put 256 B if mod_revision is as last seen, else get, 100 callers",
+        "Txn: put 256 B if mod_revision is as last seen, else get, 100 clients",
         ClosedLoop(100, 10, Updates, caller=Updater),
     ),
     Workload(
         "update-1000",
-        "the same, 1000 callers, 100 connections",
+        "the same, 1000 clients, 100 connections",
         ClosedLoop(1000, 100, Updates, caller=Updater),
     ),
 )

@@ -1,4 +1,4 @@
-"""quota: limit the keys and bytes below a prefix."""
+"""quota: limit the keys and bytes under a prefix."""
 
 import os
 import re
@@ -43,7 +43,7 @@ class _SizeType(FlagType):
     show = FlagType.text
 
 
-quota = Group("quota", short_help="Limits the keys and bytes below a prefix")
+quota = Group("quota", short_help="Limits the keys and bytes under a prefix")
 
 
 @quota.command(

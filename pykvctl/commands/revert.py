@@ -1,4 +1,4 @@
-"""revert: give the keys below a prefix their values of an earlier moment."""
+"""revert: give the keys under a prefix their values of an earlier moment."""
 
 import os
 import time

@@ -185,7 +185,7 @@ def update_key(session: Session, args: list[str], ttl: int, peers: list[str]) ->
 
 
 @command("rm", usage="rm [options] <key>", short_help="v2: removes a key", params=[PEERS])
-@flag("-r", "--recursive", type=BOOL, default=False, help="Also all keys below <key>/")
+@flag("-r", "--recursive", type=BOOL, default=False, help="Also all keys under <key>/")
 @flag("--with-value", type=STRING, default="", help="Only if this is the value")
 @flag("--with-index", type=INT, default=0, help="Only if this is the mod revision")
 def remove(

@@ -283,7 +283,7 @@ def read(
     key_file: str | Path = "",
     progress: Progress = no_progress,
 ) -> tuple[Restored, Sequence[KeyValue]]:
-    """Read the pairs below a prefix as of a moment, in the order of keys, without a server.
+    """Read the pairs under a prefix as of a moment, in the order of keys, without a server.
 
     A `timedelta` for `at` is an age. Raises ArchiveError, RestoreError, OSError.
     """

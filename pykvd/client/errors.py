@@ -158,7 +158,7 @@ class SemaphoreMismatch(FailedPrecondition):
 
 
 class NameConflict(FailedPrecondition):
-    """A lock, semaphore, election or double barrier has a key below the name of a queue."""
+    """A lock, semaphore, election or double barrier has a key under the name of a queue."""
 
     text = HOLDER_IN_QUEUE
 
@@ -196,7 +196,7 @@ class NothingToUndo(NotFound):
     """The history has no such change, or it is compacted."""
 
     deletions: Sequence[Deletion] = ()
-    """Deletions below the prefix that `revision` would undo, the oldest first."""
+    """Deletions under the prefix that `revision` would undo, the oldest first."""
 
 
 class QueueEmpty(TimeoutError):

@@ -221,7 +221,7 @@ class History:
 
 
 class PrefixChange(NamedTuple):
-    """What one revision did below a prefix."""
+    """What one revision did under a prefix."""
 
     revision: int
     """The revision."""
@@ -239,7 +239,7 @@ class PrefixChange(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class PrefixHistory:
-    """The revisions below a prefix, the oldest first: iterate it, index it, or take its `len`."""
+    """The revisions under a prefix, the oldest first: iterate it, index it, or take its `len`."""
 
     changes: list[PrefixChange]
     """The revisions that are not compacted."""
@@ -257,14 +257,14 @@ class PrefixHistory:
 
 
 class Deletion(NamedTuple):
-    """A revision that deleted keys below a prefix; `undo` takes it as `revision`."""
+    """A revision that deleted keys under a prefix; `undo` takes it as `revision`."""
 
     revision: int
     """The revision."""
     time: datetime | None
     """When it was made, in UTC and at most a second too early; None if that is not known."""
     deleted: int
-    """The number of keys that it deleted below the prefix."""
+    """The number of keys that it deleted under the prefix."""
     missing: int
     """How many of them were not written since, without those of locks and claims."""
 
@@ -293,7 +293,7 @@ class UndoResult(_UndoTuple):
     freed_early: Sequence[bytes] = ()
     """Items of queues that were delayed, and have come back without their delay."""
     other_deletions: Sequence[Deletion] = ()
-    """Further deletions that the search below a prefix met, whose keys are still missing."""
+    """Further deletions that the search under a prefix met, whose keys are still missing."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -315,13 +315,13 @@ class RevertResult:
     newer: int
     """The number of permanent keys that did not exist at `revision`, deleted or not."""
     leased: int
-    """The number of keys that were left alone because they have a lease, or had one then."""
+    """The number of keys that were skipped because they have a lease, or had one then."""
     leased_changed: int = 0
     """How many of the leased keys still have another value than at `revision`."""
     leased_missing: int = 0
     """How many of the leased keys stay deleted or expired, not counting locks and claims."""
     skipped: list[bytes]
-    """Keys that were left alone because another client changed them during the call."""
+    """Keys that were skipped because another client changed them during the call."""
     expiring: list[bytes]
     """Those of the leased keys that were permanent at `revision`."""
     freed_early: list[bytes]

@@ -54,7 +54,7 @@ class GrpcProxy:
     """One proxy on the running loop; `upstream` belongs to it.
 
     `namespace` is put before all keys. `advertised` replaces the members' addresses in member
-    lists, and `registry` is the key below which the cluster's proxies register; either may be
+    lists, and `registry` is the key under which the cluster's proxies register; either may be
     empty. With `in_order` no serializable read is older than what the proxy has answered before.
     """
 

@@ -75,7 +75,8 @@ PAGES = {
     "asyncio.md": Page(
         "The asyncio client",
         "",
-        "The common arguments and errors are those of the [blocking client](client.md).",
+        "The common arguments and errors are those of the [blocking client](client.md). Methods "
+        "that differ only by `await` link to their description there.",
     ),
     "configuration.md": Page(
         "Configuration",

@@ -31,6 +31,8 @@ from scripts.python_docs.entries import (
 GENERATED = "<!-- Written by `make generate`; do not edit. -->"
 #: The longest signature that stays on one line.
 WIDTH = 76
+#: The parameters of a longer one.
+LONG_LIST = re.compile(r"\(\n.*?\n\)", re.DOTALL)
 PROTOCOLS = {
     "__await__": "`await`",
     "__enter__": "`with`",
@@ -97,11 +99,43 @@ class _Writer:
             text = f" Text: `{kind.text}`." if "text" in own and kind.text else ""
             yield f"Code: `{kind.default_code.name}`.{text}"
             own = {name: each for name, each in own.items() if name not in vars(EtcdError)}
+        yield from self._members(entry, own)
+
+    def _members(self, entry: Entry, own: dict[str, griffe.Object]) -> Iterator[str]:
         for name, member in own.items():
-            if is_shown(f"{entry.name}.{name}"):
-                yield f"### {entry.name}.{name}"
+            if not is_shown(path := f"{entry.name}.{name}"):
+                continue
+            yield f"### {path}"
+            if isinstance(member, griffe.Function) and (twin := self._twin(entry, member)):
+                yield from self._referral(member, twin)
+                yield ENTRY_NOTES.get(path, "")
+            else:
                 yield from self._item(name, member)
-                yield _notes(f"{entry.name}.{name}")
+                yield _notes(path)
+
+    def _twin(self, entry: Entry, method: griffe.Function) -> Entry | None:
+        """The blocking class or plain queue whose method has the same description."""
+        blocking = entry.name.removeprefix("Async")
+        others = {each.name: each for each in self._entries.values() if each is not entry}
+        names = blocking.replace("Priority", ""), blocking, entry.name.replace("Priority", "")
+        for twin in filter(None, map(others.get, names)):
+            theirs = members(twin, self._entries).get(method.name)
+            if theirs and description(theirs) == description(method):
+                return twin
+        return None
+
+    def _referral(self, method: griffe.Function, twin: Entry) -> Iterator[str]:
+        """Links to the twin for the description, and for a long list of equal parameters."""
+        name = method.name
+        own = self._declaration(name, method)
+        theirs = self._declaration(name, members(twin, self._entries)[name])
+        if LONG_LIST.findall(own) == LONG_LIST.findall(theirs) and not method.overloads:
+            own = LONG_LIST.sub("(...)", own)
+        yield own
+        yield f"Like {self._link(twin, name)}."
+        kinds = filter(None, (self._entries.get(each.path) for each in types_in(method)))
+        links = [self._link(each) for each in kinds if each.page == self._name and each.name in own]
+        yield f"See {', '.join(dict.fromkeys(links))}." if links else ""
 
     def _can_be_called(self, constructor: griffe.Object) -> bool:
         """Whether programs can make all arguments that a constructor requires."""
@@ -126,11 +160,7 @@ class _Writer:
     def _item(self, name: str, source: griffe.Object, summary: str = "") -> Iterator[str]:
         """A function or an attribute."""
         text = description(source)
-        if isinstance(source, griffe.Function):
-            variants = source.overloads or [source]
-            yield _code("\n".join(self._signature(name, each) for each in variants))
-        elif isinstance(source, griffe.Attribute):
-            yield _code(self._attribute(name, source))
+        yield self._declaration(name, source)
         yield from _docstring(summary)
         yield from _docstring(text)
         words = set(re.findall(r"\w+", text))
@@ -138,6 +168,12 @@ class _Writer:
         named += [e for e in self._entries.values() if e.name in words and _is_error(e.source)]
         if links := dict.fromkeys(self._link(each) for each in named if each):
             yield f"See {', '.join(links)}."
+
+    def _declaration(self, name: str, source: griffe.Object) -> str:
+        if isinstance(source, griffe.Function):
+            variants = source.overloads or [source]
+            return _code("\n".join(self._signature(name, each) for each in variants))
+        return _code(self._attribute(name, source)) if isinstance(source, griffe.Attribute) else ""
 
     def _attribute(self, name: str, source: griffe.Attribute) -> str:
         if is_global(source):
@@ -188,9 +224,10 @@ class _Writer:
 
         return DOTTED_NAME.sub(public, str(written or "Any"))
 
-    def _link(self, entry: Entry) -> str:
+    def _link(self, entry: Entry, member: str = "") -> str:
         page = "" if entry.page == self._name else entry.page
-        return f"[`{entry.name}`]({page}#{entry.name.lower()})"
+        name = f"{entry.name}.{member}" if member else entry.name
+        return f"[`{name}`]({page}#{entry.name.lower()}{member})"
 
 
 def _notes(name: str) -> str:

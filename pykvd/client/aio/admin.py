@@ -217,7 +217,7 @@ class SnapshotReader:
 
 
 class Quotas(_Service):
-    """Limits on the live keys below a prefix, which etcd does not have; `AsyncClient.quotas`."""
+    """Limits on the live keys under a prefix, which etcd does not have; `AsyncClient.quotas`."""
 
     async def set(
         self,

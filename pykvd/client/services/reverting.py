@@ -1,4 +1,4 @@
-"""Gives the keys below a prefix their values of an earlier revision, a page at a time."""
+"""Gives the keys under a prefix their values of an earlier revision, a page at a time."""
 
 from __future__ import annotations
 
@@ -276,7 +276,7 @@ class Revert:
     def shortfalls(self, *flags: str) -> Iterator[str]:
         """Warnings for a revert that has ended short of its aim; `flags` are for their commands."""
         if not (self.total or self._counts["-"]):
-            yield f"revision {self._revision} had no keys below {quote(self._prefix)}"
+            yield f"revision {self._revision} had no keys under {quote(self._prefix)}"
         if keys := self._expiring:
             yield (
                 f"skipped keys that were permanent and now have a lease: {len(keys)}, such as "

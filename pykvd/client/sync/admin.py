@@ -209,7 +209,7 @@ class SnapshotReader:
 
 
 class Quotas(_Service):
-    """Limits on the live keys below a prefix, which etcd does not have; `Client.quotas`."""
+    """Limits on the live keys under a prefix, which etcd does not have; `Client.quotas`."""
 
     def set(
         self,

@@ -149,7 +149,7 @@ class Client:
         return cls(**client_arguments(environ) | options)
 
     def namespace(self, prefix: Data) -> Self:
-        """A view in which every key, lock and queue lies below `prefix`.
+        """A view in which every key, lock and queue lies under `prefix`.
 
         It shares this client's connections and login; closing it does nothing. `cluster`,
         `maintenance`, `quotas`, `auth`, `leases` and `compact` still concern the whole cluster.
@@ -549,9 +549,9 @@ class Client:
         dry_run: bool = False,
         timeout: Duration | None = None,
     ) -> RevertResult:
-        """Give each key below a prefix the value that it had at `revision`, or at the time `at`.
+        """Give each key under a prefix the value that it had at `revision`, or at the time `at`.
 
-        Good writes go back too. Keys that have a lease, or had one then, are left alone, with a
+        Good writes go back too. Keys that have a lease, or had one then, are skipped, with a
         RuntimeWarning if they differ. So is a key that another client changes during the call. Many
         keys take several transactions; after a failure, a note of the error has the call that does
         the rest.
@@ -600,7 +600,7 @@ class Client:
         After a `touch` that replaced an expiry, that is the last change of the value. One that gave
         a permanent key an expiry is undone itself, with a RuntimeWarning if it had another value.
 
-        With `prefix`, undo a deletion of several keys that is the last change below the prefix, or
+        With `prefix`, undo a deletion of several keys that is the last change under the prefix, or
         the last one that emptied it. Keys that have changed since are skipped. If keys stay missing
         or values have changed, a RuntimeWarning names the `revert`; so does a note of a refusal.
 
@@ -618,7 +618,7 @@ class Client:
             NothingToUndo: no such change is left in the history, or it may be everyday work; its
                 `deletions` are for `revision`.
             Compacted: the earlier value is compacted.
-            AmbiguousUndo: several deletions below the prefix could be meant; pass `revision`.
+            AmbiguousUndo: several deletions under the prefix could be meant; pass `revision`.
             KeyChanged: another client changed the key during the call, or all missing keys of the
                 prefix were deleted again later.
             LeaseNotFound: the lease of the key has ended, or that of all missing keys.
@@ -866,7 +866,7 @@ class Client:
         max_bytes: int = settings.MIRROR_BYTES,
         timeout: Duration | None = None,
     ) -> Mirror[Any]:
-        """A local copy of the keys below `prefix`: a read-only mapping that follows their changes.
+        """A local copy of the keys under `prefix`: a read-only mapping that follows their changes.
 
         Args:
             prefix: of the keys; the mapping has them without it, as text.

@@ -119,8 +119,8 @@ def test_lists_are_measured():
 def test_the_manual_is_written_once_all_rounds_are_there(monkeypatch, tmp_path):
     measured, failing = [], {("outages", 1)}
     rows = {
-        "etcd-tool": {"Put, 100 callers": [RATE, CPU]},
-        "outages": {"leader killed": ["pause of writes, s"]},
+        "etcd-tool": {"Put, 100 clients": [RATE, CPU]},
+        "outages": {"leader killed": ["pause of writes, s"], "cut off": ["failed calls"]},
     }
 
     def known_round(self, number, names, params):
@@ -156,6 +156,8 @@ def test_the_manual_is_written_once_all_rounds_are_there(monkeypatch, tmp_path):
     new = page.read_text()
     table, ratio = new.partition("## A pause")[2].split(" kept ")
     assert "| leader killed | 3.0 | 1.0 | **2.0** |" in table
+    assert "cut off" not in table
+    assert "| cut off | 3.0 |" in (tmp_path / "docs/reference/benchmarks.md").read_text()
     assert ratio == "<!-- figures: puts-pure -->3.0<!-- end -->"
     assert ">0.67<" in (tmp_path / "docs/images/speed.svg").read_text()
 

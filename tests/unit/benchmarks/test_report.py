@@ -42,7 +42,7 @@ def test_a_table_has_one_quantity_and_marks_where_etcd_is_ahead():
         "pykvd": {"put": {RATE: 24_000}, "": {"memory, MB": 150}},
     }
     assert markdown(medians([found]), ["pykvd", "etcd"]).splitlines() == [
-        "| calls a second | pykvd | etcd |",
+        "| requests/s | pykvd | etcd |",
         "| --- | ---: | ---: |",
         "| put | 24,000 | 12,000 |",
         "| get | - | 50 |",
