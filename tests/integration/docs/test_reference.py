@@ -66,7 +66,10 @@ def test_headings_have_anchors_of_their_own(page: str) -> None:
         ("Client.range", "[`RangeOptions`](#rangeoptions)"),
         ("Client.mirror", "max_bytes: int = 67108864"),
         ("AsyncClient.lock", "-> AsyncLock"),
-        ("AsyncClient.lock", "Like [`Client.lock`](client.md#clientlock).\n\nSee [`AsyncLock`]"),
+        (
+            "AsyncClient.queue",
+            "Like [`Client.queue`](client.md#clientqueue).\n\nSee [`AsyncQueue`]",
+        ),
         ("AsyncClient.get", "async get(...) -> KeyValue | None"),
         ("PriorityQueue.claim", "[`Queue.claim`](#queueclaim)"),
         ("PriorityQueue.put", "priority: int"),
