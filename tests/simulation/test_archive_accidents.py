@@ -1,10 +1,13 @@
 """An archive survives copies, rehearsals and empty starts."""
 
+import asyncio
 from dataclasses import replace
 
 import pytest
 
 from pykvd import backup
+from pykvd.cluster.archiver.sole_writer import SoleWriter
+from pykvd.pb import rpc_pb2 as rpc
 from tests.harness.models import new_seeds, seeds
 from tests.simulation.simulator.archive_accidents import (
     ACCIDENTS,
@@ -28,8 +31,49 @@ def test_the_past_of_a_rolled_back_store_does_not_hide_a_retired_timeline():
     assert run_accidents(11120060, ["snapshot_restore", "rollback"])
 
 
-def test_a_clone_that_stops_during_its_snapshot_takes_it_back():
-    assert run_accidents(7530644, ["rollback_to_a_restore", "brief_clone"])
+@pytest.mark.quick
+def test_a_clone_that_stops_during_its_snapshot_takes_it_back(monkeypatch):
+    """Its last log meets the original's, while its snapshot is written and not yet confirmed."""
+
+    def intruders():
+        own = (name for name, by in site.writers.items() if by is clone)
+        return [name.kind for name in own if name.timeline.short == shared]
+
+    async def confirm_late(writer, listed, confirm=SoleWriter.confirm):
+        if "log" not in intruders():
+            await asyncio.sleep(3.0)
+        return await confirm(writer, listed)
+
+    with site_of(0) as site:
+        clone, shared = site.staging, site.production.timeline
+        clone.config = replace(clone.config, backup_lag=20, backup_every=2 * EVERY)
+        site.copy(clone.directory)
+        clone.start(1.0)
+        site.production.put(b"original")
+        site.production.stop()
+        monkeypatch.setattr(SoleWriter, "confirm", confirm_late)
+        while not intruders():
+            assert site.scheduler.now < KEEP
+            site.wait(0.1)
+        clone.put(b"clone")
+        assert intruders() == ["snapshot"]
+        clone.stop()
+        assert intruders() == []
+        assert backup.read(site.place, history=clone.timeline)[1][0].value == b"clone"
+
+
+@pytest.mark.quick
+def test_a_rollback_that_only_turns_authentication_off_is_a_loss():
+    with site_of(0) as site:
+        server, no_password = site.production, {"no_password": True}
+        server.add_role("root")
+        server.apply(rpc.AuthUserAddRequest(name="root", options=no_password))
+        server.apply(rpc.AuthUserGrantRoleRequest(user="root", role="root"))
+        site.copy(site.staging.directory)
+        server.apply(rpc.AuthEnableRequest())
+        server.stop()
+        site.staging.start()
+        assert f"--timeline {server.timeline}" in site.staging.archiver.state.behind.advice
 
 
 @pytest.mark.parametrize(("was_larger", "meetings"), [(False, 1), (True, 1), (False, 2)])

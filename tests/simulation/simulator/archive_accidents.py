@@ -126,16 +126,19 @@ class Server:
             self.site.wait(0.01)
         started[0].result()
 
+    def apply(self, request):
+        self._do(partial(propose, self._node, request))
+
     def put(self, value):
-        self._do(partial(propose, self._node, rpc.PutRequest(key=b"key", value=value)))
+        self.apply(rpc.PutRequest(key=b"key", value=value))
 
     def compact(self):
         request = rpc.CompactionRequest(revision=self._node.store.revision)
-        self._do(partial(propose, self._node, request))
+        self.apply(request)
         self.site.wait(2.0)
 
     def add_role(self, name):
-        self._do(partial(propose, self._node, rpc.AuthRoleAddRequest(name=name)))
+        self.apply(rpc.AuthRoleAddRequest(name=name))
 
     def shrink(self):
         """Add a member and remove it."""

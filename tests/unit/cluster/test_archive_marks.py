@@ -3,6 +3,8 @@
 from types import SimpleNamespace
 from unittest.mock import AsyncMock, Mock
 
+import pytest
+
 from pykvd.cluster.archiver.marks import MarkKeeper
 from pykvd.common.etcd.errors import Failure
 from pykvd.store.archive.names import Timeline
@@ -10,19 +12,34 @@ from pykvd.store.archive.names import Timeline
 HISTORY = Timeline(1, 2, identity="cluster")
 
 
-async def test_a_mark_that_only_a_minority_has_is_not_enough_at_a_retry(tmp_path):
+def keeper_of(directory, reachable, voters, learners=0):
+    """That of member 1; the learners have the last numbers."""
+
     async def call(member, _kind, mark, _seconds):
         if member not in reachable:
             raise Failure.TIMEOUT.error()
         return mark
 
-    source, reachable = Mock(), {2}
-    source.local = Mock(directory=tmp_path, member_id=1)
-    members = [SimpleNamespace(id=each, is_learner=False) for each in range(1, 6)]
+    source, numbers = Mock(), range(1, voters + learners + 1)
+    source.local = Mock(directory=directory, member_id=1)
+    members = [SimpleNamespace(id=each, is_learner=each > voters) for each in numbers]
     source.local.membership.in_order.return_value = members
     source.raft.status().last_index = source.committer.index = 9
     source.peers.call, source.applier.store.backend.read = call, AsyncMock()
-    keeper = MarkKeeper(source)
+    return MarkKeeper(source)
+
+
+@pytest.mark.parametrize(
+    ("voters", "reachable", "is_enough"),
+    [(1, (), True), (2, (), False), (2, (3, 4), False), (4, (2,), False), (4, (2, 3), True)],
+)
+async def test_more_than_half_of_the_voters_confirm_a_mark(tmp_path, voters, reachable, is_enough):
+    assert await keeper_of(tmp_path, reachable, voters, learners=2).open(HISTORY) is is_enough
+
+
+async def test_a_mark_that_only_a_minority_has_is_not_enough_at_a_retry(tmp_path):
+    reachable = {2}
+    keeper = keeper_of(tmp_path, reachable, voters=5)
     assert [await keeper.open(HISTORY) for _ in range(2)] == [False, False]
     reachable.add(3)
     assert await keeper.open(HISTORY)

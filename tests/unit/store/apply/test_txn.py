@@ -114,6 +114,15 @@ def test_a_range_must_hold_for_every_key(filled: Machine) -> None:
     assert not holds(filled, Compare(key=b"z", range_end=b"a", version=1))
 
 
+@pytest.mark.parametrize(
+    ("result", "lease", "expected"),
+    [(EQUAL, 7, False), (EQUAL, 0, False), (GREATER, 0, False), (LESS, 8, True)],
+)
+def test_keys_with_and_without_a_lease_count_in_a_range(filled, result, lease, expected):
+    compare = Compare(key=b"a", range_end=b"c", target=Compare.LEASE, result=result, lease=lease)
+    assert holds(filled, compare) is expected
+
+
 def test_operands_of_another_type_are_zero_or_empty(filled: Machine) -> None:
     assert holds(filled, Compare(key=b"a", target=Compare.VERSION, result=GREATER, value=b"zzz"))
     assert holds(filled, Compare(key=b"none", target=Compare.MOD, version=5))
@@ -263,6 +272,7 @@ def test_revisions_of_ranges_after_a_compaction(
         (put_op(b"none", ignore_lease=True), Failure.KEY_NOT_FOUND),
         (put_op(b"none", b"", ignore_value=True, lease=99), Failure.KEY_NOT_FOUND),
         (txn_op([put_op(b"a", lease=99)]), Failure.LEASE_NOT_FOUND),
+        (txn_op([txn_op([]), txn_op([put_op(b"a", lease=99)])]), Failure.LEASE_NOT_FOUND),
         (range_op(b"a", revision=99), Failure.FUTURE_REVISION),
     ],
 )

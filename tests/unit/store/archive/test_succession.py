@@ -69,6 +69,12 @@ def test_the_past_that_a_copy_shares_is_kept():
     assert pruned(catalog(names, LinkKind.SPLIT), by=A) == names[3:5]
 
 
+def test_the_past_is_kept_up_to_the_later_of_two_copies():
+    names, second = hourly(7, A), B._replace(number=B.number + 1)
+    split = Link(LinkKind.SPLIT, A.number, second.number, names[3].order, NOW).path_in(second)
+    assert pruned(catalog([*names, *NEW, split], LinkKind.SPLIT), by=A) == names[4:5]
+
+
 def test_without_links_a_repeated_writer_does_not_prove_that_a_store_has_ended():
     """Up to 0.9, all snapshots of a restored store had the same writer."""
     before, after = (snapshot(3, at, timeline=A)._replace(parent=1) for at in (100, 300))
