@@ -7,7 +7,7 @@ from pykvd.pb import rpc_pb2
 from tests.conformance.kv_requests import random_delete, random_put, random_range
 from tests.conformance.revisions import compacted, now
 from tests.conformance.steps import Call, KeepAlive, Step
-from tests.conformance.txns import random_txn
+from tests.conformance.txns import mixed_range, random_txn
 from tests.conformance.universe import (
     LEASES,
     MAX_INT64,
@@ -42,6 +42,7 @@ def _step(dice: Dice, hashes: bool) -> list[Step]:
         (24, lambda: [Call(methods.PUT, random_put(dice))]),
         (8, lambda: [Call(methods.DELETE, random_delete(dice))]),
         (24, lambda: [Call(methods.TXN, random_txn(dice))]),
+        (3, lambda: _mixed_range_steps(dice)),
         (1, lambda: [Call(methods.COMPACT, random_compaction(dice, hashes))]),
         (9, lambda: _lease_steps(dice)),
         (4, lambda: _hash_steps(dice) if hashes else []),
@@ -57,6 +58,12 @@ def random_compaction(dice: Dice, physical: bool) -> rpc_pb2.CompactionRequest:
     if dice.chance(0.3):
         revision = dice.pick((0, -1, now(3), compacted(0), compacted(-1), MAX_INT64, MIN_INT64))
     return rpc_pb2.CompactionRequest(revision=revision, physical=physical or dice.chance(0.5))
+
+
+def _mixed_range_steps(dice: Dice) -> list[Step]:
+    grant = rpc_pb2.LeaseGrantRequest(ID=dice.pick(LEASES), TTL=3600)
+    txns = mixed_range(dice, grant.ID)
+    return [Call(methods.GRANT, grant), *(Call(methods.TXN, each) for each in txns)]
 
 
 def _lease_steps(dice: Dice) -> list[Step]:

@@ -18,6 +18,8 @@ def random_txn(dice: Dice, depth: int = 0) -> rpc_pb2.TxnRequest:
         return _big_txn(dice)
     if depth == 0 and dice.chance(0.15):
         return _read_txn(dice)
+    if depth == 0 and dice.chance(0.15):
+        return _siblings(dice)
     txn = rpc_pb2.TxnRequest(compare=_compares(dice))
     txn.success.extend(_op(dice, depth) for _ in range(_count(dice)))
     txn.failure.extend(_op(dice, depth) for _ in range(_count(dice)))
@@ -119,6 +121,36 @@ def _read_txn(dice: Dice) -> rpc_pb2.TxnRequest:
         for _ in range(_count(dice)):
             branch.append(rpc_pb2.RequestOp(request_range=_range_in_txn(dice)))
     return txn
+
+
+def _siblings(dice: Dice) -> rpc_pb2.TxnRequest:
+    """Nested transactions side by side; each has its own key, so that no overlap refuses them."""
+    txn = rpc_pb2.TxnRequest()
+    for key in dice.rng.sample(KEYS, dice.pick((2, 2, 3))):
+        inner = txn.success.add().request_txn
+        inner.compare.extend(_compares(dice))
+        for branch in (inner.success, inner.failure):
+            if dice.chance(0.3):
+                branch.add(request_range=_range_in_txn(dice))
+            else:
+                branch.add(request_put=_put_in_txn(dice)).request_put.key = key
+    return txn
+
+
+def mixed_range(dice: Dice, lease: int) -> list[rpc_pb2.TxnRequest]:
+    """Write neighbouring keys with and without a lease, then compare each target over them."""
+    first = dice.rng.randrange(len(KEYS) - 1)
+    keys = sorted(KEYS)[first : first + 3]
+    write, read = rpc_pb2.TxnRequest(), rpc_pb2.TxnRequest()
+    for key in keys:
+        put = rpc_pb2.PutRequest(key=key, value=dice.value(), lease=dice.pick((0, lease)))
+        write.success.add(request_put=put)
+    for target in rpc_pb2.Compare.CompareTarget.values():
+        compare = rpc_pb2.Compare(key=keys[0], range_end=keys[-1] + b"\x00", target=target)
+        compare.result = dice.member(rpc_pb2.Compare.CompareResult)
+        _set_operand(dice, compare, target)
+        read.success.add().request_txn.compare.append(compare)  # nested, for a result of its own
+    return [write, read]
 
 
 def _big_txn(dice: Dice) -> rpc_pb2.TxnRequest:
