@@ -13,6 +13,7 @@ import pytest
 import pykvd
 from pykvd.client import get, nested
 from tests.harness import PYKVD, running, wait_until
+from tests.integration.client.test_eventlet import EVENTLET, run
 
 
 @pytest.fixture(scope="module")
@@ -130,3 +131,26 @@ def test_a_watch_that_is_open_at_the_exit_starts_no_thread(server):
     command = [sys.executable, "-c", program, server.endpoint]
     done = subprocess.run(command, capture_output=True, timeout=60, check=True)
     assert done.stdout + done.stderr == b""
+
+
+CONNECT = "import os, sys, time, pykvd; db = pykvd.Client(sys.argv[1]); kept = db.watch('k')\n"
+FORK = "if child := os.fork(): os._exit(bool(os.waitpid(child, 0)[1]))\n"
+GEVENT = "from gevent import monkey; monkey.patch_all()\n"
+DROP = """
+watches, deadline = [db.watch("k"), db.watch("k")], time.monotonic() + 60
+while watches:
+    source = watches.pop()._watcher
+    while not source.closed:
+        assert time.monotonic() < deadline
+        time.sleep(0.01)
+db.close()
+"""
+
+
+@pytest.mark.parametrize(
+    "start",
+    [CONNECT + FORK, GEVENT + CONNECT, EVENTLET + CONNECT],
+    ids=["fork", "gevent", "eventlet"],
+)
+def test_dropped_watches_are_closed_in_a_child_and_under_greenlets(server, start):
+    run(start + DROP, server.endpoint)

@@ -1,5 +1,6 @@
 """Objects that a program drops are closed in another thread."""
 
+import _thread
 from functools import partial
 from queue import SimpleQueue
 
@@ -17,3 +18,20 @@ def test_objects_that_are_dropped_one_after_the_other_are_closed():
     for name in "bac":
         del owners[name]
         assert closed.get(timeout=30) == name
+
+
+def test_thousands_of_drops_start_one_thread_and_a_drop_during_its_work_another(monkeypatch):
+    finalizers, starts, closed = Finalizers(), [], []
+    late, owners = [Owner()], [Owner() for _ in range(2000)]
+    with monkeypatch.context() as patch:
+        patch.setattr(_thread, "start_new_thread", lambda work, _: starts.append(work))
+        finalizers.add(late[0], partial(closed.append, "late"))
+        finalizers.add(owners[0], late.clear)
+        for number in range(2000):
+            finalizers.add(owners[number], partial(closed.append, number))
+    owners.clear()
+    for expected in ([*range(2000)], [*range(2000), "late"]):
+        assert len(starts) == 1
+        starts.pop()()
+        assert closed == expected
+    assert not starts
