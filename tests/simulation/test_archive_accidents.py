@@ -1,6 +1,7 @@
 """An archive survives copies, rehearsals and empty starts."""
 
 import asyncio
+import time
 from dataclasses import replace
 
 import pytest
@@ -23,12 +24,21 @@ def test_each_accident_of_a_store_that_was_restored_before(accident):
     assert run_accidents(0, ["replacement", accident])[accident]
 
 
-def test_a_store_that_is_rolled_back_does_not_return_to_a_timeline_that_it_has_left():
-    assert run_accidents(11110004, ["clone", "clone", "rollback"])
-
-
 def test_the_past_of_a_rolled_back_store_does_not_hide_a_retired_timeline():
-    assert run_accidents(11120060, ["snapshot_restore", "rollback"])
+    with site_of(0) as site:
+        old, new = site.production, site.staging
+        site.copy(new.directory)
+        old.put(b"lost")
+        site.wait(2.0)
+        at = time.time_ns()
+        site.wait(EVERY)
+        old.stop()
+        new.config = old.config
+        new.start()
+        backup.retire(site.place, old.timeline, successor=new.timeline)
+        with pytest.raises(backup.ArchiveError, match=f"have that moment.* {old.timeline}"):
+            backup.read(site.place, at=at)
+        assert backup.read(site.place, at=at, history=old.timeline)[1][0].value == b"lost"
 
 
 @pytest.mark.quick

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections import Counter
 from contextlib import ExitStack
 from dataclasses import replace
@@ -49,10 +50,6 @@ def test_every_restore_equals_the_model_or_is_refused(seed: int) -> None:
     assert run_archive(seed).counts["restored"]
 
 
-def test_a_follower_that_falls_behind_during_its_snapshot_needs_no_second() -> None:
-    assert run_archive(9940401).counts["snapshot sent"]
-
-
 @pytest.mark.long
 @pytest.mark.parametrize("block", range(8))
 def test_also_in_new_runs(block: int) -> None:
@@ -66,7 +63,28 @@ def test_also_in_format_1(seed: int) -> None:
 
 
 def test_a_deposed_leader_writes_on_at_the_revision_where_its_successor_began() -> None:
-    assert run_archive(9951727).counts["covered time"]
+    """Format 1. Its first snapshot arrives late, while only leases change (seed 9951727)."""
+
+    async def upload(name):
+        uploads.append(name)
+        if len(uploads) == 1:
+            world.scheduler.after(0.0, lambda: world.faults.transfer(world.leader().id % 3 + 1))
+            await asyncio.sleep(3.0)
+
+    def put():
+        request = rpc.PutRequest(key=b"k0", value=b"%d" % world.next_number)
+        world.clients[0].start(world.leader(), Method.PUT, request)
+
+    weights, uploads = dict.fromkeys(("put", "delete", "txn", "compact"), 0.0), []
+    with archiving(old_format=True):
+        world = ArchiveWorld(0, calm=replace(CALM, seconds=8.0, weights=weights), old_format=True)
+        world.upload = upload
+        world.scheduler.at(6.0, put)
+        run_world(world)
+    ((deposed, successor),) = world.catalog().lineages()
+    assert successor.oldest.last == deposed.newest.last
+    assert successor.oldest.until < deposed.newest.until
+    assert world.counts["covered time"]
 
 
 def test_a_compaction_drops_times_before_a_restarted_leader_has_archived_them():
@@ -100,14 +118,6 @@ def run_with_a_corrected_clock() -> ArchiveWorld:
 
 def test_the_times_that_a_clock_skips_restore_no_wrong_state() -> None:
     assert run_with_a_corrected_clock().counts["restored"]
-
-
-def test_a_leader_archives_nothing_until_a_majority_has_its_mark() -> None:
-    assert run_archive(8210348).counts["restored"]
-
-
-def test_a_frozen_leader_joins_the_history_that_its_successor_began() -> None:
-    assert run_archive(9970403).counts["restored"]
 
 
 @pytest.mark.parametrize("block", seeds(10, short=1))

@@ -1,5 +1,7 @@
 """Raft goes on while the driver holds a Ready back; nothing may act on what that Ready replaces."""
 
+from unittest.mock import Mock
+
 import pytest
 
 from pykvd.cluster.node.read.reads import BATCH_DELAY_MAX_S
@@ -29,6 +31,21 @@ def test_a_follower_installs_a_snapshot_while_its_rounds_of_reads_overlap():
             script.run(2 * BATCH_DELAY_MAX_S)
         assert script.world.counts["Ready deferred"]
         assert script.world.counts["snapshot installed"] == 1
+
+
+def test_a_leaders_own_read_waits_for_a_shared_round_while_rounds_overlap():
+    """With rounds of their own, messages piled up at a slow leader of five (seed 9960113)."""
+    with Script() as script:
+        leader = script.leader
+        driver = leader.node.driver
+        script.isolate(leader)  # so that no round ends, and no message defers a Ready
+        driver._process_later = Mock(wraps=driver._process_later)
+        for _ in range(3):
+            driver._process_later.reset_mock()
+            script.ask(leader, Method.RANGE, rpc.RangeRequest(key=b"k"))
+            script.run(0.05)
+        assert leader.node.raft.reads_overlap()
+        assert driver._process_later.called
 
 
 def depose_while_a_change_is_synced(script):

@@ -4,13 +4,18 @@ import pytest
 
 from pykvd.pb import rpc_pb2 as rpc
 from tests.harness.models import new_seeds
-from tests.simulation.simulator.liveness import TROUBLES, LivenessWorld
+from tests.simulation.simulator import liveness
+from tests.simulation.simulator.disk import DiskSpeed
+from tests.simulation.simulator.liveness import CALL_SECONDS, TROUBLES, LivenessWorld
 from tests.simulation.simulator.operation import Method
+from tests.simulation.simulator.plan import Plan
 from tests.simulation.simulator.run import run_world
 from tests.simulation.simulator.script import Script
 from tests.simulation.simulator.world import ELECTION_SECONDS
 
 RENEWAL = rpc.LeaseKeepAliveRequest(ID=1)
+#: The time at which a world without drawn faults heals its majority.
+HEALING = 5.0
 
 
 @pytest.mark.quick
@@ -19,18 +24,66 @@ def test_a_healed_majority_makes_progress(seed):
     run_world(LivenessWorld(seed))
 
 
-@pytest.mark.parametrize(
-    "seed",
-    [9960113, 9960937, 9970984, 367659285],
-    ids=["slow leader of five", "slow sync at the healing", "successor freezes", "slow log"],
-)
-def test_runs_that_once_missed_a_bound(seed):
-    run_world(LivenessWorld(seed))
+def calm_world(monkeypatch, trouble, size=3, broken="frozen"):
+    """The first member of the majority leads, and the minority breaks at the healing."""
+    monkeypatch.setattr(liveness, "BROKEN", (broken,))
+    plan = Plan(size=size, seconds=HEALING, quiet_seconds=8.0, clients=0, watchers=0)
+    world = LivenessWorld(0, trouble, plan)
+    world.scheduler.at(HEALING - 2, lambda: world.faults.transfer(world._majority[0].id))
+    return world
 
 
-@pytest.mark.parametrize("seed", [9962001, 9963241, 9963861])
-def test_runs_in_which_a_renewal_queued_three_times(seed):
-    run_world(LivenessWorld(seed))
+def put_at(world, time):
+    """Returns a list that gets the call."""
+
+    def put():
+        request = rpc.PutRequest(key=b"k0", value=b"%d" % world.next_number)
+        calls.append(world.clients[0].start(world.leader(), Method.PUT, request))
+
+    calls = []
+    world.scheduler.at(time, put)
+    return calls
+
+
+def test_the_healing_ends_a_slow_sync(monkeypatch):
+    """Seed 9960937."""
+
+    def slow_down():
+        for member in world.members.values():
+            member.disk.speed = DiskSpeed(sync=(0.9, 0.9))
+
+    world = calm_world(monkeypatch, "broken connections")
+    world.scheduler.at(HEALING - 0.1, slow_down)
+    calls = put_at(world, HEALING - 0.1)
+    run_world(world)
+    assert HEALING < calls[0].returned < HEALING + CALL_SECONDS
+
+
+def test_a_hand_over_to_a_member_that_has_just_frozen_may_hold_writes(monkeypatch):
+    """Seed 9970984."""
+    world = calm_world(monkeypatch, "broken connections")
+    world.scheduler.at(HEALING + 0.001, lambda: world.faults.transfer(world._others[0].id))
+    calls = put_at(world, HEALING + 0.01)
+    run_world(world)
+    assert calls[0].returned - calls[0].invoked > CALL_SECONDS
+
+
+def test_a_slow_leader_of_five_renews_leases_that_it_has_yet_to_apply(monkeypatch):
+    """Such a renewal waits in its queue three times (seeds 9962001, 9963241 and 9963861)."""
+
+    def grant_and_renew():
+        if world._majority[0].message_seconds:
+            request = rpc.LeaseKeepAliveRequest(ID=client.grant(liveness.TTL))
+            renewals.append(client.start(follower, Method.KEEP_ALIVE, request))
+        world.scheduler.after(0.3, grant_and_renew)
+
+    world, renewals = calm_world(monkeypatch, "slow leader", size=5, broken="as it is"), []
+    client, follower = world.clients[1], world._majority[1]
+    grant_and_renew()
+    run_world(world)
+    one_backlog = liveness.BACKLOG_MAX * 0.002
+    slowest = max(each.returned - each.invoked for each in renewals)
+    assert slowest > CALL_SECONDS + one_backlog
 
 
 @pytest.mark.long

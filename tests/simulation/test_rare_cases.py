@@ -17,6 +17,7 @@ from tests.simulation.simulator.operation import Method
 from tests.simulation.simulator.rollout import Release
 from tests.simulation.simulator.script import Script
 from tests.simulation.simulator.watch_client import PATIENCE_SECONDS
+from tests.simulation.simulator.world import REST_SECONDS
 
 
 def test_a_cluster_whose_majority_needs_an_added_voter_waits_for_its_start() -> None:
@@ -206,3 +207,30 @@ def test_a_watch_gets_its_first_history_within_a_few_steps() -> None:
         script.run(PATIENCE_SECONDS)
         assert watch.next > 2
         script.until(lambda: not watch.missing())
+
+
+def begin_silent_scan(script):
+    """Returns a watcher for which only the last of many revisions has an event."""
+    for key in [b"k0"] * 100 + [b"k1"]:
+        script.put(script.leader, key)
+    watch = script.watch(script.leader, 2)
+    watch.key = b"k1"
+    watch.connect(script.leader)
+    return watch
+
+
+def test_a_scan_of_the_history_may_outlast_a_watchers_patience() -> None:
+    """It gave up and began again, for ever (seed 310354)."""
+    with Script(size=1, page=3, step_seconds=0.05, pauses=0.5, quiet_seconds=60.0) as script:
+        watch = begin_silent_scan(script)
+        watch._check_on_it()
+        script.run(3 * PATIENCE_SECONDS)
+        assert watch.missing()
+    assert not watch.missing()
+
+
+def test_a_scan_of_the_history_may_outlast_the_quiet_time() -> None:
+    """Seed 1411471484."""
+    with Script(size=1, page=3, step_seconds=0.05, pauses=0.5, quiet_seconds=1.0) as script:
+        begin_silent_scan(script)
+    assert script.world.scheduler.now > script.world.end + REST_SECONDS

@@ -14,12 +14,16 @@ from tests.simulation.simulator.world import World
 
 ROOT = Path(__file__).parents[2]
 SEEDS = (1, 17, *(pytest.param(seed, marks=pytest.mark.long) for seed in (14, 35)))
+#: The seeds reach different parts of the simulator. Replace one that no longer draws its event.
+EVENTS = {1: "member add", 17: "disaster", 14: "host added", 35: "lasting: slow disk"}
 
 
 @pytest.mark.one_in_ci
 @pytest.mark.parametrize("seed", SEEDS)
 def test_a_seed_gives_the_same_run_again(seed: int) -> None:
-    assert run_seed(seed).lines(messages=True) == run_seed(seed).lines(messages=True)
+    first = run_seed(seed)
+    assert first.counts[EVENTS[seed]]
+    assert first.lines(messages=True) == run_seed(seed).lines(messages=True)
 
 
 @pytest.mark.one_in_ci

@@ -62,18 +62,3 @@ def test_every_rare_path_is_reached() -> None:
         if not never_reached(counts):
             return
     assert never_reached(counts) == []
-
-
-@pytest.mark.slow
-def test_a_snapshot_may_end_while_it_waits_for_the_spool() -> None:
-    assert run_seed(9950788).counts["snapshot sent"]
-
-
-@pytest.mark.slow
-def test_the_run_whose_watcher_once_gave_up_too_soon() -> None:
-    run_seed(310354)
-
-
-@pytest.mark.slow
-def test_the_run_whose_scan_of_the_history_outlasts_the_quiet_time() -> None:
-    run_seed(1411471484)

@@ -116,8 +116,8 @@ class LivenessWorld(World):
 
     replay = "make sim FLAGS=--liveness SEED={}"
 
-    def __init__(self, seed: int, trouble: str = "") -> None:
-        super().__init__(seed, _draw_plan(self.rng_of(seed, "plan")))
+    def __init__(self, seed: int, trouble: str = "", plan: Plan | None = None) -> None:
+        super().__init__(seed, plan or _draw_plan(self.rng_of(seed, "plan")))
         self._rng = rng = self.rng_for("liveness")
         self._trouble = trouble or TROUBLES[seed % len(TROUBLES)]
         self._majority = rng.sample(list(self.members.values()), self.plan.size // 2 + 1)

@@ -7,15 +7,17 @@ import pytest
 
 from pykvd.backup.restore_point import Moment
 from pykvd.backup.verifying import survey
-from pykvd.cluster.archiver import archive_state
+from pykvd.cluster.archiver import archive_state, own_timeline
 from pykvd.cluster.archiver.archive_writer import Writer
 from pykvd.cluster.archiver.change_feed import ChangeFeed
+from pykvd.cluster.archiver.marks import NO_MAJORITY, MarkKeeper
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.store.archive import ArchiveError
 from pykvd.store.archive.names import Name
 from pykvd.store.archive.objects import read_log
 from tests.harness import eventually
 from tests.unit.store.archive.cluster import LAG_S, Member, MemoryStore, no_majority
+from tests.unit.store.archive.test_catalog import A, catalog, snapshot
 from tests.unit.store.archive.test_clocks import DAY, HOUR, SECOND, archive, grant, put, restore
 
 
@@ -294,3 +296,32 @@ async def test_a_late_log_does_not_repeat_what_preceded_the_snapshot(tmp_path):
     store.delete([str(log)])
     member.archive.write(log._replace(since=0, until=log.until + HOUR), changes.encode(1))
     assert restore(member.archive, Moment(revision=2), tmp_path) == (2, [2])
+
+
+async def test_a_leader_archives_nothing_until_a_majority_has_its_mark(tmp_path, monkeypatch):
+    """Else its successor would take its objects for a copy's (seed 8210348)."""
+    monkeypatch.setattr(archive_state, "PAUSE_S", LAG_S)
+    async with Member(tmp_path, MemoryStore()) as member:
+        with mock.patch.object(MarkKeeper, "exchange", return_value=False):
+            member.archive_to(store := MemoryStore())
+            state = member.archiver.state
+            await eventually(lambda: state.error or store.paths("snapshot"))
+            assert not store.paths("snapshot")
+            assert NO_MAJORITY in state.error
+        await eventually(lambda: store.paths("snapshot"))
+
+
+@pytest.mark.parametrize(("revision", "continued"), [(3, 3), (5, None), (7, 7)])
+async def test_a_rolled_back_store_does_not_return_to_a_timeline_that_it_has_left(
+    revision, continued
+):
+    """It left the first after revision 3, and has no mark that says so (seed 11110004)."""
+
+    async def had_state(_parts, name):
+        return name.last <= revision
+
+    second = A._replace(number=A.number + 1)
+    names = [snapshot(last, last, timeline=second if last > 3 else A) for last in (3, 5, 7)]
+    with mock.patch.object(own_timeline, "had_state", had_state):
+        found = await own_timeline.find_own(None, catalog(*names).timelines)
+    assert (found and found.newest.last) == continued
