@@ -99,6 +99,22 @@ def test_only_an_interrupt_leaves_a_double_barrier_alone(world, failure, waits):
         await other
 
 
+def test_a_leave_that_times_out_deletes_its_key_although_the_lease_stays(world):
+    @running(world)
+    async def _(client):
+        lease = await client.lease(600)
+        first, second = (client.double_barrier("x", 2, lease=lease) for _ in range(2))
+        entering = asyncio.create_task(first.enter())
+        await asyncio.sleep(1)
+        (key,) = world.store.keys(b"x/")
+        await second.enter()
+        await entering
+        with pytest.raises(TimeoutError):
+            await first.leave(timeout=1)  # the first to enter would leave last
+        assert key not in world.store.keys(b"x/")
+        await second.leave()
+
+
 def test_no_other_error_of_the_end_replaces_an_interrupt(world):
     async def interrupt(block, before):
         async with block:

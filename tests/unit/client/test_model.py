@@ -49,41 +49,6 @@ def test_fixed_seeds(seed):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", [14, 50], ids=["empty just after a start", "two stale tokens"])
-def test_runs_that_once_failed(seed):
-    Run(seed, recipe="priority get", burst=0).check()
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("seed", [80024, 710057, 710158])
-def test_elections_that_once_failed(seed):
-    Run(seed, recipe="election").check()
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize(
-    ("seed", "recipe"),
-    [
-        (10118, "queue claim"),
-        (21254, "priority get"),
-        (21537, "undo"),
-        (21899, "queue claim"),
-        (310255, "priority claim"),
-        (310949, "queue get"),
-        (7300571, "barrier"),
-        (8110067, "priority claim"),
-    ],
-)
-def test_runs_that_the_model_once_misjudged(seed, recipe):
-    Run(seed, recipe=recipe).check()
-
-
-@pytest.mark.slow
-def test_a_claim_that_gives_up_frees_its_item_before_it_returns():
-    Run(556, recipe="queue claim", burst=0, faults=("rewriting",), rounds=1).check()
-
-
-@pytest.mark.slow
 def test_the_checks_that_a_late_resign_excuses_are_counted():
     plan = {"way": "pool releases", "shared": True, "faults": ("meddling",), "workers": 3}
     runs = [

@@ -22,7 +22,6 @@ if TYPE_CHECKING:
 
 pytestmark = pytest.mark.slow
 
-SEEDS = (*seeds(12, short=2), 1836839508)  # the last: a timeout while the double barrier was left
 NEW_RUNS = 50
 BAD = Faults(late=0.1, answer_lost=0.1, silent=0.05, request_lost=0.05)
 """A network in which every third message meets a fault."""
@@ -33,7 +32,7 @@ GIVING_UP = (EtcdError, TimeoutError)
 
 @pytest.fixture(
     params=[
-        *SEEDS,
+        *seeds(12, short=2),
         *(pytest.param(None, id=f"new{n}", marks=pytest.mark.long) for n in range(NEW_RUNS)),
     ]
 )
@@ -124,7 +123,7 @@ def test_one_frozen_member_costs_no_short_lease(world: World, ttl: int) -> None:
     world.run(run())
 
 
-@pytest.mark.in_ci("0-*", "1836839508-*")
+@pytest.mark.in_ci("0-*")
 @pytest.mark.parametrize("work", WORKS)
 def test_late_messages_bring_nothing_back(world: World, work: str) -> None:
     """The lease is the caller's, so its end does not clean up."""
@@ -238,7 +237,7 @@ LIMITED: dict[str, Callable[[AsyncClient], Awaitable[object]]] = {
 }
 
 
-@pytest.mark.in_ci("0-*", "1836839508-*")
+@pytest.mark.in_ci("0-*")
 @pytest.mark.parametrize("call", LIMITED)
 def test_limits_hold_where_servers_fall_silent(world: World, call: str) -> None:
     async def fall_silent() -> None:

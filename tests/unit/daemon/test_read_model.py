@@ -266,11 +266,6 @@ def test_reads_are_linearizable():
     assert all(seen[each] for each in ("kill", "hand over", "rejoin", "served between steps"))
 
 
-@pytest.mark.slow
-def test_the_run_that_once_failed_under_a_stopped_clock():
-    assert World(579442584, code_with()).run()["from memory"]
-
-
 @pytest.mark.long
 @pytest.mark.parametrize("block", range(3))
 def test_many_seeds(block):

@@ -1,0 +1,136 @@
+"""Correct behaviour that the model of the recipes must accept, with the events written out."""
+
+import asyncio
+from contextlib import nullcontext
+from unittest.mock import AsyncMock, Mock
+
+import pytest
+
+from pykvd.client import errors
+from pykvd.common.levels import Level
+from pykvd.pb.kv_pb2 import KeyValue
+from tests.unit.client.simulated.history import Change
+from tests.unit.client.simulated.model import PATIENCE, Run
+from tests.unit.client.simulated.recipes.queues import Item, Queueing
+from tests.unit.client.simulated.recipes.scenario import Violation
+from tests.unit.client.simulated.world import World
+from tests.unit.client.test_tasks import running
+
+
+def calm_run(recipe, **plan):
+    calm = {"faults": (), "clients": ("asyncio",), "workers": 1, "user": "anyone", "burst": 0}
+    return Run(0, recipe=recipe, seconds=1, **calm, **plan)
+
+
+def record_put(scenario, key, value=b"", lease=0):
+    """Add a put to the history; one with a value is an item."""
+    revision = scenario.history.revision + 1
+    kv = KeyValue(key=scenario.base + key, value=value, lease=lease)
+    kv.create_revision = kv.mod_revision = revision
+    scenario.history.add(revision, [Change(0.0, kv, deleted=False)])
+    if value:
+        scenario.items[value] = Item(priority=0, since=revision - 1)
+    return kv
+
+
+def test_a_queue_may_be_empty_as_soon_as_the_server_has_started():
+    run = calm_run("queue get", latency=0.0001)
+
+    async def restart():
+        restarting = asyncio.create_task(run.storm._restart(seconds=3.0))
+        await asyncio.sleep(2.5)
+        with pytest.raises(Violation, match="takes an outage for an empty queue"):
+            run.scenario.check_empty(Mock(), errors.QueueEmpty())
+        started, start = asyncio.Event(), run.world.store.start
+        run.world.store.start = lambda: (start(), run.world.loop.run(started.set))
+        await started.wait()
+        run.scenario.check_empty(Mock(), errors.QueueEmpty())
+        await restarting
+
+    run.world.run(restart())
+
+
+def test_at_a_full_quota_the_workers_also_take_an_item_that_may_be_cancelled():
+    scenario = calm_run("queue claim").scenario
+    scenario._attempts, scenario.run.storm.was_full = 2, True
+    item = record_put(scenario, b"q/1", b"item")
+    scenario.items[b"item"].may_be_removed = True
+    assert scenario.waiting() == [item]
+    scenario.edited.add(item.key)  # its count of attempts may be anything
+    assert scenario.waiting() == []
+
+
+@pytest.mark.parametrize(("level", "may_pass"), [(Level.V0_7 - 1, True), (Level.V0_7, False)])
+def test_a_delay_without_a_lease_lets_later_items_pass_only_below_level_5(level, may_pass):
+    scenario = calm_run("queue get", level=level).scenario
+    record_put(scenario, b"q/1", b"item 1")
+    record_put(scenario, b"__delays/q/1")
+    second = record_put(scenario, b"q/2", b"item 2")
+    with nullcontext() if may_pass else pytest.raises(Violation, match="before"):
+        scenario.check_order(Mock(), second, second.mod_revision, second.mod_revision + 1)
+
+
+def test_an_item_whose_delay_was_deleted_may_come_early_under_a_new_key():
+    scenario, actor = calm_run("queue get").scenario, Mock()
+    record_put(scenario, b"q/1", b"item")
+    record_put(scenario, b"q/2", b"item")  # an interrupted `get` has put it back
+    scenario.items[b"item"].not_before = 3.0
+    with pytest.raises(Violation, match="before its delay is over"):
+        scenario.delivered(actor, b"item")
+    scenario.edited.add(scenario.hiding + b"1")
+    assert scenario.delivered(actor, b"item").workers == [actor]
+
+
+def test_an_older_producer_counts_on_from_the_long_numbers_of_our_keys():
+    run = calm_run("priority claim")
+
+    @running(run.world)
+    async def _(client):
+        actor = Mock(client=run.view_of(client), do=lambda call: call())
+        await actor.client.priority_queue("q").put("ours", 0)
+        await run.scenario._put_as_before(actor, b"theirs", 0)
+
+    assert [run.scenario.is_named(kv.key) for kv in run.scenario.waiting()] == [False, True]
+
+
+async def test_a_shared_claim_runs_out_of_time_by_the_timeout_that_it_was_made_with():
+    def fail_after_a_second(*_, **__):
+        run.world.scheduler.run(run.now + 1.0)
+        raise errors.Unavailable
+
+    run, actor = calm_run("queue claim", shared=True), Mock(within=fail_after_a_second)
+    for timeout in (1.0, 4.0):
+        with pytest.raises(errors.Unavailable):
+            await run.scenario.take(actor, timeout)
+    assert run.scenario._given_up == [(0.0, 1.0), (1.0, 2.0)]
+
+
+async def test_a_claim_that_gives_up_frees_its_item_before_it_returns(monkeypatch):
+    monkeypatch.setattr(Queueing, "conclude", AsyncMock())
+    scenario = calm_run("queue claim").scenario
+    item = record_put(scenario, b"q/1", b"item")
+    for lease in (1, 2):
+        record_put(scenario, b"__claims/q/1", lease=lease)
+    scenario._attempts, scenario.items[b"item"].tries = 3, 1
+    scenario.check_attempt(2, 3, item)
+    with pytest.raises(Violation, match="has lost an attempt"):
+        await scenario.conclude()
+    scenario._given_up.append((0.0, 1.0))  # the first claim returns only now
+    await scenario.conclude()
+
+
+@pytest.mark.parametrize(("latency", "round_seconds"), [(0.002, 10), (0.2, 25)])
+def test_each_further_round_gets_time_and_more_on_a_slow_network(latency, round_seconds):
+    run = calm_run("lock", latency=latency, rounds=16)
+    run.scenario.again = lambda actor, _: actor.sleep(round_seconds)
+    run.check()
+    assert run.now > PATIENCE
+
+
+def test_a_simulated_stream_carries_more_than_a_megabyte():
+    @running(World(0))
+    async def _(client):
+        async with client.watch("k") as watch:
+            for _ in range(4):
+                written = await client.put("k", bytes(700_000))
+                assert (await watch.get(10)).revision == written.revision
