@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
 
@@ -22,6 +23,32 @@ def test_the_window_is_full_by_messages_or_by_bytes() -> None:
     assert (len(window), window.bytes) == (2, 1010)
     window.free_to(3)
     assert (len(window), window.bytes, window.full) == (0, 0, False)
+    window.add(4, 100)
+    assert window.full
+
+
+@pytest.mark.parametrize(
+    ("state", "rejected", "hint", "next_index"),
+    [
+        (ProgressState.REPLICATE, 5, 5, 10),  # acknowledged since
+        (ProgressState.REPLICATE, 9, 9, 6),
+        (ProgressState.SNAPSHOT, 9, 6, 10),
+        (ProgressState.PROBE, 8, 6, 10),  # not the last probe
+        (ProgressState.PROBE, 9, 6, 7),
+        (ProgressState.PROBE, 9, 2, 6),
+    ],
+)
+def test_a_rejection_never_leads_back_to_acknowledged_entries(state, rejected, hint, next_index):
+    progress = Progress(10, Inflights(3, 1000))
+    progress.state, progress.match = state, 5
+    assert progress.maybe_decrement(rejected, hint) is (next_index < 10)
+    assert progress.next == next_index
+
+
+def test_a_late_acknowledgement_skips_the_entries_that_it_covers() -> None:
+    progress = Progress(3, Inflights(3, 1000))
+    assert progress.maybe_update(7)
+    assert (progress.match, progress.next) == (7, 8)
 
 
 class ProgressMachine(RuleBasedStateMachine):

@@ -30,20 +30,12 @@ from pykvd.raft import (
     Role,
     Snapshot,
 )
+from tests.unit.raft.subject import change, normal, run
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
 ROOT = Path(__file__).parents[3]
-
-
-def normal(term: int, index: int) -> Entry:
-    return Entry(term, index, EntryKind.NORMAL, b"x")
-
-
-def change(term: int, index: int, node: int) -> Entry:
-    single = ConfChangeSingle(ConfChangeKind.ADD_LEARNER, node)
-    return Entry(term, index, EntryKind.CONF_CHANGE, ConfChange((single,)).encode())
 
 
 def make(
@@ -62,17 +54,6 @@ def make(
         applied=applied,
         rng=random.Random(1),
     )
-
-
-def run(node: RawNode) -> None:
-    """Persist and apply until there is nothing to do."""
-    while node.has_ready():
-        ready = node.ready()
-        node.persisted(ready.number)
-        for entry in ready.committed_entries:
-            if entry.kind is EntryKind.CONF_CHANGE:
-                node.apply_conf_change(ConfChange.decode(entry.data))
-            node.applied_to(entry.index)
 
 
 @pytest.mark.parametrize(
@@ -297,7 +278,7 @@ def test_a_leader_takes_no_proposal_for_an_earlier_one() -> None:
 
 def test_messages_for_others_and_from_oneself_are_ignored() -> None:
     node = make(voters=(1, 2))
-    node.step(Message(MessageKind.HEARTBEAT, to=2, sender=1, term=5))
+    node.step(Message(MessageKind.HEARTBEAT, to=3, sender=2, term=5))
     node.step(Message(MessageKind.HEARTBEAT, to=1, sender=1, term=5))
     assert node.status().term == 0
 
@@ -443,6 +424,7 @@ def test_an_answer_from_before_a_snapshot_causes_no_second_one() -> None:
     ("conf", "partners"),
     [
         (ConfState(voters=(1, 2, 3), learners=(4,)), {2, 3}),
+        (ConfState(voters=(1,)), set()),
         (ConfState(voters=(1, 2, 3, 4)), set()),
         (ConfState(voters=(1, 2, 4), voters_outgoing=(1, 2, 3)), {2}),
     ],

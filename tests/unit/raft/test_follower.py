@@ -1,0 +1,84 @@
+"""A follower whose disk lags, or whose requests to the leader go unanswered."""
+
+from pykvd.raft import ConfState, Link, Role, Snapshot
+from pykvd.raft import MessageKind as Kind
+from pykvd.raft.read_only import MAX_ROUNDS
+from tests.unit.raft.subject import change, following, normal, receivers
+
+# The log
+
+
+def test_an_entry_that_replaces_a_durable_one_is_applied_only_after_its_own_write():
+    follower = following(normal(2, 3))
+    node = follower.node
+    follower.step(Kind.APPEND, 3, term=3, index=2, log_term=2, entries=[normal(3, 3)])
+    write = node.ready()
+    follower.step(Kind.COMMIT, 3, index=3, log_term=3, commit=3)
+    assert node.has_ready()
+    assert not node.ready().committed_entries
+    assert not node.has_ready()
+    node.persisted(write.number)
+    assert node.ready().committed_entries == [normal(3, 3)]
+
+
+def test_of_two_snapshots_on_their_way_to_the_disk_only_the_second_counts():
+    follower, writes = following(), []
+    node = follower.node
+    for index, voters in (7, (1, 2)), (9, (1, 2, 4)):
+        follower.step(Kind.SNAPSHOT, 2, snapshot=Snapshot(index, 2, ConfState(voters)))
+        writes.append(node.ready())
+    node.persisted(writes[0].number)
+    node.campaign()
+    assert (node.role, node.status().conf_state.voters) == (Role.FOLLOWER, (1, 2, 3))
+    assert node.log_state() == ((2, 0), (9, 2), False)
+    node.persisted(writes[1].number)
+    node.campaign()
+    assert receivers(Kind.PRE_VOTE, node.ready().messages) == [2, 4]
+
+
+def test_a_log_is_changing_until_its_change_is_applied():
+    follower = following(normal(2, 3), change(2, 4, 4))
+    assert follower.node.log_state() == ((2, 2), (4, 2), True)
+    follower.hears(Kind.HEARTBEAT, 2, commit=4)
+    assert follower.node.log_state() == ((4, 2), (4, 2), False)
+
+
+def test_a_range_of_entries_is_returned_whole_or_not_at_all():
+    node = following(normal(2, 3), normal(2, 4)).node
+    node.compact(2, spare_bytes=1000)
+    assert node.entries(2, 4) == [normal(2, 3), normal(2, 4)]
+    assert (node.entries(1, 4), node.entries(2, 5)) == (None, None)
+
+
+# Requests to the leader
+
+
+def test_a_read_waits_for_the_next_leader():
+    follower = following()
+    follower.reads()
+    assert follower.hears(Kind.VOTE_RESPONSE, 3, term=3, reject=True) == []
+    assert receivers(Kind.READ_INDEX, follower.hears(Kind.HEARTBEAT, 3)) == [3]
+
+
+def test_a_leader_that_does_not_answer_gets_a_limited_number_of_reads():
+    follower = following()
+    assert sum(len(follower.reads()) for _ in range(2 * MAX_ROUNDS)) == MAX_ROUNDS
+
+
+def test_a_new_link_to_the_leader_is_probed_until_the_proposal_has_come_back():
+    follower = following()
+    follower.proposes(1)
+    assert follower.link(2, Link.DOWN) == follower.link(3, Link.UP) == []
+    assert receivers(Kind.PROPOSE, follower.link(2, Link.UP)) == [2]
+    entries = [normal(2, 3)._replace(data=bytes(1))]
+    follower.hears(Kind.APPEND, 2, index=2, log_term=2, entries=entries)
+    assert follower.link(2, Link.UP) == []
+
+
+def test_a_proposal_is_repeated_only_if_the_leader_has_seen_a_gap():
+    follower = following()
+    _, second = follower.proposes(1, 2)
+    answer = {"index": second.index, "context": second.context}
+    assert follower.hears(Kind.PROPOSE_RESPONSE, 2, **answer) == []
+    (repeated,) = follower.hears(Kind.PROPOSE_RESPONSE, 2, reject=True, **answer)
+    assert repeated.entries == second.entries

@@ -1,0 +1,176 @@
+"""A leader whose followers answer late, in part or never."""
+
+import pytest
+
+from pykvd.raft import ConfChangeKind, ProgressState, ProposalDropped, Role
+from pykvd.raft import MessageKind as Kind
+from pykvd.raft.leader import MAX_EARLY_CHANGES
+from pykvd.raft.read_only import MAX_ROUNDS
+from tests.unit.raft.subject import change, change_of, leading, normal, receivers
+
+
+@pytest.mark.parametrize(
+    ("check_quorum", "answering", "stays"),
+    [(True, [2], True), (True, [], False), (False, [], True)],
+)
+def test_a_leader_counts_itself_when_it_checks_for_a_majority(check_quorum, answering, stays):
+    leader = leading(check_quorum=check_quorum)
+    for _ in range(3):
+        for peer in answering:
+            leader.hears(Kind.HEARTBEAT_RESPONSE, peer)
+        leader.ticks(10)
+    assert (leader.node.role is Role.LEADER) is stays
+
+
+# Proposals
+
+
+def test_uncommitted_data_are_limited_but_one_entry_may_have_any_size():
+    leader = leading(max_uncommitted_bytes=1000)
+    leader.proposes(5000)
+    leader.acknowledged(4, by=[2])
+    leader.proposes(400, 400)
+    leader.acknowledged(5, by=[2])
+    leader.proposes(400)
+    with pytest.raises(ProposalDropped, match="too much uncommitted"):
+        leader.proposes(400)
+
+
+def test_a_probe_behind_the_last_proposal_finds_no_gap():
+    leader = leading()
+    leader.hears(Kind.PROPOSE, 2, index=1, log_term=1, entries=[normal()])
+    (answer,) = leader.hears(Kind.PROPOSE, 2, index=2, log_term=1)
+    assert (answer.index, answer.reject) == (2, False)
+
+
+# Membership
+
+
+def test_a_change_holds_up_a_limited_number_of_changes_and_no_write():
+    leader, learners = leading(), range(4, 40)
+    leader.hears(Kind.PROPOSE, 2, entries=[change(0, 0, learners[0]), normal()])
+    leader.hears(Kind.PROPOSE, 2, entries=[change(0, 0, each) for each in learners[1:]])
+    assert leader.node.status().last_index == 5
+    for _ in learners:
+        leader.acknowledged(leader.node.status().last_index, by=[2])
+    assert leader.node.status().conf_state.learners == tuple(learners[: 1 + MAX_EARLY_CHANGES])
+
+
+def test_a_joint_configuration_is_left_once():
+    leader = leading()
+    leader.node.propose_conf_change(change_of(ConfChangeKind.ADD_VOTER, 4, 5))
+    leader.proposes(1)
+    for index, is_joint in (5, True), (6, False):
+        leader.acknowledged(index, by=[2, 3])
+        status = leader.node.status()
+        assert status.conf_state.is_joint is status.changing is is_joint
+        assert status.last_index == 6
+
+
+@pytest.mark.parametrize("kind", [ConfChangeKind.REMOVE, ConfChangeKind.ADD_LEARNER])
+def test_a_leader_without_a_vote_hands_over_to_a_full_log_once_a_majority_knows(kind):
+    leader = leading(voters=(1, 2, 3, 4))
+    leader.node.propose_conf_change(change_of(kind, 1))
+    leader.proposes(1)
+    leader.acknowledged(4, by=[3, 4])
+    leader.acknowledged(5, by=[3, 4])  # it was sent before the change was committed
+    assert leader.node.role is Role.LEADER
+    sent = leader.acknowledged(6, by=[3, 4])
+    assert (receivers(Kind.APPEND, sent), receivers(Kind.TIMEOUT_NOW, sent)) == ([2, 3, 4], [3])
+
+
+def test_a_transfer_outlasts_a_change_of_another_member():
+    leader = leading()
+    leader.node.propose_conf_change(change_of(ConfChangeKind.ADD_LEARNER, 4))
+    leader.node.transfer_leader(3)
+    leader.acknowledged(4, by=[2])
+    assert receivers(Kind.TIMEOUT_NOW, leader.acknowledged(4, by=[3])) == [3]
+
+
+# Reads
+
+
+def test_a_follower_gets_the_answer_to_its_latest_request():
+    leader = leading()
+    leader.step(Kind.READ_INDEX, 3, context=b"2")
+    heartbeat, _ = leader.hears(Kind.READ_INDEX, 3, context=b"1")
+    (answer,) = leader.hears(Kind.HEARTBEAT_RESPONSE, 2, context=heartbeat.context)
+    assert (answer.to, answer.context, answer.index) == (3, b"2", 3)
+
+
+def test_reads_beyond_the_rounds_in_flight_go_on_after_an_answer():
+    leader = leading(voters=(1, 2))
+    sent = [each for _ in range(MAX_ROUNDS + 5) for each in leader.reads()]
+    (last,) = leader.hears(Kind.HEARTBEAT_RESPONSE, 2, context=sent[-1].context)
+    leader.step(Kind.HEARTBEAT_RESPONSE, 2, context=last.context)
+    assert len(leader.node.ready().read_states) == 5
+
+
+def test_a_follower_that_lags_behind_the_reads_gets_only_the_heartbeats_of_ticks():
+    leader = leading()
+    for _ in range(2 * MAX_ROUNDS):
+        leader.hears(Kind.HEARTBEAT_RESPONSE, 2, context=leader.reads()[0].context)
+    assert receivers(Kind.HEARTBEAT, leader.reads()) == [2]
+    assert receivers(Kind.HEARTBEAT, leader.ticks(1)) == [2, 3]
+
+
+# Replication
+
+
+def test_a_large_entry_goes_only_to_a_follower_that_is_known_to_take_it():
+    leader = leading()
+    leader.node.report_unreachable(3)
+    assert {each.to: len(each.entries) for each in leader.proposes(100_000)} == {2: 1, 3: 0}
+    assert [len(each.entries) for each in leader.acknowledged(3, by=[3])] == [1]
+
+
+def test_an_idle_follower_that_was_unreachable_is_probed_and_then_streamed_to():
+    leader = leading()
+    leader.node.compact(3)
+    leader.node.report_unreachable(3)
+    leader.node.report_unreachable(404)
+    assert receivers(Kind.APPEND, leader.hears(Kind.HEARTBEAT_RESPONSE, 3)) == [3]
+    leader.acknowledged(3, by=[3])
+    assert leader.node.status().progress[3].state is ProgressState.REPLICATE
+
+
+def test_a_lost_window_is_noticed_after_its_entries_were_compacted():
+    leader = leading(max_inflight_messages=1)
+    for index in 4, 5:
+        leader.proposes(1)
+        leader.acknowledged(index, by=[2])
+    leader.node.compact(5)
+    (probe,) = leader.hears(Kind.HEARTBEAT_RESPONSE, 3)
+    sent = leader.hears(Kind.APPEND_RESPONSE, 3, index=probe.index, reject=True)
+    assert receivers(Kind.SNAPSHOT, sent) == [3]
+
+
+def sending_a_snapshot():
+    """A leader that has compacted entry 4, and sends its state at 5 to member 3."""
+    leader = leading()
+    leader.proposes(1, 1000)
+    leader.acknowledged(5, by=[2])
+    leader.node.compact(4)
+    (sent,) = leader.hears(Kind.APPEND_RESPONSE, 3, index=5, reject=True)
+    assert sent.snapshot.index == 5
+    return leader
+
+
+def test_appends_wait_for_a_snapshot_unless_the_log_turns_out_to_suffice():
+    leader = sending_a_snapshot()
+    leader.node.report_unreachable(3)
+    assert leader.hears(Kind.HEARTBEAT_RESPONSE, 3) == []
+    (append,) = leader.acknowledged(4, by=[3])
+    assert [each.index for each in append.entries] == [5]
+
+
+@pytest.mark.parametrize("has_arrived", [False, True])
+@pytest.mark.parametrize(("spare_bytes", "first_index"), [(500, 6), (150, 8)])
+def test_compaction_spares_the_entries_after_a_snapshot(has_arrived, spare_bytes, first_index):
+    leader = sending_a_snapshot()
+    if has_arrived:
+        leader.node.report_snapshot(3, ok=True)
+    leader.proposes(100, 100, 1000)
+    leader.acknowledged(8, by=[2])
+    leader.node.compact(7, spare_bytes)
+    assert leader.node.status().first_index == first_index
