@@ -90,6 +90,12 @@ def test_all_there_found_the_cluster_at_once() -> None:
     assert chosen_in(3, [(0, everyone, everyone)], 3) == {tuple(people(3))}
 
 
+def test_a_ballot_is_promised_once() -> None:
+    """A proposer that has restarted may use it again, for other members."""
+    ballot = Ballot(1, "n0")
+    assert Acceptor().promise(ballot).promise(ballot) is None
+
+
 @pytest.mark.parametrize("data", [b"", b"{}", b"[1]", b'[[1,"a"],null]'])
 def test_a_damaged_memory_is_refused(data: bytes) -> None:
     with pytest.raises(ValueError):  # noqa: PT011 - whatever it says

@@ -27,10 +27,10 @@ POLICY = Policy(stabilization_time=10, remove_dead_after=60, min_members=3)
 
 
 def members(text: str) -> list[MemberHealth]:
-    """Members as `1 2- 3? 4?~`: `-` is gone, `?` a learner that wants a vote, `~` far behind."""
+    """Members as `1 2- 3?! 4?~`: `-` is gone, `?` a learner, `!` wants no vote, `~` far behind."""
     seen = []
     for word in text.split():
-        number = int(word.rstrip("-?~"))
+        number = int(word.rstrip("-?!~"))
         seen.append(
             MemberHealth(
                 id=number,
@@ -38,7 +38,7 @@ def members(text: str) -> list[MemberHealth]:
                 urls=(f"http://n{number}:1",),
                 voter="?" not in word,
                 connected="-" not in word,
-                wants_vote="?" in word,
+                wants_vote="!" not in word,
                 behind=CLOSE + 1 if "~" in word else 0,
             )
         )
@@ -47,6 +47,9 @@ def members(text: str) -> list[MemberHealth]:
 
 STORIES = {
     "a learner votes after ten good seconds": ["0 1 2 3?", "9 1 2 3?", "10 1 2 3? > promote 3"],
+    "a learner that was added by hand stays one": ["0 1 2 3?!", "100 1 2 3?!"],
+    "a fourth voter waits for no dead learner": ["0 1 2 3 4? 5?-", "10 1 2 3 4? 5?- > promote 4"],
+    "a third voter waits for no fourth": ["0 1 2 3? 4?~", "10 1 2 3? 4?~ > promote 3"],
     "a loss of contact starts the time anew": [
         "0 1 2 3?",
         "5 1 2 3?-",
@@ -113,6 +116,12 @@ def test_the_first_of_two_expected_members_waits_for_the_other() -> None:
     assert planner.next_change(members("1 2?"), 60.0) == (ChangeKind.PROMOTE, 2)
 
 
+def test_the_last_expected_member_waits_for_no_other() -> None:
+    planner = MembershipPlanner(POLICY._replace(target=2))
+    assert planner.next_change(members("1 2?"), 0.0) is None
+    assert planner.next_change(members("1 2?"), 10.0) == (ChangeKind.PROMOTE, 2)
+
+
 STATES = st.lists(
     st.lists(st.sampled_from(["", "-", "?", "?-", "?~"]), min_size=1, max_size=7), max_size=30
 )
@@ -177,6 +186,7 @@ def test_a_member_is_not_replaced_at_the_cost_of_others(text: str, reason: str) 
         (Action.ADD, 5, {1, 2, 4}, Failure.NOT_ENOUGH_STARTED),
         (Action.PROMOTE, 4, {1, 2, 4}, None),
         (Action.PROMOTE, 4, {1, 2}, Failure.LEARNER_NOT_READY),
+        (Action.PROMOTE, 4, {1, 4}, Failure.UNHEALTHY),
         (Action.PROMOTE, 404, {1, 2}, None),
         (Action.REMOVE, 404, {1}, None),
     ],
@@ -185,6 +195,23 @@ def test_only_members_that_write_count_for_a_majority(action, number, writers, r
     """Voter 3 has not published its name, and 4 is a learner."""
     known = {n: Member(n, "name" * (n != 3), (), is_learner=n == 4) for n in range(1, 5)}
     assert judge(action, Member(number, "", ()), known, writers) is refusal
+
+
+@pytest.mark.parametrize(
+    ("action", "voters", "is_learner", "refusal"),
+    [
+        (Action.ADD, 3, True, None),
+        (Action.ADD, 3, False, Failure.UNHEALTHY),
+        (Action.ADD, 1, False, None),
+        (Action.PROMOTE, 1, True, Failure.LEARNER_NOT_READY),
+    ],
+)
+def test_a_bare_majority_adds_only_a_learner_or_a_second_voter(action, voters, is_learner, refusal):
+    silent = Member(9, "", (), is_learner=is_learner)
+    known = {n: Member(n, "name", ()) for n in range(voters)}
+    if action is Action.PROMOTE:
+        known[silent.id] = silent
+    assert judge(action, silent, known, {*range(majority(voters))}) is refusal
 
 
 def room(text: str, seconds: float, learners: int = 1) -> list[int]:
@@ -232,6 +259,7 @@ def test_every_step_of_a_plan_is_possible(marks: list[str], learners: int) -> No
         ("n9", "n3", None, "has its address"),
         ("n9", "n9", ("n4", False), "no further learner"),
         ("n9", "n9", ("", False), [4]),
+        ("n9", "n4", ("", False), [4]),
         ("n9", "n9", ("", True), "a learner is starting"),
     ],
 )

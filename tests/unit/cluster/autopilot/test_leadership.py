@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -64,3 +65,46 @@ def test_a_log_that_delays_renewals_loses_the_lead_sooner_than_a_slow_one() -> N
         return [at for at in range(15) if succession.next_move(Report(sync=sync), others, 2, at)]
 
     assert (moves(0.1), moves(0.3)) == ([PAUSE], [2, 2 + PAUSE])
+
+
+HUNG, CORRUPT = Report(store_wait=1.0), Report(corrupt=True)
+#: "When a leader hands over" of the manual: the reports of the leader and of member 1, and after
+#: how many seconds the lead moves. Member 2 lags, and can only vote.
+HANDOVERS = {
+    "a write hangs": (HUNG, Report(slowest=0.4), 0),
+    "the other disk has waited too": (HUNG, Report(slowest=0.6), None),
+    "the other log hangs too": (Report(store_wait=9), Report(log_wait=2, slowest=2), None),
+    "the other member is stopping": (HUNG, Report(stopping=True), None),
+    "the store is corrupt": (CORRUPT, Report(priority=0, slowest=0.9), 0),
+    "corrupt, and the other disk has hung": (CORRUPT, Report(slowest=1.0), None),
+    "slow": (Report(sync=0.03), Report(sync=0.005), 10),
+    "slower, but under 20 ms": (Report(sync=0.015), Report(sync=0.001), None),
+    "slow, but not five times": (Report(sync=0.03), Report(sync=0.008), None),
+    "slow beside priority 0": (Report(sync=0.3), Report(priority=0, sync=0.001), None),
+    "a higher priority, and all disks slow": (Report(sync=0.3), Report(priority=2, sync=0.3), 10),
+    "a higher priority, but fewer links": (Report(reaches=[1, 2]), Report(2, reaches=[0]), None),
+    "links of an older release are unknown": (Report(reaches=[1, 2]), Report(priority=2), 10),
+    "more links": (Report(reaches=[1]), Report(reaches=[0, 2]), 2),
+    "more links, but priority 0": (Report(reaches=[1]), Report(priority=0, reaches=[0, 2]), None),
+    "the leader has priority 0": (Report(priority=0), Report(), 0),
+}
+
+
+def seconds_to_move(own: Report, other: Report, failed: tuple[int, ...] = ()) -> int | None:
+    succession = Succession(0, 1.0, failed)
+    others = [Voter(1, other), Voter(2, Report(), caught_up=False)]
+    return next((at for at in range(15) if succession.next_move(own, others, 3, at)), None)
+
+
+@pytest.mark.parametrize(("own", "other", "seconds"), HANDOVERS.values(), ids=HANDOVERS)
+def test_when_a_leader_hands_over(own: Report, other: Report, seconds: int | None) -> None:
+    assert seconds_to_move(own, other) == seconds
+
+
+def test_a_member_that_has_just_lost_the_lead_must_stay_fit_first() -> None:
+    assert seconds_to_move(Report(priority=0), Report(), failed=(1,)) == 10
+
+
+@pytest.mark.parametrize("sync", [0.005, None])
+def test_a_slow_leader_chooses_the_disk_that_is_known_to_be_fastest(sync: float | None) -> None:
+    assert first_move([Report(sync=0.1), Report(sync=sync), Report(sync=0.004)], 0).to == 2

@@ -55,6 +55,10 @@ def entries(voters="abc", learners="", **fields):
     return Data(running("a", voters, learners), (10, 2), **fields)
 
 
+def own(voters="abc", learners="", **fields):
+    return Data(running("a", voters, learners, **fields), (10, 2))
+
+
 def heard(seconds=3.0, calling=None, **answers):
     return PeerReports(answers, calling or {}, seconds)
 
@@ -69,17 +73,34 @@ BEHIND = Wait(f"member {ID['b']:x} has entries that this member lacks")
 AHEAD = running("b", applied=(11, 2))
 WITHOUT_A = running("b", "bc", removed="a")
 SUCCEEDED = running("b", members=(Member(9, "a", ("a",)),))
+#: The cluster has run, but has never seen `a`.
+WITHOUT_NAME = running("b", members=(blank("a").itself, *AHEAD.members[1:]))
+GROWN_BLANK = blank("b")._replace(members=(*blank("b").members, Member(9, "", ("z",))))
 
 #: On disk, heard, and the result. Many cases also fit a later row, which must not count.
 ROWS = {
     "chosen": (empty(accepted=INITIAL, is_chosen=True), heard(0), AS_INITIAL),
     "chosen, and not told": (empty(accepted=INITIAL), heard(b=running("b")), AS_INITIAL),
+    "chosen with an id": (
+        empty(accepted=(*INITIAL, BootstrapMember("ff", ())), is_chosen=True),
+        heard(),
+        Bootstrap(Bootstrapped(INITIAL, 255)),
+    ),
     "accepted only": (empty(accepted=INITIAL), heard(), TOO_FEW),
     "others were chosen": (empty(accepted=INITIAL[1:], is_chosen=True), heard(), TOO_FEW),
     "awaited": (empty(), heard(b=blank("b")), AS_INITIAL),
     "not awaited": (empty(), heard(b=blank("b", "bcd")), Join(["b"])),
     "awaited, has met data": (empty(remembered="met"), heard(b=blank("b")), Join(["b"])),
     "awaited, meets data": (empty(), heard(b=blank("b"), c=running("c")), Join(["b", "c"])),
+    "listed beside a later member": (empty(), heard(b=GROWN_BLANK), Join(["b"])),
+    "listed, with an identity": (empty(), heard(b=blank("b")._replace(identity="x")), Join(["b"])),
+    "one of two, has met data": (empty(remembered="met"), heard(b=blank("b", "ab")), Join(["b"])),
+    "one of two, has run": (empty(), heard(b=running("b", "ab")), Join(["b"])),
+    "removed, listed by a copy": (
+        empty(removed_from="x"),
+        heard(b=running("b", copies=("ours",))),
+        TOO_FEW,
+    ),
     "data answer": (empty(), heard(**ALL, d=running("d")), Join(["d"])),
     "data call": (empty(), heard(**ALL, calling={"d": running("d")}), Join(["d"])),
     "a leader is known": (empty(), heard(b=AHEAD, c=running("c", leader=1)), Join(["c", "b"])),
@@ -104,8 +125,16 @@ ROWS = {
     "a minority": (no_entry(), heard(b=None), NO_MAJORITY),
     "a half": (no_entry("abcd"), heard(b=blank("b", "abcd")), NO_MAJORITY),
     "a majority": (no_entry(), heard(elsewhere=blank("b")), Serve()),
+    "a majority with 0.3.0": (no_entry(), heard(b=MemberState(*blank("b")[:3])), Serve()),
+    "the last to start": (no_entry(), heard(b=WITHOUT_NAME), Serve()),
+    "the only one": (no_entry("a"), heard(0), Serve()),
     # Entries
     "removed": (entries(), heard(b=WITHOUT_A), Cause.REMOVED),
+    "removed, no identity here": (own(identity=""), heard(b=WITHOUT_A), Cause.REMOVED),
+    "removed, none there": (entries(), heard(b=WITHOUT_A._replace(identity="")), Cause.REMOVED),
+    "removed, and knows it": (own("bc", removed="a"), heard(b=WITHOUT_A), Cause.REMOVED),
+    "removed, a deposed leader": (own(leader=ID["a"]), heard(b=WITHOUT_A), Cause.REMOVED),
+    "removed, handing over": (own("bc", removed="a", leader=ID["a"]), heard(b=WITHOUT_A), Serve()),
     "removed by another cluster": (entries(), heard(b=WITHOUT_A._replace(identity="x")), Serve()),
     "removed by force": (
         entries(),
@@ -117,6 +146,7 @@ ROWS = {
         heard(b=running("b", "a", "b", applied=(11, 2))),
         Cause.OLD_COPY,
     ),
+    "alone, lacks nothing": (entries("a", "b"), heard(b=running("b", "a", "b")), Serve()),
     "alone, lacks a change": (entries("a"), heard(calling={"b": running("b")}), Cause.OLD_COPY),
     "alone, has the change": (entries("a", is_changing=True), heard(b=running("b")), Serve()),
     "alone no longer": (entries("a", is_changing=True), heard(b=AHEAD), BEHIND),
@@ -136,6 +166,7 @@ ROWS = {
     "restarted, no entry": (no_entry(joins=True), heard(2.99, b=blank("b")), LISTENING),
     "restarted, removed": (entries(joins=True), heard(0, b=WITHOUT_A), Cause.REMOVED),
     "first start": (entries(joins=True, is_fresh=True), heard(0), Serve()),
+    "restored long ago": (entries("a", was_restored_alone=True), heard(0), Serve()),
     "else": (entries(), heard(b=running("b")), Serve()),
     # What cannot be known
     "N is 1": (empty(1), heard(a=A, b=None), Bootstrap(None, {"a": A})),
@@ -143,6 +174,7 @@ ROWS = {
     "alone without --join": (entries("a"), heard(0), Serve()),
     "another cluster id": (entries("a"), heard(b=AHEAD._replace(cluster_id=1)), Serve()),
     "another identity": (entries("a"), heard(b=AHEAD._replace(identity="x")), Serve()),
+    "no identities": (own("a", identity=""), heard(b=AHEAD._replace(identity="")), Serve()),
     "other changes": (entries(), heard(b=running("b", "abd")), Serve()),
     "0.3.0 against a bootstrap": (empty(), heard(**ALL, d=MemberState(*AHEAD[:3])), Join(["d"])),
     "0.3.0 against an old copy": (entries("a"), heard(b=MemberState(*AHEAD[:3])), Serve()),
@@ -198,7 +230,14 @@ def test_a_restored_member_yields_only_to_a_majority_that_lists_it():
         assert decide(disk, heard(b=b._replace(leader=ID["c"]))).cause is Cause.RESTORED
         assert decide(disk, heard(b=b, c=None)) == Serve()
         assert decide(disk, heard(b=running("b", "b", cluster_id=1))) == Serve()
+        assert decide(disk, heard(b=running("b", "ab", cluster_id=1))) == Serve()
+        assert decide(disk, heard(b=b, z=running("a", cluster_id=1))) == Serve()
+        assert decide(disk, heard(b=blank("b")._replace(cluster_id=1, leader=1))) == Serve()
+        unnamed = b._replace(members=blank("b", "bc").members, leader=1)
+        assert decide(disk, heard(b=unnamed)) == Serve()
     assert decide(no_entry(name="a"), heard(b=b, c=c)) == Wait(BESIDE_MAJORITY)
+    for listed, expected in ("abcd", Wait(BESIDE_MAJORITY)), ("abd", Serve()):
+        assert decide(no_entry(listed, name="a"), heard(b=b, c=c, d=blank("d", listed))) == expected
 
 
 @pytest.mark.parametrize("joins", [False, True])
@@ -213,7 +252,11 @@ def test_of_twins_from_one_restore_one_runs(joins):
     assert decide(disk, heard(a=at("a", own))) == Wait("a was restored as the same member")
     assert decide(disk, heard(z=at("z", running("a", "a")))).cause is Cause.DUPLICATE
     assert decide(disk, heard(b=running("b", "ab"))).cause is Cause.DUPLICATE
-    assert decide(disk._replace(name="a"), heard(b=running("b", "ab"))).cause is Cause.FORGOTTEN
+    named = disk._replace(name="a")
+    assert decide(named, heard(z=at("z", running("a", "a")))).cause is Cause.DUPLICATE
+    for witness in running("b", "ab"), at("z", running("b", "ab")), at("m", running("a", "a")):
+        assert decide(named, heard(b=witness)).cause is Cause.FORGOTTEN
+    assert decide(disk, heard(b=at("a", blank("b", "ab")))) == Serve()
 
 
 def test_one_that_has_served_since_its_restore_yields_only_to_its_old_cluster():
@@ -228,10 +271,6 @@ def test_one_that_has_served_since_its_restore_yields_only_to_its_old_cluster():
         assert decide(disk, heard(b=other)) == Serve()
 
 
-def own(voters="abc", learners="", **fields):
-    return Data(running("a", voters, learners, **fields), (10, 2))
-
-
 FORCED = running("c", "c", removed="ab", identity="x", former=("ours",), leader=ID["c"])
 COPY = FORCED._replace(copies=("x",))
 RENAMED = FORCED._replace(members=(Member(ID["c"], "z", ("z",)),))
@@ -240,18 +279,28 @@ LONE_TWIN = running("a", "a", nonce=1, applied=(11, 3), leader=ID["a"])
 GROWN = running("d", members=(Member(ID["a"], "z", ("z",)), Member(ID["d"], "d", ("d",))))
 WAITING = running("b", members=(Member(9, "", ("a",)), Member(ID["b"], "b", ("b",))))
 MOVED_ON = running("b", members=(Member(9, "a", ("z",)),))
+TWO_URLS = (*AHEAD.members[:2], Member(ID["c"], "c", ("y", "c")))
+LEARNER = Member(ID["d"], "d", ("d",), is_learner=True)
 RESTORED = running("b", members=(Member(member_id(("b",), "t"), "b", ("b",)),), token="u")
 SECOND_CLUSTER = {
     "forced in place": (own(leader=1), heard(0, c=FORCED), Cause.REMOVED),
+    "forced at one of its URLs": (own(members=TWO_URLS), heard(0, c=FORCED), Cause.REMOVED),
+    "forced, never had it": (own(), heard(c=FORCED._replace(removed=frozenset())), Serve),
     "in the place of one that moved": (own(), heard(c=FORCED, z=running("c")), Serve),
     "forced, answers": (own(), heard(b=running("b"), z=FORCED), Cause.REMOVED),
     "forced, answers early": (own(), heard(2.99, z=FORCED), Wait),
     "forced, renamed": (own(), heard(z=RENAMED), Wait),
+    "forced, renamed and grown": (
+        own(),
+        heard(z=RENAMED._replace(members=(*RENAMED.members, LEARNER))),
+        Wait,
+    ),
     "forced, claims the place": (own(), heard(calling={"c": FORCED}), Wait),
     "forced, beside a leader": (own(leader=1), heard(z=FORCED), Serve),
     "forced, beside its original": (own(), heard(c=running("c"), z=FORCED), Serve),
     "forced, in an election": (own(has_served=True), heard(b=running("b"), z=FORCED), Serve),
     "forced, beside a minority": (own(has_served=True), heard(z=FORCED), Cause.REMOVED),
+    "forced, beside a half": (own("ac", has_served=True), heard(z=FORCED), Cause.REMOVED),
     "forced, a known copy": (own(copies=("x",)), heard(z=FORCED), Serve),
     "forced, another copy known": (own(copies=("y",)), heard(z=FORCED), Cause.REMOVED),
     "forced, says it is a copy": (own(), heard(z=COPY), Serve),
@@ -265,9 +314,20 @@ SECOND_CLUSTER = {
         heard(z=running("a", "a", "b", nonce=1, leader=1)),
         Serve,
     ),
+    "the twin of one that has moved": (
+        own("a", "b", has_moved=True),
+        heard(z=running("a", "a", "b", nonce=1, leader=1)),
+        Cause.CLONE,
+    ),
+    "lone, an old image of its twin": (own("a"), heard(z=TWIN), Cause.OLD_COPY),
     "lone, the original": (own("a", nonce=2), heard(z=LONE_TWIN._replace(has_moved=True)), Serve),
     "lone, the clone": (own("a", has_moved=True), heard(z=LONE_TWIN), Split),
     "lone, its clone has grown": (own("a", has_served=True), heard(d=GROWN), Split),
+    "the same with a lower nonce": (
+        own("a", has_served=True),
+        heard(d=GROWN._replace(nonce=1)),
+        Split,
+    ),
     "lone, boots after a move": (own("a"), heard(d=GROWN), Cause.OLD_COPY),
     "lone, rolled back": (own("a", has_served=True), heard(b=running("b")), Cause.OLD_COPY),
     "two tokens": (empty(1, token="t"), heard(a=A, b=running("b", "b", token="u")), Bootstrap),
@@ -277,6 +337,16 @@ SECOND_CLUSTER = {
     "an older release": (empty(token="t"), heard(b=running("b")), Join),
     "the token of the restore": (empty(token="t"), heard(b=RESTORED), Join),
     "added to a lone member": (empty(), heard(b=WAITING), Added),
+    "only a learner says so": (
+        empty(),
+        heard(d=running("d", members=(WAITING.member(9), Member(10, "b", ("b",)), LEARNER))),
+        Join,
+    ),
+    "the only voter, says a learner": (
+        empty(),
+        heard(d=running("d", members=(WAITING.member(9), LEARNER))),
+        Join,
+    ),
     "added long ago": (empty(), heard(b=WAITING, c=AHEAD._replace(removed=frozenset({9}))), Join),
     "removed, its name is taken": (empty(removed_from="ours"), heard(b=MOVED_ON), Wait),
     "removed, on its own host": (empty(removed_from="ours"), heard(b=SUCCEEDED), Join),
