@@ -104,6 +104,24 @@ def test_the_past_of_two_stores_stays_until_one_is_retired():
     assert series.prune("1h") == [4, 5, 6]
 
 
+def test_a_retirement_outlasts_the_timelines_through_which_it_reaches():
+    series = Series(3, [LinkKind.RETIRED])
+    del series.store.objects[str(series.names[2])]
+    for _ in range(5):
+        series.begin()
+        left = series.prune("1h")
+    assert left == [1, 7, 8]
+    assert numbers(series.archive.catalog().choose()) == [7, 8]
+
+
+def test_retirements_between_absorbed_timelines_do_not_pile_up():
+    series = Series(4, [*DEPLOYED, LinkKind.RETIRED])
+    for number in 1, 2, 3:
+        del series.store.objects[str(series.names[number])]
+    series.prune("1h")
+    assert {each.earlier for each in series.archive.catalog().links} == {3}
+
+
 def test_a_rehearsal_beside_stopped_production_can_be_retired():
     series = Series(2)
     series.link(LinkKind.RETIRED, 2, 1)

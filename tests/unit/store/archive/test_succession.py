@@ -18,6 +18,10 @@ def catalog(names, *kinds):
     return Catalog(((each, 1) for each in paths), NOW)
 
 
+def link_path(kind, earlier, later, end, time_ns=3 * HOUR * S):
+    return Link(kind, earlier.number, later.number, end.order, time_ns).path_in(later)
+
+
 def pruned(found, by=B, answer_s=60):
     times = {"answer_ns": answer_s * S, "every_ns": HOUR * S, "waited_ns": 0}
     old = to_remove_by_store(
@@ -71,8 +75,84 @@ def test_the_past_that_a_copy_shares_is_kept():
 
 def test_the_past_is_kept_up_to_the_later_of_two_copies():
     names, second = hourly(7, A), B._replace(number=B.number + 1)
-    split = Link(LinkKind.SPLIT, A.number, second.number, names[3].order, NOW).path_in(second)
+    split = link_path(LinkKind.SPLIT, A, second, names[3], NOW)
     assert pruned(catalog([*names, *NEW, split], LinkKind.SPLIT), by=A) == names[4:5]
+
+
+SPLIT = link_path(LinkKind.SPLIT, A, B, OLD[-1])
+#: What the archive has beside `OLD`, and whether a copy that may still run shares that.
+SHARED = {
+    "a copy": ([*NEW, SPLIT], True),
+    "a restore": ([*NEW, link_path(LinkKind.RESTORED, A, B, OLD[-1])], False),
+    "the copy is retired": ([*NEW, SPLIT, link_path(LinkKind.RETIRED, B, A, NEW[-1])], False),
+    "the original is retired": ([*NEW, SPLIT, link_path(LinkKind.RETIRED, A, B, OLD[-1])], False),
+    "the copy has never uploaded": ([SPLIT], False),
+    "it is the copy itself": ([*NEW, link_path(LinkKind.SPLIT, B, A, NEW[-1])], False),
+}
+
+
+@pytest.mark.parametrize(("paths", "is_shared"), SHARED.values(), ids=SHARED)
+def test_only_a_copy_that_may_still_run_shares_the_past(paths, is_shared):
+    found = catalog([*OLD, *paths])
+    assert bool(found.succession.shared_until(found.timeline(A))) is is_shared
+
+
+@pytest.mark.parametrize(
+    ("kinds", "expected"),
+    [
+        ([LinkKind.RESTORED, LinkKind.SAME_SERVER], True),
+        ([LinkKind.SAME_SERVER], False),
+        ([], False),
+    ],
+)
+def test_only_a_restore_of_the_same_server_absorbs_a_timeline(kinds, expected):
+    found = catalog(OLD + NEW, *kinds)
+    assert found.succession.is_deployment(found.timeline(B)) is bool(pruned(found)) is expected
+
+
+def test_a_loss_ends_when_the_earlier_store_answers():
+    for answers, count in ([], 1), ([LinkKind.CONTINUED], 0):
+        found = catalog(OLD + NEW, LinkKind.LACKS_DATA, *answers)
+        assert len(found.succession.lost(found.timeline(B))) == count
+
+
+def test_a_restore_chooses_neither_of_two_stores_that_have_retired_each_other():
+    found = catalog([*OLD, *NEW, link_path(LinkKind.RETIRED, B, A, NEW[-1])], LinkKind.RETIRED)
+    with pytest.raises(ArchiveError, match="several clusters"):
+        found.plan()
+
+
+FUTURE = NOW // S + DAY
+#: A store's objects; the writer and the labels of the store that 0.9 has restored from them.
+UNLINKED = {
+    "the writer of a log proves it": (
+        [snapshot(3, 100, timeline=A)._replace(parent=1), log(3, 4, 300, 300, A, 7)],
+        7,
+        [200],
+    ),
+    "so does that of a first store's snapshot": ([snapshot(3, 300, timeline=A)], 3, [200]),
+    "its only label is in the future": ([snapshot(3, FUTURE, timeline=A)], 0, [200]),
+    "its last label is": (
+        [snapshot(2, 100, timeline=A), snapshot(3, FUTURE, timeline=A)],
+        0,
+        [200],
+    ),
+    "the later labels contradict each other": ([snapshot(3, 300, timeline=A)], 0, [200, 100]),
+}
+
+
+@pytest.mark.parametrize(("earlier", "writer", "labels"), UNLINKED.values(), ids=UNLINKED)
+def test_without_links_a_wrong_clock_hides_no_succession(earlier, writer, labels):
+    later = [
+        snapshot(last, at, timeline=B)._replace(parent=A.number, writer=writer)
+        for last, at in enumerate(labels, 99)
+    ]
+    assert catalog(earlier + later).plan().snapshot == later[-1]
+
+
+def test_a_retirement_does_not_cut_a_lineage_that_began_without_links():
+    child = snapshot(99, 3 * HOUR, timeline=B)._replace(parent=A.number)
+    assert [each.id for each in catalog([*OLD, child], LinkKind.RETIRED).choose()] == [A, B]
 
 
 def test_without_links_a_repeated_writer_does_not_prove_that_a_store_has_ended():
