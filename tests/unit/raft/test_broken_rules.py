@@ -50,11 +50,13 @@ def play_file(name: str) -> None:
     play(parse((DATA / name).read_text()))
 
 
+@pytest.mark.slow
 def test_promises_before_the_disk_lose_committed_entries() -> None:
     """Votes and acknowledgements that leave before `persisted`."""
     assert_caught(worlds(promises_wait=False), message="")
 
 
+@pytest.mark.slow
 def test_two_votes_in_a_term_elect_two_leaders(monkeypatch: pytest.MonkeyPatch) -> None:
     """5.2: at most one vote a term."""
     handle = Raft._handle_vote_request
@@ -67,6 +69,7 @@ def test_two_votes_in_a_term_elect_two_leaders(monkeypatch: pytest.MonkeyPatch) 
     assert_caught(worlds(), message="two leaders")
 
 
+@pytest.mark.slow
 def test_votes_for_any_log_elect_leaders_without_committed_entries(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -75,6 +78,7 @@ def test_votes_for_any_log_elect_leaders_without_committed_entries(
     assert_caught(worlds(), message="leader of term")
 
 
+@pytest.mark.slow
 def test_two_changes_in_flight_are_noticed(monkeypatch: pytest.MonkeyPatch) -> None:
     """Thesis 4.1: one membership change at a time."""
 
