@@ -51,7 +51,7 @@ class Candidate(RoleState):
     def persisted(self) -> None:
         """Count this member's own vote."""
         raft = self.raft
-        if self.kind is Role.CANDIDATE and raft.persisted_vote == (raft.term, raft.id):
+        if raft.persisted_vote == (raft.term, raft.id):
             self._record(raft.id, granted=True)
 
     def step(self, message: Message) -> None:

@@ -300,7 +300,7 @@ class Raft:
         free = (
             self.vote == message.sender
             or (self.vote == NONE and self.leader == NONE)
-            or (pre_vote and message.term > self.term)
+            or message.term > self.term  # only a pre-vote has not raised our term
         )
         # Learners vote too: the candidate's configuration may be newer than ours.
         grant = free and self.log.is_up_to_date(message.index, message.log_term)

@@ -26,7 +26,7 @@ class Follower(RoleState):
     def tick(self) -> None:
         """Count ticks towards an election, and repeat requests for reads that may be lost."""
         self.raft.tick_election()
-        if self.raft.role is self and self.raft.reads.context:
+        if self.raft.reads.context:
             self._read_retry_elapsed += 1
             if self._read_retry_elapsed >= self.raft.config.heartbeat_ticks:
                 self._ask_for_read_index()

@@ -238,7 +238,7 @@ class RaftLog:
             if write.snapshot is not None and write.snapshot is self.snapshot:
                 self.applied = self.persisted = write.snapshot.index
                 self.snapshot = None
-            if self.snapshot is None and write.last_index > self.persisted:
+            if write.last_index > self.persisted:
                 self.persisted = write.last_index
         return finished
 

@@ -135,7 +135,7 @@ class Progress:
         """The index after which the follower still needs entries, as far as is known."""
         if self.state is ProgressState.REPLICATE:
             return self.match
-        return self.pending_snapshot or self.next - 1
+        return self.next - 1
 
     @property
     def paused(self) -> bool:

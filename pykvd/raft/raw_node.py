@@ -256,7 +256,7 @@ class RawNode:
         log, role = self._raft.log, self._raft.role
         if spare_bytes and isinstance(role, Leader):
             needed = role.peers.needed_after(index)
-            if needed < index and log.is_within(needed, index, spare_bytes):
+            if log.is_within(needed, index, spare_bytes):
                 index = needed
         log.compact(index)
 
