@@ -303,7 +303,7 @@ def _awaited(own: BootstrapMember, running: MemberState, token: str) -> tuple[Bo
     learn of the cluster: without it there may be no majority to add it.
     """
     members = running.members
-    if any(each.started or each.id != member_id(each.peer_urls, token) for each in members):
+    if any(each.id != member_id(each.peer_urls, token) for each in members):
         return ()
     unnamed = (BootstrapMember(each.peer_urls[0], each.peer_urls) for each in members)
     named = tuple(own if each.urls == own.urls else each for each in unnamed)
