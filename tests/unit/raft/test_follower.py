@@ -21,6 +21,13 @@ def test_an_entry_that_replaces_a_durable_one_is_applied_only_after_its_own_writ
     assert node.ready().committed_entries == [normal(3, 3)]
 
 
+def test_only_entries_that_are_both_compared_and_committed_count_as_committed():
+    for index, commit in (3, 4), (4, 3):
+        follower = following(normal(2, 3), normal(2, 4))
+        follower.hears(Kind.COMMIT, 2, index=index, log_term=2, commit=commit)
+        assert follower.node.commit == 3
+
+
 def test_of_two_snapshots_on_their_way_to_the_disk_only_the_second_counts():
     follower, writes = following(), []
     node = follower.node
@@ -82,3 +89,10 @@ def test_a_proposal_is_repeated_only_if_the_leader_has_seen_a_gap():
     assert follower.hears(Kind.PROPOSE_RESPONSE, 2, **answer) == []
     (repeated,) = follower.hears(Kind.PROPOSE_RESPONSE, 2, reject=True, **answer)
     assert repeated.entries == second.entries
+
+
+def test_an_overdue_proposal_is_not_probed_without_a_leader():
+    follower = following()
+    follower.proposes(1)
+    follower.node.campaign()
+    assert receivers(Kind.PROPOSE, follower.ticks(5)) == []

@@ -37,6 +37,13 @@ def test_candidates_are_ignored_only_for_a_timeout_after_the_leaders_last_messag
     assert ignored == [*range(10)]
 
 
+def test_a_vote_is_synced_also_if_its_term_was_known():
+    voter = Subject(term=3)
+    voter.step(Kind.VOTE, 2, **UP_TO_DATE)
+    ready = voter.node.ready()
+    assert (ready.hard_state, ready.must_sync, ready.messages) == (HardState(3, 2, 2), True, [])
+
+
 def test_a_refused_pre_vote_tells_of_a_later_term():
     member = Subject()
     member.step(Kind.PRE_VOTE_RESPONSE, 2, term=7, reject=True)
