@@ -54,9 +54,13 @@ SHAPES: dict[str, Callable[[int], Ops]] = {
     "chains of puts": lambda size: chain([put_op(key(each)) for each in range(size)]),
     "chains of deletes": lambda size: chain([delete_op(key(each)) for each in range(size)]),
 }
+CASES = [
+    pytest.param(shape, id=name, marks=pytest.mark.slow if name.startswith("chains") else ())
+    for name, shape in SHAPES.items()
+]
 
 
-@pytest.mark.parametrize("shape", SHAPES.values(), ids=SHAPES)
+@pytest.mark.parametrize("shape", CASES)
 def test_checking_a_transaction(shape: Callable[[int], Ops]) -> None:
     def prepared(size: int) -> Callable[[], object]:
         request = rpc.TxnRequest(success=shape(size))
@@ -67,7 +71,7 @@ def test_checking_a_transaction(shape: Callable[[int], Ops]) -> None:
     assert twice < 2.4 * once
 
 
-@pytest.mark.parametrize("shape", SHAPES.values(), ids=SHAPES)
+@pytest.mark.parametrize("shape", CASES)
 def test_applying_a_transaction(machine: Machine, shape: Callable[[int], Ops]) -> None:
     def prepared(size: int) -> Callable[[], object]:
         request = rpc.TxnRequest(success=shape(size))
