@@ -12,7 +12,8 @@ from pykvd.store.wal import EntryRecord, HardState, Metadata, Record, Snapshot, 
 if TYPE_CHECKING:
     from tests.harness.memory_filesystem import MemoryFileSystem
 
-DIRECTORY = Path("/data/member/wal")
+#: Cannot be made on the real disk, should a fault bypass the one in memory.
+DIRECTORY = Path("/dev/null/member/wal")
 SALT = 0x5A17
 
 uint64 = st.integers(0, 2**64 - 1)

@@ -2,6 +2,7 @@
 
 from pykvd.store.wal import HardState, Wal
 from pykvd.store.wal.log import segment_paths
+from tests.unit.store.wal.support import entries
 
 
 def test_a_start_gives_no_block_away(tmp_path):
@@ -25,3 +26,15 @@ def test_a_new_segment_waits_for_room(tmp_path):
     wal, replay = Wal.open(tmp_path, sync=False)
     wal.close()
     assert (len(segment_paths(tmp_path)), replay.hard_state.term) == (2, 100)
+
+
+def test_a_new_segment_waits_for_descriptors_until_offsets_run_out(tmp_path, monkeypatch):
+    monkeypatch.setattr("pykvd.store.wal.log.can_open", lambda _: False)
+    monkeypatch.setattr("pykvd.store.wal.log.SEGMENT_BYTES_MAX", 2500)
+    wal = Wal.create(tmp_path, b"", segment_bytes=512, sync=False)
+    counts = []
+    for index in range(1, 5):
+        wal.commit(entries(index, index, size=1000))
+        counts.append(len(segment_paths(tmp_path)))
+    wal.close()
+    assert counts == [1, 1, 1, 2]

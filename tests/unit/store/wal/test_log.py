@@ -20,6 +20,7 @@ from pykvd.store.wal import (
     WalNotFound,
 )
 from pykvd.store.wal.log import EXTENT_BYTES
+from pykvd.store.wal.segment import SegmentReader
 from tests.harness.memory_filesystem import MemoryFileSystem
 from tests.unit.store.wal.support import DIRECTORY, create, entries
 
@@ -96,6 +97,28 @@ def test_a_cut_repeats_what_the_next_segment_has_to_know() -> None:
     assert (state.snapshot, state.entries[0].index, state.last_index) == (Snapshot(50, 1), 51, 76)
 
 
+def test_the_next_record_goes_to_a_segment_of_the_required_format() -> None:
+    files = MemoryFileSystem()
+    wal = create(files)
+    wal.require_format(2)
+    for index in (1, 2):
+        wal.commit(entries(index, index))
+    heads = [SegmentReader(files.content(DIRECTORY / name)).read_head() for name in names(files)]
+    assert [(head.format, head.first_index) for head in heads] == [(1, 1), (2, 1)]
+
+
+def test_a_commit_after_an_append_syncs_the_whole_file(monkeypatch: pytest.MonkeyPatch) -> None:
+    """RWF_DSYNC covers only the bytes of its own write (pwritev2(2))."""
+    files = MemoryFileSystem()
+    wal = create(files)
+    pwritev = files.pwritev
+    monkeypatch.setattr(files, "pwritev", lambda *arguments, **_: pwritev(*arguments))
+    monkeypatch.setattr(files, "fdatasync", Mock())
+    wal.append(entries(1, 1))
+    wal.commit(entries(2, 2))
+    files.fdatasync.assert_called_once()
+
+
 def test_release_deletes_only_segments_wholly_before_the_index() -> None:
     files = MemoryFileSystem()
     wal = filled(files)
@@ -140,9 +163,19 @@ def test_the_mark_of_an_installed_snapshot_outlives_its_segment() -> None:
     for index in range(1001, 1021):
         wal.append(entries(index, index, term=4, size=100))
     wal.release(1000)
-    assert names(files)[0].startswith("0000000000000001-")
+    assert names(files)[0] == f"{1:016x}-{1001:016x}.wal"
     state = Wal.open(DIRECTORY, filesystem=files)[1]
     assert (state.snapshot, state.entries[0].index) == (Snapshot(1000, 4), 1001)
+
+
+def test_a_mark_beyond_all_entries_does_not_release_the_segment_in_use() -> None:
+    files = MemoryFileSystem()
+    wal = create(files)
+    wal.append([*entries(1, 2), Snapshot(1000, 4)])
+    wal.release(1000)
+    wal.commit(entries(1001, 1001, term=4))
+    assert Wal.exists(DIRECTORY, files)
+    assert Wal.open(DIRECTORY, filesystem=files)[1].last_index == 1001
 
 
 def test_a_missing_segment_is_damage() -> None:
@@ -305,6 +338,7 @@ def test_without_sync_the_disk_is_not_waited_for() -> None:
     wal.close()
 
 
-def test_segment_bytes_are_bounded() -> None:
+@pytest.mark.parametrize("size", [0, 1 << 31])
+def test_segment_bytes_are_bounded(size: int) -> None:
     with pytest.raises(ValueError, match="segment_bytes"):
-        Wal.create(DIRECTORY, b"", segment_bytes=1 << 31, filesystem=MemoryFileSystem())
+        Wal.create(DIRECTORY, b"", segment_bytes=size, filesystem=MemoryFileSystem())

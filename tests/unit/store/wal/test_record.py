@@ -92,6 +92,8 @@ def test_a_frame_of_another_segment_is_not_one_of_this() -> None:
     [
         (0, b""),
         (7, b""),
+        (7, bytes(24)),
+        (RecordKind.SNAPSHOT, bytes(17)),
         (RecordKind.HARD_STATE, bytes(23)),
         (RecordKind.ENTRY, bytes(16)),
         (RecordKind.SYNCED, b"x"),
@@ -110,8 +112,9 @@ def test_a_head_of_another_version_is_refused() -> None:
     with pytest.raises(NewerRecordError) as caught:
         decode_head(struct.pack("<8sI", b"pykvdwal", LOG + 1))
     assert caught.value.version == LOG + 1
-    with pytest.raises(FrameError, match="no head"):
-        decode_head(b"")
+    for other in (b"", b"pykvdwal", bytes(32)):
+        with pytest.raises(FrameError, match="no head"):
+            decode_head(other)
 
 
 def test_numbers_out_of_range_add_nothing() -> None:

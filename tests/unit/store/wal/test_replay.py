@@ -60,6 +60,7 @@ def test_a_mark_that_contradicts_the_log_drops_all_of_it() -> None:
 def test_a_mark_beyond_the_log_drops_all_of_it_and_entries_go_on_behind_it() -> None:
     state = replay(entry(1), Snapshot(10, 3), entry(11, term=3))
     assert state.entries == [entry(11, term=3)]
+    assert replay(entry(1), Snapshot(2, 1)).entries == []
 
 
 def test_entries_behind_released_ones_need_a_later_mark() -> None:

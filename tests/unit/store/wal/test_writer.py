@@ -153,8 +153,9 @@ def test_only_a_write_that_closely_follows_another_holds_up_its_caller(monkeypat
     assert not writer.commit_now(entries(1, 1))
     writer.submit(entries(1, 1), lambda: None)
     wait_until(lambda: writer.commit_now(entries(2, 2)), "the thread to be done")
+    assert all(writer.commit_now(entries(index, index)) for index in range(3, 20))
     now += 1
-    assert not writer.commit_now(entries(3, 3))
+    assert not writer.commit_now(entries(20, 20))
     writer.stop()
 
 

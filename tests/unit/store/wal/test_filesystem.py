@@ -1,0 +1,42 @@
+"""A durable write relies on RWF_DSYNC only where that flag is known to work."""
+
+import os
+from pathlib import Path
+
+import pytest
+
+from pykvd.store.wal import filesystem
+
+FLAG = 2
+
+
+@pytest.mark.parametrize(
+    ("mounts", "flag", "durable", "expected"),
+    [
+        ([("/", "ext4")], FLAG, True, ["write with the flag"]),
+        ([("/", "ext4")], FLAG, False, ["write"]),
+        ([("/", "ext4")], 0, True, ["write", "sync"]),
+        ([("/", "9p")], FLAG, True, ["write", "sync"]),
+        ([("/", "9p"), ("/elsewhere", "ext4")], FLAG, True, ["write", "sync"]),
+        ([(".", "9p"), ("/", "ext4")], FLAG, True, ["write", "sync"]),
+        ([(".", "ext4"), (".", "9p")], FLAG, True, ["write", "sync"]),
+    ],
+    ids=["usual", "not durable", "no flag", "ignored", "beside", "inner first", "mounted over"],
+)
+def test_the_system_calls_of_a_write(tmp_path, mounts, flag, durable, expected):
+    table = "".join(f"1 1 0:1 / {tmp_path / at} rw - {kind} none rw\n" for at, kind in mounts)
+    calls = []
+
+    def pwritev(_fd, _buffers, _offset, flags=0):
+        calls.append("write with the flag" if flags else "write")
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(Path, "read_bytes", lambda _: table.encode())
+        patch.setattr(os, "pwritev", pwritev)
+        patch.setattr(filesystem, "sync_data", lambda _: calls.append("sync"))
+        patch.setattr(filesystem, "_RWF_DSYNC", flag)
+        files = filesystem.OsFileSystem()
+        fd = files.open(tmp_path / "segment", create=True)
+        files.pwritev(fd, [b"record"], 0, durable=durable)
+        files.close(fd)
+    assert calls == expected
