@@ -5,9 +5,12 @@ from collections.abc import Callable, Iterator
 
 import pytest
 
+from pykvd.common.steps import Budget, finish
 from pykvd.pb.kv_pb2 import Event
+from pykvd.pb.rpc_pb2 import WatchResponse
 from pykvd.store.apply.header import HeaderEncoder
 from pykvd.store.watch.hub import CATCH_UP_RECORDS, CATCH_UP_WATCHERS, SELECTING_GROUPS, Hub
+from pykvd.store.watch.responses import responses
 from pykvd.store.watch.watcher import Selector, Watcher
 from tests.unit.store.mvcc.disk import Disk
 from tests.unit.store.watch.sessions import RecordingSession
@@ -59,9 +62,13 @@ class Server:
         for _ in range(len(self.scheduled)):
             self.scheduled.popleft()()
 
+    def settle(self) -> None:
+        while self.scheduled:
+            self.turn()
+
     def compact(self, revision: int) -> None:
         self.disk.store.compact(revision)
-        for _ in self.disk.store.sweep(100):
+        for _ in self.disk.store.sweep(100, self.disk.store.sweepable):
             pass
 
 
@@ -161,8 +168,7 @@ def test_history_comes_in_slices_that_split_no_revision(
     server.disk.commit()
     last = server.disk.store.revision
     server.watch(session, start=2)
-    while server.scheduled:
-        server.turn()
+    server.settle()
     assert len(session.responses) > 2
     found = revisions(session)
     assert found == sorted(found)
@@ -172,6 +178,16 @@ def test_history_comes_in_slices_that_split_no_revision(
     assert all(end < start for end, start in zip(ends, starts[1:], strict=False))
     assert [response.header.revision for response in session.responses] == ends
     assert ends[-1] == last
+
+
+def test_the_header_of_history_has_the_stores_revision(
+    server: Server, session: RecordingSession
+) -> None:
+    server.put(b"k")
+    server.put(b"other")
+    server.watch(session, 2, Selector(b"k", b""))
+    server.settle()
+    assert (revisions(session), session.responses[0].header.revision) == ([2], 3)
 
 
 def test_more_watchers_than_a_slice_serves(server: Server, session: RecordingSession) -> None:
@@ -320,6 +336,16 @@ def test_fragments_stay_below_the_limit(
         assert more >= FRAGMENT_BYTES - 50
 
 
+def test_a_response_of_exactly_the_limit_is_split() -> None:
+    """As by `sendFragments` in etcd."""
+    event = WatchResponse(events=[Event(kv={"value": bytes(20)})]).SerializeToString()
+    for limit in range(2 * len(event), 4 * len(event)):
+        session = RecordingSession()
+        for framed in finish(responses(b"", 1, [event] * 3, limit, Budget(1000))):
+            session.send_shared(framed)
+        assert max(session.sizes) < limit
+
+
 def test_without_the_option_a_response_has_any_size(
     server: Server, session: RecordingSession
 ) -> None:
@@ -360,6 +386,7 @@ def test_a_long_write_is_read_only_for_watchers_of_its_keys(
 ) -> None:
     store, keys = server.disk.store, [b"k%03d" % number for number in range(200)]
     server.put(*keys)
+    server.watch(session, selector=(b"untouched", b"", False, False, False))
     server.watch(session, selector=(key, end, False, False, False))
     store.step = 4
     revision = store.begin()
@@ -398,8 +425,7 @@ def test_history_equals_live_events_for_few_groups_and_many(server: Server, grou
         server.hub.flush()
     for session, selector in zip(late, selectors, strict=True):
         server.watch(session, 1, selector)
-    while server.scheduled:
-        server.turn()
+    server.settle()
     events = [[each for sent in one.responses for each in sent.events] for one in live + late]
     assert all(events)
     assert events[:groups] == events[groups:]

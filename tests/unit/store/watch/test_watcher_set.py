@@ -1,6 +1,8 @@
 """Finding the watchers of a key: the structure against a loop over all of them."""
 
 from collections.abc import Iterable
+from itertools import combinations
+from random import Random
 
 import pytest
 from hypothesis import example, given
@@ -70,6 +72,19 @@ def test_each_watcher_of_a_key_is_found_once(chosen: list[Selector], removed: se
     assert sorted(watcher.id for watcher in found) == [watcher.id for watcher in kept]
     assert len(found) == len(kept)
     assert bool(found) == bool(kept)
+
+
+def test_many_overlapping_ranges_leave_in_any_order() -> None:
+    keys = [bytes([letter]) for letter in b"acegikmoqs"]
+    watchers = make(Selector(*bounds) for bounds in combinations(keys, 2))
+    found = WatcherSet()
+    for watcher in watchers:
+        found.add(watcher)
+    Random(0).shuffle(watchers)
+    while watchers:
+        found.remove(watchers.pop())
+        for key in keys:
+            assert matched(found, key) == expected(watchers, key)
 
 
 def test_watchers_of_the_same_thing_share_a_group() -> None:
