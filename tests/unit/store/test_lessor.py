@@ -5,6 +5,7 @@ from math import inf
 
 import pytest
 
+from pykvd.common.steps import STEP
 from pykvd.store.lessor import MAX_TTL, SORTED_FROM, Lessor
 from pykvd.store.mvcc.tables import LeaseRow
 
@@ -37,10 +38,35 @@ def test_leases_expire_in_order_of_expiry_though_some_were_renewed() -> None:
 def test_a_lease_at_its_very_end_is_over() -> None:
     lessor = leader()
     lessor.grant(1, 5, 0.0)
-    assert lessor.renew(1, 4.999) == 5
-    assert lessor.expired(9.998, 5) == []
-    assert lessor.renew(1, 9.999) == 0
-    assert lessor.expired(9.999, 5) == [1]
+    # These fractions add up without rounding.
+    assert lessor.renew(1, 4.75) == 5
+    assert lessor.expired(9.5, 5) == []
+    assert lessor.renew(1, 9.75) == 0
+    assert lessor.expired(9.75, 5) == [1]
+
+
+def test_a_renewal_that_waited_during_a_stall_is_in_time() -> None:
+    lessor = leader()
+    lessor.grant(1, 3, 0.0)
+    lessor.grant(2, 5, 0.0)
+    lessor.awake_at = 4.0
+    assert (lessor.renew(1, 60.0), lessor.renew(2, 60.0)) == (0, 5)
+
+
+def test_a_revoked_lease_does_not_expire() -> None:
+    lessor = leader()
+    lessor.grant(1, 5, 0.0)
+    lessor.revoke(1)
+    assert lessor.expired(10.0, 5) == []
+
+
+def test_of_emptied_leases_only_those_end_that_are_still_empty() -> None:
+    lessor = leader()
+    for lease_id in (1, 2):
+        lessor.grant(lease_id, 5, 0.0, bound=True)
+    lessor.attach(2, b"k")
+    lessor.end_unused([1, 2, 1])
+    assert list(lessor.leases) == [2]
 
 
 def test_a_recorded_remaining_time_never_exceeds_the_ttl() -> None:
@@ -52,6 +78,40 @@ def test_a_recorded_remaining_time_never_exceeds_the_ttl() -> None:
         assert remaining == 5
         lessor.checkpoint(1, remaining, 0.0)
         lessor.demote()
+
+
+def test_a_lease_is_recorded_while_a_remaining_time_is_in_the_log_or_on_its_way() -> None:
+    lessor = leader()
+    lease = lessor.grant(1, 60, 0.0)
+    lease.recording = 2
+    for remaining in (50, 0, 40, 0):
+        assert lease.recorded
+        lessor.checkpoint(1, remaining, 0.0)
+    assert not lease.recorded
+
+
+def test_a_new_leader_deducts_the_time_in_which_the_holder_could_have_renewed() -> None:
+    lessor = Lessor(lambda *_: None)
+    lessor.leader_changed(0.0, known=True)
+    lessor.grant(1, 60, 0.0)
+    lessor.checkpoint(1, 50, 10.0)
+    lessor.leader_changed(30.0, known=False)
+    lessor.leader_changed(100.0, known=True)
+    lessor.promote(100.0, 0.0)
+    assert lessor.remaining(1, 100.0) == 30
+
+
+def test_leases_are_renewed_and_revoked_before_a_new_leader_has_started_their_clocks() -> None:
+    lessor, started = Lessor(lambda *_: None), []
+    for lease_id in range(1, STEP + 4):
+        lessor.grant(lease_id, 10, 0.0)
+    lessor.promote(100.0, 2.0)
+    lessor.on_started = started.append
+    lessor.renew(1, 101.0)
+    lessor.renew(2, 105.0)
+    lessor.revoke(3)
+    assert not lessor.start_clocks()
+    assert [(lease.id, lease.expiry) for lease in started] == [(1, 112.0), (2, 115.0)]
 
 
 def test_an_expired_lease_is_not_revived_by_renewal() -> None:
