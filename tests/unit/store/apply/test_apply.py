@@ -5,6 +5,8 @@ from google.protobuf.message import Message
 
 from pykvd.common.etcd.errors import RpcError
 from pykvd.pb import rpc_pb2 as rpc
+from pykvd.pb.migration_pb2 import FillRequest
+from pykvd.pb.pykvd_pb2 import LevelRequest
 from pykvd.store.apply.commands import Command
 from pykvd.store.lessor import MAX_TTL
 from pykvd.store.membership import Action, Member, MemberChange
@@ -115,6 +117,12 @@ def test_a_put_returns_and_keeps_what_was_there(machine: Machine) -> None:
         machine.put(b"none", ignore_lease=True)
 
 
+def test_a_put_keeps_a_value_without_returning_it(machine: Machine) -> None:
+    machine.put(b"k", b"1")
+    assert not machine.put(b"k", b"", ignore_value=True).HasField("prev_kv")
+    assert machine.get(b"k") == [(b"k", b"1")]
+
+
 def test_a_delete_returns_what_was_there(machine: Machine) -> None:
     for key in (b"a", b"b", b"c"):
         machine.put(key, key)
@@ -124,6 +132,21 @@ def test_a_delete_returns_what_was_there(machine: Machine) -> None:
     assert [kv.value for kv in reply.prev_kvs] == [b"a", b"b"]
     nothing = machine.delete(b"x", b"a")
     assert (nothing.deleted, nothing.header.revision) == (0, 5)
+
+
+@pytest.mark.parametrize(
+    ("keys", "migrating", "waits"), [(2, False, False), (3, False, True), (3, True, False)]
+)
+def test_only_a_large_write_waits_to_be_shown(machine, keys, migrating, waits):
+    machine.apply(Command.LEVEL, LevelRequest(level=2))
+    for number in range(keys):
+        machine.put(b"k%d" % number)
+    applier = machine.applier
+    if migrating:
+        applier.apply(Command.FILL, FillRequest(action="BEGIN", revision=1 + keys))
+    applier.large_changes, applier.may_show = 2, lambda: False
+    applier.start(Command.DELETE_RANGE, rpc.DeleteRangeRequest(key=b"k", range_end=b"l"))
+    assert applier.key_count == (keys if waits else 0)
 
 
 # Alarms
@@ -248,6 +271,19 @@ def test_a_member_publishes_its_name(machine: Machine) -> None:
     machine.reload()
     published = Member(1, "n", ("http://a:2380",), ("http://c:2379",))
     assert machine.applier.membership.members == {1: published}
+
+
+def test_one_downgrade_is_announced_until_it_is_cancelled(machine: Machine) -> None:
+    for action, version, is_refused, target in (
+        ("ENABLE", "3.5.0", False, "3.5.0"),
+        ("ENABLE", "3.4.0", True, "3.5.0"),
+        ("CANCEL", "", False, ""),
+    ):
+        request = rpc.DowngradeRequest(action=action, version=version)
+        assert (b"in progress" in machine.apply(Command.DOWNGRADE, request)) == is_refused
+        machine.commit()
+        machine.reload()
+        assert machine.applier.downgrade_target == target
 
 
 def test_a_checkpoint_is_kept(machine: Machine) -> None:

@@ -49,6 +49,10 @@ def test_a_batch_comes_back(
     assert has_one_command(data) == (len(commands) == 1)
 
 
+def test_an_empty_request_is_a_command() -> None:
+    assert has_one_command(encode_batch(BatchId(1, 2), 3, [(Command.AUTH_ENABLE, b"")]))
+
+
 @given(
     user=st.text(max_size=30),
     revision=u64,

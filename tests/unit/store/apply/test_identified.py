@@ -118,6 +118,21 @@ def test_a_lease_ends_with_its_last_key_also_after_a_restart(machine):
     assert set(machine.applier.lessor.leases) == {8}
 
 
+def test_an_increment_grants_its_lease_only_for_a_new_key(machine):
+    request = rpc.PutRequest(key=b"n", value=b"1", lease=7)
+    for sequence in (1, 2):
+        send(machine, request, sequence, leases=[7], increment=True)
+    assert (machine.get(b"n"), machine.disk.store.lease_of) == ([(b"n", b"2")], {b"n": 7})
+
+
+def test_a_rewritten_lock_keeps_its_own_lease_and_no_other(machine):
+    keys = {b"item": 6, b"lock/7": 7, b"lock/8": 8, b"beside": 8}
+    puts = [put_op(key, lease=lease) for key, lease in keys.items()]
+    send(machine, rpc.TxnRequest(success=puts), leases=[6, 7, 8])
+    machine.txn(rpc.TxnRequest(success=[put_op(b"item"), put_op(b"lock/7"), put_op(b"lock/8")]))
+    assert set(machine.applier.lessor.leases) == {7, 8}
+
+
 @pytest.mark.parametrize("step", [2, 1000])
 def test_leases_that_no_key_uses_do_not_stay(machine, step):
     machine.disk.store.step = step
@@ -193,3 +208,41 @@ def test_more_writers_than_receipts_are_not_refused_without_faults():
     table = Table()
     for writer in range(20):
         assert table.deliver(WriteRequest(writer=bytes([writer]), sequence=1), b"") is None
+
+
+def test_a_known_writers_ticket_counts_up_to_the_newest_receipt():
+    table = Table()
+    for writer in (b"a", b"b"):
+        table.deliver(WriteRequest(writer=writer, sequence=1), b"")
+    table.load()
+    assert table.deliver(WriteRequest(writer=b"a", sequence=2, since=3), b"") == FORGOTTEN
+    assert table.deliver(WriteRequest(writer=b"a", sequence=2, since=2), b"") is None
+
+
+def test_only_the_last_write_of_a_writer_is_a_repeat():
+    table = Table()
+    for sequence in (1, 2):
+        write = WriteRequest(writer=b"a", sequence=sequence)
+        assert not table.receipts.has(write)
+        table.deliver(write, b"")
+        assert table.receipts.has(write)
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+@pytest.mark.parametrize(
+    ("sizes", "kept"),
+    [
+        ([256, 1000], [True, True]),
+        ([257, 1000], [False, True]),
+        ([257, 1001], [True, False]),
+    ],
+)
+def test_the_exact_sizes_up_to_which_answers_are_kept(sizes, kept, restarts):
+    """Members of all releases must drop the same ones. A receipt has 30 bytes of its own."""
+    table = Table()
+    writes = [WriteRequest(writer=writer, sequence=1) for writer in (b"a", b"b")]
+    for write, size in zip(writes, sizes, strict=True):
+        table.deliver(write, bytes(size - 30))
+        if restarts:
+            table.load()
+    assert [isinstance(table.deliver(write, b""), bytes) for write in writes] == kept

@@ -16,6 +16,7 @@ from pykvd.pb.pykvd_pb2 import LevelRequest
 from pykvd.store.apply.commands import Command
 from pykvd.store.apply.migration import MIGRATION_FORMAT, MIGRATION_KEY
 from pykvd.store.auth.identity import ITSELF
+from pykvd.store.lessor import MAX_TTL
 from pykvd.store.mvcc.hash import hash_kv
 from pykvd.store.mvcc.record import TOMBSTONE, parse
 from tests.unit.store.apply.machine import Machine, delete_op, put_op
@@ -43,8 +44,8 @@ def at_level_2() -> Machine:
     return machine
 
 
-def checkpoint(remaining: int) -> rpc.LeaseCheckpointRequest:
-    return rpc.LeaseCheckpointRequest(checkpoints=[{"ID": LEASE, "remaining_TTL": remaining}])
+def checkpoint(remaining: int, lease: int = LEASE) -> rpc.LeaseCheckpointRequest:
+    return rpc.LeaseCheckpointRequest(checkpoints=[{"ID": lease, "remaining_TTL": remaining}])
 
 
 def fill(machine: Machine, action: int = FillRequest.REPEAT, **fields: object) -> None:
@@ -89,6 +90,8 @@ def test_no_lease_expires_until_the_end(machine: Machine) -> None:
         expiry = machine.apply(Command.LEASE_REVOKE, rpc.LeaseRevokeRequest(ID=LEASE), ITSELF)
         assert b"leases are frozen" in expiry
         machine.apply(Command.LEASE_CHECKPOINT, rpc.LeaseCheckpointRequest())
+        machine.applier.apply(Command.LEASE_CHECKPOINT, checkpoint(2), ITSELF)
+        machine.apply(Command.LEASE_CHECKPOINT, checkpoint(0, lease=404))
         machine.delete(b"missing")
         restart(machine)
     assert machine.get(b"leased")
@@ -117,6 +120,24 @@ def test_after_the_end_leases_have_their_whole_ttl(
         restart(machine)
 
 
+def test_a_clients_revoke_ends_the_migration(machine: Machine) -> None:
+    machine.applier.apply(Command.LEASE_REVOKE, rpc.LeaseRevokeRequest(ID=LEASE))
+    assert not machine.applier.migration.active
+
+
+def test_the_longest_lease_is_copied(machine: Machine) -> None:
+    fill(machine, data=Changes(grants=[{"ID": 8, "TTL": MAX_TTL}]).SerializeToString())
+    assert machine.applier.lessor.leases[8].ttl == MAX_TTL
+
+
+def test_a_compaction_of_the_newest_revision_is_copied_once(machine: Machine) -> None:
+    for revision in (3, 4):
+        fill(
+            machine, data=Changes(events=[event(revision)], compact_revision=3).SerializeToString()
+        )
+        assert machine.disk.store.compact_revision == 3
+
+
 def test_a_mark_that_an_older_release_has_left_behind_does_not_count(machine: Machine) -> None:
     machine.disk.store.backend.set("meta", MIGRATION_KEY, MIGRATION_FORMAT.pack(1, 1))
     restart(machine)
@@ -137,6 +158,7 @@ def test_a_mark_that_an_older_release_has_left_behind_does_not_count(machine: Ma
         (Changes(events=[event(3, b"leased", kind=Event.DELETE)] * 2), {}, "deletes a key that"),
         (Changes(events=[event(3)], compact_revision=4), {}, "cannot be compacted yet"),
         (Changes(grants=[{"ID": 8, "TTL": 5}, {"ID": 9}]), {}, "impossible TTL"),
+        (Changes(grants=[{"TTL": 5}]), {}, "has no id"),
     ],
 )
 def test_a_refused_request_changes_nothing(

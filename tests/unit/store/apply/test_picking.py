@@ -128,6 +128,18 @@ def test_an_empty_queue_leaves_no_lease(machine):
     assert (machine.applier.store.revision, machine.applier.lessor.leases) == (1, {})
 
 
+def test_a_comparison_alone_is_no_template():
+    assert picking.is_template(decoded(CLAIM))
+    assert not picking.is_template(decoded(rpc.TxnRequest(compare=[FREE])))
+
+
+def test_without_claims_no_other_key_hides_an_item(machine):
+    machine.put(b"q/name")
+    machine.put(b"name")
+    take = rpc.TxnRequest(success=[delete_op(b"q/")])
+    assert picked(machine, WriteRequest.BY_KEY, take)[0] == [b"q/name"]
+
+
 @pytest.mark.parametrize(("max_bytes", "is_refused"), [(0, False), (6, True), (7, False)])
 def test_the_limit_in_the_envelope_holds_for_the_completed_puts(machine, max_bytes, is_refused):
     """Entries of earlier levels have none."""
@@ -155,14 +167,25 @@ def test_a_pick_sorts_only_the_pages_with_the_oldest_items(machine, monkeypatch,
         machine.delete(key)
 
 
-def test_a_lock_is_seen_at_the_end_of_a_long_queue(machine):
-    for number in range(100, 200):
+@pytest.mark.parametrize("items", [1, picking.LOOKAHEAD])
+def test_a_lock_is_seen_at_the_end_of_a_queue(machine, items):
+    for number in range(100, 100 + items):
         machine.put(b"q/%d" % number)
     machine.grant(7)
     machine.put(b"q/7", lease=7)
+    machine.put(b"q/8", lease=7)
     machine.applier.store.step = 18
     sees = partial(machine.applier.picker.sees_holder, decoded(CLAIM), WriteRequest.BY_MOD_REVISION)
     assert finish(sees())
-    machine.put(b"q/8", lease=7)
     machine.delete(b"q/7")
     assert not finish(sees())
+
+
+def test_a_lock_is_seen_behind_many_claimed_items_of_a_priority_queue(machine):
+    for number in range(100, 100 + picking.LOOKAHEAD):
+        machine.put(b"q/%d" % number)
+        machine.put(b"c/%d" % number)
+    assert picked(machine, WriteRequest.BY_KEY)[0] == []
+    machine.grant(7)
+    machine.put(b"q/7", lease=7)
+    assert finish(machine.applier.picker.sees_holder(decoded(CLAIM), WriteRequest.BY_KEY))

@@ -18,6 +18,7 @@ from pykvd.pb.pykvd_pb2 import LevelRequest
 from pykvd.store.apply import quotas
 from pykvd.store.apply.commands import BatchId, Command, decode_commands, encode_batch
 from pykvd.store.apply.validate import check_txn
+from pykvd.store.mvcc.tables import META_TABLE, QUOTA_USE_KEY
 from tests.unit.store.apply.machine import Machine, decoded, delete_op, put_op, txn_op
 
 NO_SPACE = str(Failure.NO_SPACE.error()).encode()
@@ -144,6 +145,7 @@ def compare_with_unlimited(machine, trial, command, request):
         ([put_op(b"a3")], False),
         ([put_op(b"a1", b"longer")], False),
         ([put_op(b"a1", b"")], True),
+        ([put_op(b"a1", b"", ignore_value=True), put_op(b"a2", b"vv")], False),
         ([put_op(b"a3"), delete_op(b"a1")], True),
         ([put_op(b"a3"), delete_op(b"b")], False),
         ([put_op(b"a3"), put_op(b"a4"), delete_op(b"a", b"a2"), delete_op(b"a1")], False),
@@ -195,6 +197,45 @@ def test_existing_keys_of_a_full_prefix_have_a_bounded_headroom(machine, most, h
     assert not grow(machine, b"a1", 1)
     machine.delete(b"a4")
     assert grow(machine, b"a1", 1)
+
+
+@pytest.mark.parametrize(("level", "count_keys"), [(2, 2), (3, 1)], ids=["level 2", "counting"])
+def test_growth_takes_no_headroom_before_there_is_any(machine, level, count_keys):
+    machine.apply(Command.LEVEL, LevelRequest(level=level))
+    machine.put(b"a1")
+    machine.put(b"a2")
+    machine.applier.quotas.count_keys = count_keys
+    limit(machine, b"a", max_bytes=1, warn=True)
+    assert grow(machine, b"a1", quotas.HEADROOM_MIN)
+    assert machine.applier.quotas.by_prefix[b"a"].borrowed == 0
+
+
+@pytest.mark.parametrize(("prefix", "used"), [(b"", (6, 3)), (b"b", (2, 1))])
+def test_existing_keys_are_counted_for_a_new_quota_and_a_restored_one(machine, prefix, used):
+    for key in (b"a", b"b", b"c"):
+        machine.put(key)
+    limit(machine, prefix, max_keys=1)
+    assert use(machine, prefix) == used
+    # A backup has only the limits.
+    machine.disk.backend.set(META_TABLE, QUOTA_USE_KEY + prefix, None)
+    machine.commit()
+    machine.reload()
+    assert use(machine, prefix) == used
+
+
+@pytest.mark.parametrize(
+    ("wrong", "text"),
+    [
+        ({"prefix": bytes(257)}, "more than 256 bytes"),
+        ({"max_keys": -1}, "negative"),
+        ({"max_bytes": 0}, "neither bytes nor keys"),
+    ],
+)
+def test_invalid_quotas(wrong, text):
+    valid = {"prefix": bytes(256), "max_bytes": 1}
+    quotas.validate(pb.QuotaSetRequest(**valid))
+    with pytest.raises(RpcError, match=text):
+        quotas.validate(pb.QuotaSetRequest(**valid | wrong))
 
 
 def test_a_warning_quota_reports_writes_that_happen(machine):

@@ -175,6 +175,7 @@ def _op_header(op: ResponseOp) -> int:
         ([range_op(b"a"), delete_op(b"none")], [4, 4], 4),
         ([delete_op(b"none"), put_op(b"n")], [4, 5], 5),
         ([txn_op([put_op(b"n")]), range_op(b"n")], [0, 5], 5),
+        ([range_op(b"a", b"c"), put_op(b"n")], [4, 5], 5),
         ([], [], 4),
     ],
 )
@@ -304,9 +305,18 @@ def test_keeping_what_the_same_transaction_deletes_is_refused(
     assert filled.get(b"a", b"\0") == []
 
 
+@pytest.mark.parametrize("starts", [[b"b"], [b"a", b"c"], [b"c", b"a"]])
+def test_any_deletion_from_a_key_on_leaves_nothing_to_keep(filled, starts):
+    deletes = [delete_op(start, b"\0") for start in starts]
+    with pytest.raises(RpcError, match="key not found"):
+        filled.txn(TxnRequest(success=[*deletes, put_op(b"b", b"", ignore_value=True)]))
+    filled.txn(TxnRequest(success=[*deletes, put_op(b"b", lease=7)]))
+    assert filled.get(b"b") == [(b"b", b"v")]
+
+
 def test_keeping_what_a_delete_of_other_keys_leaves(filled: Machine) -> None:
     keep = put_op(b"a", b"", ignore_value=True, ignore_lease=True)
-    filled.txn(TxnRequest(success=[delete_op(b"b", b"\0"), keep]))
+    filled.txn(TxnRequest(success=[delete_op(b"0", b"a"), delete_op(b"b", b"\0"), keep]))
     assert filled.get(b"a", b"\0") == [(b"a", b"2")]
     assert filled.disk.store.lease_of == {b"a": 7}
 

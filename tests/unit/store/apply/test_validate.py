@@ -5,12 +5,17 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from pykvd.common.etcd.errors import Failure, RpcError
+from pykvd.common.etcd.methods import STORE_REVISION
+from pykvd.common.steps import STEP, Budget, finish
 from pykvd.pb.rpc_pb2 import Compare, PutRequest, RangeRequest, RequestOp, TxnRequest
 from pykvd.store.apply.validate import (
     check_put,
     check_txn,
+    checked_in_steps,
+    compares_store_revision,
     is_read_only,
     is_serializable,
+    lists_of,
     puts_of,
 )
 from pykvd.store.mvcc.operations import put_of, range_of
@@ -48,6 +53,9 @@ DUPLICATE = Failure.DUPLICATE_KEY
         pytest.param([put_op(b"l"), delete_op(*K_TO_M)], DUPLICATE, id="put delete"),
         pytest.param([delete_op(*K_TO_M), put_op(b"l")], DUPLICATE, id="delete put"),
         pytest.param([delete_op(b"k"), put_op(b"k")], DUPLICATE, id="delete of one key, put"),
+        pytest.param(
+            [delete_op(b"k"), txn_op([put_op(b"k")])], DUPLICATE, id="one key, nested put"
+        ),
         pytest.param([delete_op(b"k"), put_op(b"k\0")], None, id="delete of another key, put"),
         pytest.param([delete_op(*K_TO_M), put_op(b"m")], None, id="put at the end of a delete"),
         pytest.param([delete_op(*K_TO_M), delete_op(b"k")], None, id="delete delete"),
@@ -138,11 +146,13 @@ def test_the_number_of_nested_operations(outer: int, inner: int, expected: Failu
     assert verdict(ops) is expected
 
 
-def test_nesting_almost_as_deep_as_protobuf_parses() -> None:
-    op = range_op(b"k")
-    for _ in range(40):
+def test_transactions_nest_48_levels_deep() -> None:
+    op = txn_op([])
+    for _ in range(47):
         op = txn_op([op])
     assert verdict([op]) is None
+    with pytest.raises(RpcError, match="more than 48 levels"):
+        check_txn(decoded(TxnRequest(success=[txn_op([op])])), MAX_OPS)
 
 
 @pytest.mark.parametrize(
@@ -227,14 +237,42 @@ def test_puts_are_found_at_every_depth() -> None:
     ]
 
 
-def test_the_operations_of_all_levels_count_together() -> None:
+@pytest.mark.parametrize("target", [STORE_REVISION, Compare.MOD])
+def test_a_comparison_of_the_stores_revision_is_found_at_every_depth(target) -> None:
+    op = txn_op([put_op(b"k")], compare=[Compare(key=b"k"), Compare(key=b"k", target=target)])
+    for _ in range(3):
+        assert compares_store_revision(decoded(op.request_txn)) == (target == STORE_REVISION)
+        op = txn_op([range_op(b"k")], [op])
+
+
+def test_which_operations_may_answer_with_several_records() -> None:
+    several = [range_op(b"a", b"z"), delete_op(b"b", b"z", prev_kv=True)]
+    others = [range_op(b"k"), delete_op(b"k", prev_kv=True), delete_op(*K_TO_M), put_op(b"k")]
+    for option in ({"limit": 1}, {"count_only": True}):
+        others += [RequestOp(request_range=RangeRequest(key=b"k", range_end=b"m", **option))]
+    lists = lists_of([decoded(TxnRequest(success=others, failure=several))])
+    assert [each.key for each in lists] == [b"a", b"b"]
+
+
+def tree(size: int) -> RequestOp:
+    """So many transactions with one operation in each branch, in as few levels as possible."""
+    return txn_op([tree((size - 1) // 2)], [tree(size // 2)]) if size else range_op(b"k")
+
+
+@pytest.mark.parametrize(
+    ("make", "most"),
+    [(lambda size: txn_op([range_op(b"k")] * size), 10), (tree, 1000)],
+    ids=["in one branch", "in all levels together"],
+)
+def test_one_operation_too_many_is_refused_before_it_is_decoded(monkeypatch, make, most):
     """Etcd bounds each way down alone, which leaves room for millions."""
-    inner = txn_op([txn_op([range_op(b"k")] * 42)] * 42)
-    assert verdict([inner]) is None
-    assert (
-        verdict([txn_op([range_op(b"k")] * 64)] * 64, [txn_op([range_op(b"k")] * 64)] * 64) is None
-    )
-    assert verdict([inner] * 42) is Failure.TOO_MANY_OPS
+    finish(checked_in_steps(make(most).request_txn, 10, Budget(STEP)))
+    request = make(most + 1).request_txn
+    with pytest.raises(RpcError, match="too many operations"):
+        check_txn(decoded(request), 10)
+    monkeypatch.setattr("pykvd.store.apply.validate.txn_in_steps", None)
+    with pytest.raises(RpcError, match="too many operations"):
+        finish(checked_in_steps(request, 10, Budget(STEP)))
 
 
 KEYS = st.sampled_from([b"a", b"b", b"c", b"d"])

@@ -1,0 +1,37 @@
+"""How a cluster gets its identity."""
+
+import pytest
+
+from pykvd.pb import rpc_pb2 as rpc
+from pykvd.pb.pykvd_pb2 import LevelRequest
+from pykvd.store.apply.cluster_state import identity_request, is_split_from, split_identity
+from pykvd.store.apply.commands import Command
+from pykvd.store.membership import Member
+
+FIRST, SECOND = "1" * 32, "2" * 32
+
+
+@pytest.mark.parametrize(("started", "identity"), [([], FIRST), ([1], "")])
+def test_the_first_offer_wins_unless_a_member_has_started(machine, started, identity):
+    for number in (1, 2):
+        machine.applier.membership.put(Member(number, "", (f"http://m{number}:2380",)))
+    for number in started:
+        machine.apply(Command.PUBLISH, rpc.Member(ID=number, name="m", clientURLs=["http://m:1"]))
+    for offer in (FIRST, SECOND):
+        machine.apply(Command.PUBLISH, identity_request(offer))
+    assert machine.applier.cluster.identity == identity
+
+
+def test_a_level_brings_an_identity_only_if_it_is_higher(machine):
+    cluster = machine.applier.cluster
+    for level, offer, identity in ((4, "", ""), (4, FIRST, ""), (5, SECOND, SECOND)):
+        machine.apply(Command.LEVEL, LevelRequest(level=level, identity=offer))
+        assert (cluster.identity, bool(cluster.epoch)) == (identity, bool(identity))
+
+
+def test_a_split_identity_is_new_and_shows_its_origin():
+    split = split_identity(FIRST, SECOND)
+    assert split != FIRST
+    assert is_split_from(split, FIRST)
+    assert not is_split_from(SECOND, FIRST)
+    assert split_identity("", SECOND) == SECOND

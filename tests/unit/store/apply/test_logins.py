@@ -1,0 +1,32 @@
+"""A login is applied after its password was checked, when the user may have changed."""
+
+import pytest
+
+from pykvd.common.etcd.errors import RpcError
+from pykvd.pb import rpc_pb2 as rpc
+from pykvd.store.apply.applier import Applier
+from pykvd.store.apply.commands import Command
+from pykvd.store.apply.header import HeaderEncoder
+from pykvd.store.auth.tokens import NoTokens
+
+
+def log_in(applier, name):
+    applier.auth.add_user("root", "", no_password=False)
+    applier.auth.add_user("without password", "", no_password=True)
+    applier.auth.grant_role("root", "root")
+    applier.auth.enable()
+    request = rpc.InternalAuthenticateRequest(name=name, simple_token="prefix")
+    return rpc.AuthenticateResponse.FromString(applier.apply(Command.AUTHENTICATE, request)).token
+
+
+@pytest.mark.parametrize("name", ["deleted", "without password"])
+def test_a_user_that_cannot_log_in_any_more_gets_no_token(machine, name):
+    with pytest.raises(RpcError, match="authentication failed"):
+        log_in(machine.applier, name)
+
+
+@pytest.mark.parametrize(("tokens", "token"), [(None, "prefix.0"), (NoTokens(), "")])
+def test_a_simple_token_is_made_unless_the_member_has_another_kind(machine, tokens, token):
+    header = HeaderEncoder(1, 2)
+    applier = Applier(machine.disk.store, header, min_lease_ttl=1, clock=lambda: 0.0, tokens=tokens)
+    assert log_in(applier, "root") == token
