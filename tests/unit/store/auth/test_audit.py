@@ -6,7 +6,7 @@ import pytest
 
 from pykvd.cluster.node.observation.audit import DENIALS_PER_SECOND, GAVE_UP, MAX_SHOWN, Audit
 from pykvd.common.etcd.errors import Code, Failure, RpcError
-from pykvd.store.auth.identity import Identity
+from pykvd.store.auth.identity import ITSELF, UNMETERED, Identity, name_of
 
 ANN = Identity("ann", 3)
 
@@ -29,6 +29,11 @@ def lines(caplog: pytest.LogCaptureFixture) -> pytest.LogCaptureFixture:
 def test_a_change_tells_who_and_what(lines: pytest.LogCaptureFixture) -> None:
     Audit(Clock()).changed("user_add", ANN, "peer:1", name="bob")
     assert lines.messages == ["auth changed action=user_add user=ann peer=peer:1 name=bob"]
+
+
+def test_the_servers_own_writes_are_not_attributed_to_root() -> None:
+    callers = ITSELF, UNMETERED, Identity("root", 3)
+    assert [name_of(each) for each in callers] == ["(server)", "(server)", "root"]
 
 
 def test_only_denials_are_told(lines: pytest.LogCaptureFixture) -> None:

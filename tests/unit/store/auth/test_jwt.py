@@ -52,12 +52,17 @@ def test_a_public_key_alone_checks(method: str) -> None:
     assert refused.value.message == "auth: token signing attempted with verify-only key"
 
 
+def test_a_private_key_alone_signs_and_checks() -> None:
+    tokens = make("EdDSA", public=b"")
+    assert tokens.find(tokens.issue("u", 7), 1) == Identity("u", 7)
+
+
 def test_a_token_ends() -> None:
-    now = [time.time()]
+    now = [int(time.time())]
     tokens = make(clock=lambda: now[0])
     token = tokens.issue("u", 1)
     assert tokens.find(token, 1)
-    now[0] += 61
+    now[0] += 60  # `exp` itself is too late (RFC 7519, 4.1.4)
     assert tokens.find(token, 1) is None
     assert make().find(sign({"username": "u", "revision": 1, "exp": 1}), 1) is None
 
@@ -74,6 +79,7 @@ GOOD = {"username": "u", "revision": 3, "exp": FUTURE}
         {**GOOD, "username": 5},
         {**GOOD, "username": None},
         {**GOOD, "username": "\ud800"},
+        {**GOOD, "username": "u\udfff"},
         {**GOOD, "revision": "3"},
         {**GOOD, "revision": True},
         {**GOOD, "revision": -1},

@@ -168,6 +168,21 @@ def test_leases() -> None:
     assert not allowed(checks.check_revoke, caller, revoke)
 
 
+def test_a_lease_without_keys_needs_no_login() -> None:
+    checks, _, _ = permissions([])
+    checks.check_lease_writes(None, 9)
+    check_lease_reads(checks, None, [9])
+    checks.check_reads(None, [])
+
+
+def test_an_older_token_of_root_may_use_any_lease() -> None:
+    """As etcd, which asks `IsAdminPermitted` before it looks at the keys."""
+    checks, store, _ = permissions([])
+    root = Identity("root", store.revision - 1)
+    checks.check_lease_writes(root, 7)
+    checks.check_reads(root, LEASE_KEYS[7])
+
+
 steps = st.lists(
     st.tuples(
         st.sampled_from(("attach", "detach", "check")),

@@ -3,9 +3,10 @@
 import pytest
 
 from pykvd.common.etcd.errors import Failure, RpcError
+from pykvd.common.steps import finish
 from pykvd.pb.auth_pb2 import Permission
 from pykvd.store.auth.identity import ITSELF, Identity
-from pykvd.store.auth.store import NO_PASSWORD, AuthStore
+from pykvd.store.auth.store import NO_PASSWORD, AuthStore, entry_key
 
 
 @pytest.fixture
@@ -98,3 +99,16 @@ def test_a_user_without_password_gets_none(store: AuthStore) -> None:
     assert store.users["n"].password == b""
     store.change_password("n", "aGFzaA==")
     assert store.users["n"].password == b""
+
+
+def test_users_and_roles_other_than_root_are_removed_while_auth_is_on(store: AuthStore) -> None:
+    store.revoke_role("u", "r")
+    finish(store.delete_role("r"))
+    store.delete_user("u")
+    assert (list(store.users), list(store.roles)) == (["root"], [])
+
+
+def test_names_of_up_to_479_bytes_are_stored_under_themselves() -> None:
+    """Under another key, a deletion would leave the row that an earlier release has written."""
+    assert entry_key(b"n" * 479) == b"n" * 479
+    assert len(entry_key(b"n" * 480)) == 511

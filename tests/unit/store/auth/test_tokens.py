@@ -53,6 +53,26 @@ def test_use_renews_a_token() -> None:
     assert store.find(token, 1) is None, "an expired token does not come back"
 
 
+def test_the_latest_use_at_any_member_renews_a_token() -> None:
+    store, clock = tokens()
+    token = store.assign("u", "prefix", 7)
+    clock.now += TTL - 1
+    for ago in (5, 1, 3):
+        store.learn(token, "u", clock.now - ago, may_add=True)
+    assert store.uses(TTL) == [(1, token, "u")]
+    clock.now += TTL - 2
+    assert store.find(token, 1)
+    clock.now += TTL + 1
+    assert store.uses(10 * TTL) == [], "an expired token is not passed on"
+
+
+def test_a_use_at_another_member_brings_back_a_token_only_if_it_may() -> None:
+    store, clock = tokens()
+    for may_add in (False, True):
+        store.learn("prefix.7", "u", clock.now, may_add=may_add)
+        assert bool(store.find("prefix.7", 1)) == may_add
+
+
 def test_no_ttl_means_the_default() -> None:
     clock = Clock()
     store = SimpleTokens(0, clock)
@@ -102,6 +122,7 @@ def test_what_has_to_be_waited_for() -> None:
     known = store.assign("u", "prefix", 900)
     assert store.awaits(known) == 0
     assert store.awaits("another.900") == 900
+    assert store.awaits(f"another.{2**64 - 1}") == 2**64 - 1
     for malformed in ("", ".", "900", "a.", "a.b", "a.1.2", "a.-1", "a.+1", "a.1_0", "a.٣", "a.²"):
         assert store.awaits(malformed) == 0, malformed
 
