@@ -191,9 +191,9 @@ class SimpleTokens:
 
 def index_of(token: str) -> int:
     """The log index in a simple token; 0 if it is malformed."""
-    _, dot, digits = token.partition(".")
+    _, _, digits = token.partition(".")
     # int() would also take signs, underscores and digits of other scripts.
-    if not dot or not digits.isascii() or not digits.isdecimal() or len(digits) > _INDEX_DIGITS:
+    if not digits.isascii() or not digits.isdecimal() or len(digits) > _INDEX_DIGITS:
         return 0
     return int(digits)
 
