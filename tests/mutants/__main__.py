@@ -1,6 +1,7 @@
 """Mutation testing: plant one small fault at a time, and list those that no test catches.
 
 Only the tests in which a fault could change a value run. Read each survivor: it may be harmless.
+A mutant runs with your rights, and may write to any path that its tests name.
 """
 
 # mutmut drops no conditions and skips properties. cosmic-ray and pytest-gremlins start pytest anew
@@ -15,10 +16,11 @@ from pathlib import Path
 
 import pytest
 
+from tests.mutants.changes import Mutant
 from tests.mutants.runner import Runner
 from tests.mutants.switch import Switch
 
-_SURVIVOR = re.compile(r"^SURVIVES (.+?):\d+  (.*)  # ran ", re.MULTILINE)
+_SURVIVOR = re.compile(r"^SURVIVES (.+?):(\d+)  (.*)  # ran ", re.MULTILINE)
 
 
 def _sources(name: str) -> list[Path]:
@@ -29,12 +31,18 @@ def _sources(name: str) -> list[Path]:
     return found
 
 
-def _survivors(name: str) -> set[tuple[Path, str]]:
-    """Without line numbers, so that a file may be edited between two runs."""
+def _survivors(name: str) -> set[Mutant]:
     try:
-        return {(Path(path), change) for path, change in _SURVIVOR.findall(Path(name).read_text())}
+        found = _SURVIVOR.findall(Path(name).read_text())
     except OSError as error:
         raise argparse.ArgumentTypeError(error) from None
+    return {Mutant(Path(path), int(line), change) for path, line, change in found}
+
+
+def _numbers(mutants: list[Mutant], wanted: set[Mutant]) -> list[int]:
+    """A mutant that an edit has moved to another line is found by its text."""
+    moved = {(each.path, each.change) for each in wanted.difference(mutants)}
+    return [n for n, e in enumerate(mutants) if e in wanted or (e.path, e.change) in moved]
 
 
 def main() -> int:
@@ -46,11 +54,7 @@ def main() -> int:
     add("--again", type=_survivors, metavar="OUTPUT", help="only the survivors of an earlier run")
     options = parser.parse_args()
     switch = Switch(sorted({path for paths in options.files for path in paths}))
-    chosen = [
-        number
-        for number, mutant in enumerate(switch.mutants)
-        if options.again is None or (mutant.path, mutant.change) in options.again
-    ]
+    chosen = _numbers(switch.mutants, {*switch.mutants} if options.again is None else options.again)
     sys.meta_path.insert(0, switch)
     with tempfile.TemporaryDirectory() as scratch:
         words = ["-qq", "--tb=no", "--timeout=60", "-pno:cacheprovider", f"--basetemp={scratch}/t"]

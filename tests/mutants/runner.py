@@ -96,7 +96,7 @@ class Runner:
             print(f"SURVIVES {mutant}  # ran {len(tried)} of {len(tests)} tests", flush=True)
             return True
         self._catches[failed] += 1
-        print(f"caught {mutant}  # {failed or 'a test crashes or never ends'}", flush=True)
+        print(f"caught {mutant}  # {failed or 'a test crashes or is too slow'}", flush=True)
         return False
 
     def _first_failure(self, number: int, tests: list[Baseline]) -> str:

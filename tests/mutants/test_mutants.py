@@ -65,10 +65,10 @@ def test_survivors_are_listed_until_a_test_catches_them(tmp_path):
         UNREACHED,
         "caught voting.py:10  is_voter and is_up  ->  is_voter  # test_it.py::test_down",
         "caught voting.py:13  min(numbers)  ->  max(numbers)  # test_it.py::test_an_iterator",
-        "caught voting.py:17  number - 1  ->  number  # a test crashes or never ends",
+        "caught voting.py:17  number - 1  ->  number  # a test crashes or is too slow",
         "2 of 5 mutants survive",
     ]
-    (tmp_path / "first.txt").write_text(first)
+    (tmp_path / "first.txt").write_text(first.replace(":10 ", ":9 "))  # as before an edit
     (tmp_path / "test_it.py").write_text(TESTS + "def test_tie(): assert not Poll([1, 0]).is_won")
     assert mutants(tmp_path, "--again=first.txt").splitlines() == [
         LEFT_OUT,
