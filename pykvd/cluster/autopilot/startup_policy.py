@@ -193,7 +193,7 @@ def _without_data(disk: Empty, heard: PeerReports) -> Decision:
         return _as_awaited(disk, [each for _, each in running]) or _joining(disk, running)
     if any(is_stranger(e, disk.token) and e.member_at(own.urls) for e in heard.answering):
         return Wait(f"a cluster lists this member, but {OTHER_TOKEN}")
-    return _held_back(disk, heard) or _founding(disk, heard)
+    return _kept_out(disk, heard) or _held_back(disk, heard) or _founding(disk, heard)
 
 
 def _may_join(disk: Empty, other: MemberState) -> bool:
@@ -204,6 +204,17 @@ def _may_join(disk: Empty, other: MemberState) -> bool:
     # A removed member may wait for months, and at some moment hear only another cluster.
     may_be_successor = disk.removed_from in other.former or has_token(other, disk.token)
     return may_be_successor and other.identity not in other.copies
+
+
+def _kept_out(disk: Empty, heard: PeerReports) -> Wait | None:
+    """Say so if only its removal keeps this member from joining a cluster that it hears."""
+    for _, other in heard.standings:
+        if not is_stranger(other, disk.token):
+            return Wait(
+                f"this member was removed, and hears only another cluster: {other.describe()}. "
+                "To join that cluster, delete member*/was-removed in --data-dir, and restart"
+            )
+    return None
 
 
 def _as_awaited(disk: Empty, running: list[MemberState]) -> Bootstrap | None:

@@ -96,11 +96,6 @@ ROWS = {
     "listed, with an identity": (empty(), heard(b=blank("b")._replace(identity="x")), Join(["b"])),
     "one of two, has met data": (empty(remembered="met"), heard(b=blank("b", "ab")), Join(["b"])),
     "one of two, has run": (empty(), heard(b=running("b", "ab")), Join(["b"])),
-    "removed, listed by a copy": (
-        empty(removed_from="x"),
-        heard(b=running("b", copies=("ours",))),
-        TOO_FEW,
-    ),
     "data answer": (empty(), heard(**ALL, d=running("d")), Join(["d"])),
     "data call": (empty(), heard(**ALL, calling={"d": running("d")}), Join(["d"])),
     "a leader is known": (empty(), heard(b=AHEAD, c=running("c", leader=1)), Join(["c", "b"])),
@@ -370,3 +365,8 @@ def test_a_stranger_with_the_same_name_stops_no_restored_member():
     other = MOVED_ON._replace(cluster_id=1, leader=1)
     assert decide(alone, heard(b=other)).cause is Cause.RESTORED
     assert decide(alone, heard(b=other._replace(token="u"))) == Serve()
+
+
+def test_a_removed_member_names_the_copy_that_it_does_not_join():
+    wait = decide(empty(removed_from="x"), heard(b=running("b", copies=("ours",))))
+    assert "hears only another cluster: b of cluster ours" in wait.reason
