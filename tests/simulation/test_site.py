@@ -52,19 +52,54 @@ def test_no_cluster_splits_or_takes_an_old_disk(seed):
     assert run_site(seed)["clusters"]
 
 
+def form(site):
+    for machine in site.machines:
+        machine.start()
+    site.wait(15.0)
+
+
+def replace_disk(site, machine):
+    """Returns the old disk, whose member the cluster has removed."""
+    machine.stop()
+    old, machine.disk = machine.disk, site.new_disk()
+    machine.start()
+    site.await_one_cluster()
+    machine.stop()
+    return old
+
+
+def force_a_survivor_that_was_taken_for_a_copy(site):
+    for machine in site.machines:
+        machine.stop()
+    survivor = site.machines[0]
+    survivor.start(forced=True)
+    site.wait(10.0, lambda: survivor.serving)
+    KnownCopies(survivor.node.local.directory).note({survivor.node.local.identity})
+    for machine in site.machines:
+        machine.start()
+
+
 def test_members_rejoin_the_survivor_that_removed_them_although_one_took_it_for_a_copy():
     with site_of(layout=Layout(3)) as site:
-        for machine in site.machines:
-            machine.start()
+        form(site)
+        force_a_survivor_that_was_taken_for_a_copy(site)
+        site.await_one_cluster()
+
+
+@pytest.mark.parametrize("reason", ["has its name now", "hears only"])
+def test_a_removed_member_that_must_wait_says_how_to_let_it_in(reason):
+    """Its successor is gone (seed 2700100649), or its cluster is (seed 2700100734)."""
+    with site_of(layout=Layout(3)) as site:
+        form(site)
+        removed = site.machines[2]
+        removed.disk, removed.address = replace_disk(site, removed), site.new_address()
+        removed.start()
         site.wait(15.0)
-        for machine in site.machines:
-            machine.stop()
-        survivor = site.machines[0]
-        survivor.start(forced=True)
-        site.wait(10.0, lambda: survivor.serving)
-        KnownCopies(survivor.node.local.directory).note({survivor.node.local.identity})
-        for machine in site.machines:
-            machine.start()
+        if reason == "hears only":
+            force_a_survivor_that_was_taken_for_a_copy(site)
+            site.wait(15.0)
+        assert reason in removed.waiting_for
+        removed.follow_advice()
         site.await_one_cluster()
 
 
@@ -73,7 +108,7 @@ def test_members_rejoin_the_survivor_that_removed_them_although_one_took_it_for_
 def test_new_runs_hold_and_reach_the_rare_paths():
     first = new_seed()
     runs = [run_site(seed) for seed in range(first, first + SEEDS_MAX)]
-    assert_few_skip(runs, {"lost writes": 0.1, "revisions": 0.1})
+    assert_few_skip(runs, {"lost writes": 0.1, "revisions": 0.1, "joins without help": 0.02})
     counts = sum(runs, Counter())
     assert not [each for each in RARE if not counts[each]]
 

@@ -26,6 +26,7 @@ from pykvd.pb import rpc_pb2 as rpc
 from pykvd.server.split_brain_guard import CALM_INTERVAL
 from pykvd.store.apply.commands import Command
 from pykvd.store.datadir.known_cluster import KnownCluster
+from tests.harness.excuses import skips
 from tests.harness.server import memory_directory
 from tests.simulation.simulator.disk import DiskSpeed
 from tests.simulation.simulator.loop import Scheduler
@@ -349,17 +350,28 @@ class Site:
         for machine in self.machines:
             if was_static or not machine.is_on:
                 machine.start()
-        self.await_one_cluster()
+        begun = self.scheduler.now
+        self.wait(RECOVERY_SECONDS, partial(self._is_whole, begun))
+        # Only the operator knows that a successor, or the cluster before a copy, is gone (ADR 9).
+        asking = [each for each in self.machines if "this member was removed" in each.waiting_for]
+        if skips(self.counts, "joins without help", excused=asking):
+            for machine in asking:
+                machine.follow_advice()
+            self.await_one_cluster()
+        else:
+            self._check_whole(begun)
 
     def await_one_cluster(self) -> None:
         begun = self.scheduler.now
+        self.wait(RECOVERY_SECONDS, partial(self._is_whole, begun))
+        self._check_whole(begun)
 
-        def is_whole() -> bool:
-            serving = self.serving_since(begun)
-            return len(serving) == len(self.machines) and len(set(serving.values())) == 1
+    def _is_whole(self, begun: float) -> bool:
+        serving = self.serving_since(begun)
+        return len(serving) == len(self.machines) and len(set(serving.values())) == 1
 
-        self.wait(RECOVERY_SECONDS, is_whole)
-        if not is_whole():
+    def _check_whole(self, begun: float) -> None:
+        if not self._is_whole(begun):
             serving = {each.number: at[:6] for each, at in self.serving_since(begun).items()}
             raise Violation(f"after the recovery these serve: {serving}")
 

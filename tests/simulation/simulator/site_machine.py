@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import shutil
 from contextlib import asynccontextmanager, suppress
 from functools import partial
@@ -24,6 +25,7 @@ from pykvd.server.bootstrap import BootstrapError, ForgottenError, bootstrap_mem
 from pykvd.server.running import node_config
 from pykvd.server.wiring import make_autopilot, make_split_brain_guard
 from pykvd.store.datadir.directory import LEFT, WAS_REMOVED
+from pykvd.store.membership import Action, Member
 from tests.simulation.simulator.disk import Disk, SimulatedWalWriter
 from tests.simulation.simulator.loop import ProcessLoop
 from tests.simulation.simulator.site_network import SiteNetwork
@@ -92,6 +94,8 @@ class Machine:
         self.options: dict[str, Any] = {}
         #: Why its process has exited, each time.
         self.endings: list[str] = []
+        #: What it says while it waits for a cluster.
+        self.waiting_for = ""
         self.is_on = False
         self.loop = self._new_loop()
         self.network: SiteNetwork | None = None
@@ -141,6 +145,7 @@ class Machine:
         """Power off."""
         self.loop.kill()
         self.is_on = self.serving = False
+        self.waiting_for = ""
         self.network, self.node, self._unary, self._streams = None, None, {}, {}
         if self.disk.storage:
             self.disk.crash()
@@ -163,6 +168,19 @@ class Machine:
 
         if self.serving:
             self.loop.run(lambda: self.loop.create_task(leave(self._autopilot)))
+
+    def follow_advice(self) -> None:
+        """Let a removed member return, as its message says."""
+        if found := re.search(r"pykvctl member remove (\w+)", self.waiting_for):
+            other = next(each for each in self.site.machines if each.serving)
+            removal = other.node.reconfigurer.change(
+                Action.REMOVE, Member(int(found[1], 16), "", ())
+            )
+            other.loop.run(lambda: other.loop.create_task(removal))
+        elif found := re.search(r"delete (\S+) in --data-dir, and restart", self.waiting_for):
+            for mark in self.disk.directory.glob(found[1]):
+                mark.unlink()
+            self.start()
 
     def _end(self, reason: str, *, sets_aside: bool = False) -> None:
         """The process exits, and is started again."""
@@ -211,7 +229,9 @@ class Machine:
 
     async def _start(self, config: Config) -> None:
         disk, loop, rng = self.disk, self.loop, self.site.rng
-        disk.bootstrap = await bootstrap_member(config, None, self._answering)
+        on_wait = partial(setattr, self, "waiting_for")
+        disk.bootstrap = await bootstrap_member(config, None, self._answering, on_wait)
+        self.waiting_for = ""
         if disk.bootstrap:
             self.checks.bootstrapped(self, disk.bootstrap)
         storage = disk.open(loop)
