@@ -1,6 +1,7 @@
 """Mutation testing: plant one small fault at a time, and list those that no test catches.
 
 Only the tests in which a fault could change a value run. Read each survivor: it may be harmless.
+"ran 0 of 0 tests" means that it could change a value in none of the tests.
 A mutant runs with your rights, and may write to any path that its tests name.
 """
 
@@ -9,6 +10,7 @@ A mutant runs with your rights, and may write to any path that its tests name.
 
 import argparse
 import math
+import os
 import re
 import sys
 import tempfile
@@ -28,7 +30,7 @@ def _sources(name: str) -> list[Path]:
     found = [path] if path.is_file() and path.suffix == ".py" else sorted(path.rglob("*.py"))
     if not found:
         raise argparse.ArgumentTypeError(f"no Python file at {name}")
-    return found
+    return [Path(os.path.relpath(each)) for each in found]
 
 
 def _survivors(name: str) -> set[Mutant]:
@@ -55,6 +57,8 @@ def main() -> int:
     options = parser.parse_args()
     switch = Switch(sorted({path for paths in options.files for path in paths}))
     chosen = _numbers(switch.mutants, {*switch.mutants} if options.again is None else options.again)
+    if not chosen:
+        parser.error("FILES have no mutants, or --again names no survivor of them")
     sys.meta_path.insert(0, switch)
     with tempfile.TemporaryDirectory() as scratch:
         words = ["-qq", "--tb=no", "--timeout=60", "-pno:cacheprovider", f"--basetemp={scratch}/t"]

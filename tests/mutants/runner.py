@@ -89,7 +89,7 @@ class Runner:
         """Try a mutant and print the outcome. Cheap tests that have caught others go first."""
         tests = sorted(tests, key=lambda each: each.cpu_s / (1 + 4 * self._catches[each.test]))
         spent = itertools.accumulate((each.cpu_s for each in tests), initial=0)
-        tried = [each for each, before in zip(tests, spent, strict=False) if before < self._seconds]
+        tried = tests[: max(1, sum(before < self._seconds for before in spent))]
         failed = _in_fork(self._first_failure, number, tried) if tried else ""
         mutant = self._switch.mutants[number]
         if failed == "":

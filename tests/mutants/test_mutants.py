@@ -5,6 +5,8 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 SOURCE = """\
 class Poll:
     def __init__(self, votes):
@@ -69,10 +71,17 @@ def test_survivors_are_listed_until_a_test_catches_them(tmp_path):
         "2 of 5 mutants survive",
     ]
     (tmp_path / "first.txt").write_text(first.replace(":10 ", ":9 "))  # as before an edit
-    (tmp_path / "test_it.py").write_text(TESTS + "def test_tie(): assert not Poll([1, 0]).is_won")
-    assert mutants(tmp_path, "--again=first.txt").splitlines() == [
+    (tmp_path / "test_it.py").write_text(TESTS.replace("Poll([1, 1, 0])", "not Poll([1, 0])"))
+    assert mutants(tmp_path, "--again=first.txt", "--seconds=0").splitlines() == [
         LEFT_OUT,
-        f"caught {EDGE}  # test_it.py::test_tie",
+        f"caught {EDGE}  # test_it.py::test_poll",
         UNREACHED,
         "1 of 2 mutants survive",
     ]
+
+
+def test_a_run_without_mutants_is_no_success(tmp_path, capfd):
+    (tmp_path / "voting.py").write_text(SOURCE)
+    with pytest.raises(subprocess.CalledProcessError):
+        mutants(tmp_path, f"--again={os.devnull}")
+    assert "names no survivor" in capfd.readouterr().err
