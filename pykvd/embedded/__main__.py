@@ -21,6 +21,7 @@ from pykvd.store.wal import WalError
 
 #: For clients and for peers, of each member.
 PORTS = (2379, 2380, 22379, 22380, 32379, 32380)
+PORT_TAKEN = "stop the server that has this port, or choose others with --ports"
 #: Seconds between looks for members that have ended by themselves.
 INTERVAL = 0.5
 SIGNALS = (signal.SIGINT, signal.SIGTERM)
@@ -59,7 +60,8 @@ def main(data_dir: str, ports: tuple[int, ...], log_level: str) -> None:
     except KeyboardInterrupt:
         pass
     except OSError as error:
-        raise click.ClickException(opening(error)) from None
+        hint = f"; hint: {PORT_TAKEN}" if "already in use" in str(error) else ""
+        raise click.ClickException(opening(error) + hint) from None
     except (WalError, DamagedError, NewerFormatError, BootstrapError, RpcError) as error:
         raise click.ClickException(str(error)) from None
     finally:
