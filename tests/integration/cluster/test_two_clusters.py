@@ -40,7 +40,7 @@ def test_an_old_copy_of_the_first_member_stops_and_remembers_why(forming):  # no
     one.spawn()
     assert one.wait_exit() == 1
     assert OLD_COPY in one.messages()
-    assert "pykvctl member remove" in one.messages()
+    assert "--join replaces the old member" in one.messages()
     two.kill()
     one.spawn()
     assert one.wait_exit() == 1
