@@ -16,6 +16,7 @@ from pykvd.common.logs import LEVELS, ROOT, Event, open_log
 from pykvd.config import Config
 from pykvd.embedded.background import THREAD
 from pykvd.embedded.cluster import BackgroundCluster
+from pykvd.net.listening import check_free
 from pykvd.server.bootstrap import BootstrapError
 from pykvd.store.wal import WalError
 
@@ -48,6 +49,9 @@ def main(data_dir: str, ports: tuple[int, ...], log_level: str) -> None:
     cluster = BackgroundCluster(len(pairs), Config(), Path(data_dir), ports=pairs)
     started = False
     try:
+        # The other members would dial whoever has a port, and store it as their peer's.
+        for member in cluster:
+            check_free((*member.config.listen_client_urls, *member.config.listen_peer_urls))
         # The log ends first: members that are ended together would complain of each other.
         with open_log(log_level, "console", background=True):
             for handler in logging.getLogger(ROOT).handlers:

@@ -86,6 +86,7 @@ def test_a_port_in_use_is_named(tmp_path: Path) -> None:
     assert "choose others with --ports" in done.stderr
     assert re.search(rf"^Error: .*{ports[0]}.*in use", done.stderr, re.MULTILINE)
     assert "Traceback" not in done.stderr
+    assert not list(tmp_path.iterdir()), "members would remember these ports"
 
 
 def test_the_loop_with_join_can_be_pasted(tmp_path: Path) -> None:
