@@ -118,7 +118,7 @@ class Watches:
             while True:
                 with self.lock:
                     if self._shut:
-                        raise errors.ClientClosed
+                        raise errors.ClientClosed from None
                     self._sleepers.pop(watcher, None)
                     if watcher.over or ready():
                         return

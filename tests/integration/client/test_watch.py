@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import threading
+import traceback
 from typing import TYPE_CHECKING
 
 import pytest
@@ -63,6 +64,15 @@ def test_iteration_ends_when_another_closes_the_watch(client: Client, name: str)
     closer.join()
     with pytest.raises(ClientClosed, match="watch is closed"):
         watch.get()
+
+
+def test_a_closed_client_shows_no_inner_error(client: Client, name: str) -> None:
+    watch, closer = client.watch(name), threading.Timer(0.2, client.close)
+    closer.start()
+    with pytest.raises(ClientClosed) as closed:
+        watch.get()
+    closer.join()
+    assert "During handling" not in "".join(traceback.format_exception(closed.value))
 
 
 def test_history_that_is_gone(make: Making, own_server: Server, name: str) -> None:
