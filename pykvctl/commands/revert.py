@@ -86,7 +86,7 @@ def revert(
         try:
             _run(session, job, dry_run=dry_run, keys_only=keys_only)
         except (CommandError, RequestError, KeyboardInterrupt, OSError):
-            if job.has_sent:
+            if job.may_have_written:
                 advice = job.how_to_go_on(partial(_command, session))
                 session.streams.error_line(f"Warning: the revert has stopped: {advice}")
             raise

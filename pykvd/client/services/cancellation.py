@@ -95,13 +95,13 @@ def finished(
             if type(failure) is not TimeoutError:
                 with contextlib.suppress(TimeoutError):
                     yield Await(over, engine.clock() + GRACE)
-        elif not _refused(failure):
+        elif not was_refused(failure):
             yield from undo(engine, attempt, failure, deadline)
         raise
     return result
 
 
-def _refused(failure: BaseException) -> bool:
+def was_refused(failure: BaseException) -> bool:
     """Whether a call certainly did nothing, so that there is nothing to undo."""
     return isinstance(failure, errors.EtcdError) and not (failure.maybe_applied or failure.repeated)
 

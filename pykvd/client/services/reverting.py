@@ -13,6 +13,7 @@ from pykvd.client.core import methods
 from pykvd.client.core.engine import prefix_of
 from pykvd.client.inputs import arguments, requests
 from pykvd.client.services import calls, delays, history
+from pykvd.client.services.cancellation import was_refused
 from pykvd.client.services.differences import Difference, differences
 from pykvd.client.services.guarded_writes import KEYS_AT_ONCE, GuardedWrites
 from pykvd.client.services.neighbours import Neighbours
@@ -78,7 +79,7 @@ def revert(
         while not job.done:
             yield from job.step()
     except BaseException as error:
-        if job.has_sent:
+        if job.may_have_written:
             error.add_note(job.how_to_go_on(revert_call))
         raise
     finally:
@@ -167,8 +168,7 @@ class Revert:
         """Among the keys that `step` has returned."""
         self.written_prefix = prefix + b"/" * ends_within_name(prefix)
         """Has all keys that it may have written, and leaves the neighbours out if it can."""
-        self.has_sent = False
-        """Whether a write may have been applied."""
+        self.may_have_written = False
 
     def begin(self) -> Plan[None]:
         """Note the present revision; raises FutureRevision or Compacted."""
@@ -194,18 +194,22 @@ class Revert:
         if not self._writer.pending:
             yield from self._reading(self._compare())
             return []
-        if self._dry_run:
-            written = self._writer.pending.popleft()
-        else:
-            self.has_sent = True
-            with keeping_history(self._revision, "revert"):
-                written = yield from self._writer.write_next()
+        written = self._writer.pending.popleft() if self._dry_run else (yield from self._write())
         self._counts.update(each.sign for each in written)
         for each in written:
             self.neighbours.note(each.key)
         added = (each.key for each in written if not each.before)
         self._freed += [key for key in added if key in self._delayed.get(queue_of(key), ())]
         return written
+
+    def _write(self) -> Plan[list[Difference]]:
+        self.may_have_written = True
+        try:
+            with keeping_history(self._revision, "revert"):
+                return (yield from self._writer.write_next())
+        except errors.EtcdError as error:
+            self.may_have_written = bool(self._writer.written) or not was_refused(error)
+            raise
 
     def _reading(self, plan: Plan[T]) -> Plan[T]:
         return _naming_oldest(plan, self._engine, self._prefix, self._timeout)

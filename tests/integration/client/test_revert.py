@@ -4,6 +4,7 @@ import re
 import time
 from datetime import timedelta
 from random import Random
+from unittest.mock import Mock
 
 import pytest
 
@@ -209,10 +210,23 @@ def test_pruning_frees_the_quota_first(make):
         app.put_many(MANY)
         good = app.delete("", prefix=True).revision - 1
         app.put_many({b"z" + key: "junk" for key in MANY})
-        with pytest.raises(errors.NoSpace):
+        with pytest.raises(errors.NoSpace) as refused:
+            app.revert("", revision=good)
+        assert not any("undoes this" in note for note in refused.value.__notes__)
+        app.delete("z", "z2")
+        with pytest.raises(errors.NoSpace, match=r"at least [1-9].*undoes this"):
             app.revert("", revision=good)
         app.revert("", revision=good, prune=True)
         assert values(app) == MANY
+
+
+@pytest.mark.parametrize("doubt", ["maybe_applied", "repeated"])
+def test_a_first_write_in_doubt_can_be_taken_back(app, monkeypatch, doubt):
+    good, error = spoil(app), errors.Unavailable()
+    setattr(error, doubt, True)
+    monkeypatch.setattr(GuardedWrites, "_commit", Mock(side_effect=error))
+    with pytest.raises(errors.Unavailable, match="undoes this"):
+        app.revert("", revision=good)
 
 
 def test_with_prune_values_shrink_before_others_grow(make):
