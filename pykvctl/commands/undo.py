@@ -65,7 +65,7 @@ def undo(
     result = _run(session, undoing, key, rev, prefix=prefix)
     head = f"{'would undo' if dry_run else 'undid'} revision {result.revision}:"
     if prefix:
-        lines, fields = _of_prefix(head, key, result)
+        lines, fields = _of_prefix(session, head, key, result)
     else:
         lines, fields = _of_key(session, head, key, result, keys_only=keys_only)
     fields["freedEarly"] = list(map(base64, result.freed_early))
@@ -210,10 +210,17 @@ def _warn_of_value(session: Session, key: bytes, result: UndoResult, *, dry_run:
     session.streams.error_line(text)
 
 
-def _of_prefix(head: str, prefix: bytes, result: UndoResult) -> tuple[list[str], dict[str, object]]:
+def _of_prefix(
+    session: Session, head: str, prefix: bytes, result: UndoResult
+) -> tuple[list[str], dict[str, object]]:
     keys = [change.before.key for change in result.changes if change.before]
     lines = [f"{head} {len(keys)} of {_total(result)} keys below {quote(prefix)} restored"]
-    lines += [f"skipped {quote(key)}: it has changed since" for key in result.skipped]
+    changed = set(result.skipped)
+    # Scripts may read these lines, so a pipe keeps one for each key.
+    if result.already_restored and is_fancy(session.streams.stdout, session.environ):
+        lines.append(f"skipped {counted(len(result.already_restored))}: already restored")
+        changed.difference_update(result.already_restored)
+    lines += [f"skipped {quote(key)}: it has changed since" for key in sorted(changed)]
     lines += [f"skipped {quote(key)}: {LEASE_ENDED}" for key in result.lease_ended]
     reasons = dict.fromkeys(result.held, "it may stand for a lock, election, claim or delay")
     reasons |= dict.fromkeys(

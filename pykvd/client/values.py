@@ -284,6 +284,8 @@ class UndoResult(_UndoTuple):
     """What `undo` has done."""
 
     # Programs unpack the tuple, so it cannot grow.
+    already_restored: Sequence[bytes] = ()
+    """Those of `skipped` that have their old value again, as after an undo that stopped."""
     held: Sequence[bytes] = ()
     """Keys of a prefix that were not put back, because they may stand for a lock or a claim."""
     need_revision: Sequence[bytes] = ()

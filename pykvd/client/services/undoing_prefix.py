@@ -12,6 +12,7 @@ from pykvd.client import errors, txn
 from pykvd.client.core.engine import prefix_of
 from pykvd.client.services import batches, delays
 from pykvd.client.services.accidents import moments_before
+from pykvd.client.services.cancellation import was_refused
 from pykvd.client.services.recipe_keys import is_held, is_mark, may_be_held
 from pykvd.client.services.replaying import replay_of_prefix
 from pykvd.client.services.rescue_advice import counted, keeping_history, revert_command
@@ -79,6 +80,8 @@ class _Work:
     lease_ended: list[bytes] = field(default_factory=list)
     skipped: set[bytes] = field(default_factory=set)
     """Written since."""
+    already_restored: list[bytes] = field(default_factory=list)
+    """Those of `skipped` that have their old value, and no other lease."""
     differing: set[bytes] = field(default_factory=set)
     """Those of `skipped` that are missing again, or have another value."""
     leased: set[bytes] = field(default_factory=set)
@@ -216,19 +219,21 @@ class PrefixUndo:
             (yield from self._read(keys, work.revision - 1)),
             (yield from self._read(keys, 0)),
         )
-        is_restored = deleted_again = False
+        deleted_again = False
         for was, now in zip(old, new, strict=True):
             if not was or is_held(was):
                 continue
             if was.lease or (now and now.lease):
                 work.leased.add(was.key)
             if now and now.value == was.value:
-                is_restored |= now.lease in {0, was.lease}
+                if now.lease in {0, was.lease}:
+                    work.already_restored.append(was.key)
                 work.overwritten.pop(was.key, None)
             else:
                 deleted_again |= not now
                 work.differing.add(was.key)
-        if (work.lease_ended or deleted_again or work.held) and not (work.pairs or is_restored):
+        stay_missing = work.lease_ended or deleted_again or work.held
+        if stay_missing and not (work.pairs or work.already_restored):
             raise self._unrestorable(work, deleted_again=deleted_again)
 
     def _unrestorable(self, work: _Work, *, deleted_again: bool) -> errors.EtcdError:
@@ -267,6 +272,7 @@ class PrefixUndo:
         changes = [KeyChange(revision, kv, None) for kv in pairs]
         result = UndoResult(revision, changes, sorted(work.skipped | overtaken), work.lease_ended)
         result.held, result.need_revision = sorted(work.held), sorted(work.need_revision)
+        result.already_restored = work.already_restored
         result.freed_early = [key for key in delayed if key not in overtaken]
         likely = {each.revision for each in self._choice.others(revision)}
         result.other_deletions = [each for each in described if each.revision in likely]
@@ -297,7 +303,7 @@ class PrefixUndo:
         try:
             yield from batches.in_batches(self._engine, sizes, send, lambda max_ops: max_ops - 1)
         except (errors.EtcdError, KeyboardInterrupt) as error:
-            if restored or isinstance(error, KeyboardInterrupt) or error.maybe_applied:
+            if restored or not was_refused(error):
                 self._on_stop(error, Stop(revision, len(restored), len(pairs)))
             raise
         return restored

@@ -17,6 +17,7 @@ from pykvd.common.version import VERSION, build
 from tests.harness import ETCD, PYKVD, Kind, Server, running, wait_until
 from tests.integration.pykvctl.conftest import environment, installed_kinds
 from tests.integration.pykvctl.runner import run_cli
+from tests.integration.pykvctl.test_terminal import on_pty
 
 
 class Cli:
@@ -257,6 +258,10 @@ skipped "/app/b": it has changed since
     assert cli("get", "/app/", "--prefix") == "/app/a\n1\n/app/b\nlater\n"
     again = json.loads(cli("undo", "/app/", "--prefix", "--rev", "4", "-w", "json"))
     assert (again["undone"], again["keys"], len(again["skipped"])) == (4, [], 2)
+    assert on_pty(["undo", "/app/", "--prefix", "--rev=4"], cli.environ).splitlines()[1:3] == [
+        b"skipped 1 key: already restored",
+        b'skipped "/app/b": it has changed since',
+    ]
     assert cli.fails("undo", "/app/", "--rev", "4")[1] == 128
 
 
