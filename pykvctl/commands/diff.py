@@ -3,7 +3,7 @@
 import os
 import shlex
 import time
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 
 from pykvctl.connection.paging import Pages
 from pykvctl.connection.ranges import key_range
@@ -11,7 +11,7 @@ from pykvctl.errors import BadArgumentsError
 from pykvctl.options.command import command, flag
 from pykvctl.output.differences import show_differences
 from pykvctl.session import Session
-from pykvctl.tasks.timeline import parse_time, revision_at
+from pykvctl.tasks.timeline import naming_oldest, parse_time, revision_at
 from pykvctl.terminal.hints import hint_at_prefix
 from pykvd.client.services.differences import differences
 from pykvd.common.flags.values import BOOL
@@ -52,14 +52,16 @@ def diff(
     end = os.fsencode(args[3]) if len(args) > 3 else b""
     bounds = key_range(key, end, prefix=prefix or not key, from_key=from_key)
     client, timeout_s = session.client, session.timeout_s
-    first, second = (
-        each
-        if isinstance(each, int)
-        else revision_at(session, each, now_ns, timeout_s, _BY_REVISION)
-        for each in moments
-    )
-    old = Pages(client, bounds, timeout_s, revision=first)
-    new = Pages(client, bounds, timeout_s, revision=second)
+    # Scripts may read the last line of an error.
+    with naming_oldest(session, key) if session.streams.stderr.isatty() else nullcontext():
+        first, second = (
+            each
+            if isinstance(each, int)
+            else revision_at(session, each, now_ns, timeout_s, _BY_REVISION)
+            for each in moments
+        )
+        old = Pages(client, bounds, timeout_s, revision=first)
+        new = Pages(client, bounds, timeout_s, revision=second)
     found = differences(iter(old), iter(new), lambda pair: pair.mod_revision)
     show_differences(
         session,

@@ -14,7 +14,6 @@ import click
 
 from pykvctl.commands.retired import Retired
 from pykvctl.commands.snapshot import is_stream
-from pykvctl.connection.client import seconds
 from pykvctl.connection.paging import Pages
 from pykvctl.connection.ranges import check_bounded, key_range
 from pykvctl.errors import BadArgumentsError, CommandError, ExitCode, RequestError
@@ -27,19 +26,16 @@ from pykvctl.tasks.filetext import MAX_REQUEST_BYTES, KeyFileError, Pair
 from pykvctl.tasks.guarded_writer import how_to_finish
 from pykvctl.tasks.importing import Import, Wanted, moved
 from pykvctl.tasks.keyfiles import FORMATS, READ_FORMATS, read_pairs, write_pairs
-from pykvctl.tasks.timeline import CompactedError, revision_at
+from pykvctl.tasks.timeline import naming_oldest, revision_at
 from pykvctl.terminal.interrupts import ending_by_signal, interruptible
 from pykvctl.terminal.progress_line import ProgressLine
-from pykvd.client.errors import Compacted
 from pykvd.client.services.differences import Difference
 from pykvd.client.services.recipe_keys import queue_of
-from pykvd.client.services.reverting import oldest_revision
 from pykvd.common.files import durable, owners
 from pykvd.common.files.directories import path_meant
 from pykvd.common.files.oserrors import reason
 from pykvd.common.flags.values import BOOL, INT, STRING
 from pykvd.common.gotext.quoting import quote
-from pykvd.common.hints import FROM_BACKUP
 from pykvd.common.platforms import copy_mode
 
 _V2_FLAGS = {"--snap", "-snap", "--hidden", "-c"}
@@ -79,7 +75,7 @@ def export(
         raise BadArgumentsError("`--at` and `--rev` cannot be set at the same time, choose one")
     prefix = os.fsencode(args[0])
     if at:
-        with _naming_oldest(session, prefix):
+        with naming_oldest(session, prefix):
             rev = revision_at(session, at, time.time_ns(), session.timeout_s)
     name = path_meant(args[1]) if len(args) > 1 else "-"
     suffix = name.rpartition(".")[2].lower()
@@ -87,7 +83,7 @@ def export(
     bounds = key_range(prefix, prefix=True)
     client = session.client  # it may ask for a password
     left_out, jobs = 0, set[bytes]()
-    with _naming_oldest(session, prefix), ProgressLine(session, "exporting") as progress:
+    with naming_oldest(session, prefix), ProgressLine(session, "exporting") as progress:
         pages = Pages(client, bounds, session.full_timeout_s, revision=rev)
         progress.total = pages.count
 
@@ -117,20 +113,6 @@ def export(
     if not is_stream(session, name):
         count = pages.count - left_out
         session.streams.line(f"Exported {_keys(count)} at revision {pages.revision} to {name}")
-
-
-@contextmanager
-def _naming_oldest(session: Session, prefix: bytes) -> Iterator[None]:
-    """If the revision is compacted, say which can still be exported."""
-    try:
-        yield
-    except (CompactedError, RequestError) as error:
-        if isinstance(error, RequestError) and not error.is_a(Compacted):
-            raise
-        client = session.client
-        oldest = client.run(oldest_revision(client.engine, prefix, seconds(session.full_timeout_s)))
-        available = f"the oldest available revision is {oldest}; " if oldest else ""
-        raise CommandError(str(error), hint=available + FROM_BACKUP) from None
 
 
 @contextmanager

@@ -14,8 +14,10 @@ from pykvctl.terminal.fancy import progress_of_keys
 from pykvd.client.core.steps import Plan
 from pykvd.client.errors import Compacted, Unimplemented
 from pykvd.client.services import history
+from pykvd.client.services.reverting import oldest_revision
 from pykvd.common.gotext.durations import parse_span
 from pykvd.common.gotext.quoting import quote
+from pykvd.common.hints import FROM_BACKUP
 
 _NS = 1_000_000_000
 #: Seconds before a search shows a bar; the shortest at a quiet prefix takes 0.3.
@@ -108,6 +110,20 @@ def _explained(client: Client, time_ns: int, timeout_s: float | None, instead: s
         raise CommandError(text) from None
     except Compacted as error:
         raise CompactedError(str(error)) from None
+
+
+@contextmanager
+def naming_oldest(session: Session, prefix: bytes) -> Iterator[None]:
+    """If the revision is compacted, say which can still be read."""
+    try:
+        yield
+    except (CompactedError, RequestError) as error:
+        if isinstance(error, RequestError) and not error.is_a(Compacted):
+            raise
+        client = session.client
+        oldest = client.run(oldest_revision(client.engine, prefix, seconds(session.full_timeout_s)))
+        available = f"the oldest available revision is {oldest}; " if oldest else ""
+        raise CommandError(str(error), hint=available + FROM_BACKUP) from None
 
 
 @contextmanager

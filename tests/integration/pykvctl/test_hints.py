@@ -264,6 +264,8 @@ def test_a_compacted_revision(ctl):
             status, lines = ctl(f"export k out.yaml {flag}", endpoint=server.endpoint)
             assert (status, Path("out.yaml").exists()) == (1, False)
             assert re.search("available revision is 4;.*backup restore", the_hint(lines))
+        for line in ("diff 2 0", "diff 0 1d k"):
+            assert "available revision is 4;" in the_hint(ctl(line, Terminal, server.endpoint)[1])
         for line in ("export k --rev=2", "get k --rev=2", "diff 2 0", "revert k --rev=2"):
             assert "backup restore" in the_hint(ctl(line, Terminal, server.endpoint)[1])
 
