@@ -2,8 +2,10 @@
 
 import pytest
 
+from pykvd.api.v3.timeline import UNCERTAIN
 from pykvd.cluster.maintenance.prober import Prober
 from pykvd.pb import pykvd_pb2 as pb
+from pykvd.pb import rpc_pb2 as rpc
 from tests.simulation.simulator.clocks import right_time
 from tests.simulation.simulator.operation import Method
 from tests.simulation.simulator.script import Script
@@ -82,3 +84,25 @@ def test_a_member_serves_though_no_majority_of_clocks_agrees():
         restart_an_hour_behind(member)
         script.run(2.0)
         assert error_of_a_write(script, member) == pytest.approx(-3600, abs=1)
+
+
+@pytest.mark.parametrize(("delay", "error"), [(2.0, ""), (5.0, UNCERTAIN)], ids=["9s", "12s"])
+def test_the_delay_of_a_write_adds_to_the_difference_of_clocks(delay, error):
+    """The log cannot tell them apart; the next write outvotes the late one (seed 2700300128)."""
+    with Script() as script:
+        world, leader, behind = script.world, script.leader, script.followers[0]
+        behind.clock_error = -7.0
+        world.network.occupy = lambda source, *_: delay * (source == behind.id)
+        script.ask(behind, Method.PUT, rpc.PutRequest(key=b"k", value=b"%d" % script.number))
+        script.run(delay - 1.8)
+        first = script.put(leader, b"k")
+        script.run(1.2)
+        between = pb.RevisionAtRequest(time_ns=right_time(world.scheduler.now - 0.1))
+        second = script.put(leader, b"k")
+        script.until(lambda: script.get(leader, b"k").header.revision > second)
+        del world.network.occupy
+        asked = script.ask(leader, Method.REVISION_AT, between)
+        script.run(1.0)
+        assert (world.clocks.agree, asked.error) == (True, error)
+        script.put(leader, b"k")
+        assert script.do(leader, Method.REVISION_AT, between).revision == first

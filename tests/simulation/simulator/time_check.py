@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from pykvd.api.v3.timeline import UNCERTAIN
 from pykvd.common.etcd.errors import Failure
-from pykvd.store.mvcc.timeline import RESOLUTION_NS
+from pykvd.store.mvcc.timeline import RESOLUTION_NS, TOLERANCE_NS
 from tests.simulation.simulator.operation import Method, Operation, Outcome
 from tests.simulation.simulator.raft_checks import Violation
 
@@ -45,7 +45,11 @@ class Times(NamedTuple):
 def times_by(clocks: Clocks, proposed: Sequence[tuple[int, int]]) -> Times:
     """The times of revisions, given who proposed each and what that member's clock showed."""
     if clocks.agree:
-        return Times(list(accumulate((shown for _, shown in proposed), max)))
+        shown = [time_ns for _, time_ns in proposed]
+        latest = list(accumulate(shown, max))
+        # In the log, a proposal that was delayed looks like one from a clock that is behind.
+        lags = (newest - own for newest, own in zip(latest, shown, strict=True) if own)
+        return Times(latest, certain=all(lag < TOLERANCE_NS for lag in lags))
     right = list(accumulate(starmap(clocks.right, proposed), max))
     wrong = list(accumulate(starmap(clocks.uncorrected, proposed), max))
     return Times(right, clocks.drift_ns, certain=False, uncorrected=wrong if wrong != right else ())
