@@ -6,6 +6,8 @@ import sys
 from collections import Counter
 from pathlib import Path
 
+import pytest
+
 from tests.harness.models import SEED_VARIABLE, new_seed
 
 ROOT = Path(__file__).parents[2]
@@ -48,12 +50,14 @@ def run(folder, part):
     return done.returncode, Counter((folder / "ran").read_text().split())
 
 
+@pytest.mark.slow
 def test_the_parts_run_each_test_once(tmp_path):
     (first, some), (second, others) = run(tmp_path, "1/2"), run(tmp_path, "2/2")
     assert (first, second, some + others) == (0, 0, ALL)
     assert {some.total(), others.total()} == {2, 3}
 
 
+@pytest.mark.slow
 def test_a_failed_run_goes_on_and_a_green_one_begins_anew(tmp_path):
     (tmp_path / "break-2").touch()
     assert run(tmp_path, "1/1") == (1, ALL)

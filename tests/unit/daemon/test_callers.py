@@ -23,6 +23,7 @@ HELLOS = st.builds(
 )
 
 
+@pytest.mark.slow
 @model_settings(max_examples=1000)
 @given(st.lists(HELLOS | st.integers(0, 3) | st.sampled_from([1.0, 2.0]), min_size=5))
 def test_it_serves_all_that_fit_and_ends_only_without_callers(steps):

@@ -54,6 +54,7 @@ def test_pykvd_refuses_both_mistakes(path, capfd):
     assert pykvd.cli.run([*path.split(), f"{EN}help"]) == 1
 
 
+@pytest.mark.slow
 def test_every_flag_of_every_command_is_refused_behind_a_dash():
     for path in PATHS:
         line = ROOT.read(path)

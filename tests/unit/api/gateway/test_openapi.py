@@ -4,6 +4,7 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
 from openapi_spec_validator import validate
 
 from pykvd.api.gateway.openapi import describe
@@ -23,6 +24,7 @@ def test_the_kept_description_is_current(tmp_path: Path) -> None:
     assert fresh.read_text() == kept.read_text(), "run `make generate`"
 
 
+@pytest.mark.slow
 def test_it_is_a_valid_description() -> None:
     validate(describe())
 

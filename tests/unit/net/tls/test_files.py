@@ -185,6 +185,7 @@ def originals(ca: CertificateAuthority, pair: Pair) -> dict[str, bytes]:
     }
 
 
+@pytest.mark.slow
 @quick
 @given(data=st.data())
 @pytest.mark.parametrize("which", ["cert_file", "key_file", "trusted_ca_file", "crl_file"])

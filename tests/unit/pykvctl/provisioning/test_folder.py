@@ -83,6 +83,7 @@ def test_only_the_sources_leave_a_checkout_and_name_the_release(folder):
     assert first.name != read_release(Path(), is_compiled=False).name
 
 
+@pytest.mark.slow
 def test_a_folder_of_0_4_0_keeps_its_settings_wherever_its_conversion_fails(tmp_path, monkeypatch):
     released("0.4.0", tmp_path)
     command = [sys.executable, "-m", "pykvctl", "init", "a", "b", "--backup-to=/mnt/backups"]
