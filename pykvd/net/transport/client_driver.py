@@ -100,7 +100,10 @@ class ClientDriver(asyncio.Protocol):
         """Write pending output now instead of at the end of the loop iteration."""
         out = self._connection.take_output()
         # uvloop raises for a write to a closed transport, and reports the loss an iteration later.
-        if out and not (self.gone.done() or self._transport.is_closing()):
+        # asyncio's TLS transport cannot be aborted after a second `close`.
+        if self.gone.done() or self._transport.is_closing():
+            return
+        if out:
             self._transport.write(b"".join(out))
         if self._connection.lost and not self._connection.calls:
             self._transport.close()

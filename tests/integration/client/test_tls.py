@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import tempfile
 from datetime import timedelta
 from pathlib import Path
@@ -9,8 +10,8 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from pykvd.client import TLS, Unavailable
-from tests.harness import SecureServer, Server
+from pykvd.client import TLS, AsyncClient, Unavailable
+from tests.harness import PYKVD, SecureServer, Server
 from tests.harness.certificates import CertificateAuthority
 
 if TYPE_CHECKING:
@@ -102,6 +103,29 @@ def test_an_intermediate_authority_is_enough(
     try:
         server.start()
         make(server.url, tls=TLS(ca=lesser.file)).put("k", "v")
+    finally:
+        server.kill()
+
+
+def test_a_client_closes_at_any_step_of_losing_its_server(authority, tmp_path):
+    pair = authority.issue("dying")
+    server = SecureServer(PYKVD, tmp_path, [f"--cert-file={pair.cert}", f"--key-file={pair.key}"])
+
+    async def close_after(steps, client):
+        for _ in range(steps):
+            await asyncio.sleep(0)
+        await client.close()
+
+    async def main():
+        clients = [AsyncClient(server.url, tls=TLS(ca=authority.file)) for _ in range(8)]
+        for client in clients:
+            await client.put("k", "v")
+        server.kill()
+        return await asyncio.gather(*map(close_after, range(8), clients), return_exceptions=True)
+
+    try:
+        server.start()
+        assert asyncio.run(main()) == [None] * 8
     finally:
         server.kill()
 
