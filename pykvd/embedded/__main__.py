@@ -22,7 +22,7 @@ from pykvd.store.wal import WalError
 
 #: For clients and for peers, of each member.
 PORTS = (2379, 2380, 22379, 22380, 32379, 32380)
-PORT_TAKEN = "stop the server that has this port, or choose others with --ports"
+PORT_TAKEN = "stop the server that has this port, or pass other --ports and an unused --data-dir"
 #: Seconds between looks for members that have ended by themselves.
 INTERVAL = 0.5
 SIGNALS = (signal.SIGINT, signal.SIGTERM)

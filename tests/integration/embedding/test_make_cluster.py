@@ -83,7 +83,7 @@ def test_a_port_in_use_is_named(tmp_path: Path) -> None:
             command(ports), cwd=tmp_path, capture_output=True, text=True, check=False
         )
     assert done.returncode == 1
-    assert "choose others with --ports" in done.stderr
+    assert "--ports and an unused --data-dir" in done.stderr
     assert re.search(rf"^Error: .*{ports[0]}.*in use", done.stderr, re.MULTILINE)
     assert "Traceback" not in done.stderr
     assert not list(tmp_path.iterdir()), "members would remember these ports"
