@@ -41,6 +41,8 @@ REMEMBERED = (
     # Up to a number or an age:
     *(".Sample", ".Load", ".Election", ".EventLine", ".SlowRequest", ".CompactionHash"),
     *(".TableChange", ".Lease", ".Entry", ".RequestHead", ".link.Head"),
+    # What the archive held when the member last led:
+    *(".names.Name", ".names.Timeline"),
     # The last report of each member that there has been:
     *(".MemberState", ".Member"),
 )
