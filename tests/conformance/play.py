@@ -1,6 +1,6 @@
 """Play an episode against one server and keep what it answered."""
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import Self
 
@@ -36,7 +36,8 @@ UNSUPPORTED = "UNIMPLEMENTED"
 class Answer:
     """The outcome of one step: the request as sent, by whom, and a reply, failure or reports.
 
-    `compacted` is the last compacted revision known before the step.
+    `compacted` is the last compacted revision known before the step. `recreating` has the revisions
+    that deleted a key and created it again.
     """
 
     request: Message | None = None
@@ -45,6 +46,7 @@ class Answer:
     reports: dict[int, StreamReport] = field(default_factory=dict)
     compacted: int = -1
     user: str = ""
+    recreating: frozenset[int] = frozenset()
 
 
 class Player:
@@ -59,6 +61,7 @@ class Player:
         self.streaming = streams
         self.patience = patience
         self.clock = Clock()
+        self.recreating = frozenset[int]()
         self.streams: dict[int, StreamPlayer] = {}
         #: Tokens by user; that of BAD_TOKEN is none of the server's.
         self.auth_on = False
@@ -83,6 +86,7 @@ class Player:
                 if self.streaming and isinstance(sent, rpc_pb2.RangeRequest):
                     reply = self._stream_too(sent, reply, self._metadata(user))
                 answer = Answer(sent, reply, compacted=self.clock.compacted, user=self._name(user))
+                answer.recreating = self.recreating
                 self._advance(sent, reply)
                 return answer
             case LogIn(user=user, password=password):
@@ -165,6 +169,8 @@ class Player:
         self.clock.revision = max(self.clock.revision, header.revision)
         if isinstance(request, rpc_pb2.CompactionRequest):
             self.clock.compacted = request.revision
+        if isinstance(request, rpc_pb2.TxnRequest) and _recreates(request, reply):
+            self.recreating |= {header.revision}
 
     def _settle(self) -> Answer:
         keys = sorted({key for stream in self.streams.values() for key in stream.marker_keys()})
@@ -192,6 +198,28 @@ class Player:
             compaction = rpc_pb2.CompactionRequest(revision=revision, physical=True)
             self.client.call(methods.COMPACT, compaction)
         self.clock = Clock(revision, revision)
+
+
+def _recreates(request: rpc_pb2.TxnRequest, reply: rpc_pb2.TxnResponse) -> bool:
+    """Whether it put a key into an open range that it had deleted, which etcd allows."""
+    starts = []
+    for op in _executed(request, reply):
+        if op.request_delete_range.range_end == b"\0":
+            starts.append(op.request_delete_range.key)
+        elif starts and op.request_put.key >= min(starts):
+            return True
+    return False
+
+
+def _executed(
+    request: rpc_pb2.TxnRequest, reply: rpc_pb2.TxnResponse
+) -> Iterator[rpc_pb2.RequestOp]:
+    branch = request.success if reply.succeeded else request.failure
+    for op, result in zip(branch, reply.responses, strict=False):
+        if op.HasField("request_txn"):
+            yield from _executed(op.request_txn, result.response_txn)
+        else:
+            yield op
 
 
 def _put(key: bytes) -> rpc_pb2.RequestOp:

@@ -140,6 +140,22 @@ def hash_at_compaction(reference: Answer, ours: Answer) -> tuple[Answer, Answer]
     return reference, ours
 
 
+def hash_of_recreated_keys(reference: Answer, ours: Answer) -> tuple[Answer, Answer]:
+    """HashKV at a revision that deletes a key and creates it again, after a compaction.
+
+    3.4.23 counts that key as kept, and 3.7.5 does not. If none is kept, all records are hashed.
+    """
+    theirs, mine = reference.reply, ours.reply
+    if (
+        isinstance(theirs, rpc_pb2.HashKVResponse)
+        and isinstance(mine, rpc_pb2.HashKVResponse)
+        and theirs.compact_revision > 0
+        and (reference.request.revision or theirs.header.revision) in reference.recreating
+    ):
+        theirs.hash = mine.hash
+    return reference, ours
+
+
 def forgotten_hash(reference: Answer, ours: Answer) -> tuple[Answer, Answer]:
     """HashKV below the last compaction: pykvd keeps no hash of an earlier compaction."""
     request = ours.request
@@ -313,6 +329,7 @@ OLD_ANSWER_RULES = (
     txn_check_order,
     hash_revision,
     hash_at_compaction,
+    hash_of_recreated_keys,
     negative_start,
     unchecked_leases,
     keys_of_leases,
