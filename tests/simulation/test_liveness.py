@@ -24,6 +24,12 @@ def test_a_healed_majority_makes_progress(seed):
     run_world(LivenessWorld(seed))
 
 
+def test_a_lease_that_was_never_granted_need_not_end():
+    """Seed 2616662320."""
+    with Script(quiet_seconds=12.0) as script:
+        assert script.do(script.leader, Method.KEEP_ALIVE, RENEWAL).TTL == 0
+
+
 def calm_world(monkeypatch, trouble, size=3, broken="frozen"):
     """The first member of the majority leads, and the minority breaks at the healing."""
     monkeypatch.setattr(liveness, "BROKEN", (broken,))

@@ -40,8 +40,8 @@ def check_leases(
         if operation.method in (Method.GRANT, Method.KEEP_ALIVE, Method.REVOKE):
             by_lease.setdefault(operation.request.ID, []).append(operation)
     for lease_id, operations in by_lease.items():
-        grant = operations[0]
-        if grant.outcome is Outcome.REFUSED:
+        grant = next((each for each in operations if each.method is Method.GRANT), None)
+        if grant is None or grant.outcome is Outcome.REFUSED:
             continue
         if not skips(counts, "lives of leases", excused=grant.outcome is not Outcome.ANSWERED):
             _check_lease(lease_id, grant.response.TTL, operations, truth, plan, now, calm)
