@@ -30,6 +30,7 @@ def pytest_collection(session: pytest.Session) -> None:
     for name in os.environ.keys() - KEPT:
         if not name.startswith(KEPT_PREFIXES):
             del os.environ[name]
+    os.environ.pop("PYTEST_ADDOPTS", None)  # some tests run a pytest of their own
     os.environ.update(FIXED, HOME=home.name)
     time.tzset()
     os.umask(0o022)

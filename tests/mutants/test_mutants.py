@@ -54,7 +54,6 @@ UNREACHED = "SURVIVES voting.py:10  is_voter and is_up  ->  is_up  # ran 0 of 0 
 def mutants(folder: Path, *flags: str) -> str:
     words = [sys.executable, "-m", "tests.mutants", "voting.py", *flags, "--tests", "test_it.py"]
     variables = os.environ | {"PYTHONPATH": f"{folder}:{Path(__file__).parents[2]}"}
-    variables.pop("PYTEST_ADDOPTS", None)
     return subprocess.check_output(words, cwd=folder, env=variables, text=True).strip()
 
 
