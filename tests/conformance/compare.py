@@ -10,7 +10,7 @@ from itertools import groupby
 from google.protobuf.message import Message
 
 from pykvd.pb import kv_pb2, rpc_pb2
-from tests.conformance.play import Answer
+from tests.conformance.play import Answer, executed
 from tests.conformance.rules import ANSWER_RULES, OLD_ANSWER_RULES, REPORT_RULES, manual_progress
 from tests.conformance.steps import text
 from tests.conformance.streams import StreamReport
@@ -84,12 +84,9 @@ def _ranges(
     request: rpc_pb2.TxnRequest, reply: rpc_pb2.TxnResponse
 ) -> Iterator[tuple[rpc_pb2.RangeRequest, rpc_pb2.RangeResponse]]:
     """Every Range that a transaction ran, with its answer."""
-    branch = request.success if reply.succeeded else request.failure
-    for op, answer in zip(branch, reply.responses, strict=True):
+    for op, answer in executed(request, reply):
         if op.HasField("request_range"):
             yield op.request_range, answer.response_range
-        elif op.HasField("request_txn"):
-            yield from _ranges(op.request_txn, answer.response_txn)
 
 
 def _order_ties(request: rpc_pb2.RangeRequest, reply: rpc_pb2.RangeResponse) -> None:

@@ -203,7 +203,7 @@ class Player:
 def _recreates(request: rpc_pb2.TxnRequest, reply: rpc_pb2.TxnResponse) -> bool:
     """Whether it put a key into an open range that it had deleted, which etcd allows."""
     starts = []
-    for op in _executed(request, reply):
+    for op, _ in executed(request, reply):
         if op.request_delete_range.range_end == b"\0":
             starts.append(op.request_delete_range.key)
         elif starts and op.request_put.key >= min(starts):
@@ -211,15 +211,16 @@ def _recreates(request: rpc_pb2.TxnRequest, reply: rpc_pb2.TxnResponse) -> bool:
     return False
 
 
-def _executed(
+def executed(
     request: rpc_pb2.TxnRequest, reply: rpc_pb2.TxnResponse
-) -> Iterator[rpc_pb2.RequestOp]:
+) -> Iterator[tuple[rpc_pb2.RequestOp, rpc_pb2.ResponseOp]]:
+    """Every operation that a transaction ran, at any depth, with its answer."""
     branch = request.success if reply.succeeded else request.failure
-    for op, result in zip(branch, reply.responses, strict=False):
+    for op, result in zip(branch, reply.responses, strict=True):
         if op.HasField("request_txn"):
-            yield from _executed(op.request_txn, result.response_txn)
+            yield from executed(op.request_txn, result.response_txn)
         else:
-            yield op
+            yield op, result
 
 
 def _put(key: bytes) -> rpc_pb2.RequestOp:
