@@ -3,8 +3,7 @@
 A request that meets the shortage fails alone. The member stops if its own work meets it, because
 that may be half done, or if the memory stays used up (`MemoryWatch`).
 
-A catch-all that answers a caller uses `explain`, and a task that nobody awaits goes through
-`vital`.
+A catch-all logs with `explain`, and a task that nobody awaits goes through `vital`.
 """
 
 import asyncio

@@ -10,6 +10,7 @@ from pykvd.cluster.node.observation.describe import describe, first_key
 from pykvd.cluster.node.observation.loop_steps import LONG_S
 from pykvd.cluster.node.observation.request_timings import RequestTimings
 from pykvd.cluster.node.observation.slow import SlowRequest
+from pykvd.common import memory
 from pykvd.common.clocks import perf_counter
 from pykvd.common.etcd import methods
 from pykvd.common.logs import get_logger
@@ -77,7 +78,7 @@ class Observer:
             try:
                 self._record(path, payload, seconds, call, code, size)
             except Exception:  # noqa: BLE001 - the call must still get its answer
-                _log.exception("could not record a call")
+                memory.explain(_log, "could not record a call")
 
     def _record(
         self, path: str, payload: bytes, seconds: float, call: Call, code: int, size: int

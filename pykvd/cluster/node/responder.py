@@ -3,6 +3,7 @@
 import asyncio
 from typing import Protocol
 
+from pykvd.common import memory
 from pykvd.common.cycles import outcome
 from pykvd.common.etcd.errors import RpcError
 from pykvd.common.logs import get_logger
@@ -33,7 +34,7 @@ def refuse(responder: Responder, code: int, text: str) -> None:
     try:
         responder.fail(code, text)
     except Exception:  # noqa: BLE001 - the other calls must still be answered
-        _log.exception("could not deliver an error to its caller")
+        memory.explain(_log, "could not deliver an error to its caller")
 
 
 class FutureResponder:

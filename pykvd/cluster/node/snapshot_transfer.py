@@ -9,6 +9,7 @@ import lmdb
 
 from pykvd.cluster.node.driver import RaftDriver
 from pykvd.cluster.node.network import Network
+from pykvd.common import memory
 from pykvd.common.logs import get_logger
 from pykvd.raft import Message, Snapshot
 from pykvd.store.datadir.committer import Committer
@@ -86,8 +87,9 @@ class SnapshotTransfer:
                 await network.send_snapshot(message, export)
         except (OSError, lmdb.Error, CorruptStoreError) as error:
             _log.warn("cannot send a snapshot", to=self._name(message.to), error=str(error))
-        except Exception:  # noqa: BLE001 - nobody awaits this task
-            _log.exception("cannot send a snapshot", to=self._name(message.to))
+        except Exception as error:  # noqa: BLE001 - nobody awaits this task
+            if not memory.note(error, "cannot send a snapshot"):
+                _log.exception("cannot send a snapshot", to=self._name(message.to))
         if not handed_on:
             self.ended(message.to, ok=False)
 

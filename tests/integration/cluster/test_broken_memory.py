@@ -2,6 +2,7 @@
 
 import asyncio
 import errno
+import itertools
 import threading
 from unittest.mock import Mock
 
@@ -10,14 +11,21 @@ import pytest
 from google.protobuf.message import DecodeError
 
 import pykvd
-from pykvd.api.v3 import kv
+from pykvd.api.v3 import kv, observer
 from pykvd.client.errors import EtcdError
+from pykvd.cluster.node.observation.request_timings import RequestTimings
+from pykvd.cluster.node.read.reads import ReadQueue
+from pykvd.cluster.node.responder import refuse
 from pykvd.common import memory
 from pykvd.pb import rpc_pb2 as rpc
+from pykvd.raft import ReadState
 from pykvd.server import running
 from tests.harness import Client, Failure
 from tests.harness.methods import COMPACT, GRANT, RANGE
+from tests.harness.wait import wait_until
 from tests.integration.cluster.test_out_of_memory import MIB, TEXT, page
+from tests.unit.cluster.node.running import start_node
+from tests.unit.cluster.node.test_snapshot_transfer import SNAPSHOT
 
 
 @pytest.fixture(autouse=True)
@@ -140,6 +148,44 @@ def test_a_request_fails_alone(where, error, in_process, monkeypatch, log):
                     call(client)
             call(client)
         assert (page(server, "/readyz")[0], len(log())) == (200, 1)
+
+
+@pytest.mark.parametrize(
+    ("owner", "name"), [(observer, "describe"), (RequestTimings, "batch_applied")]
+)
+def test_a_request_that_cannot_be_measured_succeeds(owner, name, monkeypatch, log):
+    with pykvd.serve(pykvd.Config(warning_unary_request_duration=1e-6)) as server:
+        with pykvd.Client(server.endpoint) as client:
+            failing_once(monkeypatch, owner, name, MemoryError())
+            client.put("k", "v")
+            assert client.get_text("k") == "v"
+        wait_until(log, "the warning")
+
+
+def test_a_refusal_that_cannot_be_sent_is_logged_as_a_shortage(log):
+    refuse(Mock(fail=Mock(side_effect=MemoryError)), 2, "refused")
+    assert len(log()) == 1
+
+
+async def test_reads_that_cannot_be_deferred_are_answered_at_once(log):
+    scheduler = Mock(clock=itertools.count().__next__, submit=Mock(side_effect=MemoryError))
+    raft, caller, asked = Mock(), Mock(done=False), asyncio.Event()
+    reads = ReadQueue(raft, asked.set, scheduler)
+    for _ in range(2):
+        reads.add(float("inf"), caller, lambda: b"value")
+    await asked.wait()
+    reads.confirm([ReadState(0, *raft.read_index.call_args.args)])
+    reads.answer(0)
+    assert (caller.reply.call_count, len(log())) == (2, 1)
+
+
+async def test_a_snapshot_that_cannot_be_sent_is_logged_as_a_shortage(tmp_path, log):
+    node, failures = await start_node(tmp_path)
+    before = asyncio.all_tasks()
+    node.snapshot_transfer.send(SNAPSHOT, Mock(send_snapshot=Mock(side_effect=MemoryError)))
+    await asyncio.wait(asyncio.all_tasks() - before)
+    await node.stop()
+    assert (failures, len(log())) == ([], 1)
 
 
 @pytest.mark.parametrize(("room", "text"), [(False, TEXT), (True, "internal error")])

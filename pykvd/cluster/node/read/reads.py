@@ -145,7 +145,7 @@ class ReadQueue:
                 return False
             self._scheduler.submit(cast("Sender", read.responder), partial(self._run_later, read))
         except Exception:  # noqa: BLE001 - the other calls must still be answered
-            _log.exception("could not identify the client of a read")
+            memory.explain(_log, "could not identify the client of a read")
             return False
         return True
 

@@ -181,7 +181,7 @@ class Batches:
         try:
             self._timings.batch_applied(count, failed, seconds, flight)
         except Exception:  # noqa: BLE001 - what is applied is applied, measured or not
-            _log.exception("could not measure a batch")
+            memory.explain(_log, "could not measure a batch")
 
     def _apply_others(self, data: bytes) -> Work[tuple[int, int]]:
         """Apply a batch without callers at this member; counts commands, and Puts that failed."""
