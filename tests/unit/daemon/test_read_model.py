@@ -300,7 +300,7 @@ FAULTS = {
     ),
     "an old table gets the new lock": (
         "= _Kept(table, self.limit) if table and self.limit else None",
-        "= self._kept or table and _Kept(table, 9999)\n        if table: self._kept._table = table",
+        "= self._kept or table and _Kept(table, 9999)\n        if table: kept._table = table",
     ),
 }
 IN_CI = (
