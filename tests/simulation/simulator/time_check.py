@@ -46,13 +46,19 @@ def times_by(clocks: Clocks, proposed: Sequence[tuple[int, int]]) -> Times:
     """The times of revisions, given who proposed each and what that member's clock showed."""
     if clocks.agree:
         shown = [time_ns for _, time_ns in proposed]
-        latest = list(accumulate(shown, max))
         # In the log, a proposal that was delayed looks like one from a clock that is behind.
-        lags = (newest - own for newest, own in zip(latest, shown, strict=True) if own)
-        return Times(latest, certain=all(lag < TOLERANCE_NS for lag in lags))
+        pairs = zip(_lags(shown), _lags(list(starmap(clocks.right, proposed))), strict=True)
+        is_delayed = any(lag - delay < TOLERANCE_NS <= lag for lag, delay in pairs)
+        return Times(list(accumulate(shown, max)), certain=not is_delayed)
     right = list(accumulate(starmap(clocks.right, proposed), max))
     wrong = list(accumulate(starmap(clocks.uncorrected, proposed), max))
     return Times(right, clocks.drift_ns, certain=False, uncorrected=wrong if wrong != right else ())
+
+
+def _lags(times: Sequence[int]) -> list[int]:
+    """How far each time is behind the latest before it; 0 for a revision without a time."""
+    pairs = zip(accumulate(times, max), times, strict=True)
+    return [latest - own if own else 0 for latest, own in pairs]
 
 
 def check_times(history: list[Operation], times: Times, compacted: int) -> None:
