@@ -113,13 +113,12 @@ class Members:
         answer = self._plain.attempt(methods.AUTHENTICATE, login)
         return self.token(user) if isinstance(answer, Failure) else answer.token
 
-    def forget_values(self):
-        """Take what was stored out of the store."""
+    def kept(self):
+        """What any process keeps, once the store is empty."""
+        # At each search, because a write that was given up may still take effect.
         self.root.delete(b"\0", b"\0")
         self.root.compact(self.root.put("last", "").revision, physical=True)
-
-    def kept(self):
-        """What any process keeps; a write first takes earlier entries out of the logs."""
+        # A write takes earlier entries out of the logs.
         self.root.put("last", "")
         found = kept() if self._front == "embedded" else []
         return found + [each for pid in self._probes.pids for each in self._probes.call(pid, kept)]

@@ -128,5 +128,4 @@ def test_no_call_leaves_its_bytes(front, kinds):
             for ending in ("cancelled", "connection lost", *["timed out"] * (kind is not V2)):
                 for when in ("half sent", "stalled", "unread"):
                     calls.leave(ending, when)
-        members.forget_values()
         assert_nothing_kept(members.kept)
