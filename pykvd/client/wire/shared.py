@@ -363,6 +363,7 @@ class Connection:
             events = POLLIN | POLLOUT if self._polling_out else POLLIN
             self._poll.modify(self._sock.fileno(), events)
             self._wake_leader()
+        self._settle()  # a failed write ends all calls, so no reader will come to do it
 
     def _wake_leader(self) -> None:
         if self._leading:
