@@ -118,6 +118,22 @@ def test_a_watcher_whose_borrowed_token_is_bad_logs_in_itself() -> None:
     assert not watch.missing()
 
 
+def test_a_watcher_goes_on_when_a_corrupt_member_ends_its_stream() -> None:
+    """It took the end for silence, and was still waiting when the run ended (seed 20270444)."""
+    with Script() as script:
+        leader, member = script.leader, script.followers[0]
+        alarm = partial(rpc.AlarmRequest, memberID=member.id, alarm=rpc.CORRUPT)
+        script.do(leader, Method.ALARM, alarm(action="ACTIVATE"))
+        script.world.healed = True
+        watch = script.watch(member, 1)
+        first = watch._stream
+        script.until(lambda: first.done)
+        script.do(leader, Method.ALARM, alarm(action="DEACTIVATE"))
+        script.put(leader, b"k")
+        script.run(PATIENCE_SECONDS)
+        assert not watch.missing()
+
+
 def test_a_member_asks_one_whose_machine_is_not_there_yet() -> None:
     """It was added, and nobody has started it (seed 7600717)."""
     with Script() as script:

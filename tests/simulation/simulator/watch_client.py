@@ -116,6 +116,7 @@ class WatchStream:
     def finish(self, code: int = 0, message: str = "") -> None:
         """The service ends the stream."""
         self.done = True
+        self._client.ended(self)
 
     def pause_reading(self) -> None:
         """Requests are rare."""
@@ -206,6 +207,12 @@ class WatchClient:
             self._stream.done = True
             self._stream = None
             self._world.scheduler.after(self._rng.uniform(0.01, 0.5), self._reconnect)
+
+    def ended(self, stream: WatchStream) -> None:
+        """A member has ended a stream. After the healing, go on without waiting for silence."""
+        if stream is self._stream and self._world.healed:
+            self._stream = None
+            self._world.scheduler.after(self._rng.uniform(0.1, 0.5), self._reconnect)
 
     def _reconnect(self) -> None:
         if self._stream is None:
