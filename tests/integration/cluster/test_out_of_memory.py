@@ -113,8 +113,10 @@ def test_a_member_whose_memory_fills_up_says_so_and_ends(role, limit):
                     break
         assert "internal error" not in answer.text
         assert member.wait_exit() == 1
-        assert member.log()[-1]["error"].startswith("out of memory")
-        assert "ulimit" in member.log()[-1]["hint"]
+        # It gives the reason before it stops, and a peer's call can still fail after that.
+        (reason,) = (line for line in member.log() if line["level"] == "fatal")
+        assert reason["error"].startswith("out of memory")
+        assert "ulimit" in reason["hint"]
         if role != "alone":
             cluster.leader().call(PUT, rpc.PutRequest(key=b"after"))
         cluster.heal()
