@@ -86,6 +86,8 @@ class Applier:
         self.compacted: Callable[[], None] = lambda: None
         #: Called before an alarm is raised.
         self.before_alarm: Callable[[], None] = lambda: None
+        #: Called after an alarm is lifted, or a snapshot has replaced them all.
+        self.after_alarm: Callable[[], None] = lambda: None
         #: Called with the mark of a LEVEL command (`LeaseComparison`).
         self.marked: Callable[[int], None] = lambda _: None
         self.large_changes = LARGE_CHANGES
@@ -158,6 +160,7 @@ class Applier:
         for key, _ in backend.table(ALARM_TABLE):
             self.alarms.add(ALARM.unpack(key))
         self._alarms_changed()
+        self.after_alarm()
         meta = dict(backend.table(META_TABLE))
         self.downgrade_target = meta.get(_DOWNGRADE_KEY, b"").decode()
         self.auth.load(backend.table)
@@ -445,14 +448,16 @@ class Applier:
                 self.before_alarm()
                 self.alarms.add(alarm)
                 self.store.backend.set(ALARM_TABLE, ALARM.pack(*alarm), b"")
+                self._alarms_changed()
                 shown = [alarm]
             case rpc.AlarmRequest.DEACTIVATE if alarm in self.alarms:
                 self.alarms.remove(alarm)
                 self.store.backend.set(ALARM_TABLE, ALARM.pack(*alarm), None)
+                self._alarms_changed()
+                self.after_alarm()
                 shown = [alarm]
             case _:
                 shown = []
-        self._alarms_changed()
         members = [rpc.AlarmMember(memberID=each, alarm=kind) for each, kind in shown]  # type: ignore[arg-type]  # open enum
         body = rpc.AlarmResponse(alarms=members).SerializeToString()
         return self.header.at(self.store.revision) + body

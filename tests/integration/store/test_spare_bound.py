@@ -1,6 +1,7 @@
 """A full store has one spare room, whichever member is asked and whatever has happened to it."""
 
 import asyncio
+import warnings
 from contextlib import suppress
 
 import pytest
@@ -13,6 +14,14 @@ QUOTA, SPARE = 2 << 20, 1 << 20
 NAME = "x" * 20_000
 #: Pages that the last write, and a commit, take beside the bytes that are counted.
 SLACK = 300_000
+
+
+def fill(member, value_bytes=50_000):
+    with member.client() as client:
+        with suppress(NoSpace):
+            for number in range(200):
+                client.put(f"fill/{number}", bytes(value_bytes))
+        wait_until(client.maintenance.alarms, "the alarm")
 
 
 def use_up(member):
@@ -43,7 +52,8 @@ def move_the_lead(cluster):
 
 
 def disarm(cluster):
-    with cluster.leader().client() as client:
+    with cluster.leader().client() as client, warnings.catch_warnings():
+        warnings.filterwarnings("ignore", ".* still full")
         for alarm in client.maintenance.alarms():
             client.maintenance.disarm(alarm.member_id)
 
@@ -55,11 +65,7 @@ def disarm(cluster):
 def test_only_a_compaction_renews_it(event):
     with pykvd.serve_cluster(3, pykvd.Config(quota_backend_bytes=QUOTA)) as cluster:
         first = cluster.leader()
-        with first.client() as client:
-            with suppress(NoSpace):
-                for number in range(200):
-                    client.put(f"fill/{number}", bytes(50_000))
-            wait_until(client.maintenance.alarms, "the alarm")
+        fill(first)
         count, size = use_up(first)
         assert count > 10
         assert size < QUOTA + SPARE + SLACK
@@ -75,17 +81,45 @@ def test_a_follower_that_has_not_committed_at_the_alarm_gets_no_more(monkeypatch
     monkeypatch.setattr("pykvd.cluster.space.owner.INTERVAL", 3600)
     config = pykvd.Config(quota_backend_bytes=QUOTA, backend_batch_interval="1h")
     with pykvd.serve_cluster(3, config) as cluster:
-        with cluster.leader().client() as client:
-            with suppress(NoSpace):
-                for number in range(200):
-                    client.put(f"fill/{number}", bytes(50_000))
-            wait_until(client.maintenance.alarms, "the alarm")
+        fill(cluster.leader())
         for member in cluster:
             with member.client() as client:
                 client.get("k")  # it has applied the alarm
                 client.maintenance.hash()
         sizes = [use_up(member)[1] for member in cluster]
         assert max(sizes) < QUOTA + SPARE + SLACK
+
+
+@pytest.mark.parametrize(
+    ("commits", "value_bytes"),
+    [({"backend_batch_limit": 1}, 50_000), ({"backend_batch_interval": "1h"}, 800_000)],
+    ids=["committed", "uncommitted"],
+)
+def test_a_follower_that_did_not_look_during_the_alarm_gets_no_more(
+    monkeypatch, commits, value_bytes
+):
+    monkeypatch.setattr("pykvd.cluster.space.owner.INTERVAL", 3600)
+    with pykvd.serve_cluster(3, pykvd.Config(quota_backend_bytes=QUOTA, **commits)) as cluster:
+        leader = cluster.leader()
+        fill(leader, value_bytes)
+        _, size = use_up(leader)
+        disarm(cluster)
+        assert max(use_up(member)[1] for member in cluster) < size + SLACK
+
+
+def test_a_snapshot_brings_no_more(caplog):
+    caplog.set_level("INFO")
+    config = pykvd.Config(quota_backend_bytes=QUOTA, snapshot_count=5, snapshot_catchup_entries=1)
+    with pykvd.serve_cluster(3, config) as cluster:
+        leader = cluster.leader()
+        behind = next(it for it in cluster if it is not leader)
+        cluster.partition([it for it in cluster if it is not behind])
+        fill(leader)
+        _, size = use_up(leader)
+        disarm(cluster)
+        cluster.heal()
+        wait_until(lambda: "installed a snapshot" in caplog.text, "the snapshot")
+        assert use_up(behind)[1] < size + SLACK
 
 
 async def test_it_begins_where_writes_in_flight_have_ended(tmp_path):
