@@ -24,13 +24,15 @@ class Valve:
     def open(self):
         self._opened.set()
 
-    async def _accept(self, listener, tasks):
-        while True:
-            near, _ = await asyncio.get_running_loop().sock_accept(listener)
-            tasks.start(self._relay(near))
+    def _accept(self, listener, tasks):
+        """No coroutine: one that is cancelled may lose the socket that it was about to get."""
+        near, _ = listener.accept()
+        near.setblocking(False)
+        # A task that is cancelled before its first step runs none of its code.
+        tasks.start(self._relay(near)).add_done_callback(lambda _: near.close())
 
     async def _relay(self, near):
-        with near, _small_socket() as far, suppress(OSError):
+        with _small_socket() as far, suppress(OSError):
             await asyncio.get_running_loop().sock_connect(far, ("127.0.0.1", self._target))
             await asyncio.gather(
                 self._copy(near, far, is_slow=self._holds_requests),
@@ -62,13 +64,15 @@ def _small_socket():
 @asynccontextmanager
 async def valve_to(port, *, holds_requests=False):
     valve, tasks = Valve(port, holds_requests), Tasks()
+    loop = asyncio.get_running_loop()
     with _small_socket() as listener:
         listener.bind(("127.0.0.1", 0))
         listener.listen()
         valve.port = listener.getsockname()[1]
-        tasks.start(valve._accept(listener, tasks))
+        loop.add_reader(listener, valve._accept, listener, tasks)
         try:
             yield valve
         finally:
+            loop.remove_reader(listener)
             tasks.cancel()
             await eventually(lambda: not tasks)
