@@ -68,12 +68,12 @@ def test_changes_during_an_interruption_are_not_lost(tab: Console, client: Clien
     page.get_by_text("Version").wait_for()
     tab.context.set_offline(True)
     client.put("/cut/first", "meanwhile")
-    client.put("/cut/second", "new")
+    client.put("/cut/added", "new")
     client.delete("/cut/old")
     page.get_by_text("not responding").wait_for()
     tab.context.set_offline(False)
     page.get_by_text("meanwhile", exact=True).wait_for()
-    page.get_by_role("treeitem", name="second", exact=True).wait_for()
+    page.get_by_role("treeitem", name="added", exact=True).wait_for()
     page.get_by_role("treeitem", name="old", exact=True).wait_for(state="detached")
     page.get_by_text("not responding").wait_for(state="detached")
     client.put("/cut/third", "new")
@@ -93,15 +93,19 @@ def test_a_folder_is_live_below_hundreds_of_others(tab: Console, client: Client)
 
 
 @pytest.mark.long
-def test_a_folder_that_was_empty_comes_back(tab: Console, client: Client) -> None:
+def test_a_folder_that_was_empty_comes_back(
+    browser: Browser, server: Server, client: Client
+) -> None:
     client.put("/back/folder/k", "x")
     client.put("/back/stays", "x")
-    page = tab.open("#/keys//back/")
-    page.get_by_role("treeitem", name="folder/").wait_for()
-    client.delete("/back/folder/k")
-    page.get_by_role("treeitem", name="folder/").wait_for(state="detached")
-    client.put("/back/folder/k", "x")
-    page.get_by_role("treeitem", name="folder/").wait_for()
+    # A tab of its own: the more folders are open, the less often the page counts their keys.
+    with console(browser, server.url) as tab:
+        folder = tab.open("#/keys//back/").get_by_role("treeitem", name="folder/")
+        folder.wait_for()
+        client.delete("/back/folder/k")
+        folder.wait_for(state="detached")
+        client.put("/back/folder/k", "x")
+        folder.wait_for()
 
 
 @pytest.mark.long
