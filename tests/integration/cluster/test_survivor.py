@@ -1,5 +1,6 @@
 """A member that restarts without a majority gives its status and its own data, and is not ready."""
 
+import re
 import subprocess
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -106,6 +107,19 @@ def test_it_checks_permissions(two):
     survivor = restart_alone(two)
     assert survivor.status() == survivor.ask(methods.RANGE, LOCAL) == USER_EMPTY
     assert survivor.stop() == 0
+
+
+def test_its_metrics_give_the_raft_index_without_a_login(two):
+    def committed(member):
+        page = fetch(member.endpoint, "/metrics").body
+        return float(re.search(rb"\netcd_server_proposals_committed_total (.+)", page)[1])
+
+    first = two["n1"]
+    wait_until(lambda: committed(first) == first.status().raftIndex, "the same index in both")
+    with Client(first.endpoint) as client:
+        enable_auth(client)
+    last = committed(first)
+    assert committed(restart_alone(two)) >= last
 
 
 def test_a_forced_cluster_has_a_higher_term_than_the_lost_members_had():
