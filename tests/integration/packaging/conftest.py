@@ -80,7 +80,9 @@ def client_wheel(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """The wheel of `pykvd-client`."""
     home = tmp_path_factory.mktemp("client-wheel")
     for part in ("pykvd", "pykvctl", "packaging/client"):
-        shutil.copytree(ROOT / part, home / part, ignore=shutil.ignore_patterns("*.pyc", "build"))
+        shutil.copytree(
+            ROOT / part, home / part, ignore=shutil.ignore_patterns("__pycache__", "build")
+        )
     return build("wheel", home / "packaging/client", home / "out")
 
 

@@ -18,8 +18,9 @@ backend.build_wheel("..", None, "../" + backend.prepare_metadata_for_build_wheel
 
 def test_a_build_leaves_nothing_behind(tmp_path):
     source = tmp_path / "source"
+    generated = shutil.ignore_patterns("__pycache__", "build")
     for name in ("pykvd", "pykvctl", "packaging"):
-        shutil.copytree(ROOT / name, source / name, ignore=shutil.ignore_patterns("*.pyc", "build"))
+        shutil.copytree(ROOT / name, source / name, ignore=generated)
     for name in ("pyproject.toml", "setup.py", "MANIFEST.in", "README.md", "LICENSE"):
         shutil.copy(ROOT / name, source)
     before = set(source.rglob("*"))

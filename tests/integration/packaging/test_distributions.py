@@ -125,8 +125,8 @@ def test_programs_use_the_installed_package(programs: Path, tmp_path: Path) -> N
 
 def test_the_client_alone_needs_protobuf_only(tmp_path: Path, tmp_path_factory) -> None:
     """The wheel from the sdist of packaging/client, beside nothing but `google.protobuf`."""
-    shutil.copytree(ROOT / "pykvd", tmp_path / "pykvd", ignore=shutil.ignore_patterns("*.pyc"))
-    shutil.copytree(ROOT / "pykvctl", tmp_path / "pykvctl", ignore=shutil.ignore_patterns("*.pyc"))
+    for name in ("pykvd", "pykvctl"):
+        shutil.copytree(ROOT / name, tmp_path / name, ignore=shutil.ignore_patterns("__pycache__"))
     source = shutil.copytree(ROOT / "packaging" / "client", tmp_path / "packaging" / "client")
     checkout = set(tmp_path.rglob("*"))
     out = tmp_path_factory.mktemp("client")
