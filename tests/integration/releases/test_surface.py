@@ -16,6 +16,7 @@ ADDED_NONE = {
     "0.8.0": {"route"},
     "0.9.0": {"route"},
     "0.10.0": {"route"},
+    "0.11.0": {"name", "flag", "route"},
 }
 
 
