@@ -181,6 +181,10 @@ class Watches:
             self._progress_due = bool(self._watchers)
             self._send_progress_request()
 
+    def excuse_silence(self) -> None:
+        """Wait anew for confirmations, because the server is known to be busy and not lost."""
+        self._silence = 0.0
+
     def shut(self) -> None:
         """End all waits with ClientClosed, now and later."""
         with self.lock:

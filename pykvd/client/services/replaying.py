@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+from functools import partial
 from itertools import groupby
 from typing import TYPE_CHECKING, Final
 
@@ -26,8 +27,10 @@ if TYPE_CHECKING:
 
 PROGRESS_S: Final = 0.05
 """Seconds without an event after which a watch is asked whether it has caught up."""
-SETTLED_REPORTS: Final = 6
-"""How often in a row it must say so: etcd before 3.4.25 does that up to 0.1 s too early."""
+EARLY_REPORTERS: Final = ("3.4.", "3.5.")
+"""The lines of etcd whose earlier releases say so although the watch is still behind."""
+BEFORE_ANY_REVISION: Final = -2
+"""Counts as compacted. Not -1, for which etcd drops the events of other watches."""
 CHECK_S: Final = 1.0
 """Seconds between checks that the server still answers, while it searches in silence."""
 LONGEST_SILENCE_S: Final = 600.0
@@ -70,7 +73,8 @@ class Replay:
             key=self._keys.key, range_end=self._keys.range_end, prev_kv=prev_kv
         )
         create.start_revision, reached = first, first - 1
-        with contextlib.closing(_Search(self._engine, create)) as search:
+        reports_early = yield from self._reports_early()
+        with contextlib.closing(_Search(self._engine, create, reports_early)) as search:
             while reached < self._last:
                 events = yield from self._next(search, reached - first + 1, self._last - first + 1)
                 reached = events[-1].revision if events else self._last
@@ -78,11 +82,18 @@ class Replay:
                     if revision <= self._last:
                         take(list(group))
 
+    def _reports_early(self) -> Plan[bool]:
+        try:
+            status = yield from calls.status(self._engine, None, self._timeout)
+        except errors.PermissionDenied:  # only later releases check that
+            return False
+        return status.version.startswith(EARLY_REPORTERS)
+
     def _next(self, search: _Search, done: int, total: int) -> Plan[list[Event]]:
         """The next whole revisions; none if the watch has caught up."""
-        clock, reports = self._engine.clock, 0
+        clock = self._engine.clock
         began = checked = clock()
-        while reports < SETTLED_REPORTS:
+        while True:
             self._progress(done, total)
             yield from search.start(self._engine.deadline(self._timeout))
             try:
@@ -91,42 +102,95 @@ class Replay:
                 raise
             except TimeoutError:
                 pass
-            # Per wait: after a stall, many progress reports may be queued before the events.
-            if search.reported >= self._last:
-                reports += 1
-            elif clock() - began >= LONGEST_SILENCE_S:
+            if search.has_reached(self._last):
+                return []
+            if clock() - began >= LONGEST_SILENCE_S:
                 raise errors.DeadlineExceeded("the server does not tell how far its watch has come")
-            elif clock() - checked >= CHECK_S:
+            if clock() - checked >= CHECK_S:
                 probe = rpc.RangeRequest(key=self._keys.key, count_only=True)
                 yield from calls.range_(self._engine, probe, self._timeout)
+                search.note_sign_of_life()
                 checked = clock()
-            search.ask_progress()
-        return []
+            search.ask_about(self._last)
 
 
 class _Search(Watcher):
-    """A watch that can be asked whether it has caught up."""
+    """A watch that can be asked whether it has caught up.
 
-    def __init__(self, engine: Engine, request: rpc.WatchCreateRequest) -> None:
+    A server that reports early is also sent two `_Marker`s, one after the other. It serves all
+    watches that are behind in rounds, and cancels a marker as a round begins. So the second
+    cancellation comes after all events of the first marker's round.
+    """
+
+    def __init__(
+        self, engine: Engine, request: rpc.WatchCreateRequest, reports_early: bool
+    ) -> None:
+        self._new_marker = partial(_Marker, engine, request.key, request.range_end)
         super().__init__(engine, request, None)
         # Its own stream: a watch of a future revision on the shared one would stop the reports.
         self._watches = Watches(engine, engine.watches.signal)
-        self.reported = 0
-        """The revision of a progress report that has come since the last request for one."""
+        self._reported = 0
+        """The revision of the last progress report on the present stream."""
+        self._marker: _Marker | None = None
+        self._needed_rounds = 2 if reports_early else 0
+        self.rounds = 0
+        """The rounds that are known to have begun on the present stream since the last events."""
 
-    def ask_progress(self) -> None:
-        self.reported = 0
-        self._watches.ask_progress()
+    def has_reached(self, revision: int) -> bool:
+        """Whether all events up to that revision have arrived."""
+        return self._reported >= revision and self.rounds >= self._needed_rounds
+
+    def ask_about(self, revision: int) -> None:
+        """Request what `has_reached` still lacks."""
+        if self._reported < revision:
+            self._watches.ask_progress()
+        elif self._marker is None or self._marker.over:
+            self._marker = self._new_marker(self)
+            self._watches.add(self._marker)
+
+    def note_sign_of_life(self) -> None:
+        """Keep the stream, although a long round delays the confirmation of a marker."""
+        self._watches.excuse_silence()
+
+    def close(self) -> None:
+        if self._marker:
+            self._watches.close(self._marker)
+            self._marker = None  # it refers back to the search
+        super().close()
+
+    def detached(self) -> None:
+        self._reported = self.rounds = 0
+        super().detached()
 
     def read(self, response: rpc.WatchResponse) -> list[Event]:
-        if not (response.events or response.created):
-            self.reported = response.header.revision
+        if response.events:
+            self.rounds = 0
+        elif not response.created:
+            self._reported = response.header.revision
         # Copies, because a message keeps the memory of its values as long as any part of it lives.
         for event in response.events:
             event.kv.value = event.kv.value[-VALUE_BYTES:]
             if event.HasField("prev_kv"):
                 event.prev_kv.value = event.prev_kv.value[-VALUE_BYTES:]
         return super().read(rpc.WatchResponse.FromString(response.SerializeToString()))
+
+
+class _Marker(Watcher):
+    """A watch that the server cancels as compacted, and so tells a search of a new round."""
+
+    def __init__(self, engine: Engine, key: bytes, range_end: bytes, search: _Search) -> None:
+        request = rpc.WatchCreateRequest(
+            key=key, range_end=range_end, start_revision=BEFORE_ANY_REVISION
+        )
+        super().__init__(engine, request, None)
+        self._search = search
+
+    def end(self, failure: errors.EtcdError | None) -> None:
+        super().end(failure)
+        if isinstance(failure, errors.Compacted):
+            self._search.rounds += 1
+        elif failure:
+            self._search.end(failure)
 
 
 def replay_of_prefix(

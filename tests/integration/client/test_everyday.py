@@ -12,7 +12,7 @@ import pykvd
 from pykvd.client import Client, Compacted, LeaseNotFound, NothingToUndo, PermissionDenied, errors
 from pykvd.common.etcd import methods
 from pykvd.pb import rpc_pb2 as rpc
-from tests.harness import PYKVD, running, wait_until
+from tests.harness import ETCD, PYKVD, running, wait_until
 
 MIB = 1 << 20
 
@@ -168,6 +168,20 @@ def test_history_and_undo_of_a_key(db, kind):
     assert db.get("k") is None
     with pytest.raises(NothingToUndo):
         db.undo("never")
+
+
+@pytest.mark.long
+@pytest.mark.etcd
+def test_history_and_undo_at_an_etcd_that_needs_seconds_to_read_its_history():
+    others = {f"other/{number}": "" for number in range(20_000)}
+    with running(ETCD) as server, Client(server.endpoint, timeout=120) as db:
+        for _ in range(50):
+            db.put_many(others)
+        for key in ("a", "b", "c"):
+            made = [db.put(key, "v").revision, db.delete(key).revision]
+            db.put("later", "")
+            assert [change.revision for change in db.history(key)] == made
+            assert db.undo(key, prefix=True).revision == made[-1]
 
 
 def test_the_past_is_read_beside_a_watch_of_the_future(db):

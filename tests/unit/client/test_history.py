@@ -1,11 +1,14 @@
-"""The end of a deleted key's history at servers that report progress before they send events."""
+"""The end of a search of the history, also at servers that report progress before events."""
+
+import math
 
 import pytest
 
+from pykvd.client.core import methods
 from pykvd.client.core.engine import Engine
 from pykvd.client.core.pool import Pool
 from pykvd.client.core.steps import Open, Send
-from pykvd.client.errors import DeadlineExceeded
+from pykvd.client.errors import DeadlineExceeded, PermissionDenied
 from pykvd.client.services.replaying import Replay
 from pykvd.client.transport import CallError
 from pykvd.common.status import Code
@@ -13,40 +16,104 @@ from pykvd.pb import kv_pb2 as kvpb
 from pykvd.pb import rpc_pb2 as rpc
 from tests.unit.client.plans import Clock, play
 
-HEADER = rpc.ResponseHeader(revision=4)
+HEADER = rpc.ResponseHeader(revision=9)
 PROGRESS = rpc.WatchResponse(header=HEADER, watch_id=-1)
-DELETION = kvpb.Event(type=kvpb.Event.DELETE, kv=kvpb.KeyValue(key=b"k", mod_revision=3))
+CHANGES = [3, 5]
 
 
-class Stream:
-    """Answers each request for progress at once, and sends the event only after some of them."""
+class Server:
+    """Serves watches of the past as etcd does: in rounds, each of which reads for `reading_s`.
 
-    def __init__(self, clock, stall):
-        self._clock, self._stall = clock, stall
-        self._due, self.asked = [], 0
+    A round begins `pause_s` after the last, cancels compacted watches first, and sends the others
+    a batch at its end. While it reads, it creates no watch.
+    """
 
-    def send(self, data, last=False):
-        request = rpc.WatchRequest.FromString(data)
-        if request.HasField("create_request"):
-            self._id = request.create_request.watch_id
-            self._due.append(rpc.WatchResponse(header=HEADER, watch_id=self._id, created=True))
-        elif request.HasField("progress_request"):
-            self.asked += 1
-            assert self.asked < 20, "steady reports without events did not end it"
-            self._due.append(PROGRESS)
-            if self.asked == 3:
-                self._clock.now += self._stall
-                self._due += [PROGRESS] * 100
-            if self.asked == 4:
-                self._due.append(rpc.WatchResponse(watch_id=self._id, events=[DELETION]))
+    version = "3.7.5"
+
+    def __init__(self, reading_s=0.0, pause_s=0.1):
+        self.clock = Clock()
+        self._reading_s, self._pause_s = reading_s, pause_s
+        self.streams, self.starts = 0, []
+        self.answers = True
+        self.breaks_at = math.inf
+
+    def search(self):
+        engine, events = Engine(Pool(["a:1"]), clock=self.clock), []
+        plan = Replay(engine, rpc.RangeRequest(key=b"k"), HEADER.revision, 5).run(1, events.extend)
+        play(plan, self.answer, self.clock)
+        return [event.revision for event in events]
 
     def answer(self, step):
+        if isinstance(step, Send):
+            return self._call(step)
         if isinstance(step, Open):
+            self.streams += 1
+            self._requests, self._due, self._behind, self._reading = [], [], {}, None
+            self._next_at = self.clock.now + self._pause_s
             return self
-        if self._due:
-            return self._due.pop(0).SerializeToString()
-        self._clock.now = max(self._clock.now, step.deadline)
-        return TimeoutError()
+        while True:
+            if self.clock.now >= self.breaks_at:
+                self.breaks_at = math.inf
+                return CallError(Code.UNAVAILABLE, "connection lost")
+            while self._requests and not self._must_wait(self._requests[0]):
+                self._handle(self._requests.pop(0))
+            if self._due:
+                return self._due.pop(0).SerializeToString()
+            if self._next_at > step.deadline:
+                self.clock.now = max(self.clock.now, step.deadline)
+                return TimeoutError()
+            self.clock.now = max(self.clock.now, self._next_at)
+            self._begin_round() if self._reading is None else self._end_round()
+
+    def _call(self, step):
+        if not self.answers:
+            self.clock.now = step.deadline
+            return CallError(Code.DEADLINE_EXCEEDED, "context deadline exceeded")
+        if step.path == methods.STATUS.path:
+            return self.status()
+        return rpc.RangeResponse(header=HEADER).SerializeToString()
+
+    def status(self):
+        return rpc.StatusResponse(version=self.version).SerializeToString()
+
+    def send(self, data, last=False):
+        self._requests.append(rpc.WatchRequest.FromString(data))
+
+    def _must_wait(self, request):
+        return self._reading is not None and request.HasField("create_request")
+
+    def _handle(self, request):
+        if request.HasField("create_request"):
+            self.starts.append(request.create_request.start_revision)
+            self.create(len(self.starts), self.starts[-1])
+        elif request.HasField("progress_request") and self.reports():
+            self._due.append(PROGRESS)
+
+    def create(self, watch_id, start):
+        self._behind[watch_id] = start
+        self._due.append(rpc.WatchResponse(header=HEADER, watch_id=watch_id, created=True))
+
+    def reports(self):
+        return not (self._behind or self._reading)
+
+    def _begin_round(self):
+        assert -1 not in self._behind.values(), "etcd would drop the events of all other watches"
+        for watch_id in [each for each, start in self._behind.items() if start < -1]:
+            del self._behind[watch_id]
+            gone = rpc.WatchResponse(watch_id=watch_id, canceled=True, compact_revision=-1)
+            self._due.append(gone)
+        self._reading, self._behind = self._behind, {}
+        self._next_at += self._reading_s * bool(self._reading)
+
+    def _end_round(self):
+        for watch_id, start in self._reading.items():
+            for revision in [each for each in CHANGES if each >= start][:1]:
+                event = kvpb.Event(kv=kvpb.KeyValue(key=b"k", mod_revision=revision))
+                self._due.append(rpc.WatchResponse(watch_id=watch_id, events=[event]))
+                if revision < CHANGES[-1]:
+                    self._behind[watch_id] = revision + 1
+        self._reading = None
+        self._next_at += self._pause_s
 
     def close(self):
         pass
@@ -54,51 +121,60 @@ class Stream:
     interrupt = close
 
 
-@pytest.mark.parametrize("stall", [0.0, 5.0])
-def test_a_stalled_process_does_not_end_it(stall):
-    """The reports that have piled up during a stall come at once, ahead of the events."""
-    clock = Clock()
-    engine, events = Engine(Pool(["a:1"]), clock=clock), []
-    plan = Replay(engine, rpc.RangeRequest(key=b"k"), 4, None).run(1, events.extend)
-    play(plan, Stream(clock, stall).answer, clock)
-    assert [(event.revision, event.deleted) for event in events] == [(3, True)]
+class OldEtcd(Server):
+    """Reports progress for watches that are still behind."""
+
+    version = "3.4.23"
+
+    def reports(self):
+        return True
 
 
-class Searching(Stream):
-    """Says nothing on the watch for a while, as a server that reads much history of other keys."""
-
-    def __init__(self, clock, seconds, *, answers=True):
-        super().__init__(clock, 0)
-        self._until, self._answers = clock.now + seconds, answers
-
-    def send(self, data, last=False):
-        is_create = rpc.WatchRequest.FromString(data).HasField("create_request")
-        if is_create or self._clock.now >= self._until:
-            super().send(data)
-
-    def answer(self, step):
-        if not isinstance(step, Send):
-            return super().answer(step)
-        if self._answers:
-            return rpc.RangeResponse(header=HEADER).SerializeToString()
-        self._clock.now = step.deadline
-        return CallError(Code.DEADLINE_EXCEEDED, "context deadline exceeded")
+@pytest.mark.parametrize("pause_s", [0.01, 0.1, 3.0])
+@pytest.mark.parametrize("reading_s", [0.0, 0.5, 20.0])
+@pytest.mark.parametrize("kind", [Server, OldEtcd])
+def test_a_search_finds_all_changes_however_slow_the_server_is(kind, reading_s, pause_s):
+    server = kind(reading_s, pause_s)
+    assert (server.search(), server.streams) == (CHANGES, 1)
 
 
-def search(seconds, **server):
-    clock, events = Clock(), []
-    replay = Replay(Engine(Pool(["a:1"]), clock=clock), rpc.RangeRequest(key=b"k"), 4, 5)
-    play(replay.run(1, events.extend), Searching(clock, seconds, **server).answer, clock)
-    return events
+@pytest.mark.parametrize("lost_after_s", [0.0, 0.5, 1.5, 2.5, 3.5])
+def test_a_search_at_an_old_etcd_outlasts_its_connection(lost_after_s):
+    server = OldEtcd(reading_s=1.0, pause_s=1.0)
+    server.breaks_at = server.clock.now + lost_after_s
+    assert (server.search(), server.streams) == (CHANGES, 2)
 
 
-def test_a_search_outlasts_the_timeout_while_the_server_answers():
-    assert len(search(20)) == 1
+@pytest.mark.parametrize("denies_status", [False, True])
+def test_a_newer_server_gets_no_watch_to_refuse(denies_status):
+    """It would count and log the refusal."""
+    server = Server()
+    if denies_status:
+        server.status = lambda: CallError(Code.PERMISSION_DENIED, PermissionDenied.text)
+    assert (server.search(), server.starts) == (CHANGES, [1])
+
+
+def test_a_search_at_an_old_etcd_does_not_take_a_lost_permission_for_its_end():
+    class Revoking(OldEtcd):
+        def create(self, watch_id, start):
+            super().create(watch_id, start)
+            if len(self.starts) > 1:
+                self._due[-1].canceled, self._due[-1].cancel_reason = True, PermissionDenied.text
+
+    with pytest.raises(PermissionDenied):
+        Revoking(pause_s=3.0).search()
+
+
+@pytest.mark.parametrize("kind", [Server, OldEtcd])
+def test_a_search_ends_when_the_server_answers_no_more(kind):
+    server = kind(reading_s=20.0)
+    server.answers = False
     with pytest.raises(DeadlineExceeded):
-        search(20, answers=False)
+        server.search()
 
 
-def test_a_search_does_not_wait_for_ever(monkeypatch):
+@pytest.mark.parametrize("kind", [Server, OldEtcd])
+def test_a_search_does_not_wait_for_ever(kind, monkeypatch):
     monkeypatch.setattr("pykvd.client.services.replaying.LONGEST_SILENCE_S", 10)
     with pytest.raises(DeadlineExceeded, match="does not tell"):
-        search(20)
+        kind(reading_s=20.0).search()
