@@ -17,7 +17,8 @@ def test_the_last_member_remembers_the_removal(stays, moment):
         tasks = []
         removal = last.node.reconfigurer.change(Action.REMOVE, Member(other.id, "", ()))
         last.loop.run(lambda: tasks.append(last.loop.create_task(removal)))
-        script.until_exactly(tasks[0].done if moment == "answered" else lambda: other.node._left)
+        local = other.node.local
+        script.until_exactly(tasks[0].done if moment == "answered" else lambda: local.has_left)
         last.crash()
         script.run(1.0)
         other.crash()

@@ -58,6 +58,8 @@ class LocalMember:
         self.started = self.stopping = False
         #: Whether this member has applied its removal from the cluster.
         self.removed = self.member_id in self.membership.removed
+        #: Whether it has stopped serving because it was removed; a peer may have told it so.
+        self.has_left = False
         #: Called about once a second while there is `corruption`.
         self.while_corrupt: list[Callable[[], None]] = []
         #: `LeaseFile.covers`, if this member keeps such a file.

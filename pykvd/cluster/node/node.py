@@ -102,7 +102,6 @@ class Node:
         self._on_failure = on_failure
         self._on_removed = on_removed
         #: Whether this member knows that it was removed.
-        self._left = False
         member_id, backend = storage.identity.member_id, storage.backend
         self.store = store = storage.store
         self.clock = ClusterClock(machine.time_ns, machine.elapsed_ns)
@@ -315,9 +314,9 @@ class Node:
 
     def leave(self) -> None:
         """Stop serving: this member was removed from the cluster."""
-        if self._left:
+        if self.local.has_left:
             return
-        self._left = True
+        self.local.has_left = True
         _log.warn("this member has been removed from the cluster; its data cannot be used again")
         self.reconfigurer.member_removed()
         # Pending proposals can never be committed: fail them after the current entries are applied.

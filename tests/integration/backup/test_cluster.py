@@ -14,6 +14,7 @@ from pykvd.cluster.archiver.archive_tip import UNSHARED
 from pykvd.store.archive.objects import Archive
 from tests.harness import wait_until
 from tests.integration.cluster.cluster import QUICK, clustered
+from tests.integration.cluster.requests import remove, when_connected
 
 
 def test_a_graceful_stop_of_all_members_archives_the_last_writes(tmp_path: Path) -> None:
@@ -25,6 +26,21 @@ def test_a_graceful_stop_of_all_members_archives_the_last_writes(tmp_path: Path)
         for member in cluster:
             member.terminate()
         assert [member.wait_exit() for member in cluster] == [0, 0, 0]
+    assert pykvd.backup.read(str(tmp_path))[0].revision == revision
+
+
+@pytest.mark.parametrize("role", ["follower", "leader"])
+def test_a_removed_member_leaves_the_last_writes_to_the_others(tmp_path: Path, role: str) -> None:
+    with clustered(flags=(*QUICK, f"--backup-to={tmp_path}", "--backup-lag=1h")) as cluster:
+        cluster.start()
+        wait_until(lambda: list(tmp_path.glob("2-*/0*")), "a snapshot")
+        revision = write(cluster, 1)
+        cluster.wait_equal()
+        removed = cluster.leader() if role == "leader" else cluster.followers()[0]
+        assert when_connected(lambda: remove(cluster.leader(), removed.id)) is None
+        removed.wait_exit()
+        assert "could not archive" not in removed.log_text()
+        stop_all(cluster)
     assert pykvd.backup.read(str(tmp_path))[0].revision == revision
 
 
