@@ -441,6 +441,8 @@ class ClientConnection:
         number = frames.read_uint32(payload, 0)
         refused = number == ErrorCode.REFUSED_STREAM  # 8.7: not processed at all
         text = f"stream reset by the server ({number})"
+        if refused:  # a reset cannot carry a reason
+            text += ": it may have started without a majority, or be overloaded"
         self._end(call, status_of_reset(number), text, refused=refused)
 
     def _on_settings(self, flags: int, stream_id: int, payload: bytes) -> None:

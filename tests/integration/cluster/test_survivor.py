@@ -91,6 +91,15 @@ def test_it_answers_what_needs_no_leader(two, way):
     assert survivor.stop() == 0
 
 
+def test_a_client_that_gives_up_names_the_likely_cause(two):
+    with pykvd.Client(restart_alone(two).endpoint, timeout=2) as client:
+        with pytest.raises(pykvd.client.Unavailable, match="started without a majority"):
+            client.get("key")
+        with pytest.raises(pykvd.client.Unavailable, match="started without a majority") as put:
+            client.put("key", "other")
+        assert not put.value.maybe_applied
+
+
 @pytest.mark.etcd
 def test_etcdctl_writes_through_another_endpoint(two):
     survivor = restart_alone(two)
