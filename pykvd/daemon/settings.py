@@ -116,7 +116,8 @@ def remembered(files: Files, hello: Hello) -> Settings:
     if hello.role == "tool" and not compatible(release, VERSION):
         # A start may upgrade the data, which would lock the application out.
         raise OpenError(
-            f"its application has pykvd {release}, and this is {VERSION}: start that first"
+            f"its application has pykvd {release}, and this is {VERSION}: "
+            "start the application first, or use its own pykvctl"
         )
     if directory == files.directory:
         return settings

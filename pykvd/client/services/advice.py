@@ -213,7 +213,7 @@ def still_full(members: Sequence[pb.MemberStatus]) -> Iterator[str]:
     yield (
         f"{_joined(visible(each.member.name) for each in full)} "
         f"{'is' if len(full) == 1 else 'are'} still full ({human_bytes(worst.dbSize)} with a "
-        f"quota of {human_bytes(worst.dbSizeQuota)}), so writes will be refused; {way}"
+        f"quota of {human_bytes(worst.dbSizeQuota)}), so writes will soon be refused; {way}"
     )
 
 

@@ -64,7 +64,8 @@ def test_it_starts_no_server_on_a_stopped_member(path):
 def test_it_creates_and_upgrades_no_directory(stopped, path):
     settings = stopped / "daemon" / "settings.json"
     settings.write_text(settings.read_text().replace(f'"{VERSION}"', '"0.0.1"'))
-    for directory, text in ((path, "no directory of pykvd.open"), (stopped, "has pykvd 0.0.1")):
+    other_release = f"has pykvd 0.0.1, and this is {VERSION}: start the application first"
+    for directory, text in ((path, "no directory of pykvd.open"), (stopped, other_release)):
         done = subprocess.run(
             ctl(directory, "get", "k"), capture_output=True, text=True, check=False
         )
