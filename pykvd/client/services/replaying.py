@@ -27,8 +27,8 @@ if TYPE_CHECKING:
 
 PROGRESS_S: Final = 0.05
 """Seconds without an event after which a watch is asked whether it has caught up."""
-EARLY_REPORTERS: Final = ("3.4.", "3.5.")
-"""The lines of etcd whose earlier releases say so although the watch is still behind."""
+OLD_ETCD: Final = ("3.4.", "3.5.")
+"""Asked too early, they say yes (before 3.4.25, 3.5.8), or never answer (until 3.4.30, 3.5.12)."""
 BEFORE_ANY_REVISION: Final = -2
 """Counts as compacted. Not -1, for which etcd drops the events of other watches."""
 CHECK_S: Final = 1.0
@@ -73,8 +73,8 @@ class Replay:
             key=self._keys.key, range_end=self._keys.range_end, prev_kv=prev_kv
         )
         create.start_revision, reached = first, first - 1
-        reports_early = yield from self._reports_early()
-        with contextlib.closing(_Search(self._engine, create, reports_early)) as search:
+        is_old_etcd = yield from self._is_old_etcd()
+        with contextlib.closing(_Search(self._engine, create, is_old_etcd)) as search:
             while reached < self._last:
                 events = yield from self._next(search, reached - first + 1, self._last - first + 1)
                 reached = events[-1].revision if events else self._last
@@ -82,12 +82,12 @@ class Replay:
                     if revision <= self._last:
                         take(list(group))
 
-    def _reports_early(self) -> Plan[bool]:
+    def _is_old_etcd(self) -> Plan[bool]:
         try:
             status = yield from calls.status(self._engine, None, self._timeout)
         except errors.PermissionDenied:  # only later releases check that
             return False
-        return status.version.startswith(EARLY_REPORTERS)
+        return status.version.startswith(OLD_ETCD)
 
     def _next(self, search: _Search, done: int, total: int) -> Plan[list[Event]]:
         """The next whole revisions; none if the watch has caught up."""
@@ -111,20 +111,18 @@ class Replay:
                 yield from calls.range_(self._engine, probe, self._timeout)
                 search.note_sign_of_life()
                 checked = clock()
-            search.ask_about(self._last)
+            search.ask_progress()
 
 
 class _Search(Watcher):
     """A watch that can be asked whether it has caught up.
 
-    A server that reports early is also sent two `_Marker`s, one after the other. It serves all
-    watches that are behind in rounds, and cancels a marker as a round begins. So the second
-    cancellation comes after all events of the first marker's round.
+    An old etcd gets two `_Marker`s in turn before that question, and again after its answer, which
+    can overtake events. It serves the watches that are behind in rounds, and cancels a marker as a
+    round begins. So the second cancellation comes after all events of the first marker's round.
     """
 
-    def __init__(
-        self, engine: Engine, request: rpc.WatchCreateRequest, reports_early: bool
-    ) -> None:
+    def __init__(self, engine: Engine, request: rpc.WatchCreateRequest, is_old_etcd: bool) -> None:
         self._new_marker = partial(_Marker, engine, request.key, request.range_end)
         super().__init__(engine, request, None)
         # Its own stream: a watch of a future revision on the shared one would stop the reports.
@@ -132,17 +130,17 @@ class _Search(Watcher):
         self._reported = 0
         """The revision of the last progress report on the present stream."""
         self._marker: _Marker | None = None
-        self._needed_rounds = 2 if reports_early else 0
+        self._needed_rounds = 2 if is_old_etcd else 0
         self.rounds = 0
-        """The rounds that are known to have begun on the present stream since the last events."""
+        """The rounds that are known to have begun since the last message for this watch."""
 
     def has_reached(self, revision: int) -> bool:
         """Whether all events up to that revision have arrived."""
         return self._reported >= revision and self.rounds >= self._needed_rounds
 
-    def ask_about(self, revision: int) -> None:
-        """Request what `has_reached` still lacks."""
-        if self._reported < revision:
+    def ask_progress(self) -> None:
+        """Request what `has_reached` lacks."""
+        if self.rounds >= self._needed_rounds:
             self._watches.ask_progress()
         elif self._marker is None or self._marker.over:
             self._marker = self._new_marker(self)
@@ -163,9 +161,8 @@ class _Search(Watcher):
         super().detached()
 
     def read(self, response: rpc.WatchResponse) -> list[Event]:
-        if response.events:
-            self.rounds = 0
-        elif not response.created:
+        self.rounds = 0
+        if not (response.events or response.created):
             self._reported = response.header.revision
         # Copies, because a message keeps the memory of its values as long as any part of it lives.
         for event in response.events:

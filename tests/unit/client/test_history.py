@@ -1,5 +1,6 @@
 """The end of a search of the history, also at servers that report progress before events."""
 
+import itertools
 import math
 
 import pytest
@@ -30,9 +31,9 @@ class Server:
 
     version = "3.7.5"
 
-    def __init__(self, reading_s=0.0, pause_s=0.1):
+    def __init__(self, reading_s=0.0, pause_s=0.1, changes=CHANGES):
         self.clock = Clock()
-        self._reading_s, self._pause_s = reading_s, pause_s
+        self._reading_s, self._pause_s, self._changes = reading_s, pause_s, changes
         self.streams, self.starts = 0, []
         self.answers = True
         self.breaks_at = math.inf
@@ -107,10 +108,10 @@ class Server:
 
     def _end_round(self):
         for watch_id, start in self._reading.items():
-            for revision in [each for each in CHANGES if each >= start][:1]:
+            for revision in [each for each in self._changes if each >= start][:1]:
                 event = kvpb.Event(kv=kvpb.KeyValue(key=b"k", mod_revision=revision))
                 self._due.append(rpc.WatchResponse(watch_id=watch_id, events=[event]))
-                if revision < CHANGES[-1]:
+                if revision < self._changes[-1]:
                     self._behind[watch_id] = revision + 1
         self._reading = None
         self._next_at += self._pause_s
@@ -130,19 +131,37 @@ class OldEtcd(Server):
         return True
 
 
+class DeferringEtcd(Server):
+    """Can ignore all requests for progress on a stream after one that came too early."""
+
+    version = "3.5.10"
+    _deaf_stream = 0
+
+    def reports(self):
+        if not super().reports():
+            self._deaf_stream = self.streams
+        return self._deaf_stream != self.streams
+
+
+@pytest.mark.parametrize("changes", [[], CHANGES])
 @pytest.mark.parametrize("pause_s", [0.01, 0.1, 3.0])
 @pytest.mark.parametrize("reading_s", [0.0, 0.5, 20.0])
-@pytest.mark.parametrize("kind", [Server, OldEtcd])
-def test_a_search_finds_all_changes_however_slow_the_server_is(kind, reading_s, pause_s):
-    server = kind(reading_s, pause_s)
-    assert (server.search(), server.streams) == (CHANGES, 1)
+@pytest.mark.parametrize("kind", [Server, OldEtcd, DeferringEtcd])
+def test_a_search_finds_all_changes_however_slow_the_server_is(kind, reading_s, pause_s, changes):
+    server = kind(reading_s, pause_s, changes)
+    assert (server.search(), server.streams) == (changes, 1)
 
 
-@pytest.mark.parametrize("lost_after_s", [0.0, 0.5, 1.5, 2.5, 3.5])
-def test_a_search_at_an_old_etcd_outlasts_its_connection(lost_after_s):
-    server = OldEtcd(reading_s=1.0, pause_s=1.0)
-    server.breaks_at = server.clock.now + lost_after_s
-    assert (server.search(), server.streams) == (CHANGES, 2)
+@pytest.mark.parametrize("changes", [[], CHANGES])
+@pytest.mark.parametrize("kind", [OldEtcd, DeferringEtcd])
+def test_a_search_at_an_old_etcd_may_lose_its_connection_at_any_moment(kind, changes):
+    for step in itertools.count():
+        server = kind(0.3, 0.3, changes)
+        server.breaks_at = server.clock.now + step * 0.02
+        assert server.search() == changes
+        if server.streams == 1:
+            break
+    assert step > 30
 
 
 @pytest.mark.parametrize("denies_status", [False, True])
