@@ -164,6 +164,18 @@ def test_a_search_at_an_old_etcd_may_lose_its_connection_at_any_moment(kind, cha
     assert step > 30
 
 
+def test_a_search_at_an_old_etcd_waits_for_the_events_that_a_report_has_overtaken():
+    class Lagging(OldEtcd):
+        """Applies the changes just before its report."""
+
+        def reports(self):
+            if not self._changes:
+                self._changes, self._behind[1] = CHANGES, 1
+            return True
+
+    assert Lagging(pause_s=1.0, changes=[]).search() == CHANGES
+
+
 @pytest.mark.parametrize("denies_status", [False, True])
 def test_a_newer_server_gets_no_watch_to_refuse(denies_status):
     """It would count and log the refusal."""
