@@ -23,6 +23,7 @@ from typing import TYPE_CHECKING, Final
 from pykvd.client import errors
 from pykvd.client.core import methods
 from pykvd.client.core.failures import needs_login
+from pykvd.client.core.markers import Markers
 from pykvd.client.core.retry import translate
 from pykvd.client.core.steps import REQUIRE_LEADER, Await, Detach, Open, Pause, Receive
 from pykvd.client.core.watch_doubts import Doubts
@@ -65,8 +66,17 @@ class Watches:
     here does so under the lock, which no thread holds while it waits.
     """
 
-    def __init__(self, engine: Engine, signal: Callable[[], Signal]) -> None:
-        """`signal` creates the event that a sleeping caller waits for."""
+    def __init__(
+        self,
+        engine: Engine,
+        signal: Callable[[], Signal],
+        *,
+        marked: rpc.WatchCreateRequest | None = None,
+    ) -> None:
+        """`signal` creates the event that a sleeping caller waits for.
+
+        `marked` is the request of the only watch, if its progress reports need `Markers`.
+        """
         self.signal = signal
         self._engine = engine
         self.lock = threading.Lock()
@@ -84,6 +94,8 @@ class Watches:
         self._stream: Stream | AsyncStream | None = None
         self._progress_due = False
         """Whether to ask for progress when there is a stream."""
+        self._marked = marked
+        self._markers: Markers | None = None
         self._endpoint = ""
         self._metadata: Metadata = ()
         self._logged_in = False
@@ -181,10 +193,6 @@ class Watches:
             self._progress_due = bool(self._watchers)
             self._send_progress_request()
 
-    def excuse_silence(self) -> None:
-        """Wait anew for confirmations, because the server is known to be busy and not lost."""
-        self._silence = 0.0
-
     def shut(self) -> None:
         """End all waits with ClientClosed, now and later."""
         with self.lock:
@@ -232,8 +240,11 @@ class Watches:
 
     def _send_progress_request(self) -> None:
         if self._progress_due and self._stream is not None:
-            request = rpc.WatchRequest(progress_request=rpc.WatchProgressRequest())
-            self._stream.send(request.SerializeToString())
+            if self._markers:
+                self._markers.ask_progress()
+            else:
+                request = rpc.WatchRequest(progress_request=rpc.WatchProgressRequest())
+                self._stream.send(request.SerializeToString())
             self._progress_due = False
 
     def _detach(self, watcher: AnyWatcher) -> None:
@@ -306,6 +317,8 @@ class Watches:
             raise
         with self.lock:
             self._stream = stream
+            if self._marked is not None:
+                self._markers = Markers(self._marked, stream.send)
             for one in self._watchers:
                 self._create(stream, one)
             self._send_progress_request()
@@ -358,7 +371,9 @@ class Watches:
             response = decode(rpc.WatchResponse, data)
             with self.lock:
                 if self._stream is stream:
-                    self._dispatch(response, len(data))
+                    passed = self._markers.receive(response) if self._markers else response
+                    if passed is not None:
+                        self._dispatch(passed, len(data))
         except CallError:
             raise
         except BaseException:  # from a signal handler; the next stream repeats the lost message

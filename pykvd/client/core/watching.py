@@ -275,13 +275,18 @@ class Watcher(BaseWatcher[Event]):
     """A watch whose consumer gets its events."""
 
     def __init__(
-        self, engine: Engine, request: rpc.WatchCreateRequest, patience: Duration | None
+        self,
+        engine: Engine,
+        request: rpc.WatchCreateRequest,
+        patience: Duration | None,
+        *,
+        fragments: bool = True,
     ) -> None:
         self.keys = repr(request.key) + (f" up to {request.range_end!r}" * bool(request.range_end))
         self._namespace = engine.namespace
         if self._namespace:
             self._namespace.enter_range(request)
-        super().__init__(engine, Progress(request), patience)
+        super().__init__(engine, Progress(request, fragments=fragments), patience)
 
     def read(self, response: rpc.WatchResponse) -> list[Event]:
         """The events that are new."""

@@ -184,6 +184,16 @@ def test_history_and_undo_at_an_etcd_that_needs_seconds_to_read_its_history():
             assert db.undo(key, prefix=True).revision == made[-1]
 
 
+@pytest.mark.long
+@pytest.mark.etcd
+def test_etcd_gives_the_history_of_a_large_deletion():
+    """Asked for fragments, etcd takes many minutes."""
+    with running(ETCD) as server, Client(server.endpoint, timeout=120) as db:
+        db.put_many({f"app/{number}": "" for number in range(150_000)})
+        db.delete("app/", prefix=True)
+        assert len(db.undo("app/", prefix=True, dry_run=True).changes) == 150_000
+
+
 def test_the_past_is_read_beside_a_watch_of_the_future(db):
     """A server reports no progress on a stream that has such a watch."""
     db.put("k", "v")

@@ -9,10 +9,11 @@ from pykvd.client.core import methods
 from pykvd.client.core.engine import Engine
 from pykvd.client.core.pool import Pool
 from pykvd.client.core.steps import Open, Send
-from pykvd.client.errors import DeadlineExceeded, PermissionDenied
+from pykvd.client.errors import Compacted, DeadlineExceeded, PermissionDenied
 from pykvd.client.services.replaying import Replay
 from pykvd.client.transport import CallError
 from pykvd.common.status import Code
+from pykvd.common.version import API_VERSION
 from pykvd.pb import kv_pb2 as kvpb
 from pykvd.pb import rpc_pb2 as rpc
 from tests.unit.client.plans import Clock, play
@@ -29,12 +30,12 @@ class Server:
     a batch at its end. While it reads, it creates no watch.
     """
 
-    version = "3.7.5"
+    version, size = "3.7.5", 0
 
     def __init__(self, reading_s=0.0, pause_s=0.1, changes=CHANGES):
         self.clock = Clock()
         self._reading_s, self._pause_s, self._changes = reading_s, pause_s, changes
-        self.streams, self.starts = 0, []
+        self.streams, self.creates = 0, []
         self.answers = True
         self.breaks_at = math.inf
 
@@ -75,7 +76,7 @@ class Server:
         return rpc.RangeResponse(header=HEADER).SerializeToString()
 
     def status(self):
-        return rpc.StatusResponse(version=self.version).SerializeToString()
+        return rpc.StatusResponse(version=self.version, dbSizeInUse=self.size).SerializeToString()
 
     def send(self, data, last=False):
         self._requests.append(rpc.WatchRequest.FromString(data))
@@ -85,14 +86,18 @@ class Server:
 
     def _handle(self, request):
         if request.HasField("create_request"):
-            self.starts.append(request.create_request.start_revision)
-            self.create(len(self.starts), self.starts[-1])
+            self.creates.append(create := request.create_request)
+            self.create(create.watch_id, create.start_revision)
         elif request.HasField("progress_request") and self.reports():
             self._due.append(PROGRESS)
 
     def create(self, watch_id, start):
         self._behind[watch_id] = start
         self._due.append(rpc.WatchResponse(header=HEADER, watch_id=watch_id, created=True))
+
+    def refuse(self, reason):
+        refusal = rpc.WatchResponse(watch_id=-1, created=True, canceled=True, cancel_reason=reason)
+        self._due.append(refusal)
 
     def reports(self):
         return not (self._behind or self._reading)
@@ -110,7 +115,9 @@ class Server:
         for watch_id, start in self._reading.items():
             for revision in [each for each in self._changes if each >= start][:1]:
                 event = kvpb.Event(kv=kvpb.KeyValue(key=b"k", mod_revision=revision))
-                self._due.append(rpc.WatchResponse(watch_id=watch_id, events=[event]))
+                self._due.append(
+                    rpc.WatchResponse(header=HEADER, watch_id=watch_id, events=[event])
+                )
                 if revision < self._changes[-1]:
                     self._behind[watch_id] = revision + 1
         self._reading = None
@@ -170,7 +177,7 @@ def test_a_search_at_an_old_etcd_waits_for_the_events_that_a_report_has_overtake
 
         def reports(self):
             if not self._changes:
-                self._changes, self._behind[1] = CHANGES, 1
+                self._changes, self._behind[0] = CHANGES, 1
             return True
 
     assert Lagging(pause_s=1.0, changes=[]).search() == CHANGES
@@ -182,15 +189,47 @@ def test_a_newer_server_gets_no_watch_to_refuse(denies_status):
     server = Server()
     if denies_status:
         server.status = lambda: CallError(Code.PERMISSION_DENIED, PermissionDenied.text)
-    assert (server.search(), server.starts) == (CHANGES, [1])
+    assert (server.search(), len(server.creates)) == (CHANGES, 1)
 
 
-def test_a_search_at_an_old_etcd_does_not_take_a_lost_permission_for_its_end():
+def test_a_search_at_the_latest_release_of_an_old_line():
+    class Refusing(Server):
+        version = "3.5.33"
+
+        def create(self, watch_id, start):
+            if start >= 0:
+                return super().create(watch_id, start)
+            return self.refuse(Compacted.text)
+
+    assert Refusing(reading_s=2.0).search() == CHANGES
+
+
+def test_a_repeated_cancellation_is_no_new_round():
+    class Repeating(OldEtcd):
+        def _begin_round(self):
+            super()._begin_round()
+            self._due += [each for each in self._due if each.canceled] * 4
+
+    assert Repeating(reading_s=2.0).search() == CHANGES
+
+
+@pytest.mark.parametrize(
+    ("version", "size", "fragments"),
+    [(API_VERSION, 0, True), ("3.7.5", 10**8, False), ("3.7.5", 10**9, True)],
+)
+def test_only_a_small_etcd_is_spared_cutting_its_batches(version, size, fragments):
+    server = Server()
+    server.version, server.size = version, size
+    assert (server.search(), server.creates[0].fragment) == (CHANGES, fragments)
+
+
+@pytest.mark.parametrize("permitted_watches", [0, 1, 2])
+def test_a_search_at_an_old_etcd_does_not_take_a_lost_permission_for_its_end(permitted_watches):
     class Revoking(OldEtcd):
         def create(self, watch_id, start):
-            super().create(watch_id, start)
-            if len(self.starts) > 1:
-                self._due[-1].canceled, self._due[-1].cancel_reason = True, PermissionDenied.text
+            if len(self.creates) <= permitted_watches:
+                return super().create(watch_id, start)
+            return self.refuse(PermissionDenied.text)
 
     with pytest.raises(PermissionDenied):
         Revoking(pause_s=3.0).search()

@@ -1,0 +1,101 @@
+"""Progress reports that can be trusted, from an etcd whose own cannot. Pure.
+
+Asked while a watch is still behind, etcd before 3.4.25 and 3.5.8 reports progress all the same,
+and its report can overtake events. From there up to 3.4.30 and 3.5.12 it may never report again.
+
+etcd serves the watches that are behind in rounds, and cancels compacted ones as a round begins. A
+*marker* is a watch that always counts as compacted. Of two markers in turn, the second is cancelled
+after all events of the first one's round. So two markers precede the question, and two the answer.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from pykvd.client.transport import CallError
+from pykvd.common.etcd.errors import Failure
+from pykvd.common.status import Code
+from pykvd.pb import rpc_pb2 as rpc
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+BEFORE_ANY_REVISION: Final = -2
+"""Not -1, for which etcd drops the events of other watches."""
+_ROUNDS: Final = 2
+_ALL_WATCHES: Final = -1
+
+
+def needs_markers(version: str) -> bool:
+    """Whether a cluster may have such members, by the version in the status of one member."""
+    return version.startswith(("3.4.", "3.5."))
+
+
+class Markers:
+    """Those of one stream with one other watch, which has the id 0."""
+
+    def __init__(self, watch: rpc.WatchCreateRequest, send: Callable[[bytes], None]) -> None:
+        """`send` writes to that stream."""
+        self._send = send
+        self._marker = rpc.WatchCreateRequest(
+            key=watch.key, range_end=watch.range_end, start_revision=BEFORE_ANY_REVISION
+        )
+        self._is_pending = False
+        """Whether a marker is at the server."""
+        self._rounds = _ROUNDS
+        """The markers still to be cancelled before the watch is known to have caught up."""
+        self._report: rpc.WatchResponse | None = None
+        """The report that waits for them."""
+
+    def ask_progress(self) -> None:
+        """Request a report, or the marker that must come first."""
+        if not self._rounds:
+            self._request(rpc.WatchRequest(progress_request={}))
+        elif not self._is_pending:
+            self._is_pending = True
+            self._marker.watch_id += 1
+            self._request(rpc.WatchRequest(create_request=self._marker))
+
+    def receive(self, response: rpc.WatchResponse) -> rpc.WatchResponse | None:
+        """Take a message of the stream; returns the message to act on, if there is one.
+
+        Raises:
+            CallError: a marker was refused, as for an expired token; a new stream tells why.
+
+        """
+        if response.watch_id == 0:
+            events = response.events
+            if events and events[-1].kv.mod_revision < response.header.revision:
+                self._rounds = _ROUNDS  # another batch of the past may follow
+            return response
+        if response.created and response.canceled:
+            if not self._is_pending:
+                return response  # the watch itself is refused
+            # The latest releases, whose reports are sound, refuse a marker at once.
+            if not response.cancel_reason.endswith(Failure.COMPACTED.text):
+                raise CallError(Code.UNAVAILABLE, response.cancel_reason)
+            return self._marker_ended()
+        if response.watch_id == _ALL_WATCHES:
+            self._report, self._rounds = response, _ROUNDS
+            self.ask_progress()
+        elif response.compact_revision and self._is_pending_marker(response.watch_id):
+            # Or it would count as a watch that is behind.
+            self._request(rpc.WatchRequest(cancel_request={"watch_id": response.watch_id}))
+            return self._marker_ended()
+        return None
+
+    def _is_pending_marker(self, watch_id: int) -> bool:
+        """With hundreds of watches behind, etcd repeats a cancellation."""
+        return self._is_pending and watch_id == self._marker.watch_id
+
+    def _marker_ended(self) -> rpc.WatchResponse | None:
+        self._is_pending = False
+        self._rounds -= 1
+        if self._rounds or self._report is None:
+            self.ask_progress()
+            return None
+        report, self._report = self._report, None
+        return report
+
+    def _request(self, request: rpc.WatchRequest) -> None:
+        self._send(request.SerializeToString())
