@@ -15,6 +15,7 @@ import asyncio
 from typing import TYPE_CHECKING, Final, Protocol
 
 from pykvd.api.v3.guard import REQUIRE_LEADER
+from pykvd.client.core.markers import Markers
 from pykvd.common.etcd.errors import Code, Failure, RpcError
 from pykvd.common.etcd.methods import RANGE, WATCH
 from pykvd.common.tasks import Tasks, shield
@@ -141,6 +142,8 @@ class Feed:
         self._overlap = 1
         self._stream: AsyncStream | None = None
         self._fragments: list[rpc.WatchResponse] = []
+        #: Those of the present stream, if the members need them.
+        self._markers: Markers | None = None
         self._progress: asyncio.Future[rpc.ResponseHeader | None] | None = None
         self._adopt([subscriber])
         feeds.running.add(self)
@@ -170,8 +173,19 @@ class Feed:
         if self._progress is None:
             self._progress = asyncio.get_running_loop().create_future()
         if self._stream:
-            self._stream.send(_ASK_PROGRESS)
+            self._feeds.tasks.start(self._ask(self._stream, next(iter(self._subscribers))))
         return self._progress
+
+    async def _ask(self, stream: AsyncStream, subscriber: Subscriber) -> None:
+        is_marked = await self._feeds.upstream.needs_markers(subscriber.metadata)
+        if is_marked is None or stream is not self._stream:
+            return
+        if is_marked:
+            watch = rpc.WatchCreateRequest.FromString(subscriber.selector)
+            self._markers = self._markers or Markers(watch, stream.send)
+            self._markers.ask_progress()
+        else:
+            stream.send(_ASK_PROGRESS)
 
     async def report_progress(self) -> None:
         """Get a progress notification for the subscribers, if they have asked for such."""
@@ -196,7 +210,7 @@ class Feed:
             del self._feeds.shared[self._key]
         if self._stream:
             self._stream.close()
-        self._stream = None
+        self._stream = self._markers = None
         self._fragments = []
         self._answer_progress(None)
 
@@ -231,7 +245,10 @@ class Feed:
         known = self._feeds.revision
         stream.send(rpc.WatchRequest(create_request=create).SerializeToString())
         while self._subscribers and (message := await stream.receive()) is not None:
-            response = rpc.WatchResponse.FromString(message)
+            received = rpc.WatchResponse.FromString(message)
+            response = self._markers.receive(received) if self._markers else received
+            if response is None:
+                continue
             if response.created:
                 if not response.canceled:
                     await self._check_revision(subscriber, response.header, create.key, known)
