@@ -37,6 +37,10 @@ VERSION_TIMEOUT: Final = 5.0
 #: Metadata of a connection, which are not forwarded.
 _OWN: Final = frozenset({"te", "content-type", "user-agent", "host", GATEWAY})
 
+#: The codes for a caller without the right, without a valid token, and without a name.
+_NOT_PERMITTED: Final = frozenset(
+    {Code.PERMISSION_DENIED, Code.UNAUTHENTICATED, Code.INVALID_ARGUMENT}
+)
 #: The texts of the API's errors begin with this; those of connections do not.
 _FROM_MEMBER: Final = "etcdserver: "
 
@@ -132,7 +136,7 @@ class Upstream:
                 status = await self.unary(STATUS.path, b"", until, metadata)
                 self._version = rpc.StatusResponse.FromString(status).version
             except RpcError as error:
-                if error.code in {Code.UNAVAILABLE, Code.DEADLINE_EXCEEDED, Code.CANCELLED}:
+                if error.code not in _NOT_PERMITTED:
                     return None
                 self._version = ""  # no release that needs markers refuses its status
         return markers.needs_markers(self._version)

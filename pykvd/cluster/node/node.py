@@ -101,7 +101,6 @@ class Node:
         self._storage = storage
         self._on_failure = on_failure
         self._on_removed = on_removed
-        #: Whether this member knows that it was removed.
         member_id, backend = storage.identity.member_id, storage.backend
         self.store = store = storage.store
         self.clock = ClusterClock(machine.time_ns, machine.elapsed_ns)
