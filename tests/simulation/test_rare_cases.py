@@ -250,3 +250,12 @@ def test_a_scan_of_the_history_may_outlast_the_quiet_time() -> None:
     with Script(size=1, page=3, step_seconds=0.05, pauses=0.5, quiet_seconds=1.0) as script:
         begin_silent_scan(script)
     assert script.world.scheduler.now > script.world.end + REST_SECONDS
+
+
+def test_applying_a_burst_of_writes_may_outlast_the_quiet_time() -> None:
+    """Seed 31000127."""
+    with Script(size=1, step_seconds=0.05, pauses=1.0, quiet_seconds=1.0) as script:
+        for _ in range(300):
+            put = rpc.PutRequest(key=b"k", value=b"%d" % script.number)
+            script.ask(script.leader, Method.PUT, put)
+    assert script.world.scheduler.now > script.world.end + REST_SECONDS

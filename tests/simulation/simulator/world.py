@@ -236,13 +236,27 @@ class World:
             self.operator.start_missing(asked)
         self.scheduler.run(end)
         # Leases go on being recorded, and ending: what was begun just now may yet be done.
-        reached = self._scan_positions()
+        commit = self.checks.raft.commit
+        reached, revisions = self._scan_positions(), self._revisions_before(commit)
         while not self._at_rest() and self.scheduler.now < end + REST_SECONDS:
             self.scheduler.run(self.scheduler.now + REST_SECONDS / 100)
             # With slow steps a scan of the history takes longer; only one that advances may.
             if (new := self._scan_positions() - reached) and self.checks.at_rest():
                 reached |= new
                 end = self.scheduler.now
+            # So does a burst of writes that was committed in time.
+            if new := self._revisions_before(commit) - revisions:
+                revisions |= new
+                end = self.scheduler.now
+
+    def _revisions_before(self, index: int) -> set[tuple[int, int]]:
+        """Each member that has not applied that index yet, and the revision of its store."""
+        nodes = {each.id: each.node for each in self.members.values() if each.serving}
+        return {
+            (id_, node.store.revision)
+            for id_, node in nodes.items()
+            if node.committer.index < index
+        }
 
     def _scan_positions(self) -> set[tuple[int, int]]:
         """The member and the next revision of each watcher that reads history."""
