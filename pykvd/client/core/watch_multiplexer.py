@@ -193,6 +193,11 @@ class Watches:
             self._progress_due = bool(self._watchers)
             self._send_progress_request()
 
+    def reopen(self) -> None:
+        """Resume all watches on a new stream; only while no caller waits."""
+        with self.lock:
+            self._drop()
+
     def shut(self) -> None:
         """End all waits with ClientClosed, now and later."""
         with self.lock:

@@ -47,7 +47,7 @@ class Progress:
     def __init__(self, request: rpc.WatchCreateRequest, *, fragments: bool = True) -> None:
         """`fragments` lets the server cut large batches into several messages."""
         self.request = request
-        self._fragments = fragments
+        self.fragments = fragments
         self._held: list[kv_pb2.Event] = []
         """The events of the revision that a fragment may have cut."""
         self.next_revision = request.start_revision
@@ -81,7 +81,7 @@ class Progress:
         create.CopyFrom(self.request)
         create.start_revision = self.start_revision
         create.progress_notify = True
-        create.fragment = self._fragments
+        create.fragment = self.fragments
         return create
 
     def receive(self, response: rpc.WatchResponse) -> list[kv_pb2.Event]:
@@ -275,18 +275,13 @@ class Watcher(BaseWatcher[Event]):
     """A watch whose consumer gets its events."""
 
     def __init__(
-        self,
-        engine: Engine,
-        request: rpc.WatchCreateRequest,
-        patience: Duration | None,
-        *,
-        fragments: bool = True,
+        self, engine: Engine, request: rpc.WatchCreateRequest, patience: Duration | None
     ) -> None:
         self.keys = repr(request.key) + (f" up to {request.range_end!r}" * bool(request.range_end))
         self._namespace = engine.namespace
         if self._namespace:
             self._namespace.enter_range(request)
-        super().__init__(engine, Progress(request, fragments=fragments), patience)
+        super().__init__(engine, Progress(request), patience)
 
     def read(self, response: rpc.WatchResponse) -> list[Event]:
         """The events that are new."""

@@ -32,8 +32,11 @@ CHECK_S: Final = 1.0
 """Seconds between checks that the server still answers, while it searches in silence."""
 LONGEST_SILENCE_S: Final = 600.0
 """No server searches that long; a proxy that drops requests for progress is silent for ever."""
-UNFRAGMENTED_BYTES: Final = 256 << 20
-"""The largest store of etcd that may send its batches whole: it cuts them in quadratic time."""
+CUTTING_CHECKS: Final = 5
+"""Checks without a message after which etcd is asked for whole batches. Fragments bound our memory,
+but etcd's time to cut one grows with the square of its events."""
+WHOLE_BATCH_BYTES: Final = 256 << 20
+"""The largest store that is asked for them; a batch can be as large as the store."""
 VALUE_BYTES: Final = 32
 """Enough of a value's end to recognize that of a lock."""
 
@@ -85,11 +88,11 @@ class Replay:
         try:
             status = yield from calls.status(self._engine, None, self._timeout)
         except errors.PermissionDenied:  # no release that needs markers refuses that
-            return _Search(self._engine, create, marked=False, fragments=True)
-        is_pykvd = status.version == API_VERSION
-        fragments = is_pykvd or status.db_size_in_use > UNFRAGMENTED_BYTES
+            return _Search(self._engine, create, marked=False, may_be_whole=False)
+        is_etcd = status.version != API_VERSION
+        may_be_whole = is_etcd and status.db_size_in_use <= WHOLE_BATCH_BYTES
         marked = needs_markers(status.version)
-        return _Search(self._engine, create, marked=marked, fragments=fragments)
+        return _Search(self._engine, create, marked=marked, may_be_whole=may_be_whole)
 
     def _next(self, search: _Search, done: int, total: int) -> Plan[list[Event]]:
         """The next whole revisions; none if the watch has caught up."""
@@ -112,6 +115,7 @@ class Replay:
                 probe = rpc.RangeRequest(key=self._keys.key, count_only=True)
                 yield from calls.range_(self._engine, probe, self._timeout)
                 checked = clock()
+                search.note_check()
             search.ask_progress()
 
 
@@ -119,18 +123,28 @@ class _Search(Watcher):
     """A watch that can be asked whether it has caught up."""
 
     def __init__(
-        self, engine: Engine, request: rpc.WatchCreateRequest, *, marked: bool, fragments: bool
+        self, engine: Engine, request: rpc.WatchCreateRequest, *, marked: bool, may_be_whole: bool
     ) -> None:
-        super().__init__(engine, request, None, fragments=fragments)
+        super().__init__(engine, request, None)
         # Its own stream: a watch of a future revision on the shared one would stop the reports.
         self._watches = Watches(engine, engine.watches.signal, marked=request if marked else None)
         self.reported = 0
         """The revision of the last progress report."""
+        self._may_be_whole = may_be_whole
+        self._silent_checks = 0
+
+    def note_check(self) -> None:
+        """Record that the server answers other requests; see `CUTTING_CHECKS`."""
+        self._silent_checks += 1
+        if self._may_be_whole and self._silent_checks >= CUTTING_CHECKS:
+            self._may_be_whole = self._progress.fragments = False
+            self._watches.reopen()
 
     def ask_progress(self) -> None:
         self._watches.ask_progress()
 
     def read(self, response: rpc.WatchResponse) -> list[Event]:
+        self._silent_checks = 0
         if not (response.events or response.created):
             self.reported = response.header.revision
         # Copies, because a message keeps the memory of its values as long as any part of it lives.

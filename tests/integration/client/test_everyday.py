@@ -186,12 +186,13 @@ def test_history_and_undo_at_an_etcd_that_needs_seconds_to_read_its_history():
 
 @pytest.mark.long
 @pytest.mark.etcd
-def test_etcd_gives_the_history_of_a_large_deletion():
-    """Asked for fragments, etcd takes many minutes."""
+def test_etcd_gives_the_history_of_a_large_deletion(monkeypatch):
+    """In fragments, etcd is silent for minutes."""
+    monkeypatch.setattr("pykvd.client.services.replaying.LONGEST_SILENCE_S", 60)
     with running(ETCD) as server, Client(server.endpoint, timeout=120) as db:
         db.put_many({f"app/{number}": "" for number in range(150_000)})
         db.delete("app/", prefix=True)
-        assert len(db.undo("app/", prefix=True, dry_run=True).changes) == 150_000
+        assert db.history("app/", prefix=True)[-1].deleted == 150_000
 
 
 def test_the_past_is_read_beside_a_watch_of_the_future(db):

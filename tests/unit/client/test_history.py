@@ -30,7 +30,7 @@ class Server:
     a batch at its end. While it reads, it creates no watch.
     """
 
-    version, size = "3.7.5", 0
+    version, size = "3.7.5", 10**9
 
     def __init__(self, reading_s=0.0, pause_s=0.1, changes=CHANGES):
         self.clock = Clock()
@@ -214,13 +214,19 @@ def test_a_repeated_cancellation_is_no_new_round():
 
 
 @pytest.mark.parametrize(
-    ("version", "size", "fragments"),
-    [(API_VERSION, 0, True), ("3.7.5", 10**8, False), ("3.7.5", 10**9, True)],
+    ("version", "size", "silence_s", "fragments"),
+    [
+        ("3.7.5", 10**8, 20.0, [True, False]),
+        ("3.7.5", 10**8, 4.0, [True]),
+        ("3.7.5", 10**9, 20.0, [True]),
+        (API_VERSION, 10**8, 20.0, [True]),
+    ],
 )
-def test_only_a_small_etcd_is_spared_cutting_its_batches(version, size, fragments):
-    server = Server()
+def test_only_a_small_and_silent_etcd_is_spared_fragments(version, size, silence_s, fragments):
+    server = Server(reading_s=silence_s)
     server.version, server.size = version, size
-    assert (server.search(), server.creates[0].fragment) == (CHANGES, fragments)
+    assert server.search() == CHANGES
+    assert [create.fragment for create in server.creates] == fragments
 
 
 @pytest.mark.parametrize("permitted_watches", [0, 1, 2])
