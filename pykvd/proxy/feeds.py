@@ -15,9 +15,10 @@ import asyncio
 from typing import TYPE_CHECKING, Final, Protocol
 
 from pykvd.api.v3.guard import REQUIRE_LEADER
-from pykvd.client.core.markers import Markers
+from pykvd.client.core.markers import Markers, needs_markers
+from pykvd.common import clocks
 from pykvd.common.etcd.errors import Code, Failure, RpcError
-from pykvd.common.etcd.methods import RANGE, WATCH
+from pykvd.common.etcd.methods import RANGE, STATUS, WATCH
 from pykvd.common.tasks import Tasks, shield
 from pykvd.net.transport.grpc import frame_message
 from pykvd.pb import rpc_pb2 as rpc
@@ -34,6 +35,10 @@ if TYPE_CHECKING:
 RETRY_AFTER: Final = 0.5
 #: Seconds that a stop waits for the members' progress.
 LAST_PROGRESS_S: Final = 2.0
+#: Seconds for a member to tell its version.
+VERSION_TIMEOUT: Final = 5.0
+#: For a caller without the right, without a valid token, and without a name.
+_REFUSED: Final = frozenset({Code.PERMISSION_DENIED, Code.UNAUTHENTICATED, Code.INVALID_ARGUMENT})
 _LOST: Final = frozenset({Code.UNAVAILABLE, Code.CANCELLED, Code.INTERNAL, Code.UNKNOWN})
 _ASK_PROGRESS: Final = rpc.WatchRequest(progress_request={}).SerializeToString()
 
@@ -116,6 +121,19 @@ class Feeds:
         #: Feeds that have caught up and can be shared, by request, credentials and member.
         self.shared: dict[object, Feed] = {}
         self.tasks = Tasks()
+        self._version: str | None = None
+
+    async def version(self, metadata: Metadata) -> str | None:
+        """The members' version: empty if they refuse to tell it, None if none answers."""
+        if self._version is None:
+            until = clocks.monotonic() + VERSION_TIMEOUT
+            try:
+                status = await self.upstream.unary(STATUS.path, b"", until, metadata)
+                self._version = rpc.StatusResponse.FromString(status).version
+            except RpcError as error:
+                if error.code in _REFUSED:  # no release that needs markers does that
+                    self._version = ""
+        return self._version
 
     async def report_progress(self) -> None:
         """Before a stop, so that quiet watches do not resume at a compacted revision."""
@@ -177,10 +195,10 @@ class Feed:
         return self._progress
 
     async def _ask(self, stream: AsyncStream, subscriber: Subscriber) -> None:
-        is_marked = await self._feeds.upstream.needs_markers(subscriber.metadata)
-        if is_marked is None or stream is not self._stream:
+        version = await self._feeds.version(subscriber.metadata)
+        if version is None or stream is not self._stream:
             return
-        if is_marked:
+        if needs_markers(version):
             watch = rpc.WatchCreateRequest.FromString(subscriber.selector)
             self._markers = self._markers or Markers(watch, stream.send)
             self._markers.ask_progress()

@@ -7,19 +7,18 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Final, cast
 
 from pykvd.api.v3.access import GATEWAY
-from pykvd.client.core import health, markers, retry
+from pykvd.client.core import health, retry
 from pykvd.client.core.pool import Pool
 from pykvd.client.inputs.settings import locate
 from pykvd.client.transport import CallError, Metadata
 from pykvd.client.wire.asynchronous import AsyncioTransport
 from pykvd.client.wire.endpoint import clean
 from pykvd.common import clocks
-from pykvd.common.etcd.methods import REPEATABLE, STATUS
+from pykvd.common.etcd.methods import REPEATABLE
 from pykvd.common.logs import get_logger
 from pykvd.common.status import Code, RpcError
 from pykvd.common.tasks import Tasks
 from pykvd.net.transport.client_connection import DEFAULT_LIMITS
-from pykvd.pb import rpc_pb2 as rpc
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
@@ -32,15 +31,9 @@ if TYPE_CHECKING:
 
 #: The timeout, in seconds, of calls without a deadline.
 LONGEST_CALL: Final = 3600.0
-#: Seconds for a member to tell its version.
-VERSION_TIMEOUT: Final = 5.0
 #: Metadata of a connection, which are not forwarded.
 _OWN: Final = frozenset({"te", "content-type", "user-agent", "host", GATEWAY})
 
-#: The codes for a caller without the right, without a valid token, and without a name.
-_NOT_PERMITTED: Final = frozenset(
-    {Code.PERMISSION_DENIED, Code.UNAUTHENTICATED, Code.INVALID_ARGUMENT}
-)
 #: The texts of the API's errors begin with this; those of connections do not.
 _FROM_MEMBER: Final = "etcdserver: "
 
@@ -65,7 +58,6 @@ class Upstream:
         self._transports = {text: self._transport(text) for text in endpoints}
         self._pool = Pool(self._transports)
         self._probes = Tasks()
-        self._version: str | None = None
 
     def __repr__(self) -> str:
         return f"<Upstream {','.join(map(clean, self._transports))}>"
@@ -127,19 +119,6 @@ class Upstream:
                 self._pool.failed(endpoint, clocks.monotonic())
                 failure = error.message
         raise unreachable(failure)
-
-    async def needs_markers(self, metadata: Metadata) -> bool | None:
-        """Whether the members' progress reports need `Markers`; None if no member answers."""
-        if self._version is None:
-            until = clocks.monotonic() + VERSION_TIMEOUT
-            try:
-                status = await self.unary(STATUS.path, b"", until, metadata)
-                self._version = rpc.StatusResponse.FromString(status).version
-            except RpcError as error:
-                if error.code not in _NOT_PERMITTED:
-                    return None
-                self._version = ""  # no release that needs markers refuses its status
-        return markers.needs_markers(self._version)
 
     def _pick(self, metadata: Metadata) -> str:
         """The next member; one that has failed gets calls again when a probe has succeeded."""

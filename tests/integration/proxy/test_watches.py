@@ -11,7 +11,7 @@ import grpc
 import pytest
 
 from pykvd.pb import rpc_pb2 as rpc
-from tests.harness import PYKVD, Client, WatchStream, methods, wait_until
+from tests.harness import PYKVD, Client, Failure, WatchStream, methods, wait_until
 from tests.harness.ways import Entrance, Way, entrance
 from tests.integration.auth.accounts import (
     ANN,
@@ -102,6 +102,23 @@ def test_progress_goes_on_after_another_watch_is_revoked(scene: Scene) -> None:
     revoke = rpc.AuthRoleRevokePermissionRequest(role="app", key=SHARED)
     scene.member.call(methods.ROLE_REVOKE, revoke, as_root(scene.member))
     stream.wait(lambda: stream.canceled(1), "the end of the watch")
+    stream.ask_progress()
+    stream.wait(stream.progress, "the answer")
+
+
+def test_progress_goes_on_when_the_token_has_expired(scene: Scene) -> None:
+    """The member then refuses to tell the proxy its version."""
+    scene.server.stop()
+    scene.server.flags += ("--auth-token-ttl=3",)
+    scene.server.start()
+    scene.reconnect()
+    enable_auth(scene.member)
+    stream = scene.watch(ann := as_ann(scene.member))
+
+    def has_expired() -> bool:
+        return isinstance(scene.member.attempt(methods.STATUS, rpc.StatusRequest(), ann), Failure)
+
+    wait_until(has_expired, "the token's end", pause=5)  # each use renews it
     stream.ask_progress()
     stream.wait(stream.progress, "the answer")
 
