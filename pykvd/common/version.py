@@ -1,6 +1,6 @@
 """The project's own version and the level of the etcd API it serves."""
 
-VERSION = "0.11.1"
+VERSION = "0.12.0"
 
 #: Reported by Maintenance.Status, for clients that check the version of etcd.
 API_VERSION = "3.6.14"

@@ -17,6 +17,7 @@ ADDED_NONE = {
     "0.9.0": {"route"},
     "0.10.0": {"route"},
     "0.11.0": {"name", "flag", "route"},
+    "0.11.1": {"name", "parameter", "default", "flag", "route"},
 }
 
 
