@@ -15,7 +15,7 @@ import asyncio
 from typing import TYPE_CHECKING, Final, Protocol
 
 from pykvd.api.v3.guard import REQUIRE_LEADER
-from pykvd.client.core.markers import Markers, needs_markers
+from pykvd.client.core.markers import PROGRESS_REQUEST, MarkerRefusedError, Markers, needs_markers
 from pykvd.common import clocks
 from pykvd.common.etcd.errors import Code, Failure, RpcError
 from pykvd.common.etcd.methods import RANGE, STATUS, WATCH
@@ -40,7 +40,6 @@ VERSION_TIMEOUT: Final = 5.0
 #: For a caller without the right, without a valid token, and without a name.
 _REFUSED: Final = frozenset({Code.PERMISSION_DENIED, Code.UNAUTHENTICATED, Code.INVALID_ARGUMENT})
 _LOST: Final = frozenset({Code.UNAVAILABLE, Code.CANCELLED, Code.INTERNAL, Code.UNKNOWN})
-_ASK_PROGRESS: Final = rpc.WatchRequest(progress_request={}).SerializeToString()
 
 
 class Subscriber(Protocol):
@@ -121,19 +120,26 @@ class Feeds:
         #: Feeds that have caught up and can be shared, by request, credentials and member.
         self.shared: dict[object, Feed] = {}
         self.tasks = Tasks()
-        self._version: str | None = None
+        #: The members' version: empty if they refuse to tell it, None until one has responded.
+        self.version: str | None = None
+        self._fetching_version: asyncio.Task[None] | None = None
 
-    async def version(self, metadata: Metadata) -> str | None:
-        """The members' version: empty if they refuse to tell it, None if none answers."""
-        if self._version is None:
-            until = clocks.monotonic() + VERSION_TIMEOUT
-            try:
-                status = await self.upstream.unary(STATUS.path, b"", until, metadata)
-                self._version = rpc.StatusResponse.FromString(status).version
-            except RpcError as error:
-                if error.code in _REFUSED:  # no release that needs markers does that
-                    self._version = ""
-        return self._version
+    def fetch_version(self, metadata: Metadata) -> None:
+        """Ask a member for `version`, and then send the progress requests that wait for it."""
+        if self._fetching_version is None or self._fetching_version.done():
+            self._fetching_version = self.tasks.start(self._fetch_version(metadata))
+
+    async def _fetch_version(self, metadata: Metadata) -> None:
+        until = clocks.monotonic() + VERSION_TIMEOUT
+        try:
+            status = await self.upstream.unary(STATUS.path, b"", until, metadata)
+            self.version = rpc.StatusResponse.FromString(status).version
+        except RpcError as error:
+            if error.code not in _REFUSED:
+                return  # the next progress request tries again
+            self.version = ""  # no release that needs markers refuses
+        for feed in self.running:
+            feed.send_progress_request()
 
     async def report_progress(self) -> None:
         """Before a stop, so that quiet watches do not resume at a compacted revision."""
@@ -159,6 +165,8 @@ class Feed:
         self._key: object = None
         self._overlap = 1
         self._stream: AsyncStream | None = None
+        #: The watch's id on that stream, once the member has confirmed the watch.
+        self._watch_id: int | None = None
         self._fragments: list[rpc.WatchResponse] = []
         #: Those of the present stream, if the members need them.
         self._markers: Markers | None = None
@@ -190,20 +198,22 @@ class Feed:
         """
         if self._progress is None:
             self._progress = asyncio.get_running_loop().create_future()
-        if self._stream:
-            self._feeds.tasks.start(self._ask(self._stream, next(iter(self._subscribers))))
+        self.send_progress_request()
         return self._progress
 
-    async def _ask(self, stream: AsyncStream, subscriber: Subscriber) -> None:
-        version = await self._feeds.version(subscriber.metadata)
-        if version is None or stream is not self._stream:
+    def send_progress_request(self) -> None:
+        """Ask the member, if a report is wanted and the member has confirmed the watch."""
+        if self._progress is None or self._stream is None or self._watch_id is None:
             return
-        if needs_markers(version):
+        subscriber = next(iter(self._subscribers))
+        if self._feeds.version is None:
+            self._feeds.fetch_version(subscriber.metadata)
+        elif needs_markers(self._feeds.version):
             watch = rpc.WatchCreateRequest.FromString(subscriber.selector)
-            self._markers = self._markers or Markers(watch, stream.send)
+            self._markers = self._markers or Markers(watch, self._watch_id, self._stream.send)
             self._markers.ask_progress()
         else:
-            stream.send(_ASK_PROGRESS)
+            self._stream.send(PROGRESS_REQUEST)
 
     async def report_progress(self) -> None:
         """Get a progress notification for the subscribers, if they have asked for such."""
@@ -228,7 +238,7 @@ class Feed:
             del self._feeds.shared[self._key]
         if self._stream:
             self._stream.close()
-        self._stream = self._markers = None
+        self._stream = self._watch_id = self._markers = None
         self._fragments = []
         self._answer_progress(None)
 
@@ -263,14 +273,15 @@ class Feed:
         known = self._feeds.revision
         stream.send(rpc.WatchRequest(create_request=create).SerializeToString())
         while self._subscribers and (message := await stream.receive()) is not None:
-            received = rpc.WatchResponse.FromString(message)
-            response = self._markers.receive(received) if self._markers else received
+            response = self._without_markers(rpc.WatchResponse.FromString(message))
             if response is None:
                 continue
             if response.created:
                 if not response.canceled:
                     await self._check_revision(subscriber, response.header, create.key, known)
+                    self._watch_id = response.watch_id
                 self._confirm(subscriber, response)
+                self.send_progress_request()
             elif early and response.compact_revision == self.next:
                 self._overlap = 0
                 return
@@ -278,6 +289,19 @@ class Feed:
                 self._take(response)
             if self._subscribers:
                 self._merge()
+
+    def _without_markers(self, response: rpc.WatchResponse) -> rpc.WatchResponse | None:
+        """Let the markers see a response first; returns the response to act on, if there is one."""
+        if self._markers is None:
+            return response
+        try:
+            return self._markers.receive(response)
+        except MarkerRefusedError:
+            # The token has expired, so a new watch would be refused too, while this one still
+            # works. etcd's report cannot be checked now: report what was delivered.
+            response.header.revision = min(self.next - 1, self._revision)
+            self._answer_progress(response.header)
+            return None
 
     async def _check_revision(
         self, subscriber: Subscriber, header: rpc.ResponseHeader, key: bytes, known: int

@@ -22,6 +22,7 @@ if TYPE_CHECKING:
 
 BEFORE_ANY_REVISION: Final = -2
 """Not -1, for which etcd drops the events of other watches."""
+PROGRESS_REQUEST: Final = rpc.WatchRequest(progress_request={}).SerializeToString()
 _ROUNDS: Final = 2
 _ALL_WATCHES: Final = -1
 
@@ -31,14 +32,27 @@ def needs_markers(version: str) -> bool:
     return version.startswith(("3.4.", "3.5."))
 
 
-class Markers:
-    """Those of one stream with one other watch, which has the id 0."""
+class MarkerRefusedError(CallError):
+    """etcd has refused a marker, usually because the token of the stream has expired.
 
-    def __init__(self, watch: rpc.WatchCreateRequest, send: Callable[[bytes], None]) -> None:
-        """`send` writes to that stream."""
+    The watch itself goes on, because etcd checks a token only when a watch is created.
+    """
+
+
+class Markers:
+    """The markers of a stream that has one other watch, which the server has confirmed."""
+
+    def __init__(
+        self, watch: rpc.WatchCreateRequest, watch_id: int, send: Callable[[bytes], None]
+    ) -> None:
+        """`send` writes to that stream. The markers take the ids above `watch_id`."""
         self._send = send
+        self._watch_id = watch_id
         self._marker = rpc.WatchCreateRequest(
-            key=watch.key, range_end=watch.range_end, start_revision=BEFORE_ANY_REVISION
+            key=watch.key,
+            range_end=watch.range_end,
+            start_revision=BEFORE_ANY_REVISION,
+            watch_id=watch_id,
         )
         self._is_pending = False
         """Whether a marker is at the server."""
@@ -50,7 +64,7 @@ class Markers:
     def ask_progress(self) -> None:
         """Request a report, or the marker that must come first."""
         if not self._rounds:
-            self._request(rpc.WatchRequest(progress_request={}))
+            self._send(PROGRESS_REQUEST)
         elif not self._is_pending:
             self._is_pending = True
             self._marker.watch_id += 1
@@ -60,20 +74,20 @@ class Markers:
         """Take a message of the stream; returns the message to act on, if there is one.
 
         Raises:
-            CallError: a marker was refused, as for an expired token; a new stream tells why.
+            MarkerRefusedError: the request for progress gets no report; it may be made again.
 
         """
-        if response.watch_id == 0:
+        if response.watch_id == self._watch_id:
             events = response.events
             if events and events[-1].kv.mod_revision < response.header.revision:
                 self._rounds = _ROUNDS  # another batch of the past may follow
             return response
         if response.created and response.canceled:
-            if not self._is_pending:
-                return response  # the watch itself is refused
             # The latest releases, whose reports are sound, refuse a marker at once.
             if not response.cancel_reason.endswith(Failure.COMPACTED.text):
-                raise CallError(Code.UNAVAILABLE, response.cancel_reason)
+                self._is_pending = False
+                self._report = None
+                raise MarkerRefusedError(Code.UNAVAILABLE, response.cancel_reason)
             return self._marker_ended()
         if response.watch_id == _ALL_WATCHES:
             self._report, self._rounds = response, _ROUNDS

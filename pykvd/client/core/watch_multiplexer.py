@@ -23,7 +23,7 @@ from typing import TYPE_CHECKING, Final
 from pykvd.client import errors
 from pykvd.client.core import methods
 from pykvd.client.core.failures import needs_login
-from pykvd.client.core.markers import Markers
+from pykvd.client.core.markers import PROGRESS_REQUEST, Markers
 from pykvd.client.core.retry import translate
 from pykvd.client.core.steps import REQUIRE_LEADER, Await, Detach, Open, Pause, Receive
 from pykvd.client.core.watch_doubts import Doubts
@@ -244,12 +244,11 @@ class Watches:
         stream.send(rpc.WatchRequest(create_request=watcher.create()).SerializeToString())
 
     def _send_progress_request(self) -> None:
-        if self._progress_due and self._stream is not None:
+        if self._progress_due and self._stream is not None and not self._creating:
             if self._markers:
                 self._markers.ask_progress()
             else:
-                request = rpc.WatchRequest(progress_request=rpc.WatchProgressRequest())
-                self._stream.send(request.SerializeToString())
+                self._stream.send(PROGRESS_REQUEST)
             self._progress_due = False
 
     def _detach(self, watcher: AnyWatcher) -> None:
@@ -276,6 +275,7 @@ class Watches:
         if self._stream is not None:
             self._stream.close()
             self._stream = None
+        self._markers = None
         self._by_id.clear()
         self._creating.clear()
         self._silence = 0.0
@@ -322,11 +322,8 @@ class Watches:
             raise
         with self.lock:
             self._stream = stream
-            if self._marked is not None:
-                self._markers = Markers(self._marked, stream.send)
             for one in self._watchers:
                 self._create(stream, one)
-            self._send_progress_request()
             if not self._watchers:  # all closed meanwhile
                 self._drop()
 
@@ -397,6 +394,8 @@ class Watches:
             found = self._confirmed(response)
         if found is not None:  # else it is a late message for a cancelled watch
             self._deliver(found, response, size)
+        if response.created:
+            self._send_progress_request()
 
     def _deliver(self, found: AnyWatcher, response: rpc.WatchResponse, size: int) -> None:
         try:
@@ -429,6 +428,8 @@ class Watches:
         if not response.canceled:
             self._by_id[response.watch_id] = watcher
             watcher.watch_id = response.watch_id
+            if self._marked is not None and self._stream is not None:
+                self._markers = Markers(self._marked, watcher.watch_id, self._stream.send)
         return watcher
 
     def _broken(self, failure: CallError) -> None:

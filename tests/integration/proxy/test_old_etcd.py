@@ -2,8 +2,9 @@
 
 import pytest
 
+import pykvd
 from pykvd.pb import rpc_pb2 as rpc
-from tests.harness import ETCD, Client, WatchStream, methods, running
+from tests.harness import ETCD, Client, Failure, WatchStream, methods, running
 from tests.harness.ways import grpc_proxy
 
 pytestmark = pytest.mark.etcd
@@ -25,3 +26,48 @@ def test_a_request_for_progress_costs_no_events(tmp_path, writes):
                 stream.wait(stream.progress, "a report")
                 assert [event.kv.mod_revision for event in stream.events(0)] == made
                 assert stream.responses[-1].header.revision == last
+
+
+def test_a_watch_whose_token_is_no_longer_valid_survives_requests_for_progress(tmp_path):
+    with (
+        running(ETCD, ["--bcrypt-cost=4"]) as server,
+        grpc_proxy(tmp_path, f"--endpoints={server.endpoint}") as proxy,
+        pykvd.Client(server.endpoint, user="root", password="secret", timeout=60) as root,
+        Client(proxy) as client,
+    ):
+        enable_auth(server.endpoint)
+        root.auth.add_user("reader", "old")
+        root.auth.grant_role("reader", "root")
+        login = rpc.AuthenticateRequest(name="reader", password="old")
+        token = (("token", client.call(methods.AUTHENTICATE, login).token),)
+        with WatchStream(client, token) as stream:
+            stream.create(rpc.WatchCreateRequest(key=b"k"))
+            root.auth.change_password("reader", "new")  # ends the token, as its expiry does
+            assert isinstance(
+                client.attempt(methods.RANGE, rpc.RangeRequest(key=b"k"), token), Failure
+            )
+            for _ in range(3):
+                revision = root.put("k", "v").revision
+                assert report_after(stream, revision) == revision
+
+
+def report_after(stream, revision):
+    """Wait for the event of a revision; returns the revision of a progress report after it."""
+
+    def has_event():
+        return any(event.kv.mod_revision == revision for event in stream.events(0))
+
+    stream.wait(lambda: stream.failure or has_event(), "the event")
+    earlier = len(stream.progress())
+    stream.ask_progress()
+    stream.wait(lambda: stream.failure or len(stream.progress()) > earlier, "a report")
+    assert stream.failure is None
+    return stream.progress()[-1].header.revision
+
+
+def enable_auth(endpoint):
+    with pykvd.Client(endpoint, timeout=60) as client:
+        client.auth.add_user("root", "secret")
+        client.auth.add_role("root")
+        client.auth.grant_role("root", "root")
+        client.auth.enable()
