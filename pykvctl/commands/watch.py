@@ -29,6 +29,7 @@ from pykvd.pb import rpc_pb2 as rpc
 
 KEY_VARIABLE = "ETCDCTL_WATCH_KEY"
 RANGE_END_VARIABLE = "ETCDCTL_WATCH_RANGE_END"
+_NO_PROGRESS = "no progress report: etcd's grpc-proxy drops requests for progress"
 
 
 class RangeConflictError(Exception):
@@ -180,7 +181,7 @@ def _serve_line(
     if not words:
         session.streams.error_line(f"Invalid command: {line} (watch and progress supported)")
     elif words[0] == "progress":
-        client.engine.watches.ask_progress()
+        client.engine.watches.ask_progress(lambda: session.streams.error_line(_NO_PROGRESS))
     elif words[0] != "watch":
         session.streams.error_line(f"Invalid command {line} (only support watch)")
     elif len(words) < 2 and not session.environ.get(KEY_VARIABLE):

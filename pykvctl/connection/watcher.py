@@ -8,6 +8,7 @@ from typing import Self
 from pykvctl.connection.client import Client
 from pykvctl.errors import RequestError
 from pykvd.client.core.failures import kind_of
+from pykvd.client.core.watch_creations import FIRST_WATCH_ID
 from pykvd.client.core.watch_multiplexer import ALL
 from pykvd.client.core.watching import BaseWatcher, Progress
 from pykvd.client.errors import Compacted, EtcdError, FutureRevision, NoLeader, StoreRolledBack
@@ -69,6 +70,8 @@ class Watch(BaseWatcher[WatchUpdate]):
 
     def read(self, response: rpc.WatchResponse) -> list[WatchUpdate]:
         """Return the message, without events that were already delivered."""
+        if response.watch_id >= FIRST_WATCH_ID and not self._watches.is_behind_etcds_proxy:
+            response.watch_id -= FIRST_WATCH_ID  # `-w protobuf` prints ids, which count from 0
         if response.canceled:
             reason = Compacted.text if response.compact_revision else response.cancel_reason
             self._end = WatchUpdate(response, reason or FutureRevision.text)

@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Final, Protocol
 
 from pykvd.api.v3.guard import REQUIRE_LEADER
 from pykvd.client.core.markers import PROGRESS_REQUEST, MarkerRefusedError, Markers, needs_markers
+from pykvd.client.core.watch_creations import FIRST_WATCH_ID
 from pykvd.common import clocks
 from pykvd.common.etcd.errors import Code, Failure, RpcError
 from pykvd.common.etcd.methods import RANGE, STATUS, WATCH
@@ -192,21 +193,25 @@ class Feed:
             self._task.cancel()
 
     def ask_progress(self) -> asyncio.Future[rpc.ResponseHeader | None]:
-        """Return a future for the member's next progress answer; None if the feed ends first.
+        """Return a future for the member's next progress answer; None if there will be none.
 
         A member ignores the request while the watch is catching up or waits for its start.
         """
-        if self._progress is None:
-            self._progress = asyncio.get_running_loop().create_future()
+        progress = self._progress or asyncio.get_running_loop().create_future()
+        self._progress = progress
         self.send_progress_request()
-        return self._progress
+        return progress
 
     def send_progress_request(self) -> None:
         """Ask the member, if a report is wanted and the member has confirmed the watch."""
         if self._progress is None or self._stream is None or self._watch_id is None:
             return
         subscriber = next(iter(self._subscribers))
-        if self._feeds.version is None:
+        if self._watch_id != FIRST_WATCH_ID:
+            # etcd's grpc-proxy, which numbers watches itself, drops progress requests. It would
+            # also merge a marker with other clients' watches of these keys, and so cancel them.
+            self._answer_progress(None)
+        elif self._feeds.version is None:
             self._feeds.fetch_version(subscriber.metadata)
         elif needs_markers(self._feeds.version):
             watch = rpc.WatchCreateRequest.FromString(subscriber.selector)
@@ -270,6 +275,7 @@ class Feed:
         # Resume one revision early: a member reports no progress before the start revision exists.
         early = self._overlap if subscriber.revision and self.next > subscriber.start else 0
         create.start_revision = self._start = self.next - early
+        create.watch_id = FIRST_WATCH_ID
         known = self._feeds.revision
         stream.send(rpc.WatchRequest(create_request=create).SerializeToString())
         while self._subscribers and (message := await stream.receive()) is not None:

@@ -17,7 +17,6 @@ from __future__ import annotations
 
 import contextlib
 import threading
-from collections import deque
 from typing import TYPE_CHECKING, Final
 
 from pykvd.client import errors
@@ -26,6 +25,7 @@ from pykvd.client.core.failures import needs_login
 from pykvd.client.core.markers import PROGRESS_REQUEST, Markers
 from pykvd.client.core.retry import translate
 from pykvd.client.core.steps import REQUIRE_LEADER, Await, Detach, Open, Pause, Receive
+from pykvd.client.core.watch_creations import Creations
 from pykvd.client.core.watch_doubts import Doubts
 from pykvd.client.transport import CallError, decode
 from pykvd.common.hints import WAIT_FOR_SERVER
@@ -83,17 +83,17 @@ class Watches:
         self._watchers: dict[AnyWatcher, None] = {}
         """All watches on the stream, and those to create on the next one."""
         self._by_id: dict[int, AnyWatcher] = {}
-        self._creating: deque[AnyWatcher] = deque()
-        """The watches that the server has not confirmed yet; it confirms them in this order."""
+        self._creations = Creations()
         self._silence = 0.0
-        """Seconds of waiting for a confirmation since the last message."""
+        """Seconds of waiting for a confirmation; see `OPEN_TIMEOUT`."""
         self._doubts = Doubts(engine, self.lock)
         self._leader: AnyWatcher | Watches | None = None
         """The watch whose consumer leads; this object while `_resume` does."""
         self._sleepers: dict[AnyWatcher, None] = {}
         self._stream: Stream | AsyncStream | None = None
         self._progress_due = False
-        """Whether to ask for progress when there is a stream."""
+        """Whether to ask for progress once all watches are confirmed."""
+        self._if_unreported: Callable[[], None] | None = None
         self._marked = marked
         self._markers: Markers | None = None
         self._endpoint = ""
@@ -111,6 +111,11 @@ class Watches:
     def idle(self) -> bool:
         """Whether there are neither watches nor a stream."""
         return self._stream is None and not self._watchers
+
+    @property
+    def is_behind_etcds_proxy(self) -> bool:
+        """Whether the watches were confirmed as etcd's grpc-proxy does it, under ids of its own."""
+        return bool(self._by_id) and not self._creations.server_keeps_ids
 
     def wait(
         self, watcher: AnyWatcher, ready: Callable[[], bool], deadline: float | None
@@ -187,9 +192,13 @@ class Watches:
         with self.lock:
             self._attach(watcher)
 
-    def ask_progress(self) -> None:
-        """Request a progress notification for all watches that were added."""
+    def ask_progress(self, if_unreported: Callable[[], None] | None = None) -> None:
+        """Request a progress notification for all watches that were added.
+
+        etcd's grpc-proxy drops such requests. There `if_unreported` is called, under the lock.
+        """
         with self.lock:
+            self._if_unreported = if_unreported
             self._progress_due = bool(self._watchers)
             self._send_progress_request()
 
@@ -237,19 +246,28 @@ class Watches:
         if watcher not in self._watchers:
             self._watchers[watcher] = None
             if self._stream is not None:
-                self._create(self._stream, watcher)
+                self._creations.add(watcher)
+                self._send_create_requests()
 
-    def _create(self, stream: Stream | AsyncStream, watcher: AnyWatcher) -> None:
-        self._creating.append(watcher)
-        stream.send(rpc.WatchRequest(create_request=watcher.create()).SerializeToString())
+    def _send(self, request: bytes) -> None:
+        if self._stream is not None:
+            self._stream.send(request)
+
+    def _send_create_requests(self) -> None:
+        for request in self._creations.take_requests():
+            self._send(request)
 
     def _send_progress_request(self) -> None:
-        if self._progress_due and self._stream is not None and not self._creating:
-            if self._markers:
-                self._markers.ask_progress()
-            else:
-                self._stream.send(PROGRESS_REQUEST)
-            self._progress_due = False
+        if not self._progress_due or self._stream is None or self._creations.is_waiting:
+            return
+        self._progress_due = False
+        if self.is_behind_etcds_proxy:
+            if self._if_unreported:
+                self._if_unreported()
+        elif self._markers:
+            self._markers.ask_progress()
+        else:
+            self._send(PROGRESS_REQUEST)
 
     def _detach(self, watcher: AnyWatcher) -> None:
         """Cancel a watch on the server; the last watch closes the stream."""
@@ -262,9 +280,8 @@ class Watches:
 
     def _cancel(self, watch_id: int) -> None:
         self._by_id.pop(watch_id, None)
-        if self._stream is not None:
-            cancel = rpc.WatchCancelRequest(watch_id=watch_id)
-            self._stream.send(rpc.WatchRequest(cancel_request=cancel).SerializeToString())
+        cancel = rpc.WatchCancelRequest(watch_id=watch_id)
+        self._send(rpc.WatchRequest(cancel_request=cancel).SerializeToString())
 
     def _end(self, watcher: AnyWatcher, failure: errors.EtcdError | None) -> None:
         watcher.end(failure)
@@ -277,7 +294,7 @@ class Watches:
             self._stream = None
         self._markers = None
         self._by_id.clear()
-        self._creating.clear()
+        self._creations = Creations()
         self._silence = 0.0
         for watcher in self._watchers:
             watcher.detached()
@@ -323,7 +340,8 @@ class Watches:
         with self.lock:
             self._stream = stream
             for one in self._watchers:
-                self._create(stream, one)
+                self._creations.add(one)
+            self._send_create_requests()
             if not self._watchers:  # all closed meanwhile
                 self._drop()
 
@@ -350,7 +368,7 @@ class Watches:
     def _receive(self, stream: Stream | AsyncStream, deadline: float | None) -> Plan[None]:
         engine = self._engine
         began = self._engine.clock()
-        creating = bool(self._creating)
+        creating = self._creations.is_waiting
         until = deadline
         if creating or len(engine.pool) > 1:
             until = began + CHECK_PAUSE if deadline is None else min(deadline, began + CHECK_PAUSE)
@@ -366,7 +384,6 @@ class Watches:
             if deadline is not None and now >= deadline:
                 raise
             return
-        self._silence = 0.0
         if data is None:
             raise CallError(Code.UNAVAILABLE, "the server ended the watch's stream")
         try:
@@ -382,6 +399,14 @@ class Watches:
             with self.lock:
                 self._drop()
             raise
+        if creating and not response.created and self.is_behind_etcds_proxy:
+            # That proxy never responds to a request that its member has refused. All later
+            # requests wait for this one, so the events of other watches must not hide the silence.
+            self._silence += engine.clock() - began
+            if self._silence >= OPEN_TIMEOUT:
+                raise CallError(Code.DEADLINE_EXCEEDED, "no answer to a watch")
+        else:
+            self._silence = 0.0
 
     def _dispatch(self, response: rpc.WatchResponse, size: int) -> None:
         """Deliver a message to its watch; the id -1 addresses all watches."""
@@ -395,6 +420,7 @@ class Watches:
         if found is not None:  # else it is a late message for a cancelled watch
             self._deliver(found, response, size)
         if response.created:
+            self._send_create_requests()
             self._send_progress_request()
 
     def _deliver(self, found: AnyWatcher, response: rpc.WatchResponse, size: int) -> None:
@@ -414,13 +440,11 @@ class Watches:
             found.detached()
 
     def _confirmed(self, response: rpc.WatchResponse) -> AnyWatcher | None:
-        if not self._creating:
-            raise CallError(Code.INTERNAL, "the server confirms a watch that was not asked for")
+        watcher = self._creations.match(response)
         self._engine.pool.answered(self._endpoint)
         self._pause = PAUSE_MIN
         self._lost_at = None
         self._logged_in = False
-        watcher = self._creating.popleft()
         if watcher.over:
             if not response.canceled:
                 self._cancel(response.watch_id)

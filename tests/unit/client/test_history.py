@@ -177,7 +177,8 @@ def test_a_search_at_an_old_etcd_waits_for_the_events_that_a_report_has_overtake
 
         def reports(self):
             if not self._changes:
-                self._changes, self._behind[0] = CHANGES, 1
+                self._changes = CHANGES
+                self._behind[self.creates[0].watch_id] = 1
             return True
 
     assert Lagging(pause_s=1.0, changes=[]).search() == CHANGES

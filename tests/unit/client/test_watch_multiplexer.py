@@ -40,7 +40,8 @@ class Server:
         self.history: list[tuple[int, bytes]] = []
         self.compacted = 0
         self.streams: list[ServerStream] = []
-        self.created = 0
+        self.is_etcds_proxy = False
+        """Whether it numbers the watches itself, and lets confirmations overtake each other."""
         self.value = b""
         self.silent = False
         """Whether it does nothing, as a process that is stopped."""
@@ -65,6 +66,7 @@ class ServerStream:
         self.server = server
         self.messages: deque[bytes] = deque()
         self.watches: dict[int, bytes] = {}
+        self.accepted = 0
         self.over = False
         self.interrupted = False
         server.streams.append(self)
@@ -77,7 +79,9 @@ class ServerStream:
                 self.say(rpc.WatchResponse(watch_id=watch_id, canceled=True))
             return
         server, create = self.server, request.create_request
-        watch_id, server.created = server.created, server.created + 1
+        if create.key == b"ignored":
+            self.accepted += 1
+            return
         if create.key == b"forbidden":
             reason = errors.PermissionDenied.text
             refusal = rpc.WatchResponse(
@@ -85,7 +89,11 @@ class ServerStream:
             )
             self.say(refusal)
             return
+        watch_id = self.accepted if server.is_etcds_proxy else create.watch_id
+        self.accepted += 1
         self.say(rpc.WatchResponse(watch_id=watch_id, created=True))
+        if server.is_etcds_proxy:
+            self.messages.rotate()
         if 0 < create.start_revision < server.compacted:
             self.say(
                 rpc.WatchResponse(
@@ -238,10 +246,13 @@ ACTIONS = st.lists(
 
 
 @model_settings(max_examples=300)
-@given(ACTIONS)
-def test_all_events_once_and_in_order(actions: list[tuple[str, object]]) -> None:
+@given(ACTIONS, st.booleans())
+def test_all_events_once_and_in_order(
+    actions: list[tuple[str, object]], is_etcds_proxy: bool
+) -> None:
     bench = Bench()
     server = bench.server
+    server.is_etcds_proxy = is_etcds_proxy
     for key in (*KEYS, *KEYS[:2]):
         bench.watch(key, start=2)
     for action, detail in actions:
@@ -286,15 +297,59 @@ def test_one_stream_for_all_which_ends_with_the_last() -> None:
     assert not bench.server.live
 
 
-def test_a_refused_watch_ends_alone() -> None:
+@pytest.mark.parametrize("is_etcds_proxy", [False, True])
+@pytest.mark.parametrize("position", range(4))
+def test_a_refused_watch_ends_alone(position: int, is_etcds_proxy: bool) -> None:
     bench = Bench()
-    good, refused = bench.watch(b"a"), bench.watch(b"forbidden")
+    bench.server.is_etcds_proxy = is_etcds_proxy
+    keys = [*KEYS[:position], b"forbidden", *KEYS[position:]]
+    consumers = {key: bench.watch(key) for key in keys}
     bench.settle()
-    assert isinstance(refused.failure, errors.PermissionDenied)
-    revision = bench.server.put(b"a")
+    assert isinstance(consumers[b"forbidden"].failure, errors.PermissionDenied)
+    revisions = {key: bench.server.put(key) for key in KEYS}
     bench.settle()
-    assert (good.seen, good.failure) == ([revision], None)
+    for key, revision in revisions.items():
+        assert (consumers[key].seen, consumers[key].failure) == ([revision], None)
     assert len(bench.server.streams) == 1
+
+
+def test_a_member_gets_all_other_requests_at_once_after_the_first_confirmation() -> None:
+    bench = Bench()
+    consumers = [bench.watch(b"%d" % index) for index in range(100)]
+    bench.server.silent = True
+    bench.settle()
+    (stream,) = bench.server.streams
+    assert len(stream.watches) == 1
+    bench.server.silent = False
+    consumers[0].advance()
+    assert len(stream.watches) == 100
+
+
+def test_a_stream_to_etcds_proxy_is_not_trusted_because_the_last_one_led_to_a_member() -> None:
+    bench = Bench()
+    consumers = {key: bench.watch(key) for key in KEYS}
+    bench.settle()
+    bench.server.is_etcds_proxy = True
+    bench.server.live[0].over = True
+    bench.settle()
+    revisions = {key: [bench.server.put(key)] for key in KEYS}
+    bench.settle()
+    assert {key: consumer.seen for key, consumer in consumers.items()} == revisions
+
+
+def test_a_request_that_etcds_proxy_ignores_does_not_block_later_watches_of_a_busy_stream() -> None:
+    bench = Bench()
+    bench.server.is_etcds_proxy = True
+    busy, ignored, later = bench.watch(b"a"), bench.watch(b"ignored"), bench.watch(b"b", start=2)
+    revision = bench.server.put(b"b")
+    bench.settle()
+    ignored.watcher.close()
+    written = []
+    for _ in range(20):
+        bench.clock.now += watch_multiplexer.OPEN_TIMEOUT / 10
+        written.append(bench.server.put(b"a"))
+        bench.settle()
+    assert (busy.seen, later.seen) == (written, [revision])
 
 
 def test_history_that_is_gone_ends_one_watch_only() -> None:
