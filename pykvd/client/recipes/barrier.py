@@ -52,12 +52,13 @@ class Barrier:
 
     def hold(self) -> Plan[None]:
         """Close the barrier; raises KeyExists."""
-        if not (yield from finished(self._engine, self._close(), self._reopen)):
+        closing = finished(self._engine, self._close(), self._reopen, stays=lambda: self.acquired)
+        if not (yield from closing):
             raise errors.KeyExists
 
     def abandon(self) -> Plan[None]:
         """Undo `hold`."""
-        return undo(self._engine, self._reopen)
+        return undo(self._engine, self._reopen, stays=lambda: self.acquired)
 
     def _close(self) -> Plan[bool]:
         draft = Draft().when(create_revision(self._name) == 0).then(put(self._name, b""))
@@ -162,7 +163,7 @@ class DoubleBarrier(Generic[L]):
             raise errors.TooManyClients
         while True:
             (key,) = new_keys(self._waiters, 1)
-            shared = self.session.given
+            shared = self.session.given_lease
             entry = ContenderKey(
                 self._engine, self._name, key, new_token(), lease_id, shared=shared
             )
@@ -251,8 +252,7 @@ class DoubleBarrier(Generic[L]):
             yield from self.session.give_up(failure, deadline)
         elif entry is not None:
             also = [delete(self._ready)] if self._opens else []
-            leave = partial(_leave_with, entry, also)
-            yield from undo(self._engine, leave, failure, deadline)
+            yield from entry.give_up(failure, deadline, *also)
 
     def _delete(
         self, entry: ContenderKey, also: list[Operation], deadline: float | None
@@ -269,7 +269,3 @@ class DoubleBarrier(Generic[L]):
 
 def _entered(found: RangeResult) -> list[KeyValue]:
     return [waiter for waiter in found if waiter.lease]
-
-
-def _leave_with(entry: ContenderKey, also: list[Operation], timeout: float) -> Plan[None]:
-    return entry.leave(timeout, *also)

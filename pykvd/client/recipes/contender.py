@@ -5,7 +5,8 @@ minutes later when a frozen member resumes. If the contender has its own lease, 
 makes such requests fail. Under a lease that the caller keeps, a delayed request could recreate a
 deleted key. So each creation also requires that a marker key, `<name>\0<token>`, is absent. The
 marker is written only if a request's outcome is unknown when the contender leaves; it expires with
-the lease.
+the lease. Nothing else ends a key under such a lease, so a deletion that fails is retried in the
+background.
 
 Contenders with one lease have one key, and after a lost answer each knows its own by the value. A
 candidate's value is the caller's choice, so it also puts its token into `<name>\0<lease>`.
@@ -19,9 +20,10 @@ from typing import TYPE_CHECKING
 from pykvd.client import errors
 from pykvd.client.inputs.requests import range_request
 from pykvd.client.recipes.line import LOOK_S
+from pykvd.client.recipes.session import is_kept
 from pykvd.client.recipes.waiting import commit, only, patiently, read
 from pykvd.client.services import leases
-from pykvd.client.services.cancellation import bounded, finished
+from pykvd.client.services.cancellation import bounded, finished, undo, was_refused
 from pykvd.client.txn import Draft, create_revision, delete, get, mod_revision, put, value
 from pykvd.client.values import RangeResult
 from pykvd.common import platforms
@@ -31,6 +33,7 @@ if TYPE_CHECKING:
     from pykvd.client.core.engine import Engine
     from pykvd.client.core.steps import Plan
     from pykvd.client.recipes.line import Line
+    from pykvd.client.recipes.session import KeptLease
     from pykvd.client.txn import Condition, Operation
     from pykvd.client.values import KeyValue, TxnResult
 
@@ -51,10 +54,10 @@ class ContenderKey:
         content: bytes,
         lease_id: int,
         *,
-        shared: bool,
+        shared: KeptLease | None,
         unique: bool = True,
     ) -> None:
-        """`shared`: the lease is the caller's. `unique`: no other contender has this `content`."""
+        """`shared`: the lease, if it is the caller's. `unique`: no other has this `content`."""
         self.key = key
         self.revision = 0
         """The revision that created it; 0 while it is not there, as far as we know."""
@@ -64,7 +67,10 @@ class ContenderKey:
         self._content = content
         self._lease_id = lease_id
         self._shared = shared
+        self._unique = unique
         self._left: list[bool] = []
+        self._is_given_up = False
+        """Whether an `undo` has taken over its deletion."""
         self._changed = 0
         """The revision that changed it last."""
         self._is_unleased = False
@@ -85,7 +91,12 @@ class ContenderKey:
         Returns None if another contender has the key already. If the caller gives up, the
         key is deleted.
         """
-        done = yield from finished(self._engine, self._create(deadline, reads), self.leave)
+        creating = self._create(deadline, reads)
+        try:
+            done = yield from finished(self._engine, creating, self._undo, stays=self._stays)
+        except BaseException as failure:
+            self._is_given_up = not was_refused(failure)
+            raise
         if self.revision and self._shared and self._engine.on_owned:
             left = self._left  # not `self`, which would keep the client from being collected
             self._engine.on_owned(self._lease_id, self.revision, lambda: bool(left))
@@ -151,33 +162,71 @@ class ContenderKey:
             if in_doubt and found.value == content:
                 return True
 
+    def release(self) -> Plan[bool]:
+        """Delete the key; False if it was gone. After an error it is deleted in the background."""
+        try:
+            yield from self.leave(None)
+        except GeneratorExit:
+            raise
+        except BaseException as failure:
+            yield from self.give_up(failure, None)
+            raise
+        return not self.vanished
+
+    def give_up(
+        self, failure: BaseException | None, deadline: float | None, *also: Operation
+    ) -> Plan[None]:
+        """As `leave`: at once if servers answer, else in the background; see `undo`."""
+        if (self.revision or self._doubtful) and not self._is_given_up:
+            self._is_given_up = True
+            attempt = partial(self._undo, also=also)
+            yield from undo(self._engine, attempt, failure, deadline, stays=self._stays)
+
+    def _stays(self) -> bool:
+        # A candidate that may not write a signature cannot tell its key from that of a later one.
+        is_recognizable = bool(self.revision or self._unique or self._signature)
+        return is_recognizable and self._shared is not None and is_kept(self._shared)
+
+    def _undo(self, timeout: float, also: tuple[Operation, ...] = ()) -> Plan[None]:
+        try:
+            yield from self.leave(timeout, *also)
+        except errors.PermissionDenied:
+            # The permission may come back. But if another program renews the lease, only the
+            # servers know when there is nothing left to wait for.
+            info = yield from leases.time_to_live(self._engine, self._lease_id, timeout, keys=False)
+            if info.ttl >= 0:
+                raise
+
     def leave(self, timeout: float | None, *also: Operation) -> Plan[None]:
         """Delete the key and apply `also` in the same transaction; a no-op if the key is gone."""
         self._left.append(True)
+        # A refusal drops these for this call only: the next one may have the permission again.
+        marker = self._void
+        signature = self._signature
         while self.revision or self._doubtful:
             void = []
-            if self._void and self._doubtful:
-                void = [put(self._void, b"", lease=self._lease_id)]
+            if marker and self._doubtful:
+                void = [put(marker, b"", lease=self._lease_id)]
             mine = self.exists() if self.revision else value(self.key) == self._content
             draft = Draft().when(mine).then(delete(self.key), *also, *void).otherwise(*void)
-            if self._signature:
-                draft.then(delete(self._signature))
+            if signature:
+                draft.then(delete(signature))
                 if not self.revision:
-                    draft.when(value(self._signature) == self._token)
+                    draft.when(value(signature) == self._token)
             try:
                 done = yield from commit(
                     self._engine, draft, timeout, guarded=True, in_doubt=self._leaving_in_doubt
                 )
                 self.vanished = not (done.succeeded or self._may_have_left)
             except errors.PermissionDenied:
-                if not (void or self._signature):
+                if not (void or signature):
                     raise
-                self._void = self._signature = b""
+                marker = signature = b""
                 continue
             except errors.NoSpace:
                 if not void:
                     raise
-                self._void = b""  # no marker is needed: a late create would find no room either
+                marker = b""  # no marker is needed: a late create would find no room either
                 continue
             except errors.LeaseNotFound:
                 self.vanished = True  # with its lease

@@ -15,7 +15,6 @@ from pykvd.client.recipes.key_watch import KeyWatch
 from pykvd.client.recipes.line import Line, find
 from pykvd.client.recipes.session import L
 from pykvd.client.recipes.waiting import only, patiently
-from pykvd.client.services.cancellation import finished, undo
 from pykvd.client.txn import never
 
 if TYPE_CHECKING:
@@ -86,7 +85,7 @@ class Candidacy(Generic[L]):
         if not self.session.given:
             yield from self.session.give_up(failure, deadline)
         elif entry is not None:
-            yield from undo(self._engine, entry.leave, failure, deadline)
+            yield from entry.give_up(failure, deadline)
 
     def proclaim(self, value: bytes) -> Plan[None]:
         """Announce another value; raises ElectionNotLeader."""
@@ -108,8 +107,7 @@ class Candidacy(Generic[L]):
             return (yield from key_watch.revoke() if key_watch and check else self.session.end())
         if entry is None or self.session.inherited:
             return True
-        yield from finished(self._engine, entry.leave(None), entry.leave)
-        return not entry.vanished
+        return (yield from entry.release())
 
     def held(self) -> Condition:
         """A condition that holds while this candidate leads."""
@@ -136,10 +134,17 @@ class Candidacy(Generic[L]):
     def _stand(self, value: bytes, deadline: float | None) -> Plan[ContenderKey]:
         lease = yield from self.session.begin(deadline)
         key = self._prefix + b"%x" % lease.id
+        shared = self.session.given_lease
         entry = ContenderKey(
-            self._engine, self.name, key, value, lease.id, shared=self.session.given, unique=False
+            self._engine, self.name, key, value, lease.id, shared=shared, unique=False
         )
-        yield from entry.enter_after_others(self.line, deadline)
+        try:
+            yield from entry.enter_after_others(self.line, deadline)
+        except GeneratorExit:
+            raise
+        except BaseException as failure:  # an unanswered request may still create the key
+            yield from entry.give_up(failure, deadline)
+            raise
         self._entry, self.revision = entry, entry.revision
         yield from self.line.wait(entry.revision, deadline)
         yield from patiently(self._engine, partial(entry.check, deadline), deadline)

@@ -19,7 +19,6 @@ from pykvd.client.recipes.line import Line
 from pykvd.client.recipes.session import L
 from pykvd.client.recipes.waiting import only, patiently
 from pykvd.client.services import leases
-from pykvd.client.services.cancellation import finished, undo
 from pykvd.client.txn import get, never
 from pykvd.client.values import RangeResult
 from pykvd.common.etcd.keyrange import prefix_end
@@ -114,8 +113,7 @@ class Mutex(Generic[L]):
             return True
         if not self.session.given:
             return (yield from self.key_watch.revoke() if check else self.session.end())
-        yield from finished(self._engine, entry.leave(None), entry.leave)
-        return not entry.vanished
+        return (yield from entry.release())
 
     def abandon(self) -> Plan[None]:
         """Give up whatever it has."""
@@ -130,7 +128,7 @@ class Mutex(Generic[L]):
         return self.session.guard(condition)
 
     def _new_entry(self, lease_id: int) -> ContenderKey:
-        shared = self.session.given
+        shared = self.session.given_lease
         apart = new_token() + b"/" if shared and self.line.n > 1 else b""  # holders of one lease
         key = b"%b%b%x" % (self.line.prefix, apart, lease_id)
         return ContenderKey(self._engine, self._name, key, _holder(), lease_id, shared=shared)
@@ -191,5 +189,5 @@ class Mutex(Generic[L]):
     ) -> Plan[None]:
         if not self.session.given:
             yield from self.session.give_up(failure, deadline)
-        elif entry is not None and entry.revision:
-            yield from undo(self._engine, entry.leave, failure, deadline)
+        elif entry is not None:
+            yield from entry.give_up(failure, deadline)

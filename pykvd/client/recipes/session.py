@@ -85,10 +85,14 @@ class Session(Generic[L]):
         """Whether the lease, and so what the recipe holds, belongs to the parent process."""
         return self.lease is not None and self.lease.inherited
 
+    @property
+    def given_lease(self) -> L | None:
+        """The lease, if it is the caller's."""
+        return self.lease if self.given else None
+
     def another(self) -> Session[L]:
         """A session with the same options, for another contender."""
-        given = self.lease if self.given else None
-        return Session(self.engine, self.ttl, given, self._make)
+        return Session(self.engine, self.ttl, self.given_lease, self._make)
 
     def guard(self, condition: Condition) -> Condition:
         """Make a condition on the recipe's key mean that key in any client's transaction."""

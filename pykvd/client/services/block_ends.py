@@ -1,8 +1,11 @@
 """The one rule for the end of a `with` block that releases something at the servers.
 
 1. If the body has raised, that exception comes out; an error of the end is logged.
-2. If it has finished, a release that reaches no server is logged and left to the lease. Blocks
-   whose end is part of their result raise instead: claims, double barriers, `on_lost="raise"`.
+2. If it has finished, a release that reaches no server is logged. Blocks whose end is part of
+   their result raise instead: claims, double barriers, `on_lost="raise"`.
+
+Either way a recipe's own lease is left to expire, and a key under the program's lease is deleted in
+the background.
 
 `failure` is the first argument of `__exit__`: the class of the body's exception, or None.
 """
@@ -39,7 +42,7 @@ def logged_errors(failure: object, *, is_strict: bool) -> tuple[type[Exception],
 
 def log(block: object, error: Exception) -> None:
     """Report a release that has failed."""
-    text = "the end of %s has failed, and what it holds ends with its lease: %s"
+    text = "the end of %s has failed; what it holds is released later or ends with its lease: %s"
     logger().warning(text, repr(block), repr(error))  # a kept record must not keep their frames
 
 

@@ -3,16 +3,21 @@
 A caller may be cancelled, or time out, while a write is in flight: the server carries it out, and
 the caller never learns of it. So such a write runs until it is answered, and is then undone. That
 takes a moment at most; where servers do not answer, the rest happens in the background.
+
+Most writes also end with a lease that nobody renews, so one attempt in the background is enough. A
+write that would stay, as under a lease that the program keeps, is undone however long that takes.
 """
 
 from __future__ import annotations
 
 import contextlib
 import threading
+from functools import partial
 from typing import TYPE_CHECKING, Final, Generic, TypeVar
 
 from pykvd.client import errors
-from pykvd.client.core.steps import Await, Detach, Finish
+from pykvd.client.core import retry
+from pykvd.client.core.steps import Await, Detach, Finish, Pause
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -25,7 +30,7 @@ T = TypeVar("T")
 GRACE: Final = 0.25
 """Seconds after its deadline, or after a cancellation, within which a caller gets control back."""
 UNDO_TIMEOUT: Final = 10.0
-"""Seconds that undoing may take in the background."""
+"""Seconds that an attempt to undo a write may take in the background."""
 CLOSE_TIMEOUT: Final = 1.0
 """Seconds that closing a client waits for what is being undone."""
 
@@ -38,11 +43,17 @@ def bounded(engine: Engine, deadline: float | None) -> float | None:
     return engine.timeout_until(None if deadline is None else deadline + GRACE)
 
 
+def _never() -> bool:
+    return False
+
+
 def undo(
     engine: Engine,
     attempt: Callable[[float], Plan[None]],
     failure: BaseException | None = None,
     deadline: float | None = None,
+    *,
+    stays: Callable[[], bool] = _never,
 ) -> Plan[None]:
     """Undo a write: at once if servers answer, else in the background.
 
@@ -51,6 +62,8 @@ def undo(
         attempt: makes the plan that undoes it, given a timeout in seconds; it may run twice.
         failure: why the write is of no use any more.
         deadline: of the caller.
+        stays: whether the write would stay for ever. While it would, failed attempts are retried
+            until the client closes, so `attempt` must spare whatever is written later.
 
     """
     now = engine.clock()
@@ -61,15 +74,35 @@ def undo(
         except errors.Unavailable:
             pass
         except errors.EtcdError:
-            return  # refused: there is nothing to undo, or we may not
+            if not stays():
+                return  # refused: there is nothing to undo, or we may not
         except GeneratorExit:
             raise
         except BaseException:  # cancelled again
-            yield Detach(attempt(UNDO_TIMEOUT))
+            yield Detach(_undo_in_background(attempt, stays))
             raise
         else:
             return
-    yield Detach(attempt(UNDO_TIMEOUT))
+    yield Detach(_undo_in_background(attempt, stays))
+
+
+def _undo_in_background(
+    attempt: Callable[[float], Plan[None]], stays: Callable[[], bool]
+) -> Plan[None]:
+    try:
+        yield from attempt(UNDO_TIMEOUT)
+    except (errors.ClientClosed, errors.PermanentlyUnavailable):
+        return
+    except errors.EtcdError:
+        if stays():
+            # A new plan instead of a loop: the blocking client has few threads for all such plans,
+            # and the others get their turn first.
+            yield Detach(_after_pause(_undo_in_background(attempt, stays)))
+
+
+def _after_pause(plan: Plan[None]) -> Plan[None]:
+    yield Pause(retry.PAUSE_MAX)
+    yield from plan
 
 
 def finished(
@@ -77,14 +110,16 @@ def finished(
     write: Plan[T],
     attempt: Callable[[float], Plan[None]],
     deadline: float | None = None,
+    *,
+    stays: Callable[[], bool] = _never,
 ) -> Plan[T]:
     """Return the result of a write, which is one call; without a result the write is undone.
 
-    For `attempt` see `undo`. With a deadline the caller leaves soon after it by TimeoutError,
-    and the write may continue until its own timeout, so that its outcome becomes known and can be
-    undone even if servers are slow. Without one the caller waits for the write.
+    For `attempt` and `stays` see `undo`. With a deadline the caller leaves soon after it by
+    TimeoutError, and the write may continue until its own timeout, so that its outcome becomes
+    known and can be undone even if servers are slow. Without one the caller waits for the write.
     """
-    pending = _PendingWrite(write, attempt)
+    pending = _PendingWrite(write, partial(_undo_in_background, attempt, stays))
     try:
         until = None if deadline is None else deadline + GRACE
         result: T = yield Finish(pending.run(), until)  # None only if it was abandoned
@@ -96,7 +131,7 @@ def finished(
                 with contextlib.suppress(TimeoutError):
                     yield Await(over, engine.clock() + GRACE)
         elif not was_refused(failure):
-            yield from undo(engine, attempt, failure, deadline)
+            yield from undo(engine, attempt, failure, deadline, stays=stays)
         raise
     return result
 
@@ -109,9 +144,9 @@ def was_refused(failure: BaseException) -> bool:
 class _PendingWrite(Generic[T]):
     """A write that outlives its caller."""
 
-    def __init__(self, write: Plan[T], attempt: Callable[[float], Plan[None]]) -> None:
+    def __init__(self, write: Plan[T], undoing: Callable[[], Plan[None]]) -> None:
         self._write = write
-        self._attempt = attempt
+        self._undoing = undoing
         self._lock = threading.Lock()
         self._running = True
         self._over: Signal | None = None
@@ -136,8 +171,7 @@ class _PendingWrite(Generic[T]):
             if not (over := self._end()):
                 return result
         try:
-            with contextlib.suppress(errors.EtcdError):
-                yield from self._attempt(UNDO_TIMEOUT)
+            yield from self._undoing()
         finally:
             over.set()
         return result

@@ -6,6 +6,7 @@ from pykvd.client import errors
 from pykvd.client.aio import acquisition
 from pykvd.client.core.watching import Progress
 from pykvd.client.recipes import acquisitions, barrier, claim, election, items, line, queue
+from pykvd.client.recipes.contender import ContenderKey
 from pykvd.client.recipes.waiting import commit
 from pykvd.client.services import reverting, undoing_prefix
 from pykvd.client.txn import Draft, put, version
@@ -46,6 +47,12 @@ def test_a_warning_that_names_the_key_excuses_no_resign_that_does_nothing(monkey
 
     monkeypatch.setattr(election.Candidacy, "resign", resign)
     finds("has released, and .* still holds", recipe="election", way="pool releases")
+
+
+@pytest.mark.parametrize("recipe", ["lock", "election"])
+def test_a_release_under_the_programs_lease_is_not_retried(monkeypatch, recipe):
+    monkeypatch.setattr(ContenderKey, "_stays", lambda _: False)
+    finds("do not return|does not finish", recipe=recipe, way="with", faults=("long outage",))
 
 
 def test_an_undo_knows_only_deletions_of_the_whole_prefix(monkeypatch):

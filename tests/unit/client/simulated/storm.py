@@ -5,13 +5,15 @@ from contextlib import suppress
 
 from pykvd.client import errors
 from pykvd.client.core.engine import DEFAULT_TIMEOUT
+from pykvd.client.services.cancellation import UNDO_TIMEOUT
 from tests.unit.client.simulated.network import Faults
 from tests.unit.client.simulated.plan import TENANTS
 from tests.unit.client.simulated.world import endpoints_of
 
 LATEST = 8.0
 """The longest delay of a late message."""
-LONG_OUTAGE = DEFAULT_TIMEOUT + 2
+LONG_OUTAGE = 3 * DEFAULT_TIMEOUT + UNDO_TIMEOUT + 5
+"""Outlasts two calls of a holder, its release, and the first attempt in the background."""
 OPERATOR = 0
 """The number of the client that faults spare, except those of the server."""
 
@@ -91,7 +93,8 @@ class Storm:
         return self._restart(in_order=False)
 
     def _long_outage(self):
-        return self._restart(in_order=self._rng.random() < 0.5, seconds=LONG_OUTAGE)
+        seconds = self._rng.choice([DEFAULT_TIMEOUT + 2, LONG_OUTAGE])
+        return self._restart(in_order=self._rng.random() < 0.5, seconds=seconds)
 
     async def _compaction(self):
         revision = self._run.history.revision

@@ -69,6 +69,15 @@ class Meeting(Scenario):
         super().__init__(run)
         self._count = len(self.plan.clients) * self.plan.workers
         self._has_one_name = self.plan.rounds > 1
+        self._gives_lease = self.rng.random() < 0.4
+
+    async def prepare(self, actor):
+        if self._gives_lease:
+            await self.keep_lease(actor)
+
+    def keeps(self, kv):
+        """Under a program's lease: the markers, and a `ready`, which opens no later round."""
+        return self._gives_lease and (b"\0" in kv.key or kv.key.endswith(b"/ready"))
 
     def editable(self):
         """Putting `ready` opens the barrier."""
@@ -89,6 +98,7 @@ class Meeting(Scenario):
     async def _meet(self, actor, name, count, limit):
         in_pool = self.plan.way == "pool"
         options = {"thread_local": False} if in_pool else {}
+        options["lease"] = self.leases.get(actor.program)
         make = partial(self.make, actor, name, count, ttl=self.ttl, **options)
         barrier, prefix = self.kept(actor, make, name), self.base + name.encode() + b"/waiters"
         since, met = self.history.revision, []

@@ -25,7 +25,6 @@ class Line(Scenario):
         self._won = set()
         self._taken_away = set()
         """The creations of the keys that the operator has deleted."""
-        self._revoked = set()
 
     def won(self, actor, revision, since):
         """The key of a contender that was told that it holds, by a call made at `since`."""
@@ -49,7 +48,7 @@ class Line(Scenario):
         """Whether a holder's key is gone, which no other contender may cause."""
         if self.history.has(key):
             return False
-        has_cause = key.lease in self.history.expired | self._revoked
+        has_cause = key.lease in self.history.expired
         has_cause |= key.create_revision in self._taken_away
         require(has_cause, f"{actor.name} holds, and another has released {key.key}")
         return True
@@ -93,22 +92,12 @@ class Contest(Line):
         super().__init__(run)
         if self.plan.way == "pool takes":  # only `thread_local=False` lets them share
             self.plan = self.plan._replace(shared=False)
-        self._gives_lease = self.rng.random() < 0.25
+        self._gives_lease = self.rng.random() < 0.4
         self.works_when_full &= not self._gives_lease
 
     async def prepare(self, actor):
         if self._gives_lease:
-            lease = self.leases[actor.program] = await actor.do(partial(actor.client.lease, 600))
-            lease.keep_alive()
-
-    async def mend(self, operator):
-        # What a client cannot undo within ten seconds ends only with its lease.
-        if self.plan.has_outages:
-            self._objects.clear()
-            while self.leases:
-                _, lease = self.leases.popitem()
-                self._revoked.add(lease.id)
-                await (await operator.existing_lease(lease.id)).revoke()
+            await self.keep_lease(actor)
 
     def keeps(self, kv):
         return kv.key.startswith(self.base + b"x\0")  # the marker under a program's lease

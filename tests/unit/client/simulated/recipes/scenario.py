@@ -1,6 +1,7 @@
 """What the model asks of the scenario of a recipe."""
 
 from collections import defaultdict
+from functools import partial
 
 from pykvd.client import delete, errors, mod_revision, put
 from pykvd.client.services.cancellation import GRACE
@@ -96,6 +97,11 @@ class Scenario:
 
     async def prepare(self, actor):
         """Once for each program, before the faults."""
+
+    async def keep_lease(self, actor):
+        """Give the actor's program a lease that outlives all faults, and so clears up nothing."""
+        lease = self.leases[actor.program] = await actor.do(partial(actor.client.lease, 600))
+        lease.keep_alive()
 
     def roles(self):
         """For each worker of a program, the coroutine function of one round."""
