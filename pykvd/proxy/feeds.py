@@ -333,7 +333,9 @@ class Feed:
         if subscriber.feed is not self:
             return
         header = self._created = response.header
-        self._feeds.revision = max(self._feeds.revision, header.revision)
+        # etcd's proxy confirms with the requested revision, which the store may not have reached.
+        if header.revision != self._start:
+            self._feeds.revision = max(self._feeds.revision, header.revision)
         self.next = self.next or header.revision + 1
         credentials = credentials_of(subscriber.metadata)
         self._key = subscriber.selector, credentials, _wants_leader(subscriber), header.member_id

@@ -10,7 +10,4 @@ ACCEPTED: dict[str, str] = {}
 
 #: For a difference in one step of a test whose other steps should run: a file, a text in it, and
 #: what to put behind that text.
-INSERTED: list[tuple[str, str, str]] = [
-    # The client names the ids of its watches, from 1 on.
-    ("tests/unit/client/test_history.py", "self._changes, self._behind[0", " + 1"),
-]
+INSERTED: list[tuple[str, str, str]] = []

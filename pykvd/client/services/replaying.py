@@ -12,6 +12,7 @@ from pykvd.client.core.watch_multiplexer import Watches
 from pykvd.client.core.watching import Watcher
 from pykvd.client.inputs import requests
 from pykvd.client.services import calls
+from pykvd.client.services.proxied_search import ProxiedSearch, is_behind_etcds_proxy
 from pykvd.common.version import API_VERSION
 from pykvd.pb import rpc_pb2 as rpc
 
@@ -31,7 +32,7 @@ PROGRESS_S: Final = 0.05
 CHECK_S: Final = 1.0
 """Seconds between checks that the server still answers, while it searches in silence."""
 LONGEST_SILENCE_S: Final = 600.0
-"""No server searches that long; a proxy that drops requests for progress is silent for ever."""
+"""No server searches that long; an unknown proxy may drop requests for progress."""
 CUTTING_CHECKS: Final = 5
 """Checks without a message after which etcd is asked for whole batches. Fragments bound our memory,
 but etcd's time to cut one grows with the square of its events."""
@@ -48,7 +49,7 @@ def no_progress(_done: int, _total: int) -> None:
 class Replay:
     """The changes of `keys` up to revision `last`; `timeout` is for each request.
 
-    Values are cut to their last `VALUE_BYTES`.
+    Values may be cut to their last `VALUE_BYTES`.
     """
 
     def __init__(
@@ -74,14 +75,30 @@ class Replay:
         create = rpc.WatchCreateRequest(
             key=self._keys.key, range_end=self._keys.range_end, prev_kv=prev_kv
         )
-        create.start_revision, reached = first, first - 1
+        create.start_revision = first
+        if (yield from is_behind_etcds_proxy(self._engine, self._keys, self._timeout)):
+            yield from self._run_proxied(create, take)
+            return
+        reached = first - 1
         with contextlib.closing((yield from self._search(create))) as search:
             while reached < self._last:
                 events = yield from self._next(search, reached - first + 1, self._last - first + 1)
                 reached = events[-1].revision if events else self._last
-                for revision, group in groupby(events, lambda event: event.revision):
-                    if revision <= self._last:
-                        take(list(group))
+                self._pass_on(events, take)
+
+    def _run_proxied(
+        self, create: rpc.WatchCreateRequest, take: Callable[[list[Event]], None]
+    ) -> Plan[None]:
+        search = ProxiedSearch(self._engine, create, self._timeout)
+        before = search.reached
+        while search.reached < self._last:
+            self._progress(search.reached - before, self._last - before)
+            self._pass_on((yield from search.next_batch()), take)
+
+    def _pass_on(self, events: list[Event], take: Callable[[list[Event]], None]) -> None:
+        for revision, group in groupby(events, lambda event: event.revision):
+            if revision <= self._last:
+                take(list(group))
 
     def _search(self, create: rpc.WatchCreateRequest) -> Plan[_Search]:
         """The watch that suits the server."""

@@ -7,8 +7,9 @@ import sys
 import pytest
 
 import pykvd
+from pykvd.client import errors
 from pykvd.pb import rpc_pb2 as rpc
-from tests.harness import PYKVD, Client, WatchStream, running
+from tests.harness import ETCD, PYKVD, Client, WatchStream, running
 from tests.harness.intermediaries import Intermediary, in_front_of
 
 pytestmark = pytest.mark.etcd
@@ -74,3 +75,93 @@ def test_a_progress_request_at_our_proxy_in_front_of_etcds_leaves_the_watch_work
         revision = writer.put("asked", "v").revision
         stream.wait(lambda: stream.events(0), "the event")
         assert [event.kv.mod_revision for event in stream.events(0)] == [revision]
+
+
+def summary(history):
+    return [(each.revision, each.created, each.updated, each.deleted) for each in history]
+
+
+@pytest.mark.parametrize("route", ["proxy", "both_proxies"])
+def test_history_and_undo_end_although_the_last_revision_changed_other_keys(request, member, route):
+    with (
+        pykvd.Client(member, timeout=TIMEOUT) as direct,
+        pykvd.Client(request.getfixturevalue(route), timeout=TIMEOUT) as client,
+    ):
+        inside = client.namespace(f"history-{route}/")
+        inside.put_many({"app/a": "1", "app/b": "2"})
+        inside.put("app/a", "3")
+        inside.delete("app/", prefix=True)
+        inside.put("other", "")
+        direct.put("app/outside", "")
+        expected = summary(direct.history(f"history-{route}/app/", prefix=True))
+        assert len(expected) == 3
+        assert summary(inside.history("app/", prefix=True)) == expected
+        assert summary(inside.history("unused/", prefix=True)) == []
+        assert len(inside.history("app/a")) == 3
+        inside.undo("app/", prefix=True)
+        assert [(kv.key, kv.value) for kv in inside.range("app/", prefix=True)] == [
+            (b"app/a", b"3"),
+            (b"app/b", b"2"),
+        ]
+
+
+def test_a_history_begins_after_the_last_compaction(member, proxy):
+    with (
+        pykvd.Client(member, timeout=TIMEOUT) as direct,
+        pykvd.Client(proxy, timeout=TIMEOUT) as client,
+    ):
+        revisions = [direct.put("compacted/k", "v").revision for _ in range(4)]
+        direct.compact(revisions[1])
+        direct.put("other", "")
+        assert [each.revision for each in client.history("compacted/", prefix=True)] == revisions[
+            2:
+        ]
+
+
+def test_a_long_history_is_whole_although_another_client_watches_the_same_keys():
+    """etcd sends 1000 revisions in a batch; after the first, its proxy merges equal watches."""
+
+    async def main(endpoint):
+        async with pykvd.AsyncClient(endpoint, timeout=TIMEOUT) as client:
+            written = await asyncio.gather(*(client.put("app/k", "v") for _ in range(2100)))
+            revisions = sorted(each.revision for each in written)
+            await client.put("other", "")
+            async with await client.watch("app/", prefix=True):
+                history = await client.history("app/", prefix=True, limit=0)
+            assert [each.revision for each in history] == revisions
+
+    with running(ETCD) as server, in_front_of([server.endpoint], Intermediary.ETCD_PROXY) as front:
+        asyncio.run(main(front.endpoint))
+
+
+def test_a_user_who_may_not_watch_all_keys_is_told_why_a_search_fails():
+    with (
+        running(PYKVD, ["--bcrypt-cost=4"]) as server,
+        in_front_of([server.endpoint], Intermediary.ETCD_PROXY) as front,
+        pykvd.Client(server.endpoint, timeout=TIMEOUT) as root,
+    ):
+        root.put("app/a", "1")
+        root.put("other", "")
+        root.auth.add_role("app")
+        root.auth.grant_permission("app", "read", "app/", prefix=True)
+        root.auth.add_role("root")
+        for name in ("app", "root"):
+            root.auth.add_user(name, "secret")
+            root.auth.grant_role(name, name)
+        root.auth.enable()
+        with pykvd.Client(front.endpoint, user="app", password="secret", timeout=TIMEOUT) as client:
+            assert len(client.history("app/a", limit=0)) == 1  # it ends with an event of that key
+            with pytest.raises(errors.Unimplemented, match=r"grpc-proxy.*may not watch all keys"):
+                client.history("app/", prefix=True)
+
+
+def test_a_search_fails_with_the_reason_if_the_namespace_hides_the_last_revision(member):
+    with (
+        in_front_of([member], Intermediary.ETCD_PROXY, "--namespace=tenant/") as front,
+        pykvd.Client(member, timeout=TIMEOUT) as direct,
+        pykvd.Client(front.endpoint, timeout=TIMEOUT) as client,
+    ):
+        client.put("app/a", "1")
+        direct.put("other", "")
+        with pytest.raises(errors.Unimplemented, match=r"grpc-proxy.*--namespace"):
+            client.history("app/", prefix=True, timeout=3)

@@ -10,6 +10,7 @@ from pykvd.client.core.engine import Engine
 from pykvd.client.core.pool import Pool
 from pykvd.client.core.steps import Open, Send
 from pykvd.client.errors import Compacted, DeadlineExceeded, PermissionDenied
+from pykvd.client.services.proxied_search import FAR_FUTURE
 from pykvd.client.services.replaying import Replay
 from pykvd.client.transport import CallError
 from pykvd.common.status import Code
@@ -49,12 +50,11 @@ class Server:
         if isinstance(step, Send):
             return self._call(step)
         if isinstance(step, Open):
-            self.streams += 1
             self._requests, self._due, self._behind, self._reading = [], [], {}, None
             self._next_at = self.clock.now + self._pause_s
             return self
         while True:
-            if self.clock.now >= self.breaks_at:
+            if self.creates and self.clock.now >= self.breaks_at:
                 self.breaks_at = math.inf
                 return CallError(Code.UNAVAILABLE, "connection lost")
             while self._requests and not self._must_wait(self._requests[0]):
@@ -86,7 +86,15 @@ class Server:
 
     def _handle(self, request):
         if request.HasField("create_request"):
-            self.creates.append(create := request.create_request)
+            create = request.create_request
+            if create.start_revision == FAR_FUTURE:  # it only looks for etcd's proxy
+                confirmation = rpc.WatchResponse(
+                    header=HEADER, watch_id=create.watch_id, created=True
+                )
+                self._due.append(confirmation)
+                return
+            self.streams += create.start_revision > 0  # a stream has one watch besides markers
+            self.creates.append(create)
             self.create(create.watch_id, create.start_revision)
         elif request.HasField("progress_request") and self.reports():
             self._due.append(PROGRESS)
