@@ -8,8 +8,8 @@ import re
 import shutil
 import socket
 import subprocess
-from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from enum import StrEnum, auto
 from pathlib import Path
@@ -19,7 +19,7 @@ import pytest
 from tests.harness import stray
 from tests.harness.forked import Forked
 from tests.harness.ports import free_port
-from tests.harness.server import memory_directory, newest_etcd
+from tests.harness.server import Kind, Server, memory_directory, newest_etcd, running
 from tests.harness.wait import wait_until
 
 MANUAL = Path(__file__).parents[2] / "docs" / "proxies.md"
@@ -68,15 +68,20 @@ class Front:
 
 
 @contextmanager
-def in_front_of(members: Sequence[str], intermediary: Intermediary, *flags: str) -> Iterator[Front]:
+def in_front_of(
+    members: Sequence[str],
+    intermediary: Intermediary,
+    *flags: str,
+    edit: Callable[[str], str] = str,
+) -> Iterator[Front]:
     """Run an intermediary for the members at these `host:port`; `flags` end its command line.
 
-    The test is skipped if the program is not installed.
+    `edit` changes the manual's settings. The test is skipped if the program is not installed.
     """
     port = free_port()
     address = f"127.0.0.1:{port}"
     with memory_directory() as home:
-        program, *arguments = [*_command(intermediary, members, address, home), *flags]
+        program, *arguments = [*_command(intermediary, members, address, home, edit), *flags]
         log_path = home / "stderr.log"
         process: subprocess.Popen[bytes] | Forked
         with log_path.open("wb") as log:
@@ -96,8 +101,44 @@ def in_front_of(members: Sequence[str], intermediary: Intermediary, *flags: str)
                 stray.check_output(log_path.read_text())
 
 
+class _ServerBehind(Server):
+    """A server whose `endpoint` is that of an intermediary. Its `url` is still its own."""
+
+    front: Front
+
+    @property
+    def endpoint(self) -> str:
+        return self.front.endpoint
+
+    @property
+    def url(self) -> str:
+        return f"http://{super().endpoint}"
+
+
+@contextmanager
+def running_behind(intermediary: Intermediary | None, kind: Kind) -> Iterator[Server]:
+    """Like `running`, but the server's `endpoint` leads through an intermediary, if one is given.
+
+    The intermediary keeps running while a test stops or restarts the server.
+    """
+    with ExitStack() as stack:
+        if intermediary is None:
+            yield stack.enter_context(running(kind))
+            return
+        server = _ServerBehind(kind, stack.enter_context(memory_directory()))
+        stack.callback(server.kill)
+        server.start()
+        member = f"127.0.0.1:{server.client_port}"
+        server.front = stack.enter_context(in_front_of([member], intermediary))
+        yield server
+
+
 def _command(
-    intermediary: Intermediary, members: Sequence[str], address: str, home: Path
+    intermediary: Intermediary,
+    members: Sequence[str],
+    address: str,
+    home: Path,
+    edit: Callable[[str], str],
 ) -> list[str]:
     """The command line of an intermediary. A file of settings is written into `home`."""
     start = ["start", f"--endpoints={','.join(members)}", f"--listen-addr={address}"]
@@ -111,11 +152,11 @@ def _command(
             _, etcd = newest_etcd()
             return [*etcd.command, "grpc-proxy", *start, f"--advertise-client-url={address}"]
         case Intermediary.NGINX:
-            site = _settings_of_the_manual("nginx", members, address)
+            site = edit(_settings_of_the_manual("nginx", members, address))
             settings.write_text(_NGINX_CONF.format(site=site))
             return ["nginx", "-p", str(home), "-c", str(settings)]
         case Intermediary.HAPROXY:
-            settings.write_text(_settings_of_the_manual("haproxy", members, address))
+            settings.write_text(edit(_settings_of_the_manual("haproxy", members, address)))
             return ["haproxy", "-db", "-f", str(settings)]
 
 

@@ -32,6 +32,8 @@ _NEVER_SENT = (
     "DNS resolution failed",
     "empty address list",
 )
+#: Beginnings of the descriptions of responses that were reset, or that ended without a status.
+_CUT = ("Stream removed", "Received RST_STREAM")
 
 
 @ours
@@ -106,6 +108,9 @@ class GrpcioTransport:
         code, details = Code(error.code().value[0]), error.details() or ""
         if code == Code.DEADLINE_EXCEEDED and not details.startswith("etcdserver: "):
             return CallError(code, DEADLINE)
+        if code in {Code.INTERNAL, Code.UNKNOWN} and details.startswith(_CUT):
+            # That is how a reverse proxy reports that it has lost the server.
+            return CallError(Code.UNAVAILABLE, details)
         if not details.startswith(_NEVER_SENT):
             return CallError(code, details)
         self._renew_files()

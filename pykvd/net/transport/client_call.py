@@ -12,8 +12,9 @@ from pykvd.net.transport.frames import ErrorCode
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
+#: Any other reset counts as a lost connection, where gRPC's own mapping has INTERNAL: that is how a
+#: reverse proxy ends a response when it loses the server, or when its timeout is over.
 _RESETS: Final = {
-    ErrorCode.REFUSED_STREAM: Code.UNAVAILABLE,
     ErrorCode.CANCEL: Code.CANCELLED,
     ErrorCode.ENHANCE_YOUR_CALM: Code.RESOURCE_EXHAUSTED,
     ErrorCode.INADEQUATE_SECURITY: Code.PERMISSION_DENIED,
@@ -29,6 +30,8 @@ _HTTP_STATUS: Final = {
     "503": Code.UNAVAILABLE,
     "504": Code.UNAVAILABLE,
 }
+#: A reverse proxy that loses the server may also end the response as if it were complete.
+NO_STATUS: Final = "stream ended without a gRPC status"
 
 
 def no_listener() -> None:
@@ -91,7 +94,8 @@ def status_of_trailers(headers: Mapping[str, str]) -> tuple[int, str]:
     try:
         return int(headers["grpc-status"]), unquote(headers.get("grpc-message", ""))
     except (KeyError, ValueError):
-        status = headers.get(":status", "none")
+        if (status := headers.get(":status")) is None:
+            return Code.UNAVAILABLE, NO_STATUS
         return status_of_http(status), f"no gRPC status; HTTP status {status}"
 
 
@@ -102,7 +106,7 @@ def status_of_http(status: str) -> int:
 
 def status_of_reset(number: int) -> int:
     """The code for the error code of a RST_STREAM."""
-    return next((code for key, code in _RESETS.items() if key == number), Code.INTERNAL)
+    return next((code for key, code in _RESETS.items() if key == number), Code.UNAVAILABLE)
 
 
 def timeout_text(seconds: float) -> str:

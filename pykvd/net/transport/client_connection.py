@@ -19,6 +19,7 @@ from pykvd.common.status import Code
 from pykvd.common.version import VERSION
 from pykvd.net.transport import frames, grpc
 from pykvd.net.transport.client_call import (
+    NO_STATUS,
     Call,
     no_listener,
     status_of_http,
@@ -67,6 +68,8 @@ class ClientConnection:
         self.closed = False
         self.greeted = False
         """Whether the server has sent its SETTINGS, and so speaks HTTP/2."""
+        self._is_reverse_proxy = False
+        """Whether the server offers WebSockets over HTTP/2, as HAProxy does and no member."""
         self._limits = limits
         self._writable = True
         self._max_streams = frames.MAX_STREAM_ID  # 6.5.2: until the server sends a limit
@@ -346,7 +349,7 @@ class ClientConnection:
         if call.code is not None:
             return
         if flags & frames.END_STREAM:
-            self._end(call, Code.UNKNOWN, "stream ended without a gRPC status")
+            self._end(call, Code.UNAVAILABLE, NO_STATUS)
         else:
             self._open_window(call)
 
@@ -439,7 +442,9 @@ class ClientConnection:
         if call is None:
             return
         number = frames.read_uint32(payload, 0)
-        refused = number == ErrorCode.REFUSED_STREAM  # 8.7: not processed at all
+        # 8.7: a refused stream was not processed at all. But HAProxy in HTTP mode also refuses a
+        # request that it has passed on, if it loses the member before the response.
+        refused = number == ErrorCode.REFUSED_STREAM and not self._is_reverse_proxy
         text = f"stream reset by the server ({number})"
         if refused:  # a reset cannot carry a reason
             text += ": it may have started without a majority, or be overloaded"
@@ -461,6 +466,8 @@ class ClientConnection:
                 self._max_frame = min(value, 1 << 16)
             elif key == frames.SETTINGS_MAX_CONCURRENT_STREAMS:
                 self._max_streams = value
+            elif key == frames.SETTINGS_ENABLE_CONNECT_PROTOCOL:
+                self._is_reverse_proxy = bool(value)
         self._append(frames.SETTINGS_ACK)
         self._relieve_all()
         self._open_waiting()

@@ -11,7 +11,8 @@ from tests.harness.listener import listening_on_loop
 class Proxy:
     """Forwards to `target`. Cuts once after `cut_after` bytes, flips a bit at `damage_at`.
 
-    It also cuts once after the bytes `cut_behind`, which answers to pings cannot set off.
+    It also cuts once after the bytes `cut_behind`, which answers to pings cannot set off, and
+    once instead of passing on the server's read that contains `cut_response_at`.
     """
 
     def __init__(self, target: int) -> None:
@@ -22,6 +23,7 @@ class Proxy:
         self.connections = 0
         self.cut_after: int | None = None
         self.cut_behind: bytes | None = None
+        self.cut_response_at: bytes | None = None
         self.damage_at: int | None = None
         self.sides: set[_Side] = set()
         self.dials: list[asyncio.Task[None]] = []
@@ -94,6 +96,18 @@ class _Side(asyncio.Protocol):
             self.other.transport.resume_reading()
 
 
+class _Back(_Side):
+    """The server's side."""
+
+    def data_received(self, data: bytes) -> None:
+        proxy = self.proxy
+        if proxy.cut_response_at is not None and proxy.cut_response_at in data:
+            proxy.cut_response_at = None
+            self.transport.abort()
+        else:
+            super().data_received(data)
+
+
 class _Front(_Side):
     """The client's side."""
 
@@ -107,7 +121,7 @@ class _Front(_Side):
     async def _connect(self) -> None:
         try:
             _, self.other = await asyncio.get_running_loop().create_connection(
-                lambda: _Side(self.proxy), "127.0.0.1", self.proxy.target
+                lambda: _Back(self.proxy), "127.0.0.1", self.proxy.target
             )
         except OSError:
             self.transport.abort()

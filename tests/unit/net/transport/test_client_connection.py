@@ -156,8 +156,9 @@ def test_calls_the_server_did_not_look_at_are_refused() -> None:
     [
         (frames.ErrorCode.REFUSED_STREAM, Code.UNAVAILABLE, True),
         (frames.ErrorCode.CANCEL, Code.CANCELLED, False),
-        (frames.ErrorCode.INTERNAL_ERROR, Code.INTERNAL, False),
-        (0x77, Code.INTERNAL, False),
+        (frames.ErrorCode.INTERNAL_ERROR, Code.UNAVAILABLE, False),
+        (frames.ErrorCode.NO_ERROR, Code.UNAVAILABLE, False),
+        (0x77, Code.UNAVAILABLE, False),
     ],
 )
 def test_resets(reset: int, code: Code, refused: bool) -> None:
@@ -182,6 +183,18 @@ def test_cancelling_tells_the_server() -> None:
     assert call.code == Code.CANCELLED
     assert pair.received(h2.events.StreamReset)
     assert not pair.client.calls
+
+
+@pytest.mark.parametrize("trailers", [None, [("other", "field")]])
+def test_a_response_that_ends_without_a_status_counts_as_lost(trailers) -> None:
+    pair = Pair()
+    call = pair.start()
+    pair.server.send_headers(call.stream_id, [(":status", "200")])
+    pair.server.send_data(call.stream_id, frame_message(b"cut")[:-1], end_stream=not trailers)
+    if trailers:
+        pair.server.send_headers(call.stream_id, trailers, end_stream=True)
+    pair.pump()
+    assert (call.code, call.refused, list(call.messages)) == (Code.UNAVAILABLE, False, [])
 
 
 def test_pings_are_answered() -> None:
