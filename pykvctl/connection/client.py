@@ -19,6 +19,7 @@ from pykvctl.connection.transport import FlagTransport, uses_tls
 from pykvctl.errors import CommandError, RequestError
 from pykvctl.options.global_flags import GlobalFlags
 from pykvd.client.core.engine import Engine, later_message
+from pykvd.client.core.login import Refusals
 from pykvd.client.core.pool import Pool
 from pykvd.client.core.steps import Plan, Send
 from pykvd.client.errors import EtcdError
@@ -214,16 +215,25 @@ class Client:
     def ask_once(
         self, method: Method[Req, Resp], request: Req, timeout_s: float, extra: Metadata = ()
     ) -> Resp:
-        """Try the first endpoint once; raises RequestError, which is not logged."""
+        """Try the first endpoint once, unless it refuses the token.
+
+        Raises RequestError, which is not logged.
+        """
         endpoint = self.endpoints[0].text
         deadline = self.engine.deadline(seconds(timeout_s))
 
         def ask() -> Plan[Resp]:
-            metadata = (yield from self.engine.metadata(deadline)) + extra
             data = request.SerializeToString()
-            return decode(
-                method.response, (yield Send(endpoint, method.path, data, deadline, metadata))
-            )
+            refusals = Refusals(self.engine.login, endpoint)
+            while True:
+                token = yield from self.engine.metadata(deadline, endpoint)
+                try:
+                    reply = yield Send(endpoint, method.path, data, deadline, token + extra)
+                except CallError as failure:
+                    if not refusals.should_retry(failure, token, deadline):
+                        raise
+                else:
+                    return decode(method.response, reply)
 
         try:
             return self.runner.run(ask())

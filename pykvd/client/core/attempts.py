@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 from pykvd.client import errors
 from pykvd.client.core import health, retry
 from pykvd.client.core.failures import kind_of
-from pykvd.client.core.retry import Verdict
+from pykvd.client.core.login import Refusals
 from pykvd.client.core.steps import REQUIRE_LEADER, Pause, Send
 from pykvd.client.transport import CallError, decode
 from pykvd.common.etcd.errors import FINAL_REFUSALS
@@ -32,8 +32,6 @@ T = TypeVar("T")
 
 ATTEMPT_MIN: Final = 1.0
 """Minimum seconds that each of several endpoints gets to answer a repeatable call."""
-TOKEN_FRESH_S: Final = 1.0
-"""Seconds of an attempt after which its new token may have been lost in another restart."""
 
 
 class Attempts:
@@ -73,7 +71,8 @@ class Attempts:
         self._failures = 0
         self._reason: errors.EtcdError | None = None
         """The last error other than a timeout."""
-        self._logged_in = False
+        self._refusals: Refusals | None = None
+        """Made at the first failure, which most calls never have."""
         self.identified = False
         """Whether it is a write with an identity, which makes all attempts count as one."""
         self.in_doubt = False
@@ -88,13 +87,11 @@ class Attempts:
         last = None
         try:
             while True:
-                token = (yield from engine.metadata(self.deadline)) if logs_in else ()
+                token = (yield from engine.metadata(self.deadline, self._only)) if logs_in else ()
                 endpoint, demand = yield from self._choose()
-                stale_at = engine.clock() + TOKEN_FRESH_S if self._logged_in else math.inf
                 try:
                     result = yield from attempt(endpoint, token + demand)
                 except CallError as failure:
-                    self._logged_in &= engine.clock() < stale_at
                     last = yield from self._failed(endpoint, failure, token if logs_in else None)
                     if last:
                         raise last from None
@@ -197,10 +194,13 @@ class Attempts:
             self._tried += (endpoint,)
             self._leaderless += (endpoint,)
             return None
-        verdict = retry.judge(
+        refusals = self._refusals = self._refusals or Refusals(engine.login, self._only)
+        if token is not None and refusals.should_retry(failure, token, self.deadline):
+            engine.pool.answered(endpoint, recovered=False)
+            return None
+        retries = retry.should_retry(
             failure,
             repeatable=self._method.repeatable or self.identified,
-            has_login=token is not None and not self._logged_in,
             alone=self._only is not None or len(engine.pool) == 1,
         )
         reads = self._method.repeatable and not self._method.changes
@@ -211,18 +211,15 @@ class Attempts:
         if failure.sent and failure.message in (FORGOTTEN, ANSWER_DROPPED):
             # A repeat would fail in the same way.
             return errors.Unavailable(failure.message)
-        if verdict is Verdict.AGAIN or (failure.sent and retry.blames_member(failure)):
+        if retries or (failure.sent and retry.blames_member(failure)):
             engine.pool.failed(endpoint, now, absent=failure.absent, cause=failure)
         elif failure.sent:
             engine.pool.answered(endpoint, recovered=False)
-        if verdict is Verdict.RAISE:
+        if not retries:
             if failure.permanent:  # it says nothing about the earlier attempts
                 error.maybe_applied = self.in_doubt and not reads
             return error
-        if verdict is Verdict.LOGIN and token is not None:
-            self._logged_in = engine.forget_token(token)
-            return None
-        self._logged_in = False  # a server that restarts forgets its tokens
+        refusals.forget_logins()
         # An attempt that the deadline has cut short says less than an earlier one.
         if failure.code != Code.DEADLINE_EXCEEDED and now < self.deadline - TIMER_SLACK_S:
             self._reason = error

@@ -17,6 +17,7 @@ from pykvd.client.core.attempts import Attempts
 from pykvd.client.core.continuity import SeenRevisions
 from pykvd.client.core.deleted_ranges import DeletedRanges
 from pykvd.client.core.failures import kind_of
+from pykvd.client.core.login import Login, as_metadata
 from pykvd.client.core.own_writes import OwnWrites, recorded
 from pykvd.client.core.recent import Recent
 from pykvd.client.core.steps import Detach, Open, Pause, Receive, mapped
@@ -80,12 +81,10 @@ class Engine(PerProcess):
         self.pool = pool
         self._signal = signal
         self.clock = clock or clocks.monotonic
-        self._login = login
+        self.login = None if login is None else Login(*login, self.clock)
         self.timeout = timeout
         """Seconds for a call that names no timeout."""
         self._max_request_bytes = max_request_bytes
-        self._token: str | None = None
-        """None before the first login; empty while the server has auth switched off."""
         self._sync_interval = sync_interval
         self._sync_due = self.clock() if sync_interval is not None else math.inf
         self.seen = SeenRevisions()
@@ -100,7 +99,8 @@ class Engine(PerProcess):
     def _begin(self) -> None:
         #: By `in_greenlet`.
         self._watches: dict[bool, Watches] = {}
-        self._logging_in = False
+        self._logging_in: set[str | None] = set()
+        """The `issuer` of each login that is under way."""
         self._writers = identity.Writers()
         self.claimed: dict[bytes, OwnWrites] = {}
         """The items that this process works on."""
@@ -210,7 +210,7 @@ class Engine(PerProcess):
     def probe(self, now: float) -> Plan[None]:
         """Start the probes that are due, in the background; a lone endpoint needs none."""
         for endpoint in self.pool.to_probe(now) if len(self.pool) > 1 else ():
-            token = (("token", self._token),) if self._token else ()
+            token = as_metadata(self.login.token) if self.login else ()
             yield Detach(health.probe(self.pool, endpoint, self.clock, token), expendable=True)
 
     def pick(self) -> Plan[str]:
@@ -240,13 +240,18 @@ class Engine(PerProcess):
         with contextlib.suppress(errors.EtcdError):  # continue with the present endpoints
             yield from self.sync(max(timeout, SHORTEST_TIMEOUT))
 
-    def metadata(self, deadline: float) -> Plan[Metadata]:
-        """The metadata of a call; logs in first if necessary."""
-        if self._login is None:
+    def metadata(self, deadline: float, only: str | None = None) -> Plan[Metadata]:
+        """The metadata of a call; logs in first if necessary.
+
+        `only` is the endpoint of a call that cannot go to another.
+        """
+        login = self.login
+        if login is None:
             return ()
-        while self._token is None:
-            yield from self._log_in_once(self._login, deadline)
-        return (("token", self._token),) if self._token else ()
+        while (token := login.own_tokens.get(only, login.token)) is None:
+            issuer = only if only in login.own_tokens else None
+            yield from self._log_in_once(login, issuer, deadline)
+        return (("token", token),) if token else ()
 
     @property
     def max_request_bytes(self) -> int:
@@ -256,41 +261,39 @@ class Engine(PerProcess):
     @property
     def has_login(self) -> bool:
         """Whether there is a user to log in."""
-        return self._login is not None
+        return self.login is not None
 
-    def forget_token(self, used: Metadata) -> bool:
-        """Log in before the next call, unless another call has already replaced this token.
+    def _log_in_once(self, login: Login, issuer: str | None, deadline: float) -> Plan[None]:
+        """Log in, or wait for another call that does: passwords are slow to check by design.
 
-        Returns whether a login follows; the token of that other call may be stale by now too.
+        `issuer` is the endpoint that needs a token of its own; None gets the token for all others.
         """
-        if used in {(), (("token", self._token),)}:
-            self._token = None
-        return self._token is None
-
-    def _log_in_once(self, login: tuple[str, str], deadline: float) -> Plan[None]:
-        """Log in, or wait for another call that does: passwords are slow to check by design."""
         self._check_process()
-        if self._logging_in:
+        if issuer in self._logging_in:
             if self.clock() >= deadline:
                 raise errors.DeadlineExceeded("no login by the deadline")
             yield Pause(LOGIN_PAUSE)
             return
-        self._logging_in = True
         try:
-            yield from self._log_in(login, deadline)
+            self._logging_in.add(issuer)
+            token = yield from self._log_in(login, issuer, deadline)
         except errors.EtcdError as error:
-            logger().warning("cannot log in as %r: %s", login[0], error)
+            logger().warning("cannot log in as %r: %s", login.user, error)
             raise
         else:
-            if self._token:
-                logger().info("logged in as %r", login[0])
+            if issuer is None:
+                login.token = token
+            else:
+                login.own_tokens[issuer] = token
+            if token:
+                logger().info("logged in as %r", login.user)
         finally:
-            self._logging_in = False
+            self._logging_in.discard(issuer)
 
-    def _log_in(self, login: tuple[str, str], deadline: float) -> Plan[None]:
-        request = rpc.AuthenticateRequest(name=login[0], password=login[1])
+    def _log_in(self, login: Login, issuer: str | None, deadline: float) -> Plan[str]:
+        request = rpc.AuthenticateRequest(name=login.user, password=login.password)
         data = request.SerializeToString()
-        attempts = Attempts(self, deadline, methods.AUTHENTICATE, request, data)
+        attempts = Attempts(self, deadline, methods.AUTHENTICATE, request, data, only=issuer)
 
         def attempt(endpoint: str, metadata: Metadata) -> Plan[str]:
             try:
@@ -300,7 +303,7 @@ class Engine(PerProcess):
                     raise
                 return ""
 
-        self._token = yield from attempts.run(attempt, logs_in=False)
+        return (yield from attempts.run(attempt, logs_in=False))
 
 
 def prefix_of(engine: Engine) -> bytes:

@@ -8,11 +8,10 @@ A write whose outcome is unknown is sent again only if it has an identity; other
 
 from __future__ import annotations
 
-from enum import Enum, auto
 from typing import TYPE_CHECKING, Final
 
 from pykvd.client import errors
-from pykvd.client.core.failures import kind_of, needs_login
+from pykvd.client.core.failures import kind_of
 from pykvd.common import platforms
 from pykvd.common.status import AUDIT_STALLED, BUFFERS_FULL, DISK_STALLED, Code
 
@@ -38,33 +37,18 @@ _GAVE_UP: Final = frozenset({Code.UNAVAILABLE, Code.DEADLINE_EXCEEDED, Code.CANC
 """Codes of a server that did not finish the call; another one may."""
 
 
-class Verdict(Enum):
-    """What to do next."""
-
-    AGAIN = auto()
-    """Try again, with another endpoint if there is one."""
-    LOGIN = auto()
-    """Log in again, then try again."""
-    RAISE = auto()
-    """Raise the error."""
-
-
-def judge(failure: CallError, *, repeatable: bool, has_login: bool, alone: bool) -> Verdict:
-    """Decide what to do after a failure; `alone` says that there is only one endpoint."""
+def should_retry(failure: CallError, *, repeatable: bool, alone: bool) -> bool:
+    """Whether to try again, with another endpoint if there is one; `alone` says there is none."""
     if failure.permanent:
-        return Verdict.RAISE
+        return False
     if failure.code == Code.CANCELLED and not failure.sent:
-        return Verdict.RAISE  # the client was closed
-    if has_login and needs_login(failure):
-        return Verdict.LOGIN
+        return False  # the client was closed
     if _is_local_refusal(failure):
-        return Verdict.RAISE if alone else Verdict.AGAIN
+        return not alone
     # Any change of auth fails the requests that it overtakes, also those with a certificate.
     if not failure.sent or kind_of(failure) is errors.AuthOldRevision:
-        return Verdict.AGAIN
-    if repeatable and failure.code in _GAVE_UP:
-        return Verdict.AGAIN
-    return Verdict.RAISE
+        return True
+    return repeatable and failure.code in _GAVE_UP
 
 
 def _is_local_refusal(failure: CallError) -> bool:

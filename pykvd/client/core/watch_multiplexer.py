@@ -21,7 +21,8 @@ from typing import TYPE_CHECKING, Final
 
 from pykvd.client import errors
 from pykvd.client.core import methods
-from pykvd.client.core.failures import needs_login
+from pykvd.client.core.failures import kind_of, needs_login
+from pykvd.client.core.login import Refusals
 from pykvd.client.core.markers import PROGRESS_REQUEST, Markers
 from pykvd.client.core.retry import translate
 from pykvd.client.core.steps import REQUIRE_LEADER, Await, Detach, Open, Pause, Receive
@@ -98,8 +99,8 @@ class Watches:
         self._markers: Markers | None = None
         self._endpoint = ""
         self._metadata: Metadata = ()
-        self._logged_in = False
-        """Whether we have already logged in again since the last confirmed watch."""
+        self._refusals = Refusals(engine.login)
+        """Those of the token since the last confirmed watch."""
         self._shut = False
         self._pause = PAUSE_MIN
         self._rests_until = 0.0
@@ -427,7 +428,7 @@ class Watches:
         try:
             found.receive(response, size)
         except errors.EtcdError as ended:
-            if needs_login(ended) and self._engine.has_login and not self._logged_in:
+            if needs_login(ended) and self._engine.has_login:
                 raise CallError(Code.UNAUTHENTICATED, ended.message) from None
             self._end(found, ended)
             return
@@ -444,7 +445,8 @@ class Watches:
         self._engine.pool.answered(self._endpoint)
         self._pause = PAUSE_MIN
         self._lost_at = None
-        self._logged_in = False
+        if not response.canceled:
+            self._refusals = Refusals(self._engine.login)
         if watcher.over:
             if not response.canceled:
                 self._cancel(response.watch_id)
@@ -461,20 +463,21 @@ class Watches:
         self._drop()
         engine = self._engine
         now = engine.clock()
-        if needs_login(failure) and engine.has_login and not self._logged_in:
-            self._logged_in = engine.forget_token(self._metadata)
+        if self._refusals.should_retry(failure, self._metadata):
             return
+        self._refusals.forget_logins()
         if failure.permanent:
             for watcher in list(self._watchers):
                 ending = errors.PermanentlyUnavailable(failure.message, code=failure.code)
                 self._end(watcher, ending)
             return
-        if failure.code not in _TRANSIENT:
+        # Changes of users and roles may overtake any number of logins.
+        is_overtaken = engine.has_login and kind_of(failure) is errors.AuthOldRevision
+        if failure.code not in _TRANSIENT and not is_overtaken:
             for watcher in list(self._watchers):
                 self._end(watcher, translate(failure, repeatable=True))
             return
         engine.pool.failed(self._endpoint, now, absent=failure.absent, cause=failure)
-        self._logged_in = False  # a server that restarts forgets its tokens
         if self._lost_at is None:
             self._lost_at, self._failed_at = now, []
         # The outage is known to last only until the start of a round in which all endpoints fail.

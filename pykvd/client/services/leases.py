@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final
 
 from pykvd.client import errors
 from pykvd.client.core import methods, retry
-from pykvd.client.core.failures import needs_login
+from pykvd.client.core.login import Refusals
 from pykvd.client.core.retry import translate
 from pykvd.client.core.steps import REQUIRE_LEADER, Detach, Open, Pause, Receive, mapped
 from pykvd.client.inputs import arguments
@@ -241,6 +241,8 @@ class Keeper:
         self._renewals: dict[int, Renewal] = {}
         self._failures = 0
         """Consecutive failures."""
+        self._refusals = Refusals(engine.login)
+        """Those of the token since the last successful round."""
         self._round_s = 0.0
         """How long the slowest of the recent successful rounds took."""
 
@@ -289,7 +291,7 @@ class Keeper:
             return
         size = max(renewal.batch for renewal in due)
         batch = [renewal for renewal in due if renewal.batch == size][: size or 1]
-        metadata: Metadata | None = None
+        metadata: Metadata = ()
         # Leases that are not due yet cannot be renewed until this round ends, so the earliest
         # expiry of all limits it.
         waiting = [*batch, *(each for each in list(self._renewals.values()) if each.batch)]
@@ -307,16 +309,23 @@ class Keeper:
             ):
                 self._lose_all(failure.message)
                 return
-            stale = isinstance(failure, CallError) and needs_login(failure)
-            if stale and metadata is not None:
-                self._engine.forget_token(metadata)
-            self._failures += 1
-            seconds = retry.pause(self._failures, len(self._engine.pool))
-            if (seconds := min(seconds, expires - self._engine.clock())) > 0:
-                yield Pause(seconds)
+            refused = isinstance(failure, CallError) and self._refusals.should_retry(
+                failure, metadata, expires
+            )
+            if not refused:
+                yield from self._pause(expires)
         else:
             self._failures = 0
+            self._refusals = Refusals(self._engine.login)
         self._expire(due)
+
+    def _pause(self, expires: float) -> Plan[None]:
+        """Wait after a failed round, but not beyond the end of a lease."""
+        self._refusals.forget_logins()
+        self._failures += 1
+        seconds = retry.pause(self._failures, len(self._engine.pool))
+        if (seconds := min(seconds, expires - self._engine.clock())) > 0:
+            yield Pause(seconds)
 
     def _renew(self, due: Iterable[Renewal], metadata: Metadata, deadline: float) -> Plan[None]:
         engine = self._engine

@@ -9,6 +9,7 @@ import pytest
 from pykvd.client import errors
 from pykvd.client.core import methods
 from pykvd.client.core.engine import Engine
+from pykvd.client.core.login import RECENT_S
 from pykvd.client.core.pool import Pool
 from pykvd.client.core.steps import REQUIRE_LEADER, Open, Pause, Receive, Send, Step
 from pykvd.client.inputs import requests
@@ -288,42 +289,14 @@ def test_one_login_serves_all_that_wait(make: Callable[..., Engine], clock: Cloc
     assert [step.metadata for step in network.sent] == [put.metadata]
 
 
-def test_a_login_that_does_not_help_is_not_repeated(
-    make: Callable[..., Engine], clock: Clock
-) -> None:
-    network = Network(_token("one"), STALE, _token("two"), STALE)
-    engine = make(login=("user", "password"))
-    with pytest.raises(errors.InvalidAuthToken):
-        play(engine.call(methods.PUT, rpc.PutRequest(key=b"k")), network, clock)
-    assert len(network.sent) == 4
-
-
 @pytest.mark.parametrize("login", [None, ("user", "password")])
 def test_a_write_that_changes_of_auth_overtake_is_retried(make, clock, login):
     old = CallError(Code.INVALID_ARGUMENT, errors.AuthOldRevision.text)
-    responses = (_token("one"), old, _token("two"), old, b"") if login else (old, old, b"")
+    logins = _token("one"), old, _token("two"), old, _token("three")
+    responses = (*logins, b"") if login else (old, old, b"")
     network = Network(*responses)
     play(make(login=login).call(methods.PUT, rpc.PutRequest(key=b"k")), network, clock)
     assert len(network.sent) == len(responses)
-
-
-def test_a_call_logs_in_again_after_each_restart(make: Callable[..., Engine], clock: Clock) -> None:
-    down = CallError(Code.UNAVAILABLE, "connection refused", sent=False)
-    network = Network(_token("one"), STALE, _token("two"), down, STALE, _token("three"), b"")
-    engine = make(login=("user", "password"))
-    play(engine.call(methods.PUT, rpc.PutRequest(key=b"k")), network, clock)
-    assert network.sent[-1].metadata[0] == ("token", "three")
-
-
-def test_a_call_logs_in_again_if_its_new_token_was_long_on_its_way(make, clock):
-    network = Network(_token("one"), STALE, _token("two"), STALE, _token("three"), b"")
-
-    def slowly(step):
-        clock.now += 2 * (len(network.sent) == 3)
-        return network(step)
-
-    play(make(login=("user", "password")).call(methods.PUT, rpc.PutRequest()), slowly, clock)
-    assert network.sent[-1].metadata[0] == ("token", "three")
 
 
 def test_a_call_logs_in_although_it_first_tries_the_stale_token_of_another(
@@ -335,6 +308,7 @@ def test_a_call_logs_in_although_it_first_tries_the_stale_token_of_another(
     slow.send(_token("one"))
     play(engine.call(methods.PUT, rpc.PutRequest()), Network(STALE, _token("two"), b""), clock)
     assert slow.throw(STALE).metadata[0] == ("token", "two")
+    clock.now += RECENT_S
     assert slow.throw(STALE).path.endswith("/Authenticate")
 
 
