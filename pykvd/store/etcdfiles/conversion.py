@@ -150,9 +150,10 @@ def _meta(tables: Tables) -> Iterator[Entry]:
 
 
 def _leases(tables: Tables) -> Iterator[Entry]:
+    # The remaining time is left out. Without lease checkpoints, which are off by default, etcd
+    # never clears it: each renewal would confirm the whole TTL, and give only the remaining time.
     for key, value in tables[LEASE_TABLE].items():
-        ttl, remaining, _ = LeaseRow.decode(value)
-        lease = Lease(id=LEASE_ID.unpack(key)[0], ttl=ttl, remaining_ttl=remaining)
+        lease = Lease(id=LEASE_ID.unpack(key)[0], ttl=LeaseRow.decode(value).ttl)
         yield key, lease.SerializeToString()
 
 
