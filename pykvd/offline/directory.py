@@ -12,6 +12,7 @@ import lmdb
 from pykvd.common.files import owners
 from pykvd.common.files.oserrors import opening
 from pykvd.offline.snapshot_file import RestoreError, opened
+from pykvd.store.etcdfiles.log import holds_log
 from pykvd.store.mvcc.backend.environment import latest
 from pykvd.store.wal import DataDirLock, DataDirLocked
 from pykvd.store.wal.lock import LOCK_NAME
@@ -61,6 +62,8 @@ def stopped_member(data_dir: Path, wal_dir: Path | None = None) -> Iterator[Memb
             member.stat()  # `is_dir` may hide a lack of rights
         if not member.is_dir():
             raise MissingError(f"stat {member}: no such file or directory")
+        if wal_dir and holds_log(wal_dir):
+            raise OfflineError(f"--wal-dir={wal_dir} holds the log of etcd, not this member's")
         owner = owners.owner_for(member)
         check_links_in(member, owner)
         lock = DataDirLock(member, owner)

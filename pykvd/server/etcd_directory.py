@@ -1,4 +1,4 @@
-"""The error of a member that is started on a data directory of etcd."""
+"""The error of a member that is started with the --data-dir or the --wal-dir of etcd."""
 
 from __future__ import annotations
 
@@ -6,12 +6,19 @@ import shlex
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from pykvd.store.datadir.directory import Directory
+from pykvd.store.wal import Wal
+
 if TYPE_CHECKING:
     from pykvd.config import Config
 
 
 def conversion_advice(config: Config) -> str:
-    """Describe an etcd data directory and the command to convert it; empty for any other."""
+    """Say how to go on from directories of etcd; empty if the member has none."""
+    return _data_dir_advice(config) or _wal_dir_advice(config)
+
+
+def _data_dir_advice(config: Config) -> str:
     data_dir = Path(config.data_dir)
     database = data_dir / "member" / "snap" / "db"
     if not database.is_file() or (data_dir / "member" / "db").exists():
@@ -28,10 +35,34 @@ def conversion_advice(config: Config) -> str:
         }
     words = [f"--{name}={value}" for name, value in flags.items() if value]
     command = shlex.join(["pykvctl", "snapshot", "restore", *words])
+    without_log = " and without --wal-dir" if config.wal_dir else ""
     return (
         f"{data_dir} is a data directory of etcd{_content(database)}, which stays as it is; "
-        f"convert it with `{command}` and start with --data-dir={new}"
+        f"convert it with `{command}` and start with --data-dir={new}{without_log}"
     )
+
+
+def _wal_dir_advice(config: Config) -> str:
+    """Catch a --wal-dir that the conversion did not write to; the member would look damaged."""
+    if not config.wal_dir:
+        return ""
+    from pykvd.store.etcdfiles.log import holds_log  # noqa: PLC0415  # few members have a --wal-dir
+
+    named = Path(config.wal_dir)
+    inside = Directory.of(Path(config.data_dir)).wal
+    use_inside = (
+        f"start without --wal-dir, or move the files in {inside} to an empty directory and name "
+        "that with --wal-dir"
+    )
+    if holds_log(named):
+        way_out = use_inside if Wal.exists(inside) else "name a directory of this member's own"
+        return f"--wal-dir={named} holds the log of etcd, which stays as it is; {way_out}"
+    if Wal.exists(inside) and not Wal.exists(named):
+        return (
+            f"--wal-dir={named} holds no log, but {inside} does. If this member has run with that "
+            f"--wal-dir, check that its disk is mounted; otherwise {use_inside}"
+        )
+    return ""
 
 
 def _content(database: Path) -> str:

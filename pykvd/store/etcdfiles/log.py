@@ -10,6 +10,7 @@ after the index of a later entry, and all before a snapshot that the leader sent
 
 import re
 from collections.abc import Iterator
+from contextlib import suppress
 from dataclasses import dataclass, field
 from itertools import pairwise
 from mmap import mmap
@@ -96,6 +97,27 @@ class LogTail:
 
     def _truncate(self, last: int) -> None:
         del self.entries[max(0, last - self.start) :]
+
+
+def holds_log(directory: Path) -> bool:
+    """Whether a directory has a log of etcd's. pykvd's files have the same names."""
+    with suppress(OSError):
+        for path in directory.iterdir():
+            if _NAME.fullmatch(path.name) and _begins_with_crc(path):
+                return True
+    return False
+
+
+def _begins_with_crc(path: Path) -> bool:
+    with path.open("rb") as file:
+        start = file.read(_SECTOR)
+    length = int.from_bytes(start[: _FRAME.size], "little") & _LENGTH_MASK
+    if length > len(start):
+        return False
+    try:
+        return Record.FromString(start[_FRAME.size : _FRAME.size + length]).type == _CRC
+    except DecodeError:
+        return False
 
 
 def read_tail(directory: Path, index: int) -> LogTail:
