@@ -2,21 +2,20 @@
 
 import asyncio
 import json
-from contextlib import suppress
+import os
+from contextlib import AsyncExitStack, suppress
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from pykvctl.commands.make_mirror import other_flags
 from pykvctl.commands.needed_quota import quota_flag, tell_quota_of_member
 from pykvctl.commands.snapshot import fetch
-from pykvctl.commands.snapshot_file import log_lone_member
 from pykvctl.connection.client import Client
-from pykvctl.connection.members import answers
 from pykvctl.connection.metrics import http_get
 from pykvctl.errors import BadArgumentsError, CommandError
 from pykvctl.options.command import command, flag
 from pykvctl.options.global_flags import GlobalFlags
-from pykvctl.options.new_member import new_member
+from pykvctl.options.new_member import ALONE, new_member
 from pykvctl.session import Session
 from pykvctl.terminal.fancy import progress_of_bytes
 from pykvctl.terminal.interrupts import interruptible
@@ -26,7 +25,11 @@ from pykvd.common.etcd.quota import SHORT
 from pykvd.common.files import durable
 from pykvd.common.files.oserrors import opening
 from pykvd.common.flags.values import BOOL, DATA_DIR, PATH, STRING, UINT
+from pykvd.common.gotext.quoting import quote
 from pykvd.pb import rpc_pb2 as rpc
+
+if TYPE_CHECKING:
+    from pykvd.client import AsyncClient
 
 _CALLER = "pykvctl/commands/migrate_from.py"
 #: The v3 keys in which pykvd keeps its v2 data.
@@ -35,6 +38,10 @@ _V2_PREFIX = b"/_etcd/v2/"
 _REQUEST_BYTES = (1 << 31) - 1
 #: Our file is up to this many times as large as etcd's (docs/reference/operating-details.md).
 _GROWTH = 1.4
+#: Seconds that a restore waits to see whether a server runs at the destination's address already.
+_FIRST_RESPONSE_S = 1.0
+#: Seconds for a status that only advice needs; the destination may have been stopped for a pause.
+_STATUS_S = 3.0
 
 
 @command(
@@ -88,8 +95,7 @@ def migrate_from(
             member = {name: str(value) for name, value in flags.items() if "source" not in name}
             _restore(session, source, Path(data_dir), member)
             tell_quota_of_member(session, Path(data_dir))
-            if text := log_lone_member(session, member):
-                session.tell_people(text)
+            _tell_of_members(session, member["initial_cluster"])
             session.streams.line(f"restored to {data_dir}: start the server on it now")
         moving = _move(session, source, max_txn_ops, until_level=until_level, finish=finish)
         if asyncio.run(moving):
@@ -116,6 +122,13 @@ def _restore(session: Session, source: Client, data_dir: Path, member: dict[str,
     def report(message: str, **fields: Any) -> None:
         session.log("info", message, caller=_CALLER, **fields)
 
+    if os.path.lexists(data_dir / "member"):
+        raise CommandError(
+            f"data-dir {quote(str(data_dir))} not empty: it holds a member\n"
+            "way out: to resume the migration that made it, run this command without --data-dir; "
+            "to begin a new one, name a new directory"
+        )
+    asyncio.run(_check_destination(session, source))
     try:
         durable.make_directory(data_dir.parent)
         with durable.scratch(data_dir) as near:
@@ -131,6 +144,59 @@ def _restore(session: Session, source: Client, data_dir: Path, member: dict[str,
         raise CommandError(opening(error)) from None
 
 
+def _tell_of_members(session: Session, initial_cluster: str) -> None:
+    """Say how the restored member gets others, if --initial-cluster is missing or names them."""
+    from pykvd.config.urls import parse_members  # noqa: PLC0415
+
+    how = (
+        "For several members, restore only this one, with its --name, its "
+        "--initial-advertise-peer-urls and an --initial-cluster that names it alone. Add the "
+        "others with `pykvctl member add` once it runs"
+    )
+    if initial_cluster == ALONE:
+        text = (
+            f"without --initial-cluster this is a cluster of one member, {ALONE}, whatever flags "
+            f"it is started with. {how}"
+        )
+        session.log("info", text, caller=_CALLER)
+        session.tell_people(text)
+    elif len(parse_members(initial_cluster)) > 1:
+        session.warn(
+            "--initial-cluster names other members, which form a cluster with this one only if "
+            f"they start from the same data, never from an empty directory. {how}"
+        )
+
+
+async def _check_destination(session: Session, source: Client) -> None:
+    """Refuse a destination that is the source. Usually none runs yet, and the check comes later."""
+    from pykvctl.tasks.clusters import check_distinct  # noqa: PLC0415
+    from pykvctl.tasks.migration import responds  # noqa: PLC0415
+    from pykvd.client import EtcdError  # noqa: PLC0415
+
+    async with _asynchronous(_anonymous(session)) as anonymous:
+        if not await responds(anonymous, _FIRST_RESPONSE_S):
+            return
+    async with source.asynchronous() as old, session.client.asynchronous() as new:
+        with suppress(EtcdError):  # the later check reports it
+            await check_distinct(old, new)
+
+
+def _anonymous(session: Session) -> Client:
+    """A client of the destination without a login, which would fail while that does not run."""
+    flags = session.flags._replace(user="", password="")
+    return session.connect(session.endpoints, flags, prompt="")
+
+
+def _asynchronous(client: Client) -> "AsyncClient":
+    """Replace a blocking client with one for the event loop.
+
+    Nobody reads an idle blocking connection, so it would not confirm the GOAWAY of an etcd that is
+    being stopped. etcd would wait six seconds for that, refuse renewals, and let leases expire.
+    """
+    client.close()
+    return client.asynchronous(_REQUEST_BYTES)
+
+
 async def _move(
     session: Session, source: Client, ops_max: int, *, until_level: bool, finish: bool
 ) -> bool:
@@ -142,42 +208,46 @@ async def _move(
     def warn(message: str, error: Exception) -> None:
         session.log("warn", message, caller=_CALLER, error=str(error))
 
-    # A login would not wait for the destination.
-    anonymous = session.connect(
-        session.endpoints, session.flags._replace(user="", password=""), prompt=""
-    )
     try:
-        async with source.asynchronous() as old:
+        async with AsyncExitStack() as clients:
+            old = await clients.enter_async_context(_asynchronous(source))
             # An unreachable source is an error at the start; later it only pauses the migration.
             await revision_of(old)
-            async with anonymous.asynchronous() as awaited:
-                await await_destination(awaited, session.streams.line)
-            async with session.client.asynchronous(_REQUEST_BYTES) as new:
-                _warn_of_quota(session)
-                is_interrupted = await Migration(
-                    source=old,
-                    copy=new,
-                    tell=session.streams.line,
-                    warn=warn,
-                    ops_max=ops_max,
-                    until_level=until_level or finish,
-                    finishes=finish,
-                ).run()
-    except errors.NoSpace as error:
-        ours = _status(session, session.client)
-        size = max(ours.dbSize, ours.dbSizeQuota, _GROWTH * _status(session, source).dbSize)
-        raise CommandError(
-            f"{error}\nway out: restart the destination with {quota_flag(size)} or more, run "
-            "`pykvctl alarm disarm`, and rerun this command without --data-dir"
-        ) from None
+            async with _asynchronous(_anonymous(session)) as awaited:
+                was_running = await await_destination(awaited, session.streams.line)
+            new = await clients.enter_async_context(_asynchronous(session.client))
+            await _warn_of_quota(session, new)
+            migration = Migration(
+                source=old,
+                copy=new,
+                tell=session.streams.line,
+                warn=warn,
+                ops_max=ops_max,
+                until_level=until_level or finish,
+                finishes=finish,
+                was_running=was_running,
+            )
+            try:
+                is_interrupted = await migration.run()
+            except errors.NoSpace as error:
+                raise CommandError(f"{error}\n{await _way_out_of_quota(old, new)}") from None
+            await _warn_of_quota(session, new)
     except EtcdError as error:
         raise CommandError(str(error)) from None
-    _warn_of_quota(session)
     return is_interrupted
 
 
-def _warn_of_quota(session: Session) -> None:
-    status = _status(session, session.client)
+async def _way_out_of_quota(old: "AsyncClient", new: "AsyncClient") -> str:
+    ours = await _status(new)
+    size = max(ours.dbSize, ours.dbSizeQuota, _GROWTH * (await _status(old)).dbSize)
+    return (
+        f"way out: restart the destination with {quota_flag(size)} or more, run "
+        "`pykvctl alarm disarm`, and rerun this command without --data-dir"
+    )
+
+
+async def _warn_of_quota(session: Session, new: "AsyncClient") -> None:
+    status = await _status(new)
     if 0 < SHORT * status.dbSizeQuota <= status.dbSize:
         session.warn(
             f"the destination uses {status.dbSize / status.dbSizeQuota:.0%} of its quota: restart "
@@ -185,7 +255,11 @@ def _warn_of_quota(session: Session) -> None:
         )
 
 
-def _status(session: Session, client: Client) -> rpc.StatusResponse:
-    """The status of the first endpoint that answers; empty if none does."""
-    found = answers(client, client.endpoints, STATUS, rpc.StatusRequest(), session.timeout_s)
-    return next(found, rpc.StatusResponse())
+async def _status(client: "AsyncClient") -> rpc.StatusResponse:
+    """The status of a member; empty if none responds."""
+    from pykvctl.tasks.clusters import call  # noqa: PLC0415
+    from pykvd.client import EtcdError  # noqa: PLC0415
+
+    with suppress(EtcdError):
+        return await call(client, STATUS, rpc.StatusRequest(), _STATUS_S)
+    return rpc.StatusResponse()

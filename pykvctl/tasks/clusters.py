@@ -4,6 +4,7 @@ import asyncio
 from collections.abc import Iterable
 from itertools import islice
 
+from pykvctl.errors import CommandError
 from pykvd.client import AsyncClient
 from pykvd.client.errors import Compacted
 from pykvd.common.etcd.methods import LEASE_TIME_TO_LIVE, Method, Req, Resp
@@ -13,6 +14,9 @@ from pykvd.pb import rpc_pb2 as rpc
 WINDOW = 64
 #: Seconds for a call whose work grows with the store.
 LONG_S = 600.0
+#: How often a cluster is asked for its log's index. Behind a load balancer, a status can come from
+#: a member that lags.
+INDEX_TRIES = 5
 
 
 async def call(
@@ -29,6 +33,55 @@ async def revision_of(client: AsyncClient) -> int:
     state, which is current after a linearizable read.
     """
     return max([(await client.range("\0")).revision for _ in client.endpoints])
+
+
+async def check_distinct(source: AsyncClient, copy: AsyncClient) -> None:
+    """Raise CommandError if both clients reach one cluster, by whatever addresses or proxies."""
+    if await _share_a_cluster(source, copy):
+        raise CommandError(
+            "source and destination are the same cluster\n"
+            f"source: {','.join(source.endpoints)} (the command's argument)\n"
+            f"destination: {','.join(copy.endpoints)} (--endpoints, ETCDCTL_ENDPOINTS or the "
+            "default)\nway out: name only the new cluster as the destination"
+        )
+
+
+async def _share_a_cluster(source: AsyncClient, copy: AsyncClient) -> bool:
+    """Two clusters can have the same ID, and the same data, but only one has the same Raft log."""
+    theirs = await _cluster_ids(source)
+    ours = await _cluster_ids(copy)
+    if theirs.isdisjoint(ours):
+        return False
+    if theirs != ours:
+        return True  # a list of endpoints names members of both
+    if not await _logs_are_level(source, copy):
+        return False
+    # Two idle logs may be equally long. Listing the alarms adds an entry, and changes no data.
+    await copy.maintenance.alarms()
+    return await _logs_are_level(source, copy)
+
+
+async def _cluster_ids(client: AsyncClient) -> set[int]:
+    """The clusters of all endpoints, which take turns."""
+    return {(await client.maintenance.status()).cluster_id for _ in client.endpoints}
+
+
+async def _logs_are_level(one: AsyncClient, other: AsyncClient) -> bool:
+    return await _has_reached(one, other) and await _has_reached(other, one)
+
+
+async def _has_reached(client: AsyncClient, other: AsyncClient) -> bool:
+    """Whether the log behind `client` gets as long as the log behind `other` is now."""
+    index = await _log_index(other)
+    for _ in range(INDEX_TRIES):
+        if await _log_index(client) >= index:
+            return True
+    return False
+
+
+async def _log_index(client: AsyncClient) -> int:
+    await revision_of(client)  # lets the members catch up
+    return (await client.maintenance.status()).raft_index
 
 
 async def oldest_revision(client: AsyncClient, low: int, high: int) -> int:

@@ -67,6 +67,9 @@ class FilledDestination:
             request.data, request.more = data[offset:end], end < len(data)
             await self._fill(request)
 
+    async def restart_leases(self) -> None:
+        """Nothing to do: each frozen lease gets its whole TTL when the migration ends."""
+
     async def finish(self, revision: int) -> None:
         """Let leases expire again."""
         await self._fill(FillRequest(action=FillRequest.FINISH, revision=revision))
@@ -106,10 +109,16 @@ class PlainDestination:
                 present = await self._client.leases()
                 alive = {each for each, lease in self._renewed.items() if lease.alive}
                 self._renewed = {each: self._renewed[each] for each in alive}
-                new = [each for each in present if each not in alive]
-                for start in range(0, len(new), WINDOW):
-                    await asyncio.gather(*map(self._adopt, new[start : start + WINDOW]))
+                await self._adopt_all([each for each in present if each not in alive])
             await asyncio.sleep(RENEWAL_S)
+
+    async def restart_leases(self) -> None:
+        """Give each lease its whole TTL, which the source may just have promised to its holder."""
+        await self._adopt_all(await self._client.leases())
+
+    async def _adopt_all(self, lease_ids: list[int]) -> None:
+        for start in range(0, len(lease_ids), WINDOW):
+            await asyncio.gather(*map(self._adopt, lease_ids[start : start + WINDOW]))
 
     async def _adopt(self, lease_id: int) -> None:
         with suppress(errors.LeaseNotFound):

@@ -8,11 +8,12 @@ from contextlib import suppress
 from dataclasses import dataclass
 
 from pykvctl.errors import CommandError
-from pykvctl.tasks.clusters import call, revision_of
+from pykvctl.tasks.clusters import call, check_distinct, granted_ttls, revision_of
 from pykvctl.tasks.destinations import FILL, FilledDestination, PlainDestination
-from pykvctl.tasks.replication import Destination, Replicator, Tell
+from pykvctl.tasks.replication import ACCOUNTS, START_AGAIN, Destination, Replicator, Tell, some_of
 from pykvctl.terminal.platforms import on_signal
 from pykvd.client import AsyncClient, errors
+from pykvd.common.etcd.errors import MIGRATION_NOTICE
 from pykvd.common.status import Code
 from pykvd.pb.migration_pb2 import FillRequest
 
@@ -24,24 +25,31 @@ POLL_S = 0.1
 SAME_SIGNAL_S = 1.0
 
 _TRANSIENT = (errors.Unavailable, errors.TooManyRequests, errors.FutureRevision)
+_ONLY_ACCOUNTS_DIFFER = (
+    "the destination differs from the source, but only in its users and roles\n"
+    "way out: repeat the source's changes at the destination with `pykvctl user`, `role` and "
+    "`auth`, which do not end the migration. Then run this command with --finish and without "
+    "--data-dir. If the differences are intended, just move the clients"
+)
 
 
-async def _answers(client: AsyncClient) -> bool:
-    """Whether a server gives any answer."""
+async def responds(client: AsyncClient, seconds: float | None = None) -> bool:
+    """Whether a server gives any response, also a refusal."""
     try:
-        await client.range("\0")
+        await client.range("\0", timeout=seconds)
     except errors.EtcdError as error:
         return not isinstance(error, errors.Unavailable)
     return True
 
 
-async def await_destination(client: AsyncClient, tell: Tell) -> None:
-    """Wait until the destination answers."""
-    if await _answers(client):
-        return
+async def await_destination(client: AsyncClient, tell: Tell) -> bool:
+    """Wait until the destination responds; returns whether it was running already."""
+    if await responds(client):
+        return True
     tell("waiting for the destination")
-    while not await _answers(client):  # noqa: ASYNC110  # another process
+    while not await responds(client):  # noqa: ASYNC110  # another process
         await asyncio.sleep(POLL_S)
+    return False
 
 
 @dataclass(kw_only=True)
@@ -55,6 +63,8 @@ class Migration:
     ops_max: int
     until_level: bool
     finishes: bool
+    was_running: bool
+    """Whether the destination ran before this command, so that clients may have moved there."""
 
     async def run(self) -> bool:
         """Follow and compare; returns whether a signal ended it. Raises CommandError, EtcdError."""
@@ -73,12 +83,21 @@ class Migration:
         loop = asyncio.get_running_loop()
         for number in (signal.SIGINT, signal.SIGTERM):
             on_signal(loop, number, interrupt)
-        with suppress(asyncio.CancelledError):
-            await work
+        try:
+            with suppress(asyncio.CancelledError):
+                await work
+        except errors.EtcdError as error:
+            if error.code != Code.ALREADY_EXISTS:
+                raise
+            raise CommandError(
+                f"{error.message}\nNothing was changed: copying more could delete locks that "
+                "clients hold there\nway out: if the clients have moved, nothing is left to do. "
+                f"If they still use the source, {START_AGAIN}"
+            ) from None
         return stop.is_set()
 
     async def _move(self, stop: asyncio.Event) -> None:
-        while (destination := await self._destination()) is None:
+        while (destination := await self._checked_destination()) is None:
             if stop.is_set():
                 return
             await asyncio.sleep(POLL_S)
@@ -92,13 +111,43 @@ class Migration:
         finally:
             renewing.cancel()
 
-    async def _destination(self) -> Destination | None:
-        """Find out how the destination can be written to; None while it does not answer."""
+    async def _checked_destination(self) -> Destination | None:
+        """Refuse a destination that must not be written to; None while a side does not respond."""
+        try:
+            if not self.was_running:
+                # Its leases may be running out, so their renewal must not wait for the source.
+                return await self._destination()
+            await check_distinct(self.source, self.copy)
+            destination = await self._destination()
+            await self._check_unused()
+        except _TRANSIENT:
+            return None
+        return destination
+
+    async def _check_unused(self) -> None:
+        """Refuse to end leases that clients may hold at a destination that keeps no record of them.
+
+        That is etcd, or a pykvd that was not being filled. A lease whose holder has moved there
+        expires at the source, and looks like one that has ended while this command did not run.
+        """
+        if MIGRATION_NOTICE in (await self.copy.maintenance.status()).errors:
+            return
+        unlisted = set(await self.copy.leases()) - set(await self.source.leases())
+        if ended := unlisted - (await granted_ttls(self.source, unlisted)).keys():
+            names = some_of(f"{each:x}" for each in sorted(ended))
+            raise CommandError(
+                f"the destination has leases that the source lacks ({names}), and clients may hold "
+                "them there. Nothing was changed\n"
+                "way out: if the clients have moved, nothing is left to do. If it is not a copy of "
+                "the source, check the addresses. If it is a copy that no client has used, stop "
+                "it, run this command, and then start it again"
+            )
+
+    async def _destination(self) -> Destination:
+        """Find out how the destination can be written to."""
         try:
             # No store is at revision 0, so this changes nothing.
             await call(self.copy, FILL, FillRequest(action=FillRequest.BEGIN))
-        except _TRANSIENT:
-            return None
         except errors.Unimplemented:
             return PlainDestination(self.copy, self.ops_max, compares=True)
         except errors.FailedPrecondition as error:
@@ -113,6 +162,7 @@ class Migration:
         while True:
             follower = Replicator(self.source, self.copy, destination, self.tell)
             try:
+                await check_distinct(self.source, self.copy)
                 if await follower.run(stop, until_level=self.until_level):
                     await self._conclude(follower, destination)
                 else:
@@ -128,7 +178,13 @@ class Migration:
             await asyncio.sleep(PAUSE_S)
 
     async def _conclude(self, follower: Replicator, destination: Destination) -> None:
-        if not await follower.compare():
+        # The source's address may lead to the destination by now.
+        await check_distinct(self.source, self.copy)
+        different = await follower.compare()
+        await destination.restart_leases()
+        if different == [ACCOUNTS]:
+            raise CommandError(_ONLY_ACCOUNTS_DIFFER)
+        if different:
             raise CommandError("the destination differs from the source")
         if self.finishes:
             if await revision_of(self.source) != follower.applied:

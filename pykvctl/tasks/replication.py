@@ -45,7 +45,9 @@ SHORT_TTL = 60
 Destination = FilledDestination | PlainDestination
 Tell = Callable[[str], object]
 
-_AGAIN = "start again from a new snapshot, with an empty data directory"
+START_AGAIN = "start again from a new snapshot, with an empty data directory"
+#: The name of that part of the comparison.
+ACCOUNTS = "users and roles"
 _PAGE = 200
 _NAMED = 5
 
@@ -83,10 +85,12 @@ class Replicator:
             ) as watch:
                 return await self._follow(watch, stop, until_level=until_level)
         except StoreRolledBack:
-            raise CommandError(f"the source went back to an earlier revision: {_AGAIN}") from None
+            raise CommandError(
+                f"the source went back to an earlier revision: {START_AGAIN}"
+            ) from None
         except Compacted:
             raise CommandError(
-                f"the source has compacted revisions that the destination lacks: {_AGAIN}"
+                f"the source has compacted revisions that the destination lacks: {START_AGAIN}"
             ) from None
         except MovedOnError as error:
             cause = await self._cause(error.revision) or "another client writes to it"
@@ -118,8 +122,9 @@ class Replicator:
             if lease and not await granted_ttls(self._copy, [lease]):
                 return (
                     f"lease {lease:x} expired at the destination, which used up a revision\n"
-                    f"way out: {_AGAIN}. Run the destination only while this command runs: start "
-                    "the command first, and for a pause stop the destination first"
+                    f"way out: {START_AGAIN}, unless the clients have moved already. Run the "
+                    "destination only while this command runs: start the command first, and for "
+                    "a pause stop the destination first, with no client connected to it"
                 )
         return ""
 
@@ -193,8 +198,8 @@ class Replicator:
         self._leases.update(batch.grants)
         self._leases -= batch.revokes
 
-    async def compare(self) -> bool:
-        """Print a comparison of both sides and the verdict, after a round that ended level."""
+    async def compare(self) -> list[str]:
+        """Print a comparison after a round that ended level; returns the parts that differ."""
         await revision_of(self._copy)
         try:
             keys = await compare_keys(self._source, self._copy, self.applied)
@@ -203,17 +208,17 @@ class Replicator:
         results = {
             "keys": keys,
             "leases": await self._compare_leases(),
-            "users and roles": await compare_auth(self._source, self._copy),
+            ACCOUNTS: await compare_auth(self._source, self._copy),
         }
         for name, (is_same, detail) in results.items():
             self._tell(f"{name}: {'same' if is_same else 'DIFFERENT'} ({detail})")
-        are_same = all(is_same for is_same, _ in results.values())
-        verdict = "are identical" if are_same else "differ"
+        different = [name for name, (is_same, _) in results.items() if not is_same]
+        verdict = "differ" if different else "are identical"
         self._tell(f"source and destination {verdict} at revision {self.applied}")
         for name, client in (("source", self._source), ("destination", self._copy)):
             if (revision := await revision_of(client)) != self.applied:
                 self._tell(f"the {name} is being written to: it is at revision {revision} by now")
-        return are_same
+        return different
 
     async def _compare_leases(self) -> tuple[bool, str]:
         """Compare the leases that the last round knew of: a busy source has others by now."""

@@ -38,6 +38,7 @@ from pykvd.pb.rpc_pb2 import CORRUPT
 from pykvd.server.bootstrap import BootstrapError, check_named, new_cluster
 from pykvd.server.peer_urls import look_up, same_listeners
 from pykvd.server.rejoining import move_aside
+from pykvd.store.apply.migration import MIGRATION_ENDED, MIGRATION_KEY
 from pykvd.store.archive import PARENT_KEY
 from pykvd.store.datadir.directory import ASIDE, Directory, State
 from pykvd.store.datadir.disk_errors import system_errors
@@ -245,6 +246,7 @@ def _make(
         with opened_after_check(store) as environment:
             report("Trimming membership information from the backend...")
             _lift_corrupt(environment, report)
+            _forget_ended_migration(environment)
             record_replaced(environment, target.data_dir if target.replaces else None)
             revision = revision_of(environment)
             if bump_revision:
@@ -449,6 +451,12 @@ def _lift_corrupt(environment: Environment, report: RestoreReport) -> None:
         if kind == CORRUPT:
             environment.write([], [], {(ALARM_TABLE, key): None})
             report("dropped the alarm CORRUPT of the old cluster", member_id=f"{member:x}")
+
+
+def _forget_ended_migration(environment: Environment) -> None:
+    """Let `migrate-from` fill the new cluster, although clients have used the old one."""
+    if dict(environment.table(META_TABLE)).get(MIGRATION_KEY) == MIGRATION_ENDED:
+        environment.write([], [], {(META_TABLE, MIGRATION_KEY): None})
 
 
 def _bump(environment: Environment, amount: int, report: RestoreReport) -> None:

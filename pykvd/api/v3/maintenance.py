@@ -13,7 +13,6 @@ import lmdb
 from pykvd.api.v3.access import Access
 from pykvd.api.v3.decode import decode
 from pykvd.api.v3.hashing import hash_kv
-from pykvd.api.v3.migration import MIGRATION_NOTICE
 from pykvd.api.v3.read_scheduler import check_connected
 from pykvd.api.v3.tasks import CallTasks
 from pykvd.cluster.node.leader.leader import Leader
@@ -22,7 +21,7 @@ from pykvd.cluster.node.write.proposals import Proposals
 from pykvd.cluster.space.owner import Space
 from pykvd.common import open_files
 from pykvd.common.etcd import methods
-from pykvd.common.etcd.errors import Code, Failure, RpcError
+from pykvd.common.etcd.errors import MIGRATION_NOTICE, Code, Failure, RpcError
 from pykvd.common.etcd.protowire import varint
 from pykvd.common.logs import get_logger
 from pykvd.common.version import API_VERSION, STORAGE_VERSION

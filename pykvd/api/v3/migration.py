@@ -1,12 +1,15 @@
 """The Migration service, by which `pykvctl migrate-from` fills this cluster (`apply.migration`)."""
 
-from pykvd.api.v3.access import Access
+from contextlib import suppress
+
+from pykvd.api.v3.access import Access, Caller
 from pykvd.api.v3.decode import decode
 from pykvd.api.v3.tasks import CallTasks
 from pykvd.cluster.node.feature_level import FeatureLevel
 from pykvd.cluster.node.write.proposals import Proposals
 from pykvd.cluster.space.owner import Space
 from pykvd.common.etcd import methods
+from pykvd.common.etcd.errors import MIGRATION_NOTICE, Code, RpcError
 from pykvd.common.levels import Level
 from pykvd.common.logs import get_logger
 from pykvd.net.transport import Call, UnaryHandler
@@ -14,11 +17,6 @@ from pykvd.pb.migration_pb2 import FillRequest, FillResponse
 from pykvd.store.apply.applier import Applier
 from pykvd.store.apply.commands import Command
 
-#: What the log and the status say while the cluster is being filled.
-MIGRATION_NOTICE = (
-    "being filled by migrate-from: no lease expiry and no automatic compaction "
-    "until a client writes or renews a lease"
-)
 #: Bytes of a request that are reserved for its other fields and the caller's identity.
 _ENVELOPE_BYTES = 512
 
@@ -43,9 +41,11 @@ class MigrationService:
         self._access = access
         self._tasks = CallTasks()
         self._migration = applier.migration
-        self._migration.changed = self._log_state
+        #: How often this process has seen a migration end.
+        self._endings = 0
+        self._migration.changed = self._note_state
         if self._migration.active:
-            self._log_state()
+            self._note_state()
 
     def unary(self) -> dict[str, UnaryHandler]:
         """The service's methods by path."""
@@ -64,14 +64,46 @@ class MigrationService:
         async def work() -> None:
             if not fits:
                 await self._space.make_room(len(request.data))
-            header = await self._proposals.execute(Command.FILL, request, caller, call)
+            if request.action == FillRequest.BEGIN:
+                header = await self._begin(request, caller, call)
+            else:
+                header = await self._proposals.execute(Command.FILL, request, caller, call)
             call.reply(header + response.SerializeToString())
 
         self._tasks.run(call, work())
 
-    def _log_state(self) -> None:
+    async def _begin(self, request: FillRequest, caller: Caller, call: Call) -> bytes:
+        """Begin or resume the migration, unless it has ended. Raises RpcError.
+
+        After the cut-over, leases expire in the abandoned source. Copying that would delete the
+        locks that their holders now renew here.
+        """
+        if self._migration.has_ended:
+            raise _ended()
+        endings = self._endings
+        header = await self._proposals.execute(Command.FILL, request, caller, call)
+        if self._endings != endings:
+            # A client's request came just before this one in the log, so take the BEGIN back.
+            request.action = FillRequest.FINISH
+            with suppress(RpcError):  # the client's next request has ended the migration again
+                await self._proposals.execute(Command.FILL, request, caller, call)
+            raise _ended()
+        return header
+
+    def _note_state(self) -> None:
         revision = self._applier.store.revision
         if self._migration.active:
             _log.warn(MIGRATION_NOTICE, revision=revision)
         else:
+            self._endings += 1
             _log.info("the migration is over: leases expire again", revision=revision)
+
+
+def _ended() -> RpcError:
+    # Every release of migrate-from stops at this code. At FAILED_PRECONDITION, which means feature
+    # level 1, or at ABORTED, it would go on.
+    return RpcError(
+        Code.ALREADY_EXISTS,
+        "pykvd: the migration to this cluster has ended, by --finish or because a client has "
+        "written or used a lease here",
+    )

@@ -7,7 +7,13 @@ from enum import Enum
 
 from pykvd.common.status import NOT_A_NUMBER, OVERFLOW, Code, RpcError
 
-__all__ = ["FINAL_REFUSALS", "Code", "Failure", "RpcError"]
+__all__ = ["FINAL_REFUSALS", "MIGRATION_NOTICE", "Code", "Failure", "RpcError"]
+
+#: Among the errors of a status, and in the log, while `migrate-from` fills the cluster.
+MIGRATION_NOTICE = (
+    "being filled by migrate-from: no lease expiry and no automatic compaction "
+    "until a client writes or renews a lease"
+)
 
 
 class Failure(Enum):

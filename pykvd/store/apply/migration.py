@@ -3,6 +3,9 @@
 A copy must not use a revision of its own, so its leases are frozen until the migration ends: with
 FINISH, or when a client changes a key or grants, renews or revokes a lease. The changes of one
 revision may exceed any request, so they can come in parts, which wait in the table `meta`.
+
+The store remembers that its migration has ended. Members of older releases do not, so that must
+never change the outcome of a command: `api.v3.migration` refuses a BEGIN before it is proposed.
 """
 
 from collections.abc import Callable, Iterable, Mapping
@@ -32,6 +35,8 @@ from pykvd.store.mvcc.tables import META_TABLE
 #: not know the entry leaves it in place, so it only counts at that revision.
 MIGRATION_KEY: Final = b"filling"
 MIGRATION_FORMAT: Final = Struct(">Qq")
+#: That entry once the migration has ended. No store has this revision.
+MIGRATION_ENDED: Final = MIGRATION_FORMAT.pack(0, -1)
 #: Table `meta`: followed by a number, a part of the next changes.
 _PART_KEY: Final = b"filling_part/"
 #: protobuf's limit for a message.
@@ -71,6 +76,11 @@ class MigrationState:
         #: Whether the cluster is being filled.
         self.active = False
         self.changed: Callable[[], None] = lambda: None
+
+    @property
+    def has_ended(self) -> bool:
+        """Whether the cluster was filled, and belongs to its clients by now."""
+        return MIGRATION_FORMAT.pack(self._session, self._marked) == MIGRATION_ENDED
 
     def load(self, meta: Mapping[bytes, bytes]) -> None:
         """Read the table `meta` of a store that is loaded."""
@@ -219,8 +229,8 @@ class MigrationState:
             if lease.remaining:
                 self._lessor.reset(lease.id, lease.ttl)
         self._drop_parts()
-        self._session = self._marked = 0
-        self._store.backend.set(META_TABLE, MIGRATION_KEY, None)
+        self._session, self._marked = MIGRATION_FORMAT.unpack(MIGRATION_ENDED)
+        self._store.backend.set(META_TABLE, MIGRATION_KEY, MIGRATION_ENDED)
         self._activate(active=False)
 
     def _activate(self, *, active: bool) -> None:

@@ -13,6 +13,15 @@ from tests.integration.migration.load import revision_of, visible
 from tests.integration.migration.restoring import restore_etcd
 from tests.integration.pykvctl.conftest import environment
 
+#: Short, and long enough to be renewed on a busy machine.
+TTL = 5
+
+
+def is_filled(client: Client) -> bool:
+    return any(
+        "being filled by migrate-from" in text for text in client.maintenance.status().errors
+    )
+
 
 @dataclass
 class Move:
@@ -30,10 +39,13 @@ class Move:
         return (self.destination.home / "migrate.log").read_text()
 
     def spawn(self, *flags: str) -> None:
+        words = ["migrate-from", self.source.endpoint, *flags]
+        self.spawn_words(words, environment(self.destination))
+
+    def spawn_words(self, words: list[str], environ: dict[str, str]) -> None:
         with (self.destination.home / "migrate.log").open("wb") as log:
-            words = ["migrate-from", self.source.endpoint, *flags]
             streams = {"stdout": log.fileno(), "stderr": log.fileno()}
-            self.command = Forked("pykvctl", words, env=environment(self.destination), **streams)
+            self.command = Forked("pykvctl", words, env=environ, **streams)
 
     def wait_for(self, text: str) -> None:
         wait_until(lambda: self.command.poll() is not None or text in self.printed, text, 120)

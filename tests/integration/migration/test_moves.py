@@ -12,16 +12,10 @@ from tests.harness import ETCD, PYKVD, Kind, Server, newest_etcd, wait_until
 from tests.harness.models import new_seed
 from tests.harness.server import memory_directory
 from tests.integration.migration.load import Load, revision_of
-from tests.integration.migration.moving import Move, moving
+from tests.integration.migration.moving import TTL, Move, is_filled, moving
 from tests.integration.migration.test_v2_keys import call
 
 FILLED = "being filled by migrate-from"
-#: Short, and long enough to be renewed on a busy machine.
-TTL = 5
-
-
-def is_filled(client: Client) -> bool:
-    return any(FILLED in text for text in client.maintenance.status().errors)
 
 
 def outlast_a_lease(client: Client) -> None:
@@ -65,6 +59,7 @@ def test_the_verdict_names_differences_and_finish_needs_none() -> None:
         assert "users and roles: DIFFERENT (role reader)\nsource and destination differ" in (
             move.printed
         )
+        assert "only in its users and roles\nway out: repeat the source's changes" in move.printed
         move.new.auth.grant_permission("reader", "read", "app/")
         move.old.auth.change_password("ann", "second")
         assert move.run("--finish") == 1
@@ -73,6 +68,11 @@ def test_the_verdict_names_differences_and_finish_needs_none() -> None:
         move.new.auth.change_password("ann", "second")
         assert move.run("--finish") == 0, move.printed
         assert not is_filled(move.new)
+
+
+def test_a_destination_with_other_keys_is_refused() -> None:
+    with moving(PYKVD, PYKVD) as move:
+        move.destination.start()
         move.old.put("key", "theirs")
         move.new.put("key", "ours")
         assert move.run("--until-level") == 1
@@ -276,6 +276,7 @@ def check_random_move(source: Kind, destination: Kind, seed: int, rounds: int) -
                 if (short := move.old.existing_lease(lease)).ttl < 600:
                     short.revoke()
         move.catch_up()
+        wait_until(lambda: set(move.new.leases()) == set(move.old.leases()), "the same leases")
         move.close()
         assert move.run("--until-level") == 0, move.printed
         move.assert_identical()

@@ -122,7 +122,6 @@ ON_A_TERMINAL = {
     "top": "default",
     "watch k --rev=1": "PUT",
     "elect e candidate": "candidate",
-    "migrate-from {url}": "level",
 }
 #: Commands that print nothing for long, but write keys below /written/.
 WRITING = ("check perf --prefix /written/", "make-mirror --prefix k --dest-prefix /written/ {url}")
@@ -223,6 +222,14 @@ def test_commands_work_on_a_terminal(process, line, expected):
             os.close(ours)
     assert expected.encode() in shown
     assert b"Error" not in shown
+
+
+def test_a_migration_is_resumed(process):
+    arguments = process("migrate-from {url} --until-level")
+    with running(PYKVD) as destination:
+        arguments["env"]["ETCDCTL_ENDPOINTS"] = destination.url
+        done = subprocess.run(**arguments, capture_output=True, check=False)
+    assert done.stdout.endswith("level at revision 2\n"), done.stderr
 
 
 @pytest.mark.parametrize("line", WRITING)

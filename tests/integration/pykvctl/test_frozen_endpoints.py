@@ -8,6 +8,7 @@ import pytest
 
 import pykvd
 from tests.harness import PYKVD, running
+from tests.harness.ports import free_port
 from tests.integration.pykvctl.runner import run_cli
 
 #: One command for each kind of first step, and a part of its output.
@@ -70,6 +71,8 @@ def test_a_command_goes_on_to_an_endpoint_that_answers(site, line):
     flags, values = site
     wanted = COMMANDS[line].encode()
     goes_on = line.startswith(("watch", "migrate-from"))
+    if line.startswith("migrate-from"):  # the endpoints are its source
+        flags = flags.replace(values["all"], f"127.0.0.1:{free_port()}")
     words = shlex.split(f"{flags} {line.format(**values)}")
     out, errors, status = run_cli(words, {}, enough=lambda out: goes_on and wanted in out)
     assert wanted in out, errors

@@ -115,6 +115,7 @@ def test_after_the_end_leases_have_their_whole_ttl(
     for _ in range(2):
         assert machine.applier.lessor.expired(LATER + 59, 10) == []
         assert machine.applier.lessor.expired(LATER + 60, 10) == [LEASE]
+        assert machine.applier.migration.has_ended
         with pytest.raises(RpcError, match="another client writes to it"):
             fill(machine)
         restart(machine)
@@ -123,6 +124,13 @@ def test_after_the_end_leases_have_their_whole_ttl(
 def test_a_clients_revoke_ends_the_migration(machine: Machine) -> None:
     machine.applier.apply(Command.LEASE_REVOKE, rpc.LeaseRevokeRequest(ID=LEASE))
     assert not machine.applier.migration.active
+
+
+def test_a_begin_after_the_end_is_applied_as_older_members_apply_it(machine: Machine) -> None:
+    fill(machine, FillRequest.FINISH)
+    fill(machine, FillRequest.BEGIN)
+    assert machine.applier.migration.active
+    assert not machine.applier.migration.has_ended
 
 
 def test_the_longest_lease_is_copied(machine: Machine) -> None:
@@ -229,5 +237,5 @@ def content(machine: Machine) -> object:
     leased = machine.applier.lessor.leases[LEASE].keys
     restart(machine)
     store = machine.disk.store
-    marks = [key for key, _ in store.backend.table("meta") if key.startswith(MIGRATION_KEY)]
-    return hash_kv(store.backend.environment, store.revision, -1), store.revision, leased, marks
+    parts = [key for key, _ in store.backend.table("meta") if key.startswith(MIGRATION_KEY + b"_")]
+    return hash_kv(store.backend.environment, store.revision, -1), store.revision, leased, parts

@@ -1,0 +1,212 @@
+"""migrate-from writes to no destination that is its source, or that clients have moved to."""
+
+import re
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
+
+import pytest
+
+from pykvd.client import Client
+from tests.harness import ETCD, PYKVD, Kind, Server, newest_etcd, running, wait_until
+from tests.harness.intermediaries import Intermediary, in_front_of
+from tests.integration.cluster.cluster import clustered
+from tests.integration.migration.answers import ctl
+from tests.integration.migration.load import revision_of, visible
+from tests.integration.migration.moving import Move, is_filled, moving
+from tests.integration.pykvctl.runner import run_cli
+
+SAME = "source and destination are the same cluster"
+ENDED = "the migration to this cluster has ended"
+
+
+def migrate(source: str, destination: str, *flags: str) -> tuple[int, str]:
+    """The exit status and both outputs of a run that ends by itself."""
+    words = ["migrate-from", source, "--finish", *flags]
+    output, errors, status = run_cli(words, {"ETCDCTL_ENDPOINTS": destination})
+    return status, (output + errors).decode()
+
+
+def assert_refused_as_same(source: str, destination: str, *flags: str) -> None:
+    status, printed = migrate(source, destination, *flags)
+    assert (status, SAME in printed) == (1, True), printed
+    for side, endpoints in (("source", source), ("destination", destination)):
+        line = re.search(f"^{side}: .*", printed, re.MULTILINE)[0]
+        assert all(each in line for each in endpoints.split(","))
+
+
+@pytest.mark.etcd
+@pytest.mark.parametrize("kind", [PYKVD, newest_etcd()[1]], ids=lambda kind: kind.name)
+def test_one_server_under_two_names_is_refused_before_any_write(kind: Kind, tmp_path: Path) -> None:
+    with running(kind) as server, Client(server.endpoint, timeout=60) as client:
+        client.put("lock", "holder", lease=client.lease(600))
+        before = visible(client, revision_of(client))
+        alias = f"localhost:{server.client_port}"
+        assert_refused_as_same(alias, server.endpoint)
+        assert_refused_as_same(alias, server.endpoint, f"--data-dir={tmp_path / 'new'}")
+        assert not (tmp_path / "new").exists()
+        assert visible(client, revision_of(client)) == before
+        assert not is_filled(client)
+
+
+@pytest.mark.etcd
+@pytest.mark.in_ci("grpc_proxy")
+@pytest.mark.parametrize("intermediary", Intermediary, ids=str)
+def test_another_member_of_the_source_is_refused_also_behind_a_proxy(
+    intermediary: Intermediary,
+) -> None:
+    with clustered() as cluster:
+        cluster.start()
+        first, *others = (member.endpoint for member in cluster)
+        assert_refused_as_same(first, others[0])
+        with in_front_of(others, intermediary) as front:
+            assert_refused_as_same(first, front.endpoint)
+            assert_refused_as_same(front.endpoint, first)
+
+
+def test_a_list_of_endpoints_that_includes_the_source_is_refused() -> None:
+    with running(PYKVD) as source, running(PYKVD) as other:
+        assert_refused_as_same(source.endpoint, f"{other.endpoint},{source.endpoint}")
+
+
+@contextmanager
+def twins(kind: Kind) -> Iterator[tuple[Server, Server]]:
+    """Two clusters that advertise the same URLs, and so have the same cluster and member IDs."""
+    peer = "http://127.0.0.1:1"
+    flags = [f"--initial-advertise-peer-urls={peer}", f"--initial-cluster=default={peer}"]
+    with running(kind, flags) as one, running(kind, flags) as other:
+        yield one, other
+
+
+@pytest.mark.etcd
+@pytest.mark.parametrize("kind", [PYKVD, newest_etcd()[1]], ids=lambda kind: kind.name)
+@pytest.mark.parametrize("lead", [0, 1], ids=["equal logs", "the source one entry ahead"])
+def test_another_cluster_with_the_same_id_is_a_destination(kind: Kind, lead: int) -> None:
+    with twins(kind) as (source, destination), ExitStack() as stack:
+        old = stack.enter_context(Client(source.endpoint, timeout=60))
+        new = stack.enter_context(Client(destination.endpoint, timeout=60))
+        assert old.maintenance.status().cluster_id == new.maintenance.status().cluster_id
+
+        def level_logs() -> bool:
+            ahead = old.maintenance.status().raft_index - new.maintenance.status().raft_index
+            if ahead != lead:
+                (new if ahead > lead else old).maintenance.alarms()  # adds an entry
+            return ahead == lead
+
+        wait_until(level_logs, "logs of the wanted lengths")
+        status, printed = migrate(source.endpoint, destination.endpoint)
+        assert status == 0, printed
+
+
+def hold_and_move(move: Move) -> int:
+    """Migrate a lock, up to the Ctrl-C; returns its lease."""
+    lease = move.old.lease(600)
+    move.old.put("lock", "holder", lease=lease)
+    move.old.lease(600, id=7)
+    move.begin()
+    assert move.interrupt() == 130, move.printed
+    return lease.id
+
+
+USES = {
+    "renewal": lambda move, lease: move.new.existing_lease(lease).refresh(),
+    "grant": lambda move, _: move.new.lease(600),
+    "revoke": lambda move, _: move.new.existing_lease(7).revoke(),
+    "write": lambda move, _: move.new.put("key", "new"),
+    "finish": lambda move, _: move.run("--finish"),
+}
+
+
+@pytest.mark.in_ci("renewal", "write")
+@pytest.mark.parametrize("use", USES)
+def test_a_rerun_changes_nothing_once_the_destination_was_used(use: str) -> None:
+    with moving(PYKVD, PYKVD) as move:
+        lease = hold_and_move(move)
+        USES[use](move, lease)
+        before = visible(move.new, revision_of(move.new))
+        move.old.existing_lease(lease).revoke()  # as its expiry in the abandoned source does
+        for stop in (move.destination.kill, move.destination.stop):
+            stop()
+            move.destination.start()
+            assert move.run("--finish") == 1
+            assert ENDED in move.printed
+            assert "if the clients have moved, nothing is left to do" in move.printed
+            assert visible(move.new, revision_of(move.new)) == before
+            assert not is_filled(move.new)
+
+
+def test_a_new_leader_knows_that_the_migration_has_ended() -> None:
+    with running(PYKVD) as source, clustered() as cluster, ExitStack() as stack:
+        cluster.start()
+        endpoints = ",".join(member.endpoint for member in cluster)
+        old = stack.enter_context(Client(source.endpoint, timeout=60))
+        new = stack.enter_context(Client(endpoints.split(","), timeout=60))
+        lease = old.lease(600)
+        old.put("lock", "holder", lease=lease)
+
+        def fill() -> bool:  # at feature level 1 a cluster is not frozen
+            run_cli(
+                ["--endpoints", endpoints, "migrate-from", source.endpoint, "--until-level"], {}
+            )
+            return is_filled(new)
+
+        wait_until(fill, "a frozen copy")
+        new.existing_lease(lease.id).refresh()
+        cluster.leader().kill()
+        lease.revoke()
+        cluster.leader()
+        for member in cluster.running:
+            status, printed = migrate(source.endpoint, member.endpoint)
+            assert (status, ENDED in printed) == (1, True), printed
+        assert new.get("lock")
+
+
+def test_a_restored_snapshot_of_a_migrated_cluster_can_be_filled(tmp_path: Path) -> None:
+    with moving(PYKVD, PYKVD) as move:
+        hold_and_move(move)
+        move.new.put("key", "1")
+        ctl("snapshot", "save", tmp_path / "db", server=move.destination)
+        third = Server(PYKVD, tmp_path)
+        ctl("snapshot", "restore", tmp_path / "db", f"--data-dir={third.data}")
+        move.new.put("key", "2")
+        try:
+            third.start()
+            status, printed = migrate(move.destination.endpoint, third.endpoint)
+            assert status == 0, printed
+        finally:
+            third.kill()
+
+
+@pytest.mark.etcd
+def test_a_rerun_of_the_move_back_keeps_a_lock_that_has_expired_at_the_source() -> None:
+    with moving(PYKVD, ETCD) as move:
+        lease = hold_and_move(move)
+        move.old.existing_lease(lease).revoke()
+        assert move.run("--finish") == 1
+        assert f"the destination has leases that the source lacks ({lease:x})" in move.printed
+        assert move.new.get("lock")
+
+        # The advice for a destination that no client has used.
+        move.destination.kill()
+        move.spawn("--finish")
+        move.start_destination()
+        assert move.command.wait(120) == 0, move.printed
+        move.assert_identical()
+
+
+def test_a_rerun_with_the_data_directory_says_how_to_resume() -> None:
+    with moving(PYKVD, PYKVD) as move:
+        hold_and_move(move)
+        assert move.run(f"--data-dir={move.destination.data}") == 1
+        assert "run this command without --data-dir" in move.printed
+        assert "--replace" not in move.printed
+        assert move.run("--finish") == 0, move.printed
+
+
+@pytest.mark.parametrize("cluster", ["", "default=http://localhost:2380,n2=http://n2.example:2380"])
+def test_the_restore_says_that_other_members_are_added_later(cluster: str) -> None:
+    with moving(PYKVD, PYKVD) as move:
+        flags = [f"--initial-cluster={cluster}"] if cluster else []
+        move.spawn(f"--data-dir={move.destination.data}", *flags)
+        move.wait_for("start the server")
+        assert "Add the others with `pykvctl member add`" in move.printed
