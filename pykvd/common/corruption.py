@@ -7,6 +7,8 @@ ANY_WAY_OUT = (
     "`pykvctl snapshot restore` a backup, or what `pykvctl snapshot salvage` saves of the store, "
     "with `--bump-revision 1000000000 --mark-compacted`"
 )
+#: A file of this name in --data-dir stands for --force-new-cluster at the next start only.
+FORCE_ONCE = "force-new-cluster"
 #: How to make a member a cluster of its own. Unlike the flag, the file cannot reach other members.
 FORCE_ADVICE = "make an empty file force-new-cluster in its --data-dir and restart it"
 #: The failure reason for a peer whose address answers, but whose data directory is empty.

@@ -8,11 +8,12 @@ from __future__ import annotations
 
 import shlex
 from datetime import UTC, datetime
+from pathlib import Path
 from threading import Thread
 from typing import TYPE_CHECKING
 
 from pykvd.cluster.autopilot.startup_policy import Cause
-from pykvd.common.corruption import FORCE_ADVICE, StaleError
+from pykvd.common.corruption import FORCE_ADVICE, FORCE_ONCE, StaleError
 from pykvd.common.formats import BUMP_REVISION, NewerFormatError
 from pykvd.server.bootstrap import ForgottenError, directory_of
 from pykvd.store.archive import ArchiveError
@@ -32,7 +33,6 @@ from pykvd.store.wal.segment import SegmentReader
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
-    from pathlib import Path
 
     from pykvd.cluster.autopilot.reports import MemberState
     from pykvd.common.corruption import DamagedError
@@ -183,6 +183,46 @@ def beside_cluster(config: Config, other: MemberState, *, has_keys: bool) -> dic
         "likely": f"this member {causes} --initial-cluster or --initial-cluster-token",
         "way_out": steps,
     }
+
+
+def beside_other_data(config: Config, own: MemberState, others: Sequence[MemberState]) -> str:
+    """The ways out for an initial member whose store differs from those of `others`.
+
+    No way gives up a member's data for a store that has never held any.
+    """
+    holders = [each for each in others if not _began_empty(each)]
+    serving = next((each for each in others if each.has_data), None)
+    ways = []
+    if not (_began_empty(own) and holders):
+        ways.append(f"to keep this member's data: {_spreading_own_data(config)}")
+    if serving:
+        steps = _entering(config, serving.members, _listed(config, serving.members))
+        loss = "" if _began_empty(own) else ", and give up this member's"
+        ways.append(
+            f"the others already serve clients. To keep their data{loss}: stop this member, {steps}"
+        )
+    elif holders:
+        ways.append(
+            f"to keep the data of {', '.join(holders[0].urls)}: leave that member's directory as "
+            "it is, stop this member, restore the same backup here with the same flags and "
+            "--replace, and start it again. Without a backup, follow the log of that member"
+        )
+    return "; ".join(ways)
+
+
+def _began_empty(member: MemberState) -> bool:
+    return member.initial_data is not None and member.initial_data.is_empty
+
+
+def _spreading_own_data(config: Config) -> str:
+    """How to give the other initial members the data of this one."""
+    force = _typed("touch", str(Path(config.data_dir) / FORCE_ONCE))
+    return (
+        "stop the other members, restore the same backup on each with the same flags and "
+        "--replace, and start them again. Without a backup, as after migrate-from: stop the other "
+        f"members, move their data directories away, `{force}`, restart this member, and add the "
+        "others to it without data"
+    )
 
 
 def beside_successor(config: Config, other: MemberState) -> str:

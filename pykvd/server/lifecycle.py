@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, TypeAlias
 
 from pykvd.cluster.autopilot.startup_policy import Cause
-from pykvd.common.corruption import DamagedError, StaleError
+from pykvd.common.corruption import FORCE_ONCE, DamagedError, StaleError
 from pykvd.common.etcd.errors import RpcError
 from pykvd.common.files import durable, pinned_paths
 from pykvd.common.files.oserrors import opening
@@ -23,7 +23,6 @@ from pykvd.raft import InvariantError
 from pykvd.server.bootstrap import ForgottenError, MismatchError, directory_of
 from pykvd.server.rejoining import mark_removed, may_rejoin, removal_marks, set_aside, stay_out
 from pykvd.server.running import (
-    FORCE_ONCE,
     OthersLostError,
     RemovedError,
     RemovedWhileConnectedError,

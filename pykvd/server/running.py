@@ -13,7 +13,7 @@ from pykvd.cluster.node.feature_level import random_identity
 from pykvd.cluster.node.force_new_cluster import RemovedMemberError, expel_others, logged_peer_urls
 from pykvd.cluster.node.machine import THIS_MACHINE
 from pykvd.cluster.node.node import Node
-from pykvd.common.corruption import DamagedError
+from pykvd.common.corruption import FORCE_ONCE, DamagedError
 from pykvd.common.files import pinned_paths
 from pykvd.common.levels import HELD_AT_BASE, Level
 from pykvd.common.logs import get_logger
@@ -61,8 +61,6 @@ if TYPE_CHECKING:
 MEMORY_SHARE = 4
 #: Seconds that a stop may spend on progress notifications.
 LAST_PROGRESS_S = 2.0
-#: A file of this name in --data-dir stands for --force-new-cluster at the next start only.
-FORCE_ONCE = "force-new-cluster"
 #: The error of a removed member, in etcd's words.
 REMOVED = (
     "the member has been permanently removed from the cluster; "

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from pykvd.cluster.autopilot import relations, startup_policy
 from pykvd.cluster.autopilot.contacts import Contacts
-from pykvd.cluster.autopilot.reports import MemberState, PeerReports
+from pykvd.cluster.autopilot.reports import InitialData, MemberState, PeerReports
 from pykvd.common.etcd.errors import Code, Failure, RpcError
 from pykvd.common.files import durable
 from pykvd.common.hints import hint_field
@@ -82,6 +82,7 @@ class SplitBrainGuard:
         controls: Controls,
         is_fresh: bool,
         has_keys: Callable[[], bool],
+        initial_data: InitialData | None,
     ) -> None:
         self._local = local
         self._peers = peers
@@ -94,6 +95,7 @@ class SplitBrainGuard:
         self._tls = tls
         self._is_fresh = is_fresh
         self._has_keys = has_keys
+        self._initial_data = initial_data
         self._repeats = Repeats()
         self._now = asyncio.get_running_loop().time
         self._begun = self._now()
@@ -143,6 +145,7 @@ class SplitBrainGuard:
         while self._is_blank or self._remembered:
             await self._ask(self._initial_urls())
             decision = self._decide()
+            self._event_log.abstaining = ""
             if isinstance(decision, startup_policy.Stop):
                 raise self._end(decision) or Failure.STOPPED.error()
             if not isinstance(decision, startup_policy.Wait):
@@ -150,11 +153,23 @@ class SplitBrainGuard:
                 self._is_blank, self._memory = False, self._old_copy
                 return
             waited = self._now() - self._begun
-            if decision != startup_policy.LISTENING and waited >= silence and self._survey:
-                silent = [f"{url}: {text}" for url, text in self._survey.reasons.items()]
-                _log.warn(decision.reason, no_answer=silent, **hint_field("\n".join(silent)))
+            if decision.with_other_data:
+                self._event_log.abstaining = decision.reason  # for /health and a start's timeout
+            if decision != startup_policy.LISTENING and waited >= silence:
+                self._tell_wait(decision)
                 silence = waited + min(waited, SILENCE_MAX)
             await asyncio.sleep(min(max(BLANK_INTERVAL, waited / 10), INTERVAL))
+
+    def _tell_wait(self, wait: startup_policy.Wait) -> None:
+        """Log why this member does not vote yet."""
+        if wait.with_other_data:
+            from pykvd.server.advice import beside_other_data  # noqa: PLC0415
+
+            way_out = beside_other_data(self._config, self._standing(), wait.with_other_data)
+            _log.error(wait.reason, way_out=way_out)
+        elif self._survey:
+            silent = [f"{url}: {text}" for url, text in self._survey.reasons.items()]
+            _log.warn(wait.reason, no_answer=silent, **hint_field("\n".join(silent)))
 
     def _is_lone_restore(self) -> bool:
         is_restored = self._is_blank and not (self._is_fresh or self._config.force_new_cluster)
@@ -344,6 +359,7 @@ class SplitBrainGuard:
             has_moved=self._has_moved,
             has_served=bool(self._local.leader_changes),
             copies=self._copies.identities,
+            initial_data=self._initial_data,
         )
 
     # Deciding

@@ -9,6 +9,7 @@ from pykvd.cluster.maintenance.autopilot import Autopilot
 from pykvd.cluster.maintenance.checksums import Checksums
 from pykvd.cluster.maintenance.consistency import INTERVAL, ConsistencyMonitor
 from pykvd.cluster.space.owner import Space
+from pykvd.server.initial_data import initial_data_of
 from pykvd.server.split_brain_guard import Controls, SplitBrainGuard
 
 if TYPE_CHECKING:
@@ -101,6 +102,7 @@ def make_split_brain_guard(
         ),
         is_fresh=is_fresh,
         has_keys=lambda: node.store.revision > 1,
+        initial_data=initial_data_of(node),
     )
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from pykvd.cluster.autopilot.relations import (
+    began_with_other_data,
     has_common_past,
     is_another_cluster,
     is_apart,
@@ -29,6 +30,9 @@ class Contacts:
         self._members: dict[int, MemberState] = {}
         # The same of the others, with the time, by id and URLs.
         self._apart: dict[str, tuple[float, MemberState]] = {}
+        # The initial members that began with other data, by URLs; their cluster's id may differ.
+        # Such a member counts while it is stopped, until a member at its URLs reports equal data.
+        self._with_other_data: dict[str, MemberState] = {}
 
     @property
     def has_others(self) -> bool:
@@ -37,6 +41,10 @@ class Contacts:
 
     def note(self, own: MemberState, other: MemberState, now: float) -> bool:
         """Record an answer or a call; returns whether it is from this member's cluster."""
+        if began_with_other_data(own, other) and not own.has_data:
+            self._with_other_data[str(other.urls)] = other
+        else:
+            self._with_other_data.pop(str(other.urls), None)
         if other.cluster_id != own.cluster_id:
             return False
         if is_apart(own, other):
@@ -53,7 +61,7 @@ class Contacts:
         """All of it, for the rule; `seconds` is for how long the others could call."""
         members = {f"{each:x}": other for each, other in self._members.items()}
         apart = {key: other for key, (_, other) in self._apart.items()}
-        return PeerReports(self.answers, members | apart, seconds)
+        return PeerReports(self.answers, members | apart | self._with_other_data, seconds)
 
     def urls_of(self, member_id: int) -> tuple[str, ...]:
         """Where a member has said that it is."""

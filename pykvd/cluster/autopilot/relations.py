@@ -53,6 +53,17 @@ def is_another_cluster(own: MemberState, other: MemberState) -> bool:
     return own.identity != other.identity or (knows_more(own, other) and knows_more(other, own))
 
 
+def began_with_other_data(own: MemberState, other: MemberState) -> bool:
+    """Whether `other` is an initial member of this member's cluster, with a different store."""
+    if not (own.initial_data and other.initial_data) or own.initial_data == other.initial_data:
+        return False
+    if other.cluster_id == own.cluster_id:
+        return True
+    # The id of a restored cluster depends on its backup and its token. So a member with another id
+    # was meant for this cluster too, if it has a member's address and has never served elsewhere.
+    return not other.has_data and own.member_at(other.urls) is not None
+
+
 # Copies
 
 

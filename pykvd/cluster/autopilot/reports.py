@@ -22,6 +22,46 @@ class Newcomer(NamedTuple):
     """Whether it runs 0.2.0, which derives the cluster's id from the initial members' URLs."""
 
 
+class InitialData(NamedTuple):
+    """What the store of an initial member held before the first entry of its log."""
+
+    revision: int
+    keys: int
+    leases: int
+    users: int
+    roles: int
+    quotas: int
+    checksum: int
+
+    @classmethod
+    def from_fields(cls, fields: Mapping[str, int]) -> InitialData:
+        """Read back the result of `_asdict`. Raises KeyError, TypeError, ValueError."""
+        return cls(*(int(fields[name]) for name in cls._fields))
+
+    @property
+    def is_empty(self) -> bool:
+        """Whether nothing was ever written to the store."""
+        return self.revision == 1 and not (self.leases or self.users or self.roles or self.quotas)
+
+    def describe(self) -> str:
+        """Name the data in a message."""
+        if self.is_empty:
+            return "no data"
+        counts = {
+            "lease": self.leases,
+            "user": self.users,
+            "role": self.roles,
+            "quota": self.quotas,
+        }
+        parts = [_counted(self.keys, "key")]
+        parts += [_counted(count, noun) for noun, count in counts.items() if count]
+        return f"revision {self.revision} ({', '.join(parts)}, checksum {self.checksum:08x})"
+
+
+def _counted(count: int, noun: str) -> str:
+    return f"1 {noun}" if count == 1 else f"{count} {noun}s"
+
+
 class MemberState(NamedTuple):
     """What a member with data says of itself. Releases before 0.4.0 tell the first three only."""
 
@@ -47,6 +87,8 @@ class MemberState(NamedTuple):
     """Whether this process has known a leader."""
     copies: tuple[str, ...] = ()
     """The identities of clusters that began as a copy, and ran beside their original."""
+    initial_data: InitialData | None = None
+    """What it began with, if that is known. Releases before 0.12.0 tell none of the rest."""
 
     @property
     def has_data(self) -> bool:

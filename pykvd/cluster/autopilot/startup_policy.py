@@ -13,6 +13,7 @@ from pykvd.cluster.autopilot.bootstrap import BootstrapMember, electorate, split
 from pykvd.cluster.autopilot.changes import displaces
 from pykvd.cluster.autopilot.relations import (
     OTHER_TOKEN,
+    began_with_other_data,
     copies,
     descends_from,
     has_token,
@@ -35,6 +36,7 @@ LISTEN = 3.0
 
 HAS_SEEN = "it has seen a cluster with data, and bootstraps no other"
 BESIDE_MAJORITY = "another cluster lists this member, and has a majority"
+OTHER_DATA = "the initial members began with different data"
 
 
 class Empty(NamedTuple):
@@ -117,6 +119,8 @@ class Wait(NamedTuple):
     """Empty while too few members without data have answered."""
     successor: MemberState | None = None
     """A member of the cluster that may have replaced this one's."""
+    with_other_data: tuple[MemberState, ...] = ()
+    """The initial members whose stores differ from this member's."""
 
 
 class Cause(Enum):
@@ -341,8 +345,12 @@ def _blank(disk: Data, heard: PeerReports, same_id: list[MemberState]) -> Decisi
     for other in same_id:
         if all(each.id != own.id for each in other.members):
             return Stop(Cause.REMOVED, own, other)
+    if wait := _beside_other_data(disk.standing, heard):
+        return wait
     ids = {own.id, *(each.member_id for each in same_id)}
-    urls = {url for url, _ in heard.standings}
+    # Releases before 0.4.0 do not tell their member's id. A member of another cluster is no
+    # witness: with its answer, two members could both begin without comparing their data.
+    urls = {url for url, each in heard.standings if each in same_id}
     members = disk.standing.members
     if predecessor and 2 * len(ids) <= len(members):
         return Wait(BESIDE_MAJORITY)
@@ -350,6 +358,20 @@ def _blank(disk: Data, heard: PeerReports, same_id: list[MemberState]) -> Decisi
     if 2 * answered <= len(members):
         return Wait("waiting for other members before voting")
     return Serve()
+
+
+def _beside_other_data(own: MemberState, heard: PeerReports) -> Wait | None:
+    """Raft would keep the difference for ever, and a majority without data would win."""
+    differing = {each.urls: each for _, each in heard.standings if began_with_other_data(own, each)}
+    if not differing:
+        return None
+    places = {"this member": own} | {", ".join(urls): each for urls, each in differing.items()}
+    texts = [
+        f"{place} with {each.initial_data.describe()}"
+        for place, each in places.items()
+        if each.initial_data
+    ]
+    return Wait(f"{OTHER_DATA}: {'; '.join(texts)}", with_other_data=tuple(differing.values()))
 
 
 def _in_working_cluster(disk: Data, heard: PeerReports) -> tuple[Member, MemberState] | None:

@@ -14,7 +14,7 @@ from ipaddress import ip_address
 from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 
 from pykvd.cluster.autopilot.bootstrap import BootstrapMember
-from pykvd.cluster.autopilot.reports import MemberState, Newcomer
+from pykvd.cluster.autopilot.reports import InitialData, MemberState, Newcomer
 from pykvd.cluster.discovery.srv import LookupFailed, lookup
 from pykvd.cluster.peer import ask, wire
 from pykvd.common.etcd import methods
@@ -144,11 +144,16 @@ def caller_of(hello: dict[str, Any]) -> Caller | None:
 def as_json(standing: MemberState) -> dict[str, object]:
     """Encode for a hello or its answer."""
     members = [each.encode().decode() for each in standing.members]
-    return standing._asdict() | {"members": members, "removed": sorted(standing.removed)}
+    return standing._asdict() | {
+        "members": members,
+        "removed": sorted(standing.removed),
+        "initial_data": standing.initial_data and standing.initial_data._asdict(),
+    }
 
 
 def _standing(fields: dict[str, Any]) -> MemberState:
     index, term = map(int, fields["applied"])
+    initial_data = fields.get("initial_data")
     return MemberState(
         cluster_id=int(fields["cluster_id"]),
         members=tuple(Member.decode(each) for each in fields["members"]),
@@ -164,6 +169,7 @@ def _standing(fields: dict[str, Any]) -> MemberState:
         has_moved=bool(fields.get("has_moved")),
         has_served=bool(fields.get("has_served")),
         copies=_texts(fields.get("copies", ())),
+        initial_data=InitialData.from_fields(initial_data) if initial_data else None,
     )
 
 

@@ -1,0 +1,70 @@
+"""Checksums of the replicated state beside the keys: users, roles, leases and quotas.
+
+Members of different releases compare these checksums, so their computation must never change.
+"""
+
+from collections.abc import Iterable
+from typing import NamedTuple
+
+import google_crc32c
+
+from pykvd.store.datadir.storage import APPLIED
+from pykvd.store.mvcc.backend.environment import Environment
+from pykvd.store.mvcc.integrity.running_crc import Digest
+from pykvd.store.mvcc.record import MAIN_SHIFT
+from pykvd.store.mvcc.tables import (
+    APPLIED_KEY,
+    AUTH_TABLE,
+    COMPACT_KEY,
+    DIGEST_KEY,
+    LEASE_TABLE,
+    META_TABLE,
+    QUOTA_KEY,
+    ROLE_TABLE,
+    USER_TABLE,
+    LeaseRow,
+)
+
+
+class TableChecksums(NamedTuple):
+    """A summary of a store's file, all of it as of one entry of the log."""
+
+    applied_index: int
+    revision: int
+    compacted: int
+    """The revision of the last compaction; -1 before the first."""
+    origin: int
+    """The revision at which the running checksum of the records began."""
+    auth: int
+    """The checksum of users and roles. It includes the auth revision, so it never returns."""
+    leases: int
+    quotas: int
+    rows: int
+    """How many rows were read."""
+
+
+def read_table_checksums(file: Environment) -> TableChecksums:
+    """Summarize a file while no commit runs. Raises CorruptStoreError and lmdb.Error."""
+    meta = dict(file.table(META_TABLE))
+    compacted = int(meta.get(COMPACT_KEY, b"-1"))
+    auth = [*file.table(AUTH_TABLE), *file.table(USER_TABLE), *file.table(ROLE_TABLE)]
+    # The remaining time is left out: it is a hint, which each member of an etcd keeps for itself.
+    leases = [(key, b"%d" % LeaseRow.decode(value).ttl) for key, value in file.table(LEASE_TABLE)]
+    quotas = [(key, value) for key, value in meta.items() if key.startswith(QUOTA_KEY)]
+    return TableChecksums(
+        applied_index=APPLIED.unpack(meta[APPLIED_KEY])[0],
+        revision=max(file.newest() >> MAIN_SHIFT, compacted, 1),
+        compacted=compacted,
+        origin=Digest.decode(meta[DIGEST_KEY]).origin if DIGEST_KEY in meta else 0,
+        auth=_checksum(auth),
+        leases=_checksum(leases),
+        quotas=_checksum(quotas),
+        rows=len(meta) + len(auth) + len(leases),
+    )
+
+
+def _checksum(rows: Iterable[tuple[bytes, bytes]]) -> int:
+    crc = 0
+    for key, value in rows:
+        crc = google_crc32c.extend(crc, b"%d %d %b%b" % (len(key), len(value), key, value))
+    return crc

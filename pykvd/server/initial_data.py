@@ -1,0 +1,75 @@
+"""Describes the data that an initial member begins with, and keeps that in `member/initial-data`.
+
+Raft takes the stores of the initial members for equal, and never sends one to another. So the
+members compare these descriptions before their first vote (ADR 9). A member keeps its description
+because another initial member may start for the first time much later.
+"""
+
+from __future__ import annotations
+
+import json
+from typing import TYPE_CHECKING
+
+import google_crc32c
+
+from pykvd.cluster.autopilot.reports import InitialData
+from pykvd.cluster.maintenance.table_checksums import read_table_checksums
+from pykvd.common.files import durable
+from pykvd.pb import rpc_pb2 as rpc
+from pykvd.store.apply.migration import MIGRATION_KEY
+from pykvd.store.datadir.storage import BOOTSTRAP_ENTRY
+from pykvd.store.mvcc.hash import hash_kv
+from pykvd.store.mvcc.tables import META_TABLE, QUOTA_KEY
+
+if TYPE_CHECKING:
+    from pykvd.cluster.node.node import Node
+    from pykvd.store.apply.applier import Applier
+
+FILE_NAME = "initial-data"
+
+
+def initial_data_of(node: Node) -> InitialData | None:
+    """What a member began with; call before its start. Raises OSError.
+
+    The result is None if the member has joined, began alone, or began with a release before 0.12.0.
+    """
+    path = node.local.directory / FILE_NAME
+    if node.raft.log_state().last == BOOTSTRAP_ENTRY and not node.local.alone:
+        data = _describe(node.applier)
+        durable.write_file(path, json.dumps(data._asdict()).encode())
+        return data
+    try:
+        return InitialData.from_fields(json.loads(path.read_bytes()))
+    except (FileNotFoundError, ValueError, TypeError, KeyError):
+        return None
+
+
+def _describe(applier: Applier) -> InitialData:
+    """Describe a store that has applied no entry.
+
+    The checksum covers what decides a response or the effect of a write. It leaves out what the
+    restores of one backup may differ in, such as compacted records that an older release kept.
+    """
+    store = applier.store
+    file = store.backend.environment
+    tables = read_table_checksums(file)
+    meta = dict(file.table(META_TABLE))
+    compared = (
+        hash_kv(file, tables.revision, tables.compacted),
+        tables.compacted,
+        tables.auth,
+        tables.leases,
+        tables.quotas,
+        int(applier.cluster.level),
+        any(kind == rpc.NOSPACE for _, kind in applier.alarms),
+        MIGRATION_KEY in meta,
+    )
+    return InitialData(
+        revision=tables.revision,
+        keys=store.index.count(b"\0", b"\0"),
+        leases=len(applier.lessor.leases),
+        users=len(applier.auth.users),
+        roles=len(applier.auth.roles),
+        quotas=sum(key.startswith(QUOTA_KEY) for key in meta),
+        checksum=google_crc32c.value(json.dumps(compared).encode()),
+    )

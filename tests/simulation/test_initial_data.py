@@ -1,0 +1,191 @@
+"""The table of what three members start from, under which token, and in which order (ADR 9)."""
+
+import shutil
+from itertools import permutations, product
+
+import pytest
+
+from pykvd import backup
+from pykvd.cluster.autopilot.startup_policy import OTHER_DATA
+from tests.harness.backups import STARTS, Backups
+from tests.harness.server import memory_directory
+from tests.simulation.simulator.site import SERVING_SECONDS, Layout, site_of
+
+LAYOUT = Layout(3, joins=False, by_name=True)
+EMPTY, OLD_DIRECTORY = "empty", "old directory"
+ALL_STARTS = (EMPTY, OLD_DIRECTORY, *STARTS)
+#: With the old token the members get the IDs that they had when the backups were made.
+TOKENS = {"old token": "etcd-cluster", "new token": "restored"}
+#: Seconds between two starts: enough for the first two members to serve before the third begins.
+PAUSE = 8.0
+
+
+@pytest.fixture(scope="module")
+def sources():
+    """The backups, and the directories that three members had before."""
+    with memory_directory() as home:
+        with site_of(layout=LAYOUT) as site:
+            for machine in site.machines:
+                machine.start()
+            site.await_one_cluster()
+            for machine in site.machines:
+                shutil.copytree(machine.copy_disk().directory, home / machine.name)
+        yield Backups(home, site.machines[0].url)
+
+
+def prepare(site, sources, starts, token):
+    # Members that start without their old data are told so, and stop.
+    site.checks.forgetful = True
+    for machine, start in zip(site.machines, starts, strict=True):
+        machine.options["initial_cluster_token"] = token
+        fill_disk(machine, sources, start)
+
+
+def fill_disk(machine, sources, start):
+    if start == OLD_DIRECTORY:
+        shutil.copytree(sources.home / machine.name, machine.disk.directory)
+    elif start != EMPTY:
+        target = backup.Target(
+            name=f"m{machine.number}",
+            initial_cluster=",".join(f"m{e.number}={e.url}" for e in machine.site.machines),
+            initial_cluster_token=machine.options["initial_cluster_token"],
+            initial_advertise_peer_urls=machine.url,
+            data_dir=machine.disk.directory,
+        )
+        sources.restore(start, target)
+
+
+def start_in_order(site, order, pause=PAUSE):
+    for number in order:
+        site.machines[number].start()
+        site.wait(pause)
+
+
+def starts_that_serve(site, starts):
+    """What the members began with that have acknowledged a write at any time."""
+    return [starts[each.number] for each in site.serving_since(0.0)]
+
+
+def waits_for_equal_data(machine):
+    return OTHER_DATA in machine.network.node.event_log.abstaining
+
+
+@pytest.mark.in_ci(
+    "empty-snapshot-*",
+    "snapshot-other users-old token",
+    "etcd-later etcd-new token",
+    "snapshot-old directory-old token",
+)
+@pytest.mark.parametrize(
+    ("pair", "third", "token"),
+    [(*starts, token) for starts, token in product(permutations(ALL_STARTS, 2), TOKENS)],
+)
+def test_no_order_lets_members_with_different_data_serve(sources, pair, third, token):
+    starts = (pair, pair, third)
+    for order, pause in (
+        ((2, 0, 1), PAUSE),
+        ((0, 2, 1), PAUSE),
+        ((0, 1, 2), PAUSE),
+        ((0, 1, 2), 0),
+    ):
+        with site_of(layout=LAYOUT) as site:
+            prepare(site, sources, starts, TOKENS[token])
+            start_in_order(site, order, pause)
+            site.wait(PAUSE)
+            serving = starts_that_serve(site, starts)
+            assert third not in serving, order
+            if order[-1] == 2 and pause:
+                assert serving == [pair, pair]
+            elif OLD_DIRECTORY not in starts:
+                assert serving == []
+                assert all(map(waits_for_equal_data, site.machines))
+
+
+@pytest.mark.in_ci("new token")
+@pytest.mark.parametrize("token", TOKENS)
+def test_three_different_starts_serve_in_no_order(sources, token):
+    for starts in permutations(("snapshot", "later", OLD_DIRECTORY)):
+        with site_of(layout=LAYOUT) as site:
+            prepare(site, sources, starts, TOKENS[token])
+            start_in_order(site, (0, 1, 2))
+            assert starts_that_serve(site, starts) == []
+
+
+@pytest.mark.in_ci("later etcd-old token", "backup-new token")
+@pytest.mark.parametrize("token", TOKENS)
+@pytest.mark.parametrize("start", ALL_STARTS)
+def test_members_with_equal_data_form_a_cluster_also_if_one_comes_late(sources, start, token):
+    with site_of(layout=LAYOUT) as site:
+        prepare(site, sources, (start,) * 3, TOKENS[token])
+        start_in_order(site, (0, 1))
+        start_in_order(site, (0, 1, 2), pause=0)
+        site.await_one_cluster()
+
+
+def test_members_remember_what_they_began_with_through_a_restart(sources):
+    starts = ("snapshot", "snapshot", EMPTY)
+    with site_of(layout=LAYOUT) as site:
+        prepare(site, sources, starts, "restored")
+        start_in_order(site, (0, 1, 0, 1, 2))
+        assert waits_for_equal_data(site.machines[2])
+        assert starts_that_serve(site, starts) == ["snapshot"] * 2
+
+
+@pytest.mark.parametrize("token", TOKENS)
+def test_empty_members_keep_waiting_while_the_one_with_data_is_stopped(sources, token):
+    starts = (EMPTY, EMPTY, "snapshot")
+    with site_of(layout=LAYOUT) as site:
+        prepare(site, sources, starts, TOKENS[token])
+        start_in_order(site, (2, 0, 1), pause=2.0)
+        site.machines[2].stop()
+        site.wait(SERVING_SECONDS)
+        assert starts_that_serve(site, starts) == []
+
+
+def test_a_member_that_was_restored_with_another_token_holds_empty_members_back(sources):
+    starts = (EMPTY, EMPTY, "snapshot")
+    with site_of(layout=LAYOUT) as site:
+        prepare(site, sources, starts, "restored")
+        for machine in site.machines:
+            machine.options.clear()
+        start_in_order(site, (2, 0, 1))
+        assert all(map(waits_for_equal_data, site.machines))
+
+
+def test_waiting_members_go_on_when_the_odd_one_is_restored_as_they_were(sources):
+    with site_of(layout=LAYOUT) as site:
+        prepare(site, sources, ("snapshot", "snapshot", "later"), "etcd-cluster")
+        start_in_order(site, (2, 0, 1), pause=2.0)
+        odd = site.machines[2]
+        odd.stop()
+        odd.disk = site.new_disk()
+        fill_disk(odd, sources, "snapshot")
+        odd.start()
+        site.await_one_cluster()
+        assert not any(each.endings for each in site.machines)
+
+
+def test_an_old_member_is_no_witness_for_two_members_that_cannot_hear_each_other(sources):
+    starts = ("snapshot", "later", OLD_DIRECTORY)
+    with site_of(layout=LAYOUT) as site:
+        prepare(site, sources, starts, "restored")
+        first, second, old = site.machines
+        old.start()
+        for starting, unheard in ((first, second), (second, first)):
+            site.cut([unheard])
+            starting.start()
+            site.wait(PAUSE)
+        site.cut([])
+        site.wait(SERVING_SECONDS)
+        assert starts_that_serve(site, starts) == []
+
+
+@pytest.mark.parametrize("token", TOKENS)
+def test_empty_members_with_join_do_not_outvote_a_restored_one(sources, token):
+    starts = ("snapshot", EMPTY, EMPTY)
+    with site_of(layout=LAYOUT._replace(joins=True)) as site:
+        prepare(site, sources, starts, TOKENS[token])
+        start_in_order(site, (0, 1, 2))
+        site.wait(SERVING_SECONDS)
+        assert starts_that_serve(site, starts) == []
+        assert waits_for_equal_data(site.machines[0])
