@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import json
 from contextlib import suppress
+from math import inf
 from typing import TYPE_CHECKING, NamedTuple
 
 from pykvd.cluster.autopilot import relations, startup_policy
@@ -48,6 +49,9 @@ BLANK_INTERVAL = 0.05
 ABSTAINING_INTERVAL = 0.05
 #: Longest time, in seconds, between two log lines about members that do not answer.
 SILENCE_MAX = 600.0
+#: Seconds for which a member that was forced beside a majority tells that majority to stop. The
+#: majority asks every `INTERVAL`. If it hears only later, it has served meanwhile, and goes on.
+EXPELLING_SECONDS = 15.0
 
 ANOTHER_CLUSTER = "the other members belong to another cluster"
 _ASKING = "asking the other members"
@@ -103,6 +107,8 @@ class SplitBrainGuard:
         self._task: asyncio.Task[None] | None = None
         self._splitting: asyncio.Task[None] | None = None
         self._has_asked = False
+        self._had_leader_until = -inf
+        self._expels_until = -inf
         self._contacts = Contacts()
         self._copies = KnownCopies(local.directory)
         recorded = local.membership.members.get(local.member_id)
@@ -141,6 +147,8 @@ class SplitBrainGuard:
 
     async def confirm(self) -> None:
         """Wait until the member may vote. Raises ForgottenError, BootstrapError, RpcError."""
+        if self._config.force_new_cluster and self._recorded_urls():
+            await self._look_for_majority()
         self._begun, silence = self._now(), 1.0
         while self._is_blank or self._remembered:
             await self._ask(self._initial_urls())
@@ -159,6 +167,13 @@ class SplitBrainGuard:
                 self._tell_wait(decision)
                 silence = waited + min(waited, SILENCE_MAX)
             await asyncio.sleep(min(max(BLANK_INTERVAL, waited / 10), INTERVAL))
+
+    async def _look_for_majority(self) -> None:
+        """Learn whether the operator forces this member on purpose beside a running majority."""
+        await self._ask()
+        self._has_asked = False  # so that `start` still waits for a round of its own
+        if relations.has_majority_answered(self._standing(), self._contacts.reports()):
+            self._expels_until = self._now() + EXPELLING_SECONDS
 
     def _tell_wait(self, wait: startup_policy.Wait) -> None:
         """Log why this member does not vote yet."""
@@ -200,6 +215,8 @@ class SplitBrainGuard:
         while True:
             begun = self._now()
             self._contacts.expire(begun)
+            if self._local.leader:
+                self._had_leader_until = begun + self._local.config.request_timeout
             if not (self._local.leader and self._has_asked) or self._is_due(asked):
                 asked = begun
                 await self._ask()
@@ -268,7 +285,7 @@ class SplitBrainGuard:
 
     async def _ask(self, more_urls: Sequence[str] = ()) -> None:
         further = self._further_urls(more_urls)
-        if not (self._config.join or further or self._survey):
+        if not (self._config.join or further or self._survey or self._contacts.has_others):
             self._has_asked = True
             return
         from pykvd.cluster.discovery.survey import TIMEOUT, Survey  # noqa: PLC0415 - a lone member starts without it
@@ -360,6 +377,8 @@ class SplitBrainGuard:
             has_served=bool(self._local.leader_changes),
             copies=self._copies.identities,
             initial_data=self._initial_data,
+            had_leader=self._now() < self._had_leader_until,
+            expels=self._now() < self._expels_until,
         )
 
     # Deciding

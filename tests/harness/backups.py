@@ -35,10 +35,11 @@ class Backups:
             "initial_cluster": f"default={peer_url}",
             "bcrypt_cost": 4,
         }
-        archiving = pykvd.Config(**options, backup_to=str(self.archive))
-        with pykvd.serve(archiving, port=None) as server, server.client() as client:
+        ours = pykvd.Config(**options, data_dir=str(home / "ours"), backup_to=str(self.archive))
+        with pykvd.serve(ours, port=None) as server, server.client() as client:
             self._save_changes(client)
-        with pykvd.serve(pykvd.Config(**options), port=None) as server, server.client() as client:
+        theirs = pykvd.Config(**options, data_dir=str(home / "theirs"))
+        with pykvd.serve(theirs, port=None) as server, server.client() as client:
             _write(client, "another value")
             self._save(client, "another cluster")
 

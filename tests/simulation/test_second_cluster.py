@@ -14,8 +14,9 @@ TOKENS = ("etcd-cluster", "production")
 
 
 @contextmanager
-def production(size=3, listed=3, token=TOKENS[0]):
-    with site_of(layout=Layout(max(size, listed), listed=listed, grows=size == 1)) as site:
+def production(size=3, listed=3, token=TOKENS[0], *, joins=True):
+    layout = Layout(max(size, listed), joins, listed, by_name=not joins, grows=size == 1)
+    with site_of(layout=layout) as site:
         yield Production(site, size, token)
 
 
@@ -24,7 +25,7 @@ def production(size=3, listed=3, token=TOKENS[0]):
 def test_new_runs_hold():
     first = new_seed()
     counts = sum(map(run_second_cluster, range(first, first + 60)), Counter())
-    assert all(counts[each] for each in VISITS)
+    assert all(counts[each] for each in (*VISITS, "force_minority"))
 
 
 @pytest.mark.parametrize("visit", VISITS)
@@ -130,6 +131,57 @@ def test_two_tokens_separate_members_that_have_the_same_join():
         member.options["initial_cluster_token"] = TOKENS[0]
         member.start()
         first.check()
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+@pytest.mark.parametrize("joins", [False, True])
+def test_a_majority_and_a_forced_minority_both_go_on_when_their_link_returns(joins, restarts):
+    with production(joins=joins) as first:
+        first.force_minority(first.members[-1], restarts=restarts)
+        first.check()
+        for event in ("restart", "restart_all", "cut_off"):
+            getattr(first, event)(first.members[0])
+            first.check()
+
+
+@pytest.mark.parametrize("size", [3, 5])
+def test_a_majority_goes_on_if_the_link_returns_while_its_leader_restarts(size):
+    with production(size) as first:
+        first.force_minority(first.members[-1])
+        leader = next(each for each in first.members if each.node.local.is_leader)
+        leader.stop()
+        first.site.wait(3.0)
+        leader.start()
+        first.check()
+
+
+def test_a_member_behind_the_cut_stops_while_the_majority_goes_on():
+    with site_of(layout=Layout(5, joins=False, by_name=True)) as site:
+        serve(site, *site.machines)
+        forced, neighbour, *majority = site.machines
+        site.cut([forced, neighbour])
+        site.wait(10.0)
+        forced.start(forced=True)
+        site.wait(5.0)
+        site.cut([])
+        site.wait(10.0)
+        serve(site, forced, *majority)
+        assert neighbour.endings[0] == "removed"
+        assert not any(each.endings for each in majority)
+
+
+def test_members_that_lost_their_quorum_long_ago_stop_when_they_hear_the_forced_one():
+    with site_of(layout=Layout(3, joins=False, by_name=True)) as site:
+        serve(site, *site.machines)
+        waiting, booting, forced = site.machines
+        booting.stop()
+        site.cut([forced])
+        forced.start(forced=True)
+        site.wait(15.0)
+        site.cut([])
+        booting.start()
+        site.wait(5.0)
+        assert [each.endings[0] for each in (waiting, booting)] == ["removed"] * 2
 
 
 def recover(site, *, moves):

@@ -84,6 +84,20 @@ def is_in_place(own: MemberState, other: MemberState, heard: PeerReports) -> boo
     return is_there and other.member_id not in running_members(own, heard)
 
 
+def is_successor(own: MemberState, other: MemberState, heard: PeerReports) -> bool:
+    """Whether the forced cluster of `other` has taken over from this member's cluster.
+
+    A cluster that works is replaced only on purpose. If a link between them was down, the operator
+    of `other` took it for lost by mistake, and it may have acknowledged writes since.
+    """
+    if not is_in_place(own, other, heard):
+        return False
+    members = [each for each in (own, *heard.answering) if each.identity == own.identity]
+    works = any(each.leader or each.had_leader for each in members)
+    has_worked_beside = any(other.identity in each.copies for each in members)
+    return other.expels or not (works or has_worked_beside)
+
+
 def running_members(own: MemberState, heard: PeerReports) -> set[int]:
     """The ids of this member, and of those of its cluster that answer."""
     return {each.member_id for each in (own, *heard.answering) if each.identity == own.identity}
@@ -99,8 +113,14 @@ def copies(own: MemberState, heard: PeerReports) -> set[str]:
     running = running_members(own, heard)
     later = [each for each in states if descends_from(each, own)]
     proven = {each.identity for each in later if own.leader or each.member_id in running}
-    successors = {each.identity for each in later if is_in_place(own, each, heard)}
+    successors = {each.identity for each in later if is_successor(own, each, heard)}
     return (told & {each.identity for each in states} | proven) - successors
+
+
+def has_majority_answered(own: MemberState, heard: PeerReports) -> bool:
+    """Whether the other voters that answer are a majority without this member."""
+    others = (running_members(own, heard) & own.voters) - {own.member_id}
+    return 2 * len(others) > len(own.voters)
 
 
 def is_twin(own: MemberState, other: MemberState) -> bool:

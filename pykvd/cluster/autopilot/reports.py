@@ -89,6 +89,10 @@ class MemberState(NamedTuple):
     """The identities of clusters that began as a copy, and ran beside their original."""
     initial_data: InitialData | None = None
     """What it began with, if that is known. Releases before 0.12.0 tell none of the rest."""
+    had_leader: bool = False
+    """Whether it has known a leader within the last seconds, as it has during an election."""
+    expels: bool = False
+    """Whether it was forced moments ago, while a majority of its former cluster answered it."""
 
     @property
     def has_data(self) -> bool:

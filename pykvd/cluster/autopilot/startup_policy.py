@@ -21,6 +21,7 @@ from pykvd.cluster.autopilot.relations import (
     is_clone,
     is_in_place,
     is_stranger,
+    is_successor,
     is_twin,
     knows_more,
     running_members,
@@ -443,9 +444,9 @@ def _beside_forced(own: MemberState, heard: PeerReports) -> Iterator[Decision]:
     for _, other in heard.standings:
         if not descends_from(other, own) or own.member_id not in other.removed:
             continue
-        if is_in_place(own, other, heard):
+        if is_successor(own, other, heard):
             yield Stop(Cause.REMOVED, own.itself, other)
-        elif _goes_on_beside(own, other, heard):
+        elif is_in_place(own, other, heard) or _goes_on_beside(own, other, heard):
             yield Serve()
         elif other in heard.answering and heard.seconds >= LISTEN and _has_names(own, other):
             yield Stop(Cause.REMOVED, own.itself, other)

@@ -170,6 +170,8 @@ def _standing(fields: dict[str, Any]) -> MemberState:
         has_served=bool(fields.get("has_served")),
         copies=_texts(fields.get("copies", ())),
         initial_data=InitialData.from_fields(initial_data) if initial_data else None,
+        had_leader=bool(fields.get("had_leader")),
+        expels=bool(fields.get("expels")),
     )
 
 

@@ -1,4 +1,4 @@
-"""A sound cluster of `site` beside clones, forced clones, strangers and a host that it replaced.
+"""A sound cluster of `site` beside clones, strangers, a replaced host and a forced minority.
 
 The rule: a cluster that has a quorum keeps its members, its data and its service, whatever a copy
 or a stranger says. Nothing is excused. Of what ADR 9 says cannot be known, nothing is drawn.
@@ -21,6 +21,8 @@ if TYPE_CHECKING:
 #: Long enough for a machine to start, to meet the others, and to do harm.
 VISIT_SECONDS = 8.0
 VISITS = ("clone", "forced_clone", "cold_forced_clone", "stranger", "replaced_host")
+#: The share of runs that end with a member that is forced behind a cut link.
+FORCED_MINORITY_SHARE = 0.4
 
 
 class Production:
@@ -33,6 +35,8 @@ class Production:
         #: The visitors that must serve, and of those the ones that began as a copy.
         self.serving: list[Machine] = []
         self.copies: list[Machine] = []
+        #: The copies that were members, and that the cluster still lists.
+        self._forced: list[Machine] = []
         for machine in self.members:
             machine.options["initial_cluster_token"] = token
             machine.start()
@@ -46,7 +50,8 @@ class Production:
 
     def _has_all_voters(self, machine: Machine) -> bool:
         voters = machine.node.local.membership.voters if machine.node else ()
-        return sorted(e.peer_urls for e in voters) == sorted((e.url,) for e in self.members)
+        listed = (*self.members, *self._forced)
+        return sorted(e.peer_urls for e in voters) == sorted((e.url,) for e in listed)
 
     # Visitors
 
@@ -111,6 +116,27 @@ class Production:
         old.start()
         return old
 
+    def force_minority(self, member: Machine, *, restarts: bool = False) -> None:
+        """A link fails, an operator forces the member behind it, and the link returns.
+
+        The member is a visitor from then on. With `restarts` it restarts before the link returns.
+        """
+        site = self.site
+        site.cut([member])
+        site.wait(site.rng.uniform(0.0, VISIT_SECONDS))
+        member.checks = Mock()
+        member.start(forced=True)
+        site.wait(SERVING_SECONDS, lambda: member.serving)
+        self.members.remove(member)
+        site.visitors.append(member)
+        self.copies.append(member)
+        self._forced.append(member)
+        if restarts:
+            self.restart(member)
+        site.await_one_cluster()
+        site.wait(site.rng.uniform(0.0, VISIT_SECONDS))
+        site.cut([])
+
     # What happens in any cluster
 
     def restart(self, *machines: Machine) -> None:
@@ -152,7 +178,8 @@ class Production:
                 return f"m{each.number} has ended: {each.endings[0]}"
             if not self._has_all_voters(each) or each.node.local.identity != self.identity:
                 return f"m{each.number} has other members than before"
-            if self.copies and each in self.site.listed and not each.node.event_log.warning():
+            hears_copy = self._forced or (self.copies and each in self.site.listed)
+            if hears_copy and not each.node.event_log.warning():
                 return f"m{each.number} is silent about a copy"
         for each in self.site.visitors:
             if each.serving != (each in (*self.serving, *self.copies)):
@@ -179,7 +206,23 @@ def run_second_cluster(seed: int) -> Counter[str]:
                 site.counts[event] += 1
                 getattr(production, event)(member)
                 production.check()
+        if size > 1 and rng.random() < FORCED_MINORITY_SHARE:
+            _end_with_forced_minority(production, rng)
     return site.counts
+
+
+def _end_with_forced_minority(production: Production, rng: Random) -> None:
+    """This comes last: afterwards the cluster cannot spare a member's disk."""
+    site, member = production.site, rng.choice(production.members)
+    site.note("force_minority m%d", member.number)
+    site.counts["force_minority"] += 1
+    production.force_minority(member, restarts=rng.random() < 0.3)
+    production.check()
+    for event in rng.sample(("restart", "restart_all", "cut_off"), 2):
+        member = rng.choice(production.members)
+        site.note("%s m%d", event, member.number)
+        getattr(production, event)(member)
+        production.check()
 
 
 if __name__ == "__main__":

@@ -268,6 +268,7 @@ def test_one_that_has_served_since_its_restore_yields_only_to_its_old_cluster():
 
 FORCED = running("c", "c", removed="ab", identity="x", former=("ours",), leader=ID["c"])
 COPY = FORCED._replace(copies=("x",))
+EXPELLING = FORCED._replace(expels=True)
 RENAMED = FORCED._replace(members=(Member(ID["c"], "z", ("z",)),))
 TWIN = running("a", nonce=1, leader=ID["b"])
 LONE_TWIN = running("a", "a", nonce=1, applied=(11, 3), leader=ID["a"])
@@ -278,7 +279,19 @@ TWO_URLS = (*AHEAD.members[:2], Member(ID["c"], "c", ("y", "c")))
 LEARNER = Member(ID["d"], "d", ("d",), is_learner=True)
 RESTORED = running("b", members=(Member(member_id(("b",), "t"), "b", ("b",)),), token="u")
 SECOND_CLUSTER = {
-    "forced in place": (own(leader=1), heard(0, c=FORCED), Cause.REMOVED),
+    "forced in place": (own(), heard(0, b=running("b"), c=FORCED), Cause.REMOVED),
+    "forced in place, beside a leader": (own(leader=1), heard(c=FORCED), Serve),
+    "forced in place, a peer leads": (own(), heard(b=running("b", leader=1), c=FORCED), Serve),
+    "forced in place, in an election": (own(had_leader=True), heard(c=FORCED), Serve),
+    "forced in place, a known copy": (own(copies=("x",)), heard(c=FORCED), Serve),
+    "forced in place, says it is a copy": (own(), heard(c=COPY), Cause.REMOVED),
+    "forced in place, a peer knows the copy": (
+        own(),
+        heard(b=running("b", copies=("x",)), c=FORCED),
+        Serve,
+    ),
+    "forced in place, on purpose": (own(leader=1), heard(0, c=EXPELLING), Cause.REMOVED),
+    "forced elsewhere, on purpose": (own(leader=1), heard(z=EXPELLING), Serve),
     "forced at one of its URLs": (own(members=TWO_URLS), heard(0, c=FORCED), Cause.REMOVED),
     "forced, never had it": (own(), heard(c=FORCED._replace(removed=frozenset())), Serve),
     "in the place of one that moved": (own(), heard(c=FORCED, z=running("c")), Serve),
