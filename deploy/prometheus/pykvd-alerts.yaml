@@ -154,6 +154,14 @@ groups:
           summary: "The members of {{ $labels.job }} were not compared in full for {{ $value | humanizeDuration }}."
           description: The other members are down or lag, the leader keeps changing, or compactions never come to an end.
 
+      - alert: PykvdMemberNotCompared
+        expr: pykvd_consistency_uncompared_seconds >= 600
+        labels: { severity: warning }
+        annotations:
+          check: integrity
+          summary: "Member {{ $labels.To }} has not been compared with the leader for {{ $value | humanizeDuration }}."
+          description: It lags, is still compacting, or began with other data. Upgrade all members, which then compare the history that they share.
+
       - alert: PykvdNotScrubbed
         expr: time() - pykvd_scrub_last_pass_timestamp_seconds > 3600 + etcd_mvcc_db_total_size_in_use_in_bytes / 25000
         labels: { severity: warning }

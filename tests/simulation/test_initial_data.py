@@ -1,19 +1,21 @@
 """The table of what three members start from, under which token, and in which order (ADR 9)."""
 
-import shutil
 from itertools import permutations, product
 
 import pytest
 
-from pykvd import backup
 from pykvd.cluster.autopilot.startup_policy import OTHER_DATA
-from tests.harness.backups import STARTS, Backups
-from tests.harness.server import memory_directory
-from tests.simulation.simulator.site import SERVING_SECONDS, Layout, site_of
+from tests.simulation.simulator.site import SERVING_SECONDS, site_of
+from tests.simulation.simulator.site_starts import (
+    ALL_STARTS,
+    EMPTY,
+    LAYOUT,
+    OLD_DIRECTORY,
+    fill_disk,
+    made_sources,
+    prepare,
+)
 
-LAYOUT = Layout(3, joins=False, by_name=True)
-EMPTY, OLD_DIRECTORY = "empty", "old directory"
-ALL_STARTS = (EMPTY, OLD_DIRECTORY, *STARTS)
 #: With the old token the members get the IDs that they had when the backups were made.
 TOKENS = {"old token": "etcd-cluster", "new token": "restored"}
 #: Seconds between two starts: enough for the first two members to serve before the third begins.
@@ -22,37 +24,8 @@ PAUSE = 8.0
 
 @pytest.fixture(scope="module")
 def sources():
-    """The backups, and the directories that three members had before."""
-    with memory_directory() as home:
-        with site_of(layout=LAYOUT) as site:
-            for machine in site.machines:
-                machine.start()
-            site.await_one_cluster()
-            for machine in site.machines:
-                shutil.copytree(machine.copy_disk().directory, home / machine.name)
-        yield Backups(home, site.machines[0].url)
-
-
-def prepare(site, sources, starts, token):
-    # Members that start without their old data are told so, and stop.
-    site.checks.forgetful = True
-    for machine, start in zip(site.machines, starts, strict=True):
-        machine.options["initial_cluster_token"] = token
-        fill_disk(machine, sources, start)
-
-
-def fill_disk(machine, sources, start):
-    if start == OLD_DIRECTORY:
-        shutil.copytree(sources.home / machine.name, machine.disk.directory)
-    elif start != EMPTY:
-        target = backup.Target(
-            name=f"m{machine.number}",
-            initial_cluster=",".join(f"m{e.number}={e.url}" for e in machine.site.machines),
-            initial_cluster_token=machine.options["initial_cluster_token"],
-            initial_advertise_peer_urls=machine.url,
-            data_dir=machine.disk.directory,
-        )
-        sources.restore(start, target)
+    with made_sources() as made:
+        yield made
 
 
 def start_in_order(site, order, pause=PAUSE):

@@ -10,7 +10,7 @@ from contextlib import suppress
 from itertools import product
 from typing import TYPE_CHECKING
 
-from pykvd.api.metrics.exposition import Family, counter, counters, gauge, labels, render
+from pykvd.api.metrics.exposition import Family, counter, counters, gauge, gauges, labels, render
 from pykvd.api.metrics.health import HealthCounts
 from pykvd.api.metrics.process import LoopLag
 from pykvd.cluster.maintenance.consistency import CHECKS, OUTCOMES
@@ -146,6 +146,14 @@ class Metrics:
             "pykvd_consistency_last_pass_timestamp_seconds",
             "When this member, as leader, last finished comparing all records; else its start.",
             self._monitor.passed_at,
+        )
+        yield gauges(
+            "pykvd_consistency_uncompared_seconds",
+            "For how long this member, as leader, could not compare its data with a peer's.",
+            (
+                (labels(To=f"{member:x}"), seconds)
+                for member, seconds in self._monitor.uncompared_seconds().items()
+            ),
         )
         yield gauge(
             "pykvd_scrub_last_pass_timestamp_seconds",

@@ -1,13 +1,15 @@
 """Checksums of a member's data, by which members are compared.
 
-There are four kinds of calls, answered from memory or by the store's thread, in JSON.
+There are six kinds of calls, answered from memory or by the store's thread, in JSON.
 
     digest      the running checksum of everything written, at some revisions; reads nothing
     slice       the checksum of the records on disk with ids in a small range
     hash        HashKV, of the whole store up to a revision
     compaction  the hash that a compaction took; reads nothing
+    tables      the checksums of users, roles, leases and quotas, with the revision and compaction
+    shared      HashKV as if under a later compaction, for members whose compactions differ
 
-An answer is a `Reading`, or None if the member cannot be compared now: it lags behind, has another
+An answer is a checksum, or None if the member cannot be compared now: it lags behind, has another
 compaction, or has not finished removing its records. Whether it lags is decided by the index of the
 log, because the revision at an index is itself compared.
 """
@@ -20,6 +22,7 @@ from typing import NamedTuple
 import google_crc32c
 import lmdb
 
+from pykvd.cluster.maintenance.table_checksums import TableChecksums, read_table_checksums
 from pykvd.cluster.node.local_member import LocalMember
 from pykvd.cluster.node.peers import Peers
 from pykvd.common.logs import get_logger
@@ -32,6 +35,8 @@ from pykvd.store.mvcc.record import ID_BYTES
 from pykvd.store.mvcc.store import Store
 
 DIGEST, SLICE, HASH, COMPACTION = "digest", "slice", "hash", "compaction"
+TABLES = "tables"
+SHARED = "shared"
 #: A slice: about half a millisecond of the store's thread.
 SLICE_RECORDS = 1000
 SLICE_BYTES = 256 << 10
@@ -84,6 +89,8 @@ class Checksums:
         peers.serve(SLICE, self._answer_slice)
         peers.serve(HASH, self._answer_hash)
         peers.serve(COMPACTION, self._answer_compaction)
+        peers.serve(TABLES, self._answer_tables)
+        peers.serve(SHARED, self._answer_shared)
 
     # Local checksums
 
@@ -128,12 +135,16 @@ class Checksums:
 
         Later changes are committed after the next job of the store's thread.
         """
+        await self._commit()
+        unswept = self._sweeper.sweeping or self._store.backend.removing
+        return not unswept and self._store.compact_revision == compacted
+
+    async def _commit(self) -> None:
+        """Wait until the file has everything that is applied."""
         committer, backend = self._committer, self._store.backend
         # A flush writes and syncs even if nothing has changed. In a halted member it raises.
         if committer.settled_index != committer.reached or backend.removing or self._local.stopping:
             await committer.flush()
-        unswept = self._sweeper.sweeping or backend.removing
-        return not unswept and self._store.compact_revision == compacted
 
     async def _reach(self, index: int) -> bool:
         """Wait for a while until everything up to an index of the log is applied."""
@@ -147,9 +158,40 @@ class Checksums:
 
     async def hash(self, index: int, revision: int, compacted: int) -> Reading:
         """HashKV at a revision under a compaction, as of an index or later."""
-        store = self._store
         if not await self._reach(index) or not await self._settled(compacted):
             return None
+        return await self._hash(revision, compacted)
+
+    async def shared_hash(self, index: int, revision: int, compacted: int) -> Reading:
+        """As `hash`, also if this member has an earlier compaction; None for a corrupt file.
+
+        HashKV leaves out the records that the given compaction would remove.
+        """
+        if not await self._reach(index):
+            return None
+        await self._commit()
+        if self._store.compact_revision > compacted:
+            return None
+        reading = await self._hash(revision, compacted)
+        return None if reading == UNREADABLE else reading
+
+    async def tables(self, index: int) -> TableChecksums | None:
+        """Summarize the file as of an index or later; None if it cannot be read just now."""
+        if not await self._reach(index):
+            return None
+        await self._commit()
+        backend = self._store.backend
+        try:
+            found = await backend.read(read_table_checksums)
+        except _DAMAGE:
+            return None  # the slices report it
+        except lmdb.Error as error:
+            _log_refusal(error)
+            return None
+        return None if backend.altered else found
+
+    async def _hash(self, revision: int, compacted: int) -> Reading:
+        store = self._store
         if store.revision < revision:
             return ABSENT
         try:
@@ -190,6 +232,15 @@ class Checksums:
     async def _answer_compaction(self, payload: bytes) -> bytes:
         query = json.loads(payload)
         return _encode(self.compaction(**query))
+
+    async def _answer_tables(self, payload: bytes) -> bytes:
+        query = json.loads(payload)
+        found = await self.tables(query["index"])
+        return _encode(found and found._asdict())
+
+    async def _answer_shared(self, payload: bytes) -> bytes:
+        query = json.loads(payload)
+        return _encode(await self.shared_hash(**query))
 
 
 def _scan(environment: Environment, first: int, last: int) -> Slice:

@@ -5,6 +5,10 @@ always on: the running checksum of all writes finds members that applied somethi
 second a slice of the stored records, in rotation, finds data that the disk has changed. etcd's
 comparisons of whole hashes run according to `--corrupt-check-time`, `--compact-hash-check-time` and
 the feature gates.
+
+Members may also have begun with different data, under a release that did not compare those. So once
+a minute the leader compares users, roles, leases and quotas, and the history that members with
+different compactions share. A majority proves nothing then, and the alarm names no member.
 """
 
 import asyncio
@@ -17,12 +21,16 @@ from pykvd.cluster.maintenance.checksums import (
     COMPACTION,
     DIGEST,
     HASH,
+    SHARED,
     SLICE,
+    SLICE_RECORDS,
+    TABLES,
     UNREADABLE,
     Checksums,
     Reading,
 )
 from pykvd.cluster.maintenance.periodic import PeriodicTask
+from pykvd.cluster.maintenance.table_checksums import TableChecksums, differing_parts
 from pykvd.cluster.node.local_member import LocalMember
 from pykvd.cluster.node.peers import Peers
 from pykvd.cluster.node.responder import IGNORED
@@ -40,12 +48,15 @@ from pykvd.store.mvcc.record import MAIN_SHIFT
 INTERVAL = 1.0
 #: Rounds to wait for a missing answer before raising an alarm that names no member.
 ROUNDS_UNDECIDED = 10
+#: Rounds between two comparisons of the tables, and the same if a member did not take part.
+ROUNDS_BETWEEN_TABLES = 60
+ROUNDS_BEFORE_RETRY = 5
 #: Timeout in seconds for the other members' answers; hashing a large store takes long.
 CALL_TIMEOUT = 5.0
 HASH_TIMEOUT = 300.0
 #: The member id in an alarm if there is no majority to tell which member is wrong (as in etcd).
 UNKNOWN_MEMBER = 0
-CHECKS = (DIGEST, SLICE, HASH, COMPACTION)
+CHECKS = (DIGEST, SLICE, HASH, COMPACTION, TABLES, SHARED)
 #: `skipped` because answers were missing.
 OUTCOMES = ("equal", "different", "skipped")
 
@@ -105,6 +116,12 @@ class ConsistencyMonitor(PeriodicTask):
         self._cursor = self._last = 0
         self._compared = -1
         self._undecided: Counter[str] = Counter()
+        self._now = asyncio.get_running_loop().time
+        self._rounds_until_tables = 0
+        # Since when each member has answered that it cannot compare a slice, on the loop's clock.
+        self._skipped_since: dict[int, float] = {}
+        # The members with another compaction that the last shared hash has covered instead.
+        self._hashed_instead: set[int] = set()
         #: Comparisons by kind and outcome (CHECKS, OUTCOMES).
         self.outcomes: Counter[tuple[str, str]] = Counter()
         #: How often all stored records have been compared.
@@ -116,6 +133,7 @@ class ConsistencyMonitor(PeriodicTask):
         """Begin to compare whenever this member leads."""
         self._while_leading(self._interval, self._compare_digest)
         self._while_leading(self._interval, self._compare_slice)
+        self._while_leading(self._interval, self._compare_tables)
         self._while_leading(self._hash_interval, self._compare_hash)
         self._while_leading(self._compact_hash_interval, self._compare_compaction)
 
@@ -123,9 +141,21 @@ class ConsistencyMonitor(PeriodicTask):
         async def run() -> None:
             if self._local.is_leader and len(self._local.membership.members) > 1:
                 await compare()
+            else:
+                self._skipped_since.clear()
 
         if seconds > 0:
             self._every(seconds, run)
+
+    def uncompared_seconds(self) -> dict[int, float]:
+        """At a leader: for how long each other member has answered without being compared."""
+        if not self._local.is_leader:
+            return {}
+        others = self._local.membership.members.keys() - {self._local.member_id}
+        seconds = dict.fromkeys(sorted(others), 0.0)
+        for member in (others & self._skipped_since.keys()) - self._hashed_instead:
+            seconds[member] = self._now() - self._skipped_since[member]
+        return seconds
 
     # The comparisons
 
@@ -154,10 +184,8 @@ class ConsistencyMonitor(PeriodicTask):
         if found is None:
             self.outcomes[SLICE, "skipped"] += 1
             return
-        if not found.records:
-            self._cursor = 0
-            self.passes += 1
-            self.passed_at = self._local.machine.time_ns() / 1e9
+        if first and not found.records:
+            self._end_pass()
             return
         for again in (found.crc == UNREADABLE, True):
             index = self._committer.reached
@@ -168,8 +196,86 @@ class ConsistencyMonitor(PeriodicTask):
             if not divergent_members(readings, len(self._local.membership.members)):
                 break
         self._judge(SLICE, readings, where)
+        self._note_skipped(readings)
         if sum(reading is not None for reading in readings.values()) > 1:
             self._cursor = found.last + 1
+
+    def _end_pass(self) -> None:
+        self._cursor = 0
+        self.passes += 1
+        self.passed_at = self._local.machine.time_ns() / 1e9
+
+    def _note_skipped(self, readings: Mapping[int, Reading]) -> None:
+        self._skipped_since = {
+            member: self._skipped_since.get(member, self._now())
+            for member, reading in readings.items()
+            if reading is None
+        }
+
+    async def _compare_tables(self) -> None:
+        """Compare the state beside the keys, and find members with another compaction."""
+        self._rounds_until_tables -= 1
+        # A second alarm would tell nothing new, and would outlast the repair of a named member.
+        has_alarm = any(kind == rpc.CORRUPT for _, kind in self._applier.alarms)
+        if self._rounds_until_tables > 0 or has_alarm:
+            return
+        self._rounds_until_tables = ROUNDS_BEFORE_RETRY
+        before = await self._own.tables(self._committer.reached)
+        if before is None:
+            return
+        answers = await self._ask(TABLES, {"index": before.applied_index}, CALL_TIMEOUT)
+        others = {
+            member: TableChecksums(*(fields[name] for name in TableChecksums._fields))
+            for member, fields in answers.items()
+            if fields
+        }
+        indexes = [each.applied_index for each in (before, *others.values())]
+        after = await self._own.tables(max(indexes))
+        if after is None or not others:
+            self.outcomes[TABLES, "skipped"] += 1
+            return
+        if len(others) + 1 == len(self._local.membership.members):
+            self._rounds_until_tables = ROUNDS_BETWEEN_TABLES
+        # Large tables are read at the pace of the slices.
+        self._rounds_until_tables += before.rows // SLICE_RECORDS
+        await self._judge_tables(before, others, after)
+
+    async def _judge_tables(
+        self, before: TableChecksums, others: Mapping[int, TableChecksums], after: TableChecksums
+    ) -> None:
+        parts = {member: differing_parts(before, other, after) for member, other in others.items()}
+        # Members whose compactions differ may still have the same keys.
+        differing = sorted({name for names in parts.values() for name in names} - {"compacted"})
+        self.outcomes[TABLES, "different" if differing else "equal"] += 1
+        summaries = {self._local.member_id: after, **others}
+        if differing:
+            checksums = {member: each._asdict() for member, each in summaries.items()}
+            self._accuse(UNKNOWN_MEMBER, TABLES, checksums, {"differing": differing})
+        elif any(parts.values()):
+            await self._compare_shared(before, max(each.compacted for each in summaries.values()))
+        else:
+            self._hashed_instead = set()
+
+    async def _compare_shared(self, own: TableChecksums, compacted: int) -> None:
+        """Compare the live keys, and the history since the latest compaction of any member."""
+        self._rounds_until_tables += len(self._applier.store.index.live) // SLICE_RECORDS
+        revision = max(own.revision, compacted)
+        where = {"index": own.applied_index, "revision": revision, "compacted": compacted}
+        asking = self._ask(SHARED, where, HASH_TIMEOUT)
+        own_hash, readings = await asyncio.gather(self._own.shared_hash(**where), asking)
+        readings[self._local.member_id] = own_hash
+        known = {member: reading for member, reading in readings.items() if reading is not None}
+        if own_hash is None or len(known) == 1:
+            self.outcomes[SHARED, "skipped"] += 1
+            return
+        self._hashed_instead = set(known)
+        if len(set(known.values())) > 1:
+            self.outcomes[SHARED, "different"] += 1
+            self._accuse(UNKNOWN_MEMBER, SHARED, readings, where)
+            return
+        self.outcomes[SHARED, "equal"] += 1
+        if self._answered(readings):
+            self._end_pass()
 
     async def _compare_compaction(self) -> None:
         """Compare the hashes of the newest compaction that all members have, once for each."""
@@ -233,7 +339,7 @@ class ConsistencyMonitor(PeriodicTask):
         return self._undecided[kind] < ROUNDS_UNDECIDED
 
     def _accuse(
-        self, member: int, kind: str, readings: Mapping[int, Reading], where: Mapping[str, object]
+        self, member: int, kind: str, readings: Mapping[int, object], where: Mapping[str, object]
     ) -> None:
         if (member, rpc.CORRUPT) in self._applier.alarms:
             return

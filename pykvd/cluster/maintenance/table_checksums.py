@@ -68,3 +68,26 @@ def _checksum(rows: Iterable[tuple[bytes, bytes]]) -> int:
     for key, value in rows:
         crc = google_crc32c.extend(crc, b"%d %d %b%b" % (len(key), len(value), key, value))
     return crc
+
+
+def differing_parts(
+    before: TableChecksums, other: TableChecksums, after: TableChecksums
+) -> list[str]:
+    """The fields in which another member's file certainly differs from this member's.
+
+    Members commit at different entries of the log, so this member reads its file `before` and
+    `after` the other one. A value that never returns, and is the same in both, was the same at
+    every entry between them. Any other value can be compared only at one and the same entry.
+    """
+    if not before.applied_index <= other.applied_index <= after.applied_index:
+        return []
+    comparable = [
+        name for name in ("auth", "compacted") if getattr(before, name) == getattr(after, name)
+    ]
+    own = after if after.applied_index == other.applied_index else before
+    if own.applied_index == other.applied_index:
+        comparable += ["leases", "quotas"]
+        # With one origin the running checksums find this difference, and can name the member.
+        if own.origin != other.origin:
+            comparable.append("revision")
+    return [name for name in comparable if getattr(own, name) != getattr(other, name)]

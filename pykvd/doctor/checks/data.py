@@ -17,6 +17,9 @@ FILLING = 0.8
 HISTORY, UNCOMPACTED_S = 100_000, 7 * DAY_S
 #: A pass over all records may take this long, and a second for each `PASS_BYTES` of the store.
 PASS_S, PASS_BYTES = 3600, 25_000
+#: Seconds for which a member may be left out of the comparisons; a large compaction takes minutes.
+UNCOMPARED_NOTE_S = 10
+UNCOMPARED_WARNING_S = 600
 #: Seconds that the newest backup, and the newest snapshot, may be older than the options ask for.
 BACKUP_GRACE_S, SNAPSHOT_GRACE_S = 300, 600
 #: A member without a backup reports the time since 1970 as its age.
@@ -37,6 +40,10 @@ RETENTION = "`--auto-compaction-retention` keeps history from filling the store"
 #: Bytes of free pages that a file has again a few commits after its defragmentation.
 ALWAYS_FREE = 64 << 10
 REPLACE = "replace the member that `pykvctl alarm list` names (its log has the commands)"
+CHOOSE = (
+    "the members hold different data, and the alarm blames none. Save a snapshot of each member, "
+    "compare them with `pykvctl snapshot status`, and restore all members from the right one"
+)
 
 
 def alarms(facts: Facts) -> Iterator[Finding]:
@@ -52,9 +59,21 @@ def alarms(facts: Facts) -> Iterator[Finding]:
             else:
                 way = _way_to_room(worst)
             advice = f"{way}; {RETENTION}; {_disarm(facts)}"
+        elif name == "CORRUPT" and _blames_no_member(facts):
+            advice = CHOOSE
         elif name == "CORRUPT":
             advice = f"{REPLACE}; {_disarm(facts)}"
         yield Finding(Severity.CRITICAL, f"alarm {name} is active: writes are refused", advice)
+
+
+def _blames_no_member(facts: Facts) -> bool:
+    """Whether an alarm CORRUPT is for member 0: then a majority may hold the wrong data."""
+    return any(
+        labels.get("alarm_type") == "CORRUPT" and labels.get("server_id") == "0"
+        for each in facts.members
+        for labels, active in each.metrics.each("etcd_debugging_server_alarms")
+        if active
+    )
 
 
 def _disarm(facts: Facts) -> str:
@@ -179,7 +198,7 @@ def compaction(facts: Facts) -> Iterator[Finding]:
 
 
 def integrity(facts: Facts) -> Iterator[Finding]:
-    """Members with corrupt data, and overdue passes over all records."""
+    """Members with corrupt data or data that cannot be compared, and overdue passes."""
     for each in facts.members:
         if each.metrics.value("pykvd_store_corrupt"):
             advice = "check its disk; its log has the commands that replace or restore it"
@@ -187,6 +206,7 @@ def integrity(facts: Facts) -> Iterator[Finding]:
         elif age := _overdue(facts, [each], "pykvd_scrub_last_pass_timestamp_seconds"):
             text = f"{each.name} has not checked its whole store for {span(age)}"
             yield Finding(Severity.WARNING, text, "check its disk, and read its log")
+        yield from _uncompared(facts, each)
     metric = "pykvd_consistency_last_pass_timestamp_seconds"
     # Any member that was not examined may have led, and compared.
     if len(facts.answering) == len(facts.members) > 1 and (
@@ -195,6 +215,18 @@ def integrity(facts: Facts) -> Iterator[Finding]:
         text = f"the members were not compared in full for {span(age)}"
         advice = "that takes a lasting leader, members that keep up, and compactions that end"
         yield Finding(Severity.WARNING, text, advice)
+
+
+def _uncompared(facts: Facts, member: MemberFacts) -> Iterator[Finding]:
+    seconds = max(facts.seen(member, "pykvd_consistency_uncompared_seconds", "To"), default=0)
+    if seconds >= UNCOMPARED_NOTE_S:
+        severity = Severity.WARNING if seconds >= UNCOMPARED_WARNING_S else Severity.NOTE
+        text = f"{member.name} has not been compared with the leader for {span(seconds)}"
+        advice = (
+            "it lags, is still compacting, or began with other data. If that lasts, upgrade all "
+            "members, which then compare the history that they share"
+        )
+        yield Finding(severity, text, advice)
 
 
 def _overdue(facts: Facts, members: list[MemberFacts], metric: str) -> float:

@@ -15,7 +15,7 @@ from pykvd.cluster.node.node import Node
 from pykvd.cluster.node.publisher import Publisher
 from pykvd.common.etcd.errors import RpcError
 from pykvd.common.steps import APPLY_SLICE_S
-from pykvd.server.wiring import make_autopilot, make_split_brain_guard
+from pykvd.server.wiring import make_autopilot, make_monitor, make_split_brain_guard
 from pykvd.store.auth.tokens import SimpleTokens
 from pykvd.store.datadir.storage import BOOTSTRAP_ENTRY
 from pykvd.store.mvcc.errors import StoreDamagedError
@@ -34,6 +34,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from pykvd.cluster.maintenance.autopilot import Autopilot
+    from pykvd.cluster.maintenance.consistency import ConsistencyMonitor
     from pykvd.cluster.node.config import NodeConfig
     from pykvd.raft import Entry, Snapshot, SoftState
     from pykvd.store.datadir.storage import Storage
@@ -181,6 +182,7 @@ class Process:
         self.node: Node
         self.offered: Offered
         self.autopilot: Autopilot
+        self.monitor: ConsistencyMonitor | None = None
 
     def start(self) -> None:
         """Begin a new life from what the disk holds, unless there is one."""
@@ -255,6 +257,9 @@ class Process:
         self.node = _make_node(self, config, storage)
         self.offered = Offered(self)
         self.autopilot = make_autopilot(self.node, self.host.config, None)
+        if seconds := self.world.plan.compare_seconds:
+            self.monitor = make_monitor(self.node, interval=seconds)
+            self.monitor.outcomes = self.world.comparisons
         self.world.checks.started(self)
         self.links, self.refuses = Links(self), False
         for other in self._others():
@@ -279,6 +284,8 @@ class Process:
                 await self.offered.space.start()
             if self.world.plan.autopilot:
                 self.autopilot.start()
+            if self.monitor:
+                self.monitor.start()
             self.serving = True
 
     def time_of_day(self) -> int:
@@ -324,6 +331,8 @@ class Process:
     async def _stop(self, loop: ProcessLoop) -> None:
         self.offered.space.stop()
         self.autopilot.stop()
+        if self.monitor:
+            self.monitor.stop()
         await self.node.stop()
         self.world.scheduler.after(0.0, lambda: self._exit() if self.loop is loop else None)
 

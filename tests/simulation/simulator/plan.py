@@ -165,6 +165,8 @@ class Plan:
     """How a minority is broken for good once the passing faults are over; out of LASTING."""
     rot: bool = False
     """Whether a stored value changes on a running member."""
+    compare_seconds: float = 0.0
+    """Between two rounds in which the leader compares the members' data; 0 for none."""
     weights: dict[str, float] = field(default_factory=dict)
     """How often clients do what, by name of the operation."""
 

@@ -77,6 +77,8 @@ class World:
         self.scheduler = Scheduler()
         self.network = Network(self.scheduler, self.rng_for("network"), replace(self.plan.network))
         self.counts: Counter[str] = Counter()
+        #: The outcomes of all members' consistency checks, if the plan has any.
+        self.comparisons: Counter[tuple[str, str]] = Counter()
         self.trace: list[tuple[float, str, tuple[Any, ...]]] = []
         self.clocks = Clocks()
         self.checks = Checks(self)

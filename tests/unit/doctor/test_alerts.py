@@ -35,6 +35,7 @@ LIMITS = {
     "MemberLags": [consensus.LAG],
     "ClockWrong": [machines.CLOCK_S],
     "NotCompared": [data.PASS_S, data.PASS_BYTES],
+    "MemberNotCompared": [data.UNCOMPARED_WARNING_S],
     "NotScrubbed": [data.PASS_S, data.PASS_BYTES],
     "QuotaLow": [data.FILLING],
     "QuotaFull": [data.FULL],

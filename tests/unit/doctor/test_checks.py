@@ -220,6 +220,21 @@ def test_members_that_were_not_compared():
     assert said(passed(1, DAY), passed(2, 3599), passed(3, DAY)) == []
 
 
+def test_a_member_that_the_leader_leaves_out_is_named_after_ten_seconds():
+    def said_after(seconds):
+        leader = member(1, f'pykvd_consistency_uncompared_seconds{{To="3"}} {seconds}')
+        return said(leader, member(2), member(3))
+
+    assert said_after(9) == []
+    assert "n3 has not been compared with the leader for 10m" in said_after(600)[0]
+
+
+@pytest.mark.parametrize(("blamed", "advice"), [("3", "replace the member"), ("0", "blames none")])
+def test_the_advice_for_corrupt_replaces_only_a_member_that_the_alarm_names(blamed, advice):
+    alarm = f'etcd_debugging_server_alarms{{alarm_type="CORRUPT",server_id="{blamed}"}} 1'
+    assert advice in said(member(1, alarm), member(2), member(3))[0]
+
+
 def test_a_follower_that_does_not_find_the_backups():
     found = said(member(1, f"{AGE}1"), member(2, f"{ARCHIVES}pykvd_backup_failing 1"), member(3))
     assert [line.partition(" ->")[0] for line in found] == [

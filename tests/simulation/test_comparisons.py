@@ -1,0 +1,121 @@
+"""The consistency checks find members that began with different data, and accuse no equal ones."""
+
+from collections import Counter
+from dataclasses import replace
+from random import Random
+
+import pytest
+
+from pykvd.cluster.maintenance import consistency
+from pykvd.cluster.maintenance.checksums import SHARED, SLICE, TABLES
+from pykvd.pb import rpc_pb2 as rpc
+from pykvd.server import wiring
+from pykvd.store.apply.commands import Command
+from tests.harness.models import new_seeds
+from tests.simulation.simulator.plan import draw_plan
+from tests.simulation.simulator.run import run_seed
+from tests.simulation.simulator.site import site_of
+from tests.simulation.simulator.site_starts import EMPTY, LAYOUT, made_sources, prepare
+
+NO_MEMBER_BLAMED = {(consistency.UNKNOWN_MEMBER, rpc.CORRUPT)}
+
+
+@pytest.fixture(scope="module")
+def sources():
+    with made_sources() as made:
+        yield made
+
+
+@pytest.fixture
+def every_round(monkeypatch):
+    """Compare the tables as often as the slices, so that a short run meets every race."""
+    monkeypatch.setattr(consistency, "ROUNDS_BETWEEN_TABLES", 1)
+    monkeypatch.setattr(consistency, "ROUNDS_BEFORE_RETRY", 1)
+
+
+def comparisons_of(seeds):
+    """Run clusters with every kind of fault but a changed value, which is a true difference."""
+    total = Counter()
+    for seed in seeds:
+        plan = replace(draw_plan(Random(f"{seed}/compared")), rot=False, compare_seconds=0.2)
+        found = run_seed(seed, plan).comparisons
+        assert not [kind for kind, outcome in found if outcome == "different"], seed
+        total += found
+    return total
+
+
+def test_equal_members_raise_no_alarm_whatever_goes_wrong(every_round):
+    found = comparisons_of(range(6))
+    assert found[TABLES, "equal"] > 20
+    assert found[SLICE, "equal"] > 20
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("chunk", range(8))
+def test_equal_members_raise_no_alarm_in_new_runs(every_round, chunk):
+    assert comparisons_of(new_seeds(chunk, 50))[TABLES, "equal"]
+
+
+def mix(site, sources, starts, leader, monkeypatch):
+    """Form one cluster as releases before 0.12.0 did, without a look at the members' data."""
+    monkeypatch.setattr(wiring, "initial_data_of", lambda _: None)
+    prepare(site, sources, starts, "restored")
+    for machine in site.machines:
+        machine.start()
+    site.wait(30.0, lambda: all(each.serving for each in site.machines))
+    for machine in site.machines:
+        machine.compares = True
+        machine.options["leader_priority"] = 2 if machine.number == leader else 1
+        machine.start()
+
+
+def alarms(site):
+    return {alarm for each in site.machines if each.node for alarm in each.node.applier.alarms}
+
+
+def compact(site, revision):
+    machine = site.machines[0]
+    request = rpc.CompactionRequest(revision=revision)
+    compacting = machine.node.writes.proposals.execute(Command.COMPACT, request)
+    machine.loop.run(lambda: machine.loop.create_task(compacting))
+
+
+@pytest.mark.parametrize("leader", [0, 2])
+@pytest.mark.parametrize(
+    ("pair", "third"),
+    [
+        ("etcd", "later etcd"),
+        (EMPTY, "etcd"),
+        ("snapshot", "other users"),
+        ("snapshot", "other leases"),
+        ("snapshot", "other quotas"),
+    ],
+)
+def test_a_mixed_cluster_gets_an_alarm_that_blames_no_member(
+    sources, monkeypatch, pair, third, leader
+):
+    with site_of(layout=LAYOUT) as site:
+        # The members differ, so the checks of what they acknowledge would fail.
+        site.checks.acknowledged = site.checks.has_all = lambda *_: None
+        mix(site, sources, (pair, pair, third), leader, monkeypatch)
+        site.wait(20.0, lambda: alarms(site))
+        site.wait(10.0)
+        assert alarms(site) == NO_MEMBER_BLAMED
+
+
+@pytest.mark.parametrize("leader", [0, 2])
+def test_members_that_differ_only_in_their_compaction_are_compared_without_an_alarm(
+    sources, monkeypatch, every_round, leader
+):
+    with site_of(layout=LAYOUT) as site:
+        mix(site, sources, ("other users",) * 2 + ("other compaction",), leader, monkeypatch)
+        site.wait(30.0)
+        monitor = site.machines[leader].monitor
+        assert monitor.outcomes[SHARED, "equal"] > 10
+        assert set(monitor.uncompared_seconds().values()) == {0.0}
+        # A revision that only the pair still has; then one that makes all three equal.
+        for revision in (5, 20):
+            compact(site, revision)
+            site.wait(10.0)
+        assert {each.node.store.compact_revision for each in site.machines} == {20}
+        assert alarms(site) == set()
