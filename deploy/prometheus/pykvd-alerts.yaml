@@ -127,7 +127,7 @@ groups:
         annotations:
           check: alarms
           summary: "Member {{ $labels.server_id }} has other data than the majority."
-          description: Writes are refused. Remove that member, delete its directory, add it again, then disarm the alarm. Member 0 means that no majority agrees - restore a backup.
+          description: Writes are refused. Remove that member, delete its directory, add it again, then disarm the alarm. Member 0 means that no member can be blamed - restore all from the right member's snapshot, or a backup.
 
       - alert: PykvdMembersDiffer
         expr: increase(pykvd_consistency_checks_total{outcome="different"}[5m]) > 0

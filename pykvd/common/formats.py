@@ -29,6 +29,8 @@ DAEMON_SETTINGS = 1
 """In `daemon/settings.json` of a directory of `pykvd.open`; it does not depend on the level."""
 DAEMON_TABLE = 1
 """At the start of a daemon's change table, which a client ignores if it has another number."""
+INITIAL_DATA = 1
+"""In `member/initial-data`, which is ignored if it has another number."""
 OLD_TIMES = 1
 """In `member/old-times`, which is replaced if it has another number."""
 #: Most bytes to unpack of a snapshot: twice the largest database that etcd recommends.

@@ -14,6 +14,7 @@ import google_crc32c
 
 from pykvd.cluster.autopilot.reports import InitialData
 from pykvd.cluster.maintenance.table_checksums import read_table_checksums
+from pykvd.common import formats
 from pykvd.common.files import durable
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.store.apply.migration import MIGRATION_KEY
@@ -36,10 +37,12 @@ def initial_data_of(node: Node) -> InitialData | None:
     path = node.local.directory / FILE_NAME
     if node.raft.log_state().last == BOOTSTRAP_ENTRY and not node.local.alone:
         data = _describe(node.applier)
-        durable.write_file(path, json.dumps(data._asdict()).encode())
+        fields = {"format": formats.INITIAL_DATA, **data._asdict()}
+        durable.write_file(path, json.dumps(fields).encode())
         return data
     try:
-        return InitialData.from_fields(json.loads(path.read_bytes()))
+        fields = json.loads(path.read_bytes())
+        return InitialData.from_fields(fields) if fields["format"] == formats.INITIAL_DATA else None
     except (FileNotFoundError, ValueError, TypeError, KeyError):
         return None
 

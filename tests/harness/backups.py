@@ -5,6 +5,7 @@ from pathlib import Path
 import pykvd
 from pykvd import backup
 from pykvd.offline.convert import convert_snapshot
+from tests.harness.ports import free_port
 
 BUMPS = {"bumped": 1000, "bumped further": 2000}
 #: Each name stands for other data than all other names do.
@@ -33,6 +34,7 @@ class Backups:
         options = {
             "initial_advertise_peer_urls": peer_url,
             "initial_cluster": f"default={peer_url}",
+            "listen_peer_urls": f"http://127.0.0.1:{free_port()}",
             "bcrypt_cost": 4,
         }
         ours = pykvd.Config(**options, data_dir=str(home / "ours"), backup_to=str(self.archive))

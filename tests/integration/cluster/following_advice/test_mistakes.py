@@ -35,6 +35,7 @@ ANOTHER = "the other members belong to another cluster"
 MISMATCH = "error validating peerURLs"
 EMPTY = "has already been bootstrapped"
 REFUSED = "the other end refuses our certificate"
+OTHER_DATA = "the initial members began with different data"
 TWIN = "already runs at another address"
 REMOVED = "the data-dir used by this member must be removed"
 
@@ -528,7 +529,68 @@ def the_others_are_not_restored(site, hear):
         site.ctl(own.replace(f"{ADVERTISE}={first.peer_url}", f"{ADVERTISE}={host.peer_url}"))
 
 
-@pytest.mark.in_ci("founding--initial-cluster-the_others_are_not_started")
+def restore_with_new_token(site, *hosts, more=""):
+    for host in site:
+        host.usual[TOKEN] = "restored"
+    for host in hosts:
+        site.restore(host, more=f"{TOKEN}=restored {more}")
+
+
+@mistake(
+    "restoring",
+    BOTH,
+    OTHER_DATA,
+    r"this member with revision 2 \(1 key,.* with no data",
+    in_ci=True,
+)
+def the_others_start_empty_and_the_backup_is_gone(site, hear):
+    site.lose_all()
+    first, *others = site
+    restore_with_new_token(site, first)
+    start_with(first, {}).says("waiting for other members")
+    for host in others:
+        said = start_with(host, {}).says(OTHER_DATA)
+        assert f"to keep the data of {first.peer_url}: leave that member's directory" in said
+        assert "to keep this member's data" not in said
+    said = hear(first)
+    assert "to keep the data of" not in said
+    for host in others:
+        host.stop()
+        host.wipe()
+    site.follow(first, re.search("`touch .*?`", said)[0])
+    first.wait_ready()
+    for host in others if site.way == STATIC else ():
+        site.follow(host, start_with(host, {}).says("was removed from its cluster"))
+        host.wait_ready()
+
+
+@mistake("restoring", STATIC, OTHER_DATA, "with revision 1002 .* with revision 2 ")
+def one_with_other_flags(site, hear):
+    site.lose_all()
+    *others, odd = site
+    restore_with_new_token(site, *others)
+    restore_with_new_token(site, odd, more="--bump-revision=1000 --mark-compacted")
+    start_with(odd, {}).says("waiting for other members")
+    for host in others:
+        start_with(host, {}).says(OTHER_DATA)
+    assert "restore the same backup here with the same flags and --replace" in hear(odd)
+    odd.stop()
+    restore_with_new_token(site, odd, more="--replace")
+
+
+@mistake("restoring", STATIC, OTHER_DATA, "this member with no data.*already serve clients")
+def one_starts_empty_much_later(site, hear):
+    site.lose_all()
+    *others, late = site
+    restore_with_new_token(site, *others)
+    site.run(*others)
+    site.write(others[0])
+    site.follow(late, hear(start_with(late, {})))
+
+
+@pytest.mark.in_ci(
+    "founding--initial-cluster-the_others_are_not_started", "restoring--initial-cluster-*_is_gone"
+)
 @pytest.mark.parametrize("row", ROWS)
 def test_the_message_names_the_cause_and_its_advice_works(row):
     heard = []
