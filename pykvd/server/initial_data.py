@@ -23,20 +23,21 @@ from pykvd.store.mvcc.hash import hash_kv
 from pykvd.store.mvcc.tables import META_TABLE, QUOTA_KEY
 
 if TYPE_CHECKING:
-    from pykvd.cluster.node.node import Node
+    from pykvd.cluster.node.local_member import LocalMember
+    from pykvd.raft import RawNode
     from pykvd.store.apply.applier import Applier
 
 FILE_NAME = "initial-data"
 
 
-def initial_data_of(node: Node) -> InitialData | None:
+def initial_data_of(local: LocalMember, raft: RawNode, applier: Applier) -> InitialData | None:
     """What a member began with; call before its start. Raises OSError.
 
     The result is None if the member has joined, began alone, or began with a release before 0.12.0.
     """
-    path = node.local.directory / FILE_NAME
-    if node.raft.log_state().last == BOOTSTRAP_ENTRY and not node.local.alone:
-        data = _describe(node.applier)
+    path = local.directory / FILE_NAME
+    if raft.log_state().last == BOOTSTRAP_ENTRY and not local.alone:
+        data = _describe(applier)
         fields = {"format": formats.INITIAL_DATA, **data._asdict()}
         durable.write_file(path, json.dumps(fields).encode())
         return data

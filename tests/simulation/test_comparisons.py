@@ -58,7 +58,7 @@ def test_equal_members_raise_no_alarm_in_new_runs(every_round, chunk):
 
 def mix(site, sources, starts, leader, monkeypatch):
     """Form one cluster as releases before 0.12.0 did, without a look at the members' data."""
-    monkeypatch.setattr(wiring, "initial_data_of", lambda _: None)
+    monkeypatch.setattr(wiring, "initial_data_of", lambda *_: None)
     prepare(site, sources, starts, "restored")
     for machine in site.machines:
         machine.start()
