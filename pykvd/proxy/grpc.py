@@ -21,7 +21,7 @@ from pykvd.net.transport.budget import MemoryBudget
 from pykvd.pb import migration_pb2, pykvd_pb2, quota_pb2
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.proxy.auth_watch import AuthWatch
-from pykvd.proxy.cache import Cache
+from pykvd.proxy.cache import Cache, Query
 from pykvd.proxy.history import EventHistory
 from pykvd.proxy.leases import Leases
 from pykvd.proxy.namespace import WITHOUT_KEYS, outside
@@ -41,6 +41,8 @@ if TYPE_CHECKING:
 
 #: Seconds for which a stop waits for answers: as long as a member with default settings.
 GRACE_S: Final = 7.0
+#: Seconds between two removals of the cache's expired answers.
+EXPIRY_INTERVAL_S: Final = 0.5
 #: The methods of etcd and of pykvd by path, and whether they answer with a stream.
 _METHODS: Final = {
     f"/{service.full_name}/{method.name}": method.server_streaming
@@ -71,6 +73,7 @@ class GrpcProxy:
     ) -> None:
         self.upstream = upstream
         self.cache = Cache()
+        self._expiry_timer: asyncio.TimerHandle | None = None
         self.namespace = Namespace(namespace)
         self.watches = Watches(upstream, self.namespace)
         self._auth_watch = AuthWatch(upstream, self.cache.clear)
@@ -138,6 +141,8 @@ class GrpcProxy:
         self.watches.close()
         self._leases.close()
         self._auth_watch.close()
+        if self._expiry_timer:
+            self._expiry_timer.cancel()
         await self.upstream.close()
 
     # Calls that are forwarded unchanged
@@ -211,7 +216,7 @@ class GrpcProxy:
         request = decode(rpc.RangeRequest, payload)
         self.namespace.enter_range(request)
         local, request.serializable = request.serializable, True
-        query = request.SerializeToString(deterministic=True), metadata
+        query = Query.of(request, metadata)
         # A member checks credentials for every read, so its answer to those is not cached.
         cached, writes = not credentials_of(metadata), self.cache.writes
         known = self.cache.get(query, clocks.monotonic()) if local and cached else None
@@ -236,7 +241,17 @@ class GrpcProxy:
         if cached and writes == self.cache.writes:
             self.cache.put(query, request, answer, clocks.monotonic())
             self._auth_watch.start()
+            if self._expiry_timer is None:
+                self._expire_cache()
         return answer
+
+    def _expire_cache(self) -> None:
+        """Free expired answers, now and until the cache is empty, also if no more reads come."""
+        self.cache.expire(clocks.monotonic())
+        self._expiry_timer = None
+        if self.cache:
+            loop = asyncio.get_running_loop()
+            self._expiry_timer = loop.call_later(EXPIRY_INTERVAL_S, self._expire_cache)
 
     def _note_order(self, answer: bytes) -> bool:
         """Record an answer's revision; False with `in_order` if an earlier answer was newer."""
