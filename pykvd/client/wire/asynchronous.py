@@ -15,6 +15,7 @@ from pykvd.client.wire.limits import (
     KEEPALIVE_PAUSE,
     SILENT,
     Times,
+    with_fewer_pings,
 )
 from pykvd.client.wire.reasons import dial_failure, reason
 from pykvd.common import clocks
@@ -125,6 +126,9 @@ class AsyncioTransport:
         return connection
 
     async def _connect(self) -> ClientDriver:
+        if self._connection is not None and self._connection.pinged_too_often:
+            self._connection = None  # so that a failed dial does not double the interval again
+            self._times = with_fewer_pings(self._times, self._endpoint.text)
         connection = await dial(self._endpoint, self._tls, self._times, self._limits)
         self._connections.add(connection)
         connection.gone.add_done_callback(lambda _: self._connections.discard(connection))

@@ -6,7 +6,7 @@ import threading
 from typing import TYPE_CHECKING
 
 from pykvd.client.transport import CallError
-from pykvd.client.wire.limits import CLOSED, READ_BYTES, Times
+from pykvd.client.wire.limits import CLOSED, READ_BYTES, Times, with_fewer_pings
 from pykvd.client.wire.reasons import dial_failure
 from pykvd.client.wire.shared import Connection, opened, over
 from pykvd.common import clocks
@@ -105,6 +105,8 @@ class BlockingTransport:
             if connection is None or not connection.usable:
                 self._draining = [one for one in (connection, *self._draining) if one and one.open]
                 self._connection = None
+                if connection is not None and connection.pinged_too_often:
+                    self._times = with_fewer_pings(self._times, self._endpoint.text)
                 connection = self._connect(deadline)
                 self._connection = connection
             if self._closed:  # closed while dialling

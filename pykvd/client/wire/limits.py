@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Final, NamedTuple
 
+from pykvd.client.runtime.log import logger
 from pykvd.common.clocks import Duration, in_seconds
 from pykvd.net.transport.keepalive import KeepAlive
 from pykvd.net.transport.limits import Limits
@@ -32,7 +33,8 @@ class Times(NamedTuple):
     keepalive_interval: Duration = 10.0
     """Silence, while calls are open, after which a PING asks whether the server is still there.
 
-    Servers end connections that are pinged more often than every five seconds.
+    Servers end connections that are pinged more often than every five seconds, by default. Each
+    time that happens, the client doubles the interval for that endpoint.
     """
     keepalive_timeout: Duration = 5.0
     """Timeout for the answer to a PING; then the connection counts as lost."""
@@ -45,3 +47,18 @@ class Times(NamedTuple):
                 keepalive_timeout=in_seconds(self.keepalive_timeout),
             )
         )
+
+
+def with_fewer_pings(times: Times, endpoint: str) -> Times:
+    """The times for the next connections to a server that has said `too_many_pings`.
+
+    gRPC requires twice the interval (gRFC A8, client-side keepalive).
+    """
+    # Pings were never closer than the checks, however short the interval was.
+    interval = 2 * max(in_seconds(times.keepalive_interval), KEEPALIVE_PAUSE)
+    logger().warning(
+        "%s ended a connection for too many pings; the keepalive interval is now %g s",
+        endpoint,
+        interval,
+    )
+    return times._replace(keepalive_interval=interval)

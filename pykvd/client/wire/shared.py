@@ -123,6 +123,11 @@ class Connection:
         return not self._core.lost
 
     @property
+    def pinged_too_often(self) -> bool:
+        """Whether the server has ended the connection for too many pings."""
+        return self._core.pinged_too_often
+
+    @property
     def open(self) -> bool:
         """Whether there are sockets."""
         return not self._core.closed

@@ -66,6 +66,8 @@ class ClientConnection:
         """The open calls, by stream."""
         self.lost = ""
         self.closed = False
+        self.pinged_too_often = False
+        """Whether the server has ended the connection for too many pings."""
         self.greeted = False
         """Whether the server has sent its SETTINGS, and so speaks HTTP/2."""
         self._is_reverse_proxy = False
@@ -493,6 +495,11 @@ class ClientConnection:
             raise Http2ConnectionError(ErrorCode.FRAME_SIZE_ERROR, "GOAWAY length")
         last = frames.read_uint32(payload, 0) & frames.MAX_STREAM_ID
         text = payload[8:].decode("utf-8", "replace")
+        if (
+            frames.read_uint32(payload, 4) == ErrorCode.ENHANCE_YOUR_CALM
+            and text == "too_many_pings"
+        ):
+            self.pinged_too_often = True
         self.lost = f"the server is going away: {text}" if text else "the server is going away"
         self.retire(self.lost)
         for call in [call for call in self.calls.values() if call.stream_id > last]:

@@ -58,6 +58,11 @@ class ClientDriver(asyncio.Protocol):
         """Why no calls can be started; empty while they can."""
         return self._connection.lost
 
+    @property
+    def pinged_too_often(self) -> bool:
+        """Whether the server has ended the connection for too many pings."""
+        return self._connection.pinged_too_often
+
     def start(self, path: str, metadata: Metadata, timeout: str = "") -> Call:
         """Start a call, unless `lost`; `timeout` is the text of `grpc-timeout`."""
         call = self._connection.start(path, metadata, timeout)
