@@ -23,6 +23,10 @@ def is_filled(client: Client) -> bool:
     )
 
 
+def client_of(server: Server) -> Client:
+    return Client(server.endpoint, timeout=60, max_request_bytes=1 << 30)
+
+
 @dataclass
 class Move:
     """A source that runs, a destination that does not yet, and a client of each."""
@@ -79,6 +83,11 @@ class Move:
         self.command.send_signal(signal.SIGINT)
         return self.command.wait(120)
 
+    def reconnect(self) -> None:
+        """Replace the destination's client with one that has no connection yet."""
+        self.new.close()
+        self.new = client_of(self.destination)
+
     def close(self) -> None:
         if self.command:
             self.command.kill()
@@ -104,9 +113,9 @@ def moving(source: Kind, destination: Kind, *source_flags: str) -> Iterator[Move
         for server in servers:
             server.home.mkdir()
             stack.callback(server.kill)
-            client = Client(server.endpoint, timeout=60, max_request_bytes=1 << 30)
-            clients.append(stack.enter_context(client))
+            clients.append(stack.enter_context(client_of(server)))
         move = Move(*servers, *clients)
+        stack.callback(lambda: move.new.close())  # noqa: PLW0108 - `reconnect` replaces it
         stack.callback(move.close)
         move.source.start()
         yield move

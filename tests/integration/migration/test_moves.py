@@ -231,8 +231,11 @@ class Chaos:
         self._move.source.start()
 
     def restart_destination(self) -> None:
-        self._rng.choice((self._move.destination.kill, self._move.destination.stop))()
-        self._move.destination.start()
+        move = self._move
+        # After SIGTERM etcd would wait for the test's own connection, and let leases expire.
+        move.reconnect()
+        self._rng.choice((move.destination.kill, move.destination.stop))()
+        move.destination.start()
 
     def pause(self) -> None:
         move = self._move
