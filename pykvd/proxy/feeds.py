@@ -15,7 +15,13 @@ import asyncio
 from typing import TYPE_CHECKING, Final, Protocol
 
 from pykvd.api.v3.guard import REQUIRE_LEADER
-from pykvd.client.core.markers import PROGRESS_REQUEST, MarkerRefusedError, Markers, needs_markers
+from pykvd.client.core.markers import (
+    PROGRESS_REQUEST,
+    MarkerRefusedError,
+    Markers,
+    may_have_more,
+    needs_markers,
+)
 from pykvd.client.core.watch_creations import FIRST_WATCH_ID
 from pykvd.common import clocks
 from pykvd.common.etcd.errors import Code, Failure, RpcError
@@ -292,7 +298,13 @@ class Feed:
                 self._overlap = 0
                 return
             else:
+                before = self.next
                 self._take(response)
+                is_etcds_proxy = self._watch_id != FIRST_WATCH_ID
+                if is_etcds_proxy and self.next > before and may_have_more(response):
+                    # That proxy now takes the watch for current, and may merge it with another,
+                    # which loses the further batches. A new watch gets them.
+                    return
             if self._subscribers:
                 self._merge()
 

@@ -32,6 +32,12 @@ def needs_markers(version: str) -> bool:
     return version.startswith(("3.4.", "3.5."))
 
 
+def may_have_more(response: rpc.WatchResponse) -> bool:
+    """Whether a response is a batch of the past, which further batches may follow."""
+    events = response.events
+    return bool(events) and events[-1].kv.mod_revision < response.header.revision
+
+
 class MarkerRefusedError(CallError):
     """etcd has refused a marker, usually because the token of the stream has expired.
 
@@ -78,9 +84,8 @@ class Markers:
 
         """
         if response.watch_id == self._watch_id:
-            events = response.events
-            if events and events[-1].kv.mod_revision < response.header.revision:
-                self._rounds = _ROUNDS  # another batch of the past may follow
+            if may_have_more(response):
+                self._rounds = _ROUNDS
             return response
         if response.created and response.canceled:
             # The latest releases, whose reports are sound, refuse a marker at once.

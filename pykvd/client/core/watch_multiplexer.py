@@ -23,7 +23,7 @@ from pykvd.client import errors
 from pykvd.client.core import methods
 from pykvd.client.core.failures import kind_of, needs_login
 from pykvd.client.core.login import Refusals
-from pykvd.client.core.markers import PROGRESS_REQUEST, Markers
+from pykvd.client.core.markers import PROGRESS_REQUEST, Markers, may_have_more
 from pykvd.client.core.retry import translate
 from pykvd.client.core.steps import REQUIRE_LEADER, Await, Detach, Open, Pause, Receive
 from pykvd.client.core.watch_creations import Creations
@@ -439,6 +439,13 @@ class Watches:
         if found.backlog > BACKLOG_BYTES and not found.awaited:
             self._detach(found)
             found.detached()
+        elif not self._creations.server_keeps_ids and may_have_more(response):
+            # etcd's proxy takes the watch for current after this batch. If another client watches
+            # the same keys, it merges the two and drops the further batches. A new watch gets them.
+            self._cancel(found.watch_id)
+            found.detached()
+            self._creations.add(found)
+            self._send_create_requests()
 
     def _confirmed(self, response: rpc.WatchResponse) -> AnyWatcher | None:
         watcher = self._creations.match(response)

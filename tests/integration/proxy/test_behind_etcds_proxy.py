@@ -3,6 +3,7 @@
 import asyncio
 import subprocess
 import sys
+from contextlib import ExitStack
 
 import pytest
 
@@ -118,20 +119,31 @@ def test_a_history_begins_after_the_last_compaction(member, proxy):
         ]
 
 
-def test_a_long_history_is_whole_although_another_client_watches_the_same_keys():
+@pytest.mark.parametrize("also_ours", [False, True], ids=["proxy", "both_proxies"])
+def test_a_long_past_is_whole_although_another_client_watches_the_same_keys(also_ours):
     """etcd sends 1000 revisions in a batch; after the first, its proxy merges equal watches."""
 
     async def main(endpoint):
-        async with pykvd.AsyncClient(endpoint, timeout=TIMEOUT) as client:
-            written = await asyncio.gather(*(client.put("app/k", "v") for _ in range(2100)))
+        async with (
+            pykvd.AsyncClient(front.endpoint, timeout=TIMEOUT) as other,
+            pykvd.AsyncClient(endpoint, timeout=TIMEOUT) as client,
+        ):
+            written = await asyncio.gather(*(other.put("app/k", "v") for _ in range(2100)))
             revisions = sorted(each.revision for each in written)
-            await client.put("other", "")
-            async with await client.watch("app/", prefix=True):
+            await other.put("other", "")
+            async with await other.watch("app/", prefix=True):
                 history = await client.history("app/", prefix=True, limit=0)
-            assert [each.revision for each in history] == revisions
+                assert [each.revision for each in history] == revisions
+                watch = await client.watch("app/", prefix=True, start_revision=1)
+                assert [(await watch.get(TIMEOUT)).revision for _ in revisions] == revisions
+                newest = await other.put("app/k", "v")
+                assert (await watch.get(TIMEOUT)).revision == newest.revision
 
-    with running(ETCD) as server, in_front_of([server.endpoint], Intermediary.ETCD_PROXY) as front:
-        asyncio.run(main(front.endpoint))
+    with running(ETCD) as server, ExitStack() as stack:
+        outer = front = stack.enter_context(in_front_of([server.endpoint], Intermediary.ETCD_PROXY))
+        if also_ours:
+            outer = stack.enter_context(in_front_of([front.endpoint], Intermediary.GRPC_PROXY))
+        asyncio.run(main(outer.endpoint))
 
 
 def test_a_user_who_may_not_watch_all_keys_is_told_why_a_search_fails():
