@@ -1,6 +1,5 @@
 """lease: grant, revoke, inspect, list and renew leases."""
 
-import math
 import time
 
 from pykvctl.errors import BadArgumentsError, CommandError, ExitCode, RequestError
@@ -104,11 +103,11 @@ def keep_alive(session: Session, args: list[str], once: bool) -> None:
     client = session.client
 
     if not once:
-        left_s = math.inf
-        while (answer := client.renew(lease_id, None, left_s)).TTL > 0:
+        answer = client.renew(lease_id, None)
+        while answer.TTL > 0:
             session.printer.lease_keep_alive(answer)
             time.sleep(answer.TTL / RENEWALS)
-            left_s = answer.TTL - answer.TTL / RENEWALS
+            answer = client.renew(lease_id, None, answer.TTL)
         session.streams.line(f"lease {lease_id:016x} expired or revoked.")
         return
     try:

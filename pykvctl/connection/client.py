@@ -270,13 +270,16 @@ class Client:
             stream.close()
 
     def renew(
-        self, lease_id: int, timeout_s: float | None, left_s: float = math.inf
+        self, lease_id: int, timeout_s: float | None, ttl: int = 0
     ) -> rpc.LeaseKeepAliveResponse:
-        """Renew a lease that ends in `left_s`; the TTL is 0 if it is gone. Raises RequestError."""
-        from pykvd.client.services.leases import keep_alive  # noqa: PLC0415  # slow to import, and seldom used
+        """Renew a lease, whose `ttl` may be known. Raises RequestError.
+
+        The TTL in the response is 0 if the lease is gone.
+        """
+        from pykvd.client.services import leases  # noqa: PLC0415  # slow to import, and seldom used
 
         timeout = seconds(timeout_s)
-        renewed = keep_alive(self.engine, lease_id, timeout, left_s)
+        renewed = leases.keep_alive(self.engine, lease_id, timeout, ttl or leases.ASSUMED_TTL)
         return self.run(renewed, self.engine.deadline(timeout))
 
     def run(self, plan: Plan[T], deadline: float = math.inf) -> T:

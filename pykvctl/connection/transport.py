@@ -10,7 +10,7 @@ from pykvctl.errors import CommandError
 from pykvd.client.core.failures import kind_of
 from pykvd.client.errors import AuthOldRevision, NoSpace
 from pykvd.client.inputs.arguments import MAX_SECONDS
-from pykvd.client.transport import CallError
+from pykvd.client.transport import CallError, reconnect
 from pykvd.client.wire.limits import Times
 from pykvd.common.etcd.methods import PLAIN
 from pykvd.common.gotext.durations import SECOND
@@ -80,6 +80,11 @@ class FlagTransport:
         except CallError as failure:
             raise self._translate(failure) from None
         return FlagStream(stream, self._endpoint, self._limit, self._translate)
+
+    def reconnect(self) -> None:
+        """Let later calls use a new connection."""
+        if not isinstance(self._inner, str):
+            reconnect(self._inner)
 
     def close(self) -> None:
         """End all calls."""

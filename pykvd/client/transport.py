@@ -24,6 +24,10 @@ The contract, the same for all:
   belong to one event loop. Closing twice is allowed; what is open when a transport closes ends as
   CANCELLED, and what is started later fails as CANCELLED and not `sent`.
 
+A transport may also have a method `reconnect()`, which does not wait. Later calls then use a new
+connection, and do not wait for a dial that has begun; open calls go on. The client calls it when
+renewals fail, because a load balancer may give a new connection to another member.
+
 A client with a custom transport is `Client(transport=...)` or `AsyncClient(transport=...)`; it
 closes the transport when it is closed. Its writes have an identity only if the transport has the
 attribute `carries_any_method = True`: they then call `/pykvdpb.Writes/Put` and its siblings. The
@@ -74,6 +78,12 @@ def decode(kind: type[M], data: bytes) -> M:
         return kind.FromString(data)
     except DecodeError:
         raise CallError(Code.INTERNAL, f"the server sent no valid {kind.__name__}") from None
+
+
+def reconnect(transport: Transport | AsyncTransport) -> None:
+    """Let later calls use a new connection, if the transport can do that."""
+    if method := getattr(transport, "reconnect", None):
+        method()
 
 
 class Stream(Protocol):

@@ -62,6 +62,9 @@ class _Transport(AsyncioTransport):
         super().__init__(Endpoint.parse(attachment.endpoint))
         self._attachment = attachment
 
+    def reconnect(self) -> None:
+        """Keep the connection: a new one would reach the same server."""
+
     async def _connect(self) -> ClientDriver:
         # Wait only briefly, so that a call's error can say what the start waits for. The call dials
         # again until its own deadline.

@@ -92,6 +92,9 @@ class _Transport(BlockingTransport):
         super().__init__(Endpoint.parse(attachment.endpoint))
         self._attachment = attachment
 
+    def reconnect(self) -> None:
+        """Keep the connection: a new one would reach the same server."""
+
     def _connect(self, deadline: float) -> Connection:
         self._attachment.ensure(deadline)
         return super()._connect(deadline)

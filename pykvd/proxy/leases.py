@@ -7,11 +7,16 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter
+from contextlib import closing
 from itertools import compress
 from typing import TYPE_CHECKING, Final
 
 from pykvd.api.v3.decode import decode
-from pykvd.common.cycles import drop_cancellation
+from pykvd.client.core import retry
+from pykvd.client.services.renewal_attempts import RETRY_LIFETIME
+from pykvd.client.transport import CallError
+from pykvd.client.wire.limits import SILENT
+from pykvd.common import clocks
 from pykvd.common.etcd.errors import Code, RpcError
 from pykvd.common.etcd.methods import (
     LEASE_KEEP_ALIVE,
@@ -19,7 +24,8 @@ from pykvd.common.etcd.methods import (
     LEASE_REVOKE,
     LEASE_TIME_TO_LIVE,
 )
-from pykvd.common.tasks import shield
+from pykvd.common.platforms import TIMER_SLACK_S
+from pykvd.common.tasks import Tasks
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.proxy.namespace import outside
 from pykvd.proxy.upstream import metadata_of, unreachable
@@ -33,6 +39,9 @@ if TYPE_CHECKING:
 
 #: Leases whose keys are looked up at a time for a list inside a namespace.
 LOOKUPS_AT_ONCE: Final = 64
+#: Seconds that a renewal waits for a silent member before another one is asked too. A lease of 2 s
+#: has that much to spare, and pykvd's client waits longer before it gives up its stream.
+SILENCE_S: Final = 0.5
 
 
 class Leases:
@@ -43,6 +52,7 @@ class Leases:
         self._prefix = namespace.prefix
         self._renewers: dict[Metadata, _Renewer] = {}
         self._streams: Counter[Metadata] = Counter()
+        self._tasks = Tasks()
 
     async def keep_alive(self, stream: AsyncStream) -> None:
         """Answer the requests of one client's stream."""
@@ -53,7 +63,7 @@ class Leases:
             async for message in stream:
                 lease = decode(rpc.LeaseKeepAliveRequest, message).ID
                 if self._prefix and lease not in checked:
-                    await self._require_inside(lease, None, metadata)
+                    await self._require_inside_soon(lease, metadata)
                     checked.add(lease)
                 await stream.send(await self._renew(lease, metadata))
         finally:
@@ -64,20 +74,47 @@ class Leases:
                     renewer.close()
 
     async def _renew(self, lease: int, metadata: Metadata) -> bytes:
-        renewer = self._renewers.get(metadata)
-        if renewer is None or renewer.ended:
-            renewer = self._renewers[metadata] = _Renewer(self._upstream, metadata)
         try:
-            return await renewer.renew(lease)
+            return await self._renew_with(self._renewers, lease, metadata)
         except RpcError as error:
             if error.code != Code.PERMISSION_DENIED:
                 raise
         # The refusal ended the shared stream, and may have been about another client's lease.
-        alone = _Renewer(self._upstream, metadata)
+        alone: dict[Metadata, _Renewer] = {}
         try:
-            return await alone.renew(lease)
+            return await self._renew_with(alone, lease, metadata)
         finally:
-            alone.close()
+            for renewer in alone.values():
+                renewer.close()
+
+    async def _renew_with(
+        self, renewers: dict[Metadata, _Renewer], lease: int, metadata: Metadata
+    ) -> bytes:
+        """Return the first response of any member. Raises RpcError.
+
+        A member that is silent may only be slow, so its response still counts after another member
+        was asked.
+        """
+        pending: set[asyncio.Future[bytes | RpcError]] = set()
+        failures = 0
+        while True:
+            renewer = renewers.get(metadata)
+            if renewer is None or not renewer.is_usable:
+                renewer = renewers[metadata] = _Renewer(self._upstream, metadata, self._tasks)
+            pending.add(renewer.renew(lease))
+            done, pending = await asyncio.wait(
+                pending, timeout=SILENCE_S, return_when=asyncio.FIRST_COMPLETED
+            )
+            outcomes = [each.result() for each in done]
+            for outcome in outcomes:
+                if isinstance(outcome, bytes):
+                    return outcome
+            for outcome in outcomes:
+                assert isinstance(outcome, RpcError)
+                failures += 1
+                if outcome.code != Code.UNAVAILABLE or failures >= len(self._upstream):
+                    raise RpcError(outcome.code, outcome.message)
+            renewer.retire_if_silent()
 
     async def revoke(self, payload: bytes, deadline: float | None, metadata: Metadata) -> bytes:
         """End a lease."""
@@ -122,63 +159,95 @@ class Leases:
         if not await self._is_inside(lease, deadline, metadata):
             raise outside(f"lease {lease:x}")
 
+    async def _require_inside_soon(self, lease: int, metadata: Metadata) -> None:
+        """As `_require_inside`, but ask another member if one is silent: the lease is running."""
+        for seconds in (SILENCE_S, 2 * SILENCE_S, 4 * SILENCE_S):
+            try:
+                return await self._require_inside(lease, clocks.monotonic() + seconds, metadata)
+            except RpcError as error:
+                if error.code != Code.DEADLINE_EXCEEDED:
+                    raise
+        return await self._require_inside(lease, None, metadata)
+
     def close(self) -> None:
         """End the streams."""
-        for renewer in self._renewers.values():
-            renewer.close()
+        self._tasks.cancel()
 
 
 class _Renewer:
     """One stream to a member, for clients with the same login."""
 
-    def __init__(self, upstream: Upstream, metadata: Metadata) -> None:
+    def __init__(self, upstream: Upstream, metadata: Metadata, tasks: Tasks) -> None:
         self._upstream = upstream
         self._metadata = metadata
-        self._waiting: dict[int, asyncio.Future[bytes]] = {}
-        self._wanted: asyncio.Queue[int] = asyncio.Queue()
-        self._task = asyncio.get_running_loop().create_task(self._run())
-        self._task.add_done_callback(drop_cancellation)
+        self._endpoint = upstream.pick(metadata)
+        self._loop = asyncio.get_running_loop()
+        self._stream: Sending | None = None
+        self._waiting: dict[int, asyncio.Future[bytes | RpcError]] = {}
+        self._silent_since = 0.0
+        """The time of the last response, or of the first request after it."""
+        self._last_chance: asyncio.TimerHandle | None = None
+        """Ends the stream after it was retired."""
+        self._failure = unreachable("the stream has ended")
+        self._task = tasks.start(self._run())
+        self._task.add_done_callback(self._fail_waiting)
 
     @property
-    def ended(self) -> bool:
-        """Whether the stream has ended, so that a new one is needed."""
-        return self._task.done()
+    def is_usable(self) -> bool:
+        """Whether it takes further renewals."""
+        return not (self._task.done() or self._last_chance)
 
-    async def renew(self, lease: int) -> bytes:
-        """Return the member's answer. Raises RpcError."""
-        answer = self._waiting.get(lease)
-        if answer is None:
-            answer = self._waiting[lease] = asyncio.get_running_loop().create_future()
-            self._wanted.put_nowait(lease)
-        return await shield(answer)
+    def renew(self, lease: int) -> asyncio.Future[bytes | RpcError]:
+        """The member's response, or the error that has ended the stream."""
+        outcome = self._waiting.get(lease)
+        if outcome is None:
+            if not self._waiting:
+                self._silent_since = self._loop.time()
+            outcome = self._waiting[lease] = self._loop.create_future()
+            self._send(lease)
+        return outcome
 
-    async def _run(self) -> None:
-        failure = unreachable("the stream has ended")
-        try:
-            stream = await self._upstream.stream(LEASE_KEEP_ALIVE.path, self._metadata)
-            sending = asyncio.get_running_loop().create_task(self._send(stream))
-            sending.add_done_callback(drop_cancellation)
-            try:
-                while (message := await stream.receive()) is not None:
-                    lease = rpc.LeaseKeepAliveResponse.FromString(message).ID
-                    if (answer := self._waiting.pop(lease, None)) and not answer.done():
-                        answer.set_result(message)
-            finally:
-                sending.cancel()
-                stream.close()
-        except RpcError as error:
-            failure = error
-        finally:
-            for answer in self._waiting.values():
-                if not answer.done():
-                    answer.set_exception(failure)
-                    answer.exception()  # its client may have left
-
-    async def _send(self, stream: Sending) -> None:
-        while True:
-            request = rpc.LeaseKeepAliveRequest(ID=await self._wanted.get())
-            stream.send(request.SerializeToString())
+    def retire_if_silent(self) -> None:
+        """Take no further renewals if the member has left the present ones without a response."""
+        is_silent = self._loop.time() >= self._silent_since + SILENCE_S - TIMER_SLACK_S
+        if self.is_usable and self._waiting and is_silent:
+            self._upstream.avoid(self._endpoint)
+            self._failure = unreachable(SILENT)
+            self._last_chance = self._loop.call_later(RETRY_LIFETIME, self.close)
 
     def close(self) -> None:
         """End the stream."""
         self._task.cancel()
+
+    def _send(self, lease: int) -> None:
+        if self._stream is not None:
+            self._stream.send(rpc.LeaseKeepAliveRequest(ID=lease).SerializeToString())
+
+    async def _run(self) -> None:
+        path = LEASE_KEEP_ALIVE.path
+        try:
+            self._stream = await self._upstream.stream_at(self._endpoint, path, self._metadata)
+            with closing(self._stream):
+                for lease in self._waiting:
+                    self._send(lease)
+                await self._receive(self._stream)
+        except CallError as error:
+            if self.is_usable and retry.blames_member(error):
+                self._upstream.avoid(self._endpoint)
+            refusal = RpcError(error.code, error.message)
+            self._failure = refusal if error.sent else unreachable(error.message)
+
+    async def _receive(self, stream: Sending) -> None:
+        while self.is_usable or self._waiting:
+            if (message := await stream.receive()) is None:
+                return
+            self._silent_since = self._loop.time()
+            lease = rpc.LeaseKeepAliveResponse.FromString(message).ID
+            if outcome := self._waiting.pop(lease, None):
+                outcome.set_result(message)
+
+    def _fail_waiting(self, _task: object) -> None:
+        if self._last_chance:
+            self._last_chance.cancel()
+        for outcome in self._waiting.values():
+            outcome.set_result(self._failure)

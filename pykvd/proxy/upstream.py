@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final, cast
@@ -10,6 +11,7 @@ from pykvd.api.v3.access import GATEWAY
 from pykvd.client.core import health, retry
 from pykvd.client.core.pool import Pool
 from pykvd.client.inputs.settings import locate
+from pykvd.client.services.renewal_attempts import RECONNECT_PAUSE
 from pykvd.client.transport import CallError, Metadata
 from pykvd.client.wire.asynchronous import AsyncioTransport
 from pykvd.client.wire.endpoint import clean
@@ -58,9 +60,13 @@ class Upstream:
         self._transports = {text: self._transport(text) for text in endpoints}
         self._pool = Pool(self._transports)
         self._probes = Tasks()
+        self._reconnected_at = -math.inf
 
     def __repr__(self) -> str:
         return f"<Upstream {','.join(map(clean, self._transports))}>"
+
+    def __len__(self) -> int:
+        return len(self._pool)
 
     def _transport(self, endpoint: str) -> AsyncioTransport:
         tls, times, limits = self._settings
@@ -90,7 +96,7 @@ class Upstream:
         until = deadline if deadline is not None else clocks.monotonic() + LONGEST_CALL
         failure, refusal = "", None
         for _ in range(len(self._pool)):
-            endpoint = self._pick(metadata)
+            endpoint = self.pick(metadata)
             self._pool.asked(endpoint, clocks.monotonic())
             try:
                 reply = await self._transports[endpoint].unary(path, request, until, metadata)
@@ -111,16 +117,31 @@ class Upstream:
         """Open a stream to a member that can be reached. Raises RpcError."""
         failure = ""
         for _ in range(len(self._pool)):
-            endpoint = self._pick(metadata)
+            endpoint = self.pick(metadata)
             try:
-                until = clocks.monotonic() + LONGEST_CALL
-                return await self._transports[endpoint].stream(path, until, metadata)
+                return await self.stream_at(endpoint, path, metadata)
             except CallError as error:
                 self._pool.failed(endpoint, clocks.monotonic())
                 failure = error.message
         raise unreachable(failure)
 
-    def _pick(self, metadata: Metadata) -> str:
+    async def stream_at(self, endpoint: str, path: str, metadata: Metadata) -> AsyncStream:
+        """Open a stream to one member. Raises CallError."""
+        until = clocks.monotonic() + LONGEST_CALL
+        return await self._transports[endpoint].stream(path, until, metadata)
+
+    def avoid(self, endpoint: str) -> None:
+        """Send calls to other members for a while.
+
+        If all have failed, the endpoint may be a load balancer, so it gets a new connection.
+        """
+        now = clocks.monotonic()
+        self._pool.failed(endpoint, now)
+        if self._pool.all_failed and now >= self._reconnected_at + RECONNECT_PAUSE:
+            self._reconnected_at = now
+            self._transports[endpoint].reconnect()
+
+    def pick(self, metadata: Metadata) -> str:
         """The next member; one that has failed gets calls again when a probe has succeeded."""
         now = clocks.monotonic()
         for endpoint in self._pool.to_probe(now) if len(self._pool) > 1 else ():

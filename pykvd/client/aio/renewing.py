@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 from pykvd.client.errors import ClientClosed
 from pykvd.client.runtime.forking import PerProcess
-from pykvd.client.services.leases import RENEWAL_MIN
+from pykvd.client.services.renewal_attempts import RENEWAL_MIN
 from pykvd.common.weak import WeakValues
 
 if TYPE_CHECKING:

@@ -21,7 +21,7 @@ from pykvd.client.errors import ClientClosed, EtcdError
 from pykvd.client.runtime.finalizers import Finalizers
 from pykvd.client.runtime.forking import Owner, PerProcess
 from pykvd.client.services.cancellation import CLOSE_TIMEOUT
-from pykvd.client.transport import AsyncStream, CallError
+from pykvd.client.transport import AsyncStream, CallError, reconnect
 from pykvd.common import clocks
 from pykvd.common.tasks import shield
 
@@ -181,6 +181,8 @@ class Runner(PerProcess):
         if isinstance(step, Open):
             self._loop = asyncio.get_running_loop()
             transport = self._transport(step.endpoint)
+            if step.reconnect:
+                reconnect(transport)
             return await transport.stream(step.path, step.deadline, step.metadata)
         if isinstance(step, Await):
             left = None if step.deadline is None else max(0.0, step.deadline - clocks.monotonic())

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import math
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from pykvd.client import errors
@@ -50,14 +49,9 @@ class Attempts:
         data: bytes,
         *,
         only: str | None = None,
-        patience: float = math.inf,
         on_doubt: Callable[[], None] | None = None,
     ) -> None:
-        """`data` is the serialized `request`; for `on_doubt` see `in_doubt` of `Engine.call`.
-
-        `patience`: the most seconds that one of several endpoints gets for a repeatable call.
-        """
-        self._patience = patience
+        """`data` is the serialized `request`; for `on_doubt` see `in_doubt` of `Engine.call`."""
         self._engine = engine
         self.deadline = deadline
         self._method, self._request, self.data = method, request, data
@@ -164,7 +158,7 @@ class Attempts:
             return self._only or pool.pick(now), ()
         if self._method.repeatable or self.identified:
             share = max((self.deadline - now) / 2, ATTEMPT_MIN)
-            self.until = min(self.deadline, now + share, now + self._patience)
+            self.until = min(self.deadline, now + share)
         yield from self._engine.probe(now)
         self._needs_leader = health.needs_leader(self._method.path, self._request)
         self._demands_leader = self._needs_leader

@@ -183,19 +183,17 @@ class Engine(PerProcess):
         timeout: Duration | None,
         only: str | None,
         reach: float | None = None,
-        patience: float = math.inf,
         before: Callable[[str, Metadata, float], Plan[None]] | None = None,
     ) -> Plan[tuple[Stream | AsyncStream, bytes | None]]:
         """A server stream and its first message; later ones come from `Receive`.
 
         `reach` bounds the search for a server, if a server may take longer for the first message.
-        For `patience` see `Attempts`. `before` precedes each attempt, and gets its endpoint, its
-        metadata and the seconds that it has.
+        `before` precedes each attempt, and gets its endpoint, its metadata and its seconds.
         """
         deadline = self.deadline(timeout)
         search = deadline if reach is None else self.deadline(reach)
         data = arguments.message(request, self._max_request_bytes)
-        attempts = Attempts(self, search, method, request, data, only=only, patience=patience)
+        attempts = Attempts(self, search, method, request, data, only=only)
 
         def attempt(endpoint: str, metadata: Metadata) -> Plan[tuple[Any, bytes | None]]:
             if before:
@@ -206,6 +204,10 @@ class Engine(PerProcess):
             return stream, (yield from _first(stream, until))
 
         return (yield from attempts.run(attempt))
+
+    def as_request(self, method: Method[Any, Any], plan: Plan[Resp]) -> Plan[Resp]:  # noqa: ARG002
+        """Mark a plan that makes its own attempts as one request, for an engine that traces."""
+        return plan
 
     def probe(self, now: float) -> Plan[None]:
         """Start the probes that are due, in the background; a lone endpoint needs none."""

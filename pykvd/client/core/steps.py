@@ -53,6 +53,8 @@ class Open(NamedTuple):
     path: str
     deadline: float
     metadata: Metadata
+    reconnect: bool = False
+    """Whether this and later calls should use a new connection, if the transport can make one."""
 
 
 class Receive(NamedTuple):

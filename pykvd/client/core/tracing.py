@@ -55,6 +55,10 @@ class TracingEngine(Engine):
         """As `Engine.download`; the span ends with the first message."""
         return _traced_request(method, super().download(method, *args, **kwargs))
 
+    def as_request(self, method: Method[Any, Any], plan: Plan[T]) -> Plan[T]:
+        """As `Engine.as_request`."""
+        return _traced_request(method, plan)
+
 
 def traced_call(plan: Plan[T]) -> Plan[T]:
     """Run the plan of a call that the application has made, with spans for its requests."""
@@ -178,6 +182,8 @@ def _as_parent(span: trace.Span, plan: Plan[T], step: Step) -> Plan[T]:
             if isinstance(step, Send | Open):
                 step = step._replace(metadata=(*step.metadata, *headers.items()))
                 _note_server(span, step.endpoint)
+            elif isinstance(step, Finish):
+                step = step._replace(plan=_as_parent(span, step.plan, next(step.plan)))
             try:
                 result = yield step
             except BaseException as failure:  # noqa: BLE001 - the plan decides

@@ -12,7 +12,7 @@ from pykvd.client.inputs.requests import put_request, range_request
 from pykvd.client.recipes.session import L, is_kept
 from pykvd.client.runtime.log import logger
 from pykvd.client.services import calls
-from pykvd.client.services.leases import RENEWALS
+from pykvd.client.services.renewal_attempts import RENEWALS
 
 if TYPE_CHECKING:
     from pykvd.client.core.steps import Plan

@@ -12,6 +12,7 @@ from pykvd.client.core.origins import set_guard
 from pykvd.client.inputs import arguments
 from pykvd.client.services import expiring, leases
 from pykvd.client.services.cancellation import bounded, undo
+from pykvd.client.services.renewal_attempts import RENEWALS
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -130,7 +131,7 @@ class Session(Generic[L]):
                 return None
             self.lease, self.ends_with_key = lease, True
             # A repeat gets the answer of the first attempt, so the lease may be old by now.
-            if engine.clock() - self.granted_at > self.ttl / leases.RENEWALS:
+            if engine.clock() - self.granted_at > self.ttl / RENEWALS:
                 yield from leases.renew_once(engine, lease_id, bounded(engine, deadline))
         except errors.LeaseNotFound:
             self._leave()

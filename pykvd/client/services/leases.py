@@ -2,22 +2,30 @@
 
 from __future__ import annotations
 
+import contextlib
 import math
 import sys
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from pykvd.client import errors
 from pykvd.client.core import methods, retry
+from pykvd.client.core.attempts import Attempts
 from pykvd.client.core.login import Refusals
-from pykvd.client.core.retry import translate
-from pykvd.client.core.steps import REQUIRE_LEADER, Detach, Open, Pause, Receive, mapped
+from pykvd.client.core.steps import REQUIRE_LEADER, Detach, Pause, mapped
 from pykvd.client.inputs import arguments
 from pykvd.client.runtime.log import logger
 from pykvd.client.services.cancellation import UNDO_TIMEOUT, finished
-from pykvd.client.transport import CallError, decode
+from pykvd.client.services.renewal_attempts import (
+    RENEWAL_MAX,
+    RENEWALS,
+    RenewalAttempts,
+    attempt_timeout,
+)
+from pykvd.client.transport import CallError
 from pykvd.client.values import LeaseInfo
 from pykvd.common import platforms
-from pykvd.common.status import Code
+from pykvd.common.status import DEADLINE, Code
 from pykvd.pb import rpc_pb2 as rpc
 
 if TYPE_CHECKING:
@@ -30,13 +38,8 @@ if TYPE_CHECKING:
 
 LATE_GRANTS: Final = (0.0, 0.1, 0.4, 1.5, 6.0)
 """Pauses in seconds between attempts to revoke a lease that an abandoned call may still grant."""
-RENEWALS: Final = 3
-"""How often a lease is renewed within its time to live."""
-RENEWAL_SHARE: Final = 3
-"""A renewal may take a third of the time that the lease has left; then another member is asked."""
-RENEWAL_MIN: Final = 0.1
-"""The minimum timeout of a renewal, in seconds."""
-RENEWAL_MAX: Final = 5.0
+ASSUMED_TTL: Final = 10
+"""Paces the attempts to renew a lease whose time to live is not known."""
 REFUSED_RENEWALS: Final = 10
 """How often a refused renewal is tried within the time to live: the permission may come back."""
 
@@ -168,30 +171,31 @@ def renew_once(engine: Engine, lease_id: int, timeout: Duration | None) -> Plan[
 
 
 def keep_alive(
-    engine: Engine, lease_id: int, timeout: Duration | None, left: float = math.inf
+    engine: Engine, lease_id: int, timeout: Duration | None, ttl: int = ASSUMED_TTL
 ) -> Plan[rpc.LeaseKeepAliveResponse]:
-    """Renew a lease and return the server's answer; its TTL is 0 if there is no such lease.
-
-    `left` is how many seconds the lease still lives, if that is known.
-    """
-    method = methods.KEEP_ALIVE
+    """Renew a lease that is due, and return the response; its TTL is 0 if the lease is gone."""
     request = rpc.LeaseKeepAliveRequest(ID=lease_id)
-    download = engine.download(method, request, timeout, None, patience=_patience(left))
+    deadline = engine.deadline(timeout)
+    call = Attempts(engine, deadline, methods.KEEP_ALIVE, request, b"")
+    attempts = RenewalAttempts(engine)
+    expires = engine.clock() + ttl - ttl / RENEWALS
+    responses: list[rpc.LeaseKeepAliveResponse] = []
 
-    def result() -> Plan[rpc.LeaseKeepAliveResponse]:
-        stream, data = yield from download
-        stream.close()
-        try:
-            return decode(method.response, data or b"")
-        except CallError as failure:
-            raise translate(failure, repeatable=True) from None
+    def on_response(response: rpc.LeaseKeepAliveResponse, _sent: float) -> None:
+        responses.append(response)
 
-    return result()
+    def attempt(endpoint: str, metadata: Metadata) -> Plan[rpc.LeaseKeepAliveResponse]:
+        now = engine.clock()
+        # If the lease has outlived its time, no member could end it, and there is no hurry.
+        seconds = attempt_timeout(expires - now, ttl) if now < expires else RENEWAL_MAX
+        until = min(call.until, now + seconds)
+        with contextlib.suppress(TimeoutError):
+            yield from attempts.attempt(endpoint, metadata, [lease_id], on_response, until)
+        if not responses:
+            raise CallError(Code.DEADLINE_EXCEEDED, DEADLINE)
+        return responses[0]
 
-
-def _patience(left: float) -> float:
-    """Seconds that a member gets for a renewal, so that a silent one does not cost the lease."""
-    return min(max(left / RENEWAL_SHARE, RENEWAL_MIN), RENEWAL_MAX)
+    return engine.as_request(methods.KEEP_ALIVE, call.run(attempt))
 
 
 class Renewal:
@@ -243,8 +247,7 @@ class Keeper:
         """Consecutive failures."""
         self._refusals = Refusals(engine.login)
         """Those of the token since the last successful round."""
-        self._round_s = 0.0
-        """How long the slowest of the recent successful rounds took."""
+        self._attempts = RenewalAttempts(engine)
 
     def add(self, lease_id: int, ttl: int, on_lost: Callable[[], None], since: float) -> Renewal:
         """Renew a lease that lives at least `ttl` seconds from `since`.
@@ -298,11 +301,7 @@ class Keeper:
         expires = min(renewal.expires for renewal in waiting)
         try:
             metadata = yield from self._engine.metadata(expires)
-            now = self._engine.clock()
-            # On a slow link, ever shorter timeouts would all end before the answer.
-            patience = max(_patience(expires - now), min(2 * self._round_s, (expires - now) / 2))
-            yield from self._renew(batch, metadata, now + patience)
-            self._round_s = max(self._engine.clock() - now, 0.75 * self._round_s)
+            yield from self._renew(batch, metadata, self._engine.clock() + self._timeout(waiting))
         except (CallError, TimeoutError, errors.EtcdError) as failure:
             if isinstance(failure, errors.PermanentlyUnavailable) or (
                 isinstance(failure, CallError) and failure.permanent
@@ -313,34 +312,39 @@ class Keeper:
                 failure, metadata, expires
             )
             if not refused:
-                yield from self._pause(expires)
+                yield from self._pause(now, expires)
         else:
             self._failures = 0
             self._refusals = Refusals(self._engine.login)
         self._expire(due)
 
-    def _pause(self, expires: float) -> Plan[None]:
-        """Wait after a failed round, but not beyond the end of a lease."""
+    def _pause(self, began: float, expires: float) -> Plan[None]:
+        """Wait after a round that has failed quickly, but not beyond the end of a lease."""
         self._refusals.forget_logins()
         self._failures += 1
         seconds = retry.pause(self._failures, len(self._engine.pool))
-        if (seconds := min(seconds, expires - self._engine.clock())) > 0:
+        if (seconds := min(began + seconds, expires) - self._engine.clock()) > 0:
             yield Pause(seconds)
+
+    def _timeout(self, renewals: list[Renewal]) -> float:
+        """Seconds for an attempt that all these leases have to wait for."""
+        now = self._engine.clock()
+        first = min(renewals, key=lambda renewal: renewal.expires)
+        left = first.expires - now
+        seconds = attempt_timeout(left, first.ttl)
+        if self._attempts.failures:
+            return seconds
+        # A first attempt is cancelled at its timeout, which on a slow link would always come first.
+        return max(seconds, min(2 * self._attempts.recent_duration, left / 2))
 
     def _renew(self, due: Iterable[Renewal], metadata: Metadata, deadline: float) -> Plan[None]:
         engine = self._engine
         endpoint = yield from engine.pick()
         waiting = {renewal.lease_id: renewal for renewal in due}
-        stream = None
+        on_response = partial(self._answered, waiting)
+        metadata += REQUIRE_LEADER
         try:
-            path = methods.KEEP_ALIVE.path
-            stream = yield Open(endpoint, path, deadline, (*metadata, *REQUIRE_LEADER))
-            sent = engine.clock()
-            for lease_id in waiting:
-                stream.send(rpc.LeaseKeepAliveRequest(ID=lease_id).SerializeToString())
-            while waiting:
-                data = yield Receive(stream, deadline)
-                self._answered(data, waiting, sent)
+            yield from self._attempts.attempt(endpoint, metadata, [*waiting], on_response, deadline)
         except TimeoutError:
             engine.pool.failed(endpoint, engine.clock())
             raise
@@ -352,22 +356,19 @@ class Keeper:
                 raise
             for renewal in waiting.values():
                 renewal.refused(len(waiting), now)
-        finally:
-            if stream is not None:
-                stream.close()
         engine.pool.answered(endpoint)
 
-    def _answered(self, data: bytes | None, waiting: dict[int, Renewal], sent: float) -> None:
-        if data is None:
-            raise CallError(Code.UNAVAILABLE, "the server ended the stream")
-        answer = decode(methods.KEEP_ALIVE.response, data)
-        renewal = waiting.pop(answer.ID, None)
-        if renewal is None:
-            return
-        if answer.TTL > 0:
-            renewal.renewed(answer.TTL, sent)
-        elif self._renewals.pop(renewal.lease_id, None) is not None:
-            renewal.lose("it has expired or was revoked")
+    def _answered(
+        self, waiting: dict[int, Renewal], response: rpc.LeaseKeepAliveResponse, sent: float
+    ) -> None:
+        renewal = waiting.pop(response.ID)
+        if response.TTL <= 0:
+            if self._renewals.get(renewal.lease_id) is renewal:
+                self.remove(renewal.lease_id)
+                renewal.lose("it has expired or was revoked")
+        # The response to an earlier attempt may come after that to a later one.
+        elif not renewal.confirmed or sent + response.TTL >= renewal.expires:
+            renewal.renewed(response.TTL, sent)
 
     def _lose_all(self, reason: str) -> None:
         for lease_id in list(self._renewals):

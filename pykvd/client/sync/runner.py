@@ -27,7 +27,7 @@ from pykvd.client.runtime.forking import Owner, PerProcess
 from pykvd.client.runtime.threads import Job, in_greenlet
 from pykvd.client.services.cancellation import CLOSE_TIMEOUT
 from pykvd.client.sync.deferring import DeferredEndings
-from pykvd.client.transport import CallError, Stream
+from pykvd.client.transport import CallError, Stream, reconnect
 from pykvd.common import clocks
 from pykvd.common.platforms import LONGEST_WAIT_S
 
@@ -205,6 +205,8 @@ class Runner(PerProcess):
             return cast("Stream", step.stream).receive(step.deadline)
         if isinstance(step, Open):
             transport = self._transport(step.endpoint)
+            if step.reconnect:
+                reconnect(transport)
             return transport.stream(step.path, step.deadline, step.metadata)
         if isinstance(step, Await):
             signal = cast("threading.Event", step.signal)

@@ -13,6 +13,7 @@ from pykvd.client.wire.limits import (
     DOUBT_AFTER,
     GONE,
     KEEPALIVE_PAUSE,
+    REPLACED,
     SILENT,
     Times,
     with_fewer_pings,
@@ -52,6 +53,9 @@ class AsyncioTransport:
         self._connections: set[ClientDriver] = set()
         """All open connections, also those that take no new calls but may still answer some."""
         self._dialling: asyncio.Future[ClientDriver] | None = None
+        """The dial that calls wait for."""
+        self._dials: set[asyncio.Future[ClientDriver]] = set()
+        """All that are under way; after `reconnect` there may be several."""
         self._closed = False
 
     async def unary(self, path: str, request: bytes, deadline: float, metadata: Metadata) -> bytes:
@@ -95,11 +99,17 @@ class AsyncioTransport:
             raise
         return AsyncioStream(connection, call)
 
+    def reconnect(self) -> None:
+        """See `pykvd.client.transport`."""
+        self._dialling = None
+        if self._connection is not None:
+            self._connection.retire(REPLACED)
+
     async def close(self) -> None:
         """End all calls and close the socket."""
         self._closed = True
-        if self._dialling is not None:
-            self._dialling.cancel()
+        for each in self._dials:
+            each.cancel()
         for connection in list(self._connections):
             connection.abort(CLOSED)
             await asyncio.wait([connection.gone])
@@ -110,29 +120,37 @@ class AsyncioTransport:
             raise CallError(Code.CANCELLED, CLOSED, sent=False)
         if self._dialling is None or self._dialling.done():
             self._dialling = asyncio.ensure_future(self._connect())
+            self._dials.add(self._dialling)
+            self._dialling.add_done_callback(self._dials.discard)
+        awaited = self._dialling
         try:
             async with asyncio.timeout(max(0.0, deadline - clocks.monotonic())):
-                connection = await shield(self._dialling)
+                return await shield(awaited)
         except OSError as error:  # also TimeoutError and ssl.SSLError
             # The caller's deadline may have come during the look-up.
-            dns = None if self._dialling.done() else forward(self._endpoint.host).error
+            dns = None if awaited.done() else forward(self._endpoint.host).error
             secure = self._tls is not None
             raise dial_failure(dns or error, self._endpoint, deadline, secure=secure) from None
         except asyncio.CancelledError:
             if self._closed:
                 raise CallError(Code.CANCELLED, CLOSED, sent=False) from None
             raise
-        self._connection = connection
-        return connection
+        finally:
+            del awaited  # its error's traceback has this frame
 
     async def _connect(self) -> ClientDriver:
+        """Dial, and return the connection to use: the new one, unless another dial was faster."""
         if self._connection is not None and self._connection.pinged_too_often:
             self._connection = None  # so that a failed dial does not double the interval again
             self._times = with_fewer_pings(self._times, self._endpoint.text)
         connection = await dial(self._endpoint, self._tls, self._times, self._limits)
         self._connections.add(connection)
         connection.gone.add_done_callback(lambda _: self._connections.discard(connection))
-        return connection
+        if self._connection is None or self._connection.lost:
+            self._connection = connection
+        else:
+            connection.retire(REPLACED)
+        return self._connection
 
 
 class AsyncioStream:

@@ -6,7 +6,7 @@ import threading
 from typing import TYPE_CHECKING
 
 from pykvd.client.transport import CallError
-from pykvd.client.wire.limits import CLOSED, READ_BYTES, Times, with_fewer_pings
+from pykvd.client.wire.limits import CLOSED, READ_BYTES, REPLACED, Times, with_fewer_pings
 from pykvd.client.wire.reasons import dial_failure
 from pykvd.client.wire.shared import Connection, opened, over
 from pykvd.common import clocks
@@ -37,6 +37,9 @@ class BlockingTransport:
         self._draining: list[Connection] = []
         """Connections that take no new calls, but may still answer some."""
         self._dialling = threading.Lock()
+        """Held by the thread that dials for all. `reconnect` replaces it, so dials may overlap."""
+        self._replacing = threading.Lock()
+        """Held while `_connection` changes."""
         self._closed = False
 
     def unary(self, path: str, request: bytes, deadline: float, metadata: Metadata) -> bytes:
@@ -71,6 +74,12 @@ class BlockingTransport:
             raise
         return BlockingStream(connection, call)
 
+    def reconnect(self) -> None:
+        """See `pykvd.client.transport`."""
+        self._dialling = threading.Lock()
+        if connection := self._connection:
+            connection.retire(REPLACED)
+
     def close(self) -> None:
         """End all calls and close the socket."""
         self._closed = True
@@ -93,22 +102,19 @@ class BlockingTransport:
         if connection is not None and connection.usable:
             return connection
         left = min(max(0.0, deadline - clocks.monotonic()), threading.TIMEOUT_MAX)
+        dialling = self._dialling
         taken: list[bool] = []
         try:
             # In one call, so that no interrupt comes between taking the lock and noting that.
-            taken.extend(filter(None, map(self._dialling.acquire, [True], [left])))
+            taken.extend(filter(None, map(dialling.acquire, [True], [left])))
             if not taken:
                 raise CallError(Code.DEADLINE_EXCEEDED, DEADLINE, sent=False)
             if self._closed:
                 raise CallError(Code.CANCELLED, CLOSED, sent=False)
             connection = self._connection
             if connection is None or not connection.usable:
-                self._draining = [one for one in (connection, *self._draining) if one and one.open]
-                self._connection = None
-                if connection is not None and connection.pinged_too_often:
-                    self._times = with_fewer_pings(self._times, self._endpoint.text)
-                connection = self._connect(deadline)
-                self._connection = connection
+                self._set_aside_lost()
+                connection = self._adopt(self._connect(deadline))
             if self._closed:  # closed while dialling
                 connection.close(CLOSED)
             return connection
@@ -117,7 +123,26 @@ class BlockingTransport:
             raise dial_failure(error, self._endpoint, deadline, secure=secure) from None
         finally:
             if taken:
-                self._dialling.release()
+                dialling.release()
+
+    def _set_aside_lost(self) -> None:
+        with self._replacing:
+            lost = self._connection
+            if lost is not None and not lost.usable:
+                self._draining = [one for one in (lost, *self._draining) if one.open]
+                self._connection = None
+                if lost.pinged_too_often:
+                    self._times = with_fewer_pings(self._times, self._endpoint.text)
+
+    def _adopt(self, new: Connection) -> Connection:
+        """The connection to use from now on: the new one, unless another dial was faster."""
+        self._set_aside_lost()
+        with self._replacing:
+            if self._connection is None:
+                self._connection = new
+            else:
+                new.close(REPLACED)
+            return self._connection
 
     def _connect(self, deadline: float) -> Connection:
         return dial(self._endpoint, self._tls, self._times, deadline)

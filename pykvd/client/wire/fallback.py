@@ -6,7 +6,7 @@ A health check finds a route that works before a request is sent, so no request 
 import threading
 from collections.abc import Callable
 
-from pykvd.client.transport import CallError, Metadata, Stream, Transport
+from pykvd.client.transport import CallError, Metadata, Stream, Transport, reconnect
 from pykvd.client.wire.limits import CLOSED
 from pykvd.common import clocks
 from pykvd.common.etcd.methods import HEALTH_CHECK
@@ -60,6 +60,12 @@ class FallbackTransport:
         except CallError as failure:  # as grpcio's under gevent
             self._objection = failure.message
             raise
+
+    def reconnect(self) -> None:
+        """See `pykvd.client.transport`."""
+        reconnect(self._direct)
+        if proxied := self._proxied:
+            reconnect(proxied)
 
     def close(self) -> None:
         """End all calls."""

@@ -23,6 +23,8 @@ from pykvd.common.status import CANNOT_CONNECT, DEADLINE, Code
 #: Messages that a stream reads before they are asked for.
 AHEAD = 8
 CLOSE_TIMEOUT_S = 2.0
+#: Seconds that calls get to end on a channel that was replaced; grpcio cannot close it after them.
+DRAIN_S = 30.0
 #: A signal that comes just before a thread blocks does not wake it, so waits are this short.
 LOOK_UP_S = 0.5
 #: Beginnings of the descriptions of calls that never left this process.
@@ -63,6 +65,8 @@ class GrpcioTransport:
         self._closed = False
         self._files = self._read_files()
         self._channel = self._open()
+        self._draining: dict[grpc.Channel, float] = {}
+        """The channels that `reconnect` has replaced, and when."""
 
     def __repr__(self) -> str:
         return f"<GrpcioTransport {self._endpoint.text}>"
@@ -97,11 +101,25 @@ class GrpcioTransport:
         except ValueError:
             raise CallError(Code.CANCELLED, CLOSED, sent=False) from None
 
+    def reconnect(self) -> None:
+        """See `pykvd.client.transport`."""
+        with self._lock:
+            if self._closed:
+                return
+            now = clocks.monotonic()
+            for channel, since in list(self._draining.items()):
+                if now > since + DRAIN_S:
+                    del self._draining[channel]
+                    _close(channel)
+            self._draining[self._channel] = now
+            self._channel = self._open()
+
     def close(self) -> None:
         """End all calls."""
         with self._lock:
             self._closed = True
-            _close(self._channel)
+            for channel in (self._channel, *self._draining):
+                _close(channel)
 
     def _failure(self, error: grpc.RpcError) -> CallError:
         assert isinstance(error, grpc.Call)

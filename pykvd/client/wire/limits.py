@@ -11,6 +11,7 @@ from pykvd.net.transport.limits import Limits
 
 CLOSED: Final = "the client is closed"
 GONE: Final = "the connection was lost"
+REPLACED: Final = "the connection was replaced"
 SILENT: Final = "the server does not answer"
 
 KEEPALIVE_PAUSE: Final = 1.0

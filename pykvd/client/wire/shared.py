@@ -191,6 +191,12 @@ class Connection:
                 self._core.retire(SILENT)
                 self._settle()
 
+    def retire(self, reason: str) -> None:
+        """Start no more calls on this connection, and close it when the open ones have ended."""
+        with self._lock:
+            self._core.retire(reason)
+            self._settle()
+
     def close(self, reason: str) -> None:
         """End all calls as CANCELLED and close the socket once no thread reads it any more."""
         with self._lock:

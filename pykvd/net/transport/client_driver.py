@@ -91,8 +91,12 @@ class ClientDriver(asyncio.Protocol):
     def doubt(self, since: float) -> None:
         """Start no more calls if nothing was received after `since`."""
         if self._last_received < since:
-            self._connection.retire(self._silent)
-            self._flush_soon()
+            self.retire(self._silent)
+
+    def retire(self, reason: str) -> None:
+        """Start no more calls, and close when the open ones have ended."""
+        self._connection.retire(reason)
+        self._flush_soon()
 
     def abort(self, reason: str) -> None:
         """End all calls as CANCELLED and close at once; `gone` follows."""

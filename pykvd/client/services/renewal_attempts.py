@@ -1,0 +1,121 @@
+"""How long a renewal waits for a member, and what follows if none comes. Times are in seconds.
+
+A lease has a few seconds left when it is due, and behind a load balancer each attempt may meet the
+same hung member. So attempts follow each other quickly. But the member may just be slow, so a retry
+is not cancelled when the next one begins: whichever gets a response first renews the lease.
+
+Retries also leave their connection, because a gateway or load balancer ties it to one member.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import math
+from typing import TYPE_CHECKING, Final
+
+from pykvd.client.core import methods, retry
+from pykvd.client.core.steps import Finish, Open, Receive
+from pykvd.client.transport import CallError, decode
+from pykvd.common.status import Code
+from pykvd.pb import rpc_pb2 as rpc
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Collection
+
+    from pykvd.client.core.engine import Engine
+    from pykvd.client.core.steps import Plan
+    from pykvd.client.transport import Metadata
+
+    #: Gets each response, and the time at which its request was sent.
+    OnResponse = Callable[[rpc.LeaseKeepAliveResponse, float], None]
+
+RENEWALS: Final = 3
+"""How often a lease is renewed within its time to live."""
+RENEWAL_SHARE: Final = 8
+"""An attempt gets an eighth of the time that the lease has left; then the next one begins."""
+RENEWAL_MIN: Final = 0.1
+"""The timeout of an attempt for a lease that has no time left."""
+RENEWAL_MAX: Final = 5.0
+PROXY_TICK: Final = 0.6
+"""etcd's grpc-proxy passes renewals on twice a second, and drops those whose stream has ended."""
+RETRY_LIFETIME: Final = 7.0
+"""How long a retry waits for its responses; servers give up after that time too."""
+RECONNECT_PAUSE: Final = 0.5
+"""The least time between two new connections: in an election, all clients fail again and again."""
+
+
+def attempt_timeout(left: float, ttl: float) -> float:
+    """The time until the next attempt, for a lease that ends in `left` seconds."""
+    shortest = min(PROXY_TICK, ttl / RENEWALS, max(left, RENEWAL_MIN))
+    return min(max(left / RENEWAL_SHARE, shortest), RENEWAL_MAX)
+
+
+class RenewalAttempts:
+    """Successive attempts to renew leases, each on a stream of its own."""
+
+    def __init__(self, engine: Engine) -> None:
+        self._engine = engine
+        self.failures = 0
+        """How many attempts in a row a member has failed."""
+        self.recent_duration = 0.0
+        """How long the slowest of the recent successful attempts took."""
+        self._reconnected_at = -math.inf
+
+    def attempt(
+        self,
+        endpoint: str,
+        metadata: Metadata,
+        lease_ids: Collection[int],
+        on_response: OnResponse,
+        deadline: float,
+    ) -> Plan[None]:
+        """Send the renewals and wait for all responses; raises CallError or TimeoutError.
+
+        After a TimeoutError `on_response` may still be called, from another thread or task.
+        """
+        path = methods.KEEP_ALIVE.path
+        is_retry = self.failures > 0
+        try:
+            if is_retry:
+                until = max(deadline, self._engine.clock() + RETRY_LIFETIME)
+                opening = Open(endpoint, path, until, metadata, self._should_reconnect())
+                yield Finish(self._exchange(opening, lease_ids, on_response), deadline)
+            else:  # the usual case, which needs no further thread or task
+                opening = Open(endpoint, path, deadline, metadata)
+                yield from self._exchange(opening, lease_ids, on_response)
+        except (CallError, TimeoutError) as failure:
+            if isinstance(failure, CallError) and not retry.blames_member(failure):
+                self.failures = 0
+            elif self.failures or not is_retry:  # else an earlier retry has succeeded meanwhile
+                self.failures += 1
+            raise
+
+    def _should_reconnect(self) -> bool:
+        """Another endpoint is the cheaper remedy, so each of them gets an attempt first."""
+        now = self._engine.clock()
+        if self.failures < len(self._engine.pool) or now < self._reconnected_at + RECONNECT_PAUSE:
+            return False
+        self._reconnected_at = now
+        return True
+
+    def _exchange(
+        self, opening: Open, lease_ids: Collection[int], on_response: OnResponse
+    ) -> Plan[None]:
+        clock = self._engine.clock
+        began = clock()
+        waiting = set(lease_ids)
+        with contextlib.closing((yield opening)) as stream:
+            sent = clock()
+            for lease_id in lease_ids:
+                # No request is the `last`: etcd's grpc-proxy would end the call without a response.
+                stream.send(rpc.LeaseKeepAliveRequest(ID=lease_id).SerializeToString())
+            while waiting:
+                data = yield Receive(stream, opening.deadline)
+                if data is None:
+                    raise CallError(Code.UNAVAILABLE, "the server ended the stream")
+                response = decode(methods.KEEP_ALIVE.response, data)
+                if response.ID in waiting:
+                    waiting.remove(response.ID)
+                    on_response(response, sent)
+        self.failures = 0
+        self.recent_duration = max(clock() - began, 0.75 * self.recent_duration)

@@ -1,0 +1,98 @@
+"""`reconnect` of the transports: later calls take a new connection, and open calls go on."""
+
+import asyncio
+import inspect
+import time
+from contextlib import ExitStack, asynccontextmanager, suppress
+
+import pytest
+
+from pykvd.client.transport import CallError
+from pykvd.client.wire.asynchronous import AsyncioTransport
+from pykvd.client.wire.blocking import BlockingTransport
+from pykvd.client.wire.endpoint import Endpoint
+from pykvd.client.wire.grpcio import GrpcioTransport
+from pykvd.client.wire.limits import Times
+from pykvd.common.etcd.methods import LEASE_KEEP_ALIVE, STATUS
+from tests.harness import PYKVD, running
+
+TIMEOUT = 60
+pytestmark = pytest.mark.parametrize("kind", [BlockingTransport, AsyncioTransport, GrpcioTransport])
+
+
+@pytest.fixture(scope="module")
+def server():
+    with running(PYKVD) as server:
+        yield server
+
+
+async def call(method, *arguments):
+    if inspect.iscoroutinefunction(method):
+        return await method(*arguments)
+    return await asyncio.to_thread(method, *arguments)
+
+
+def status(transport):
+    return call(transport.unary, STATUS.path, b"", time.monotonic() + TIMEOUT, ())
+
+
+@asynccontextmanager
+async def balanced(kind, server, *, first_hangs):
+    """A transport to a load balancer, and a queue with an item for each connection to that."""
+    connections = asyncio.Queue()
+    hanging = iter([first_hangs])
+    tasks = []
+
+    async def copy(reader, writer):
+        with suppress(OSError):
+            while data := await reader.read(65536):
+                writer.write(data)
+        writer.close()
+
+    async def serve(reader, writer):
+        writers.callback(writer.close)
+        connections.put_nowait(writer)
+        if not next(hanging, False):
+            member_reader, member_writer = await asyncio.open_connection(
+                *server.endpoint.split(":")
+            )
+            writers.callback(member_writer.close)
+            await asyncio.gather(copy(reader, member_writer), copy(member_reader, writer))
+
+    def accept(reader, writer):
+        tasks.append(asyncio.create_task(serve(reader, writer)))
+
+    async with await asyncio.start_server(accept, "127.0.0.1", 0) as balancer:
+        address = Endpoint.parse(f"127.0.0.1:{balancer.sockets[0].getsockname()[1]}")
+        transport = kind(address, None, Times(dial=10 * TIMEOUT))
+        with ExitStack() as writers:
+            try:
+                yield transport, connections
+            finally:
+                await call(transport.close)
+        await asyncio.gather(*tasks)
+
+
+async def test_an_open_stream_goes_on_beside_the_new_connection(kind, server):
+    async with balanced(kind, server, first_hangs=False) as (transport, connections):
+        deadline = time.monotonic() + TIMEOUT
+        stream = await call(transport.stream, LEASE_KEEP_ALIVE.path, deadline, ())
+        await status(transport)
+        transport.reconnect()
+        await status(transport)
+        await status(transport)
+        assert connections.qsize() == 2
+        stream.send(b"")
+        assert await call(stream.receive, deadline) is not None
+        stream.close()
+
+
+async def test_later_calls_do_not_wait_for_a_dial_that_hangs(kind, server):
+    async with balanced(kind, server, first_hangs=True) as (transport, connections):
+        waiting = asyncio.ensure_future(status(transport))
+        await connections.get()
+        transport.reconnect()
+        assert await status(transport)
+        assert not waiting.done()
+    with pytest.raises(CallError):
+        await waiting
