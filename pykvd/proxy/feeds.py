@@ -38,7 +38,8 @@ if TYPE_CHECKING:
     from pykvd.client.transport import AsyncStream, Metadata
     from pykvd.proxy.upstream import Upstream
 
-#: Seconds before a lost watch is resumed.
+#: Seconds before a lost watch is resumed, and before each further attempt.
+RESUME_AFTER: Final = 0.02
 RETRY_AFTER: Final = 0.5
 #: Seconds that a stop waits for the members' progress.
 LAST_PROGRESS_S: Final = 2.0
@@ -262,16 +263,31 @@ class Feed:
                 if _is_final(error, subscriber):
                     self._fail(error)
             finally:
+                was_confirmed = self._watch_id is not None
                 self._disconnect()
-            await asyncio.sleep(RETRY_AFTER)
+            await asyncio.sleep(RESUME_AFTER if was_confirmed else RETRY_AFTER)
 
     def _fail(self, error: RpcError) -> None:
         while self._subscribers:
             next(iter(self._subscribers)).fail(error)
 
+    async def _open(self, subscriber: Subscriber) -> AsyncStream:
+        """Open a stream to any member; raises RpcError if none can be reached.
+
+        Clients that require a leader are told of such an outage. They may turn to another proxy,
+        give up, or check afterwards whether the cluster was restored.
+        """
+        try:
+            return await self._feeds.upstream.stream(WATCH.path, subscriber.metadata)
+        except RpcError as error:
+            if _wants_leader(subscriber):
+                await asyncio.sleep(RETRY_AFTER)  # etcd's older clients reconnect without a pause
+                self._fail(error)
+            raise
+
     async def _follow(self, subscriber: Subscriber) -> None:
         """Watch with the credentials of one subscriber until the stream ends. Raises RpcError."""
-        stream = self._stream = await self._feeds.upstream.stream(WATCH.path, subscriber.metadata)
+        stream = self._stream = await self._open(subscriber)
         # Only now that a member can be reached: during an outage one feed retries for all.
         for other in [each for each in self._subscribers if each is not subscriber]:
             self.leave(other)
