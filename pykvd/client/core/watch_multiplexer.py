@@ -50,6 +50,8 @@ OPEN_TIMEOUT: Final = 5.0
 """Seconds of silence after which a server that has not confirmed a watch counts as failed."""
 CHECK_PAUSE: Final = 1.0
 """Seconds between checks, while the stream is quiet, whether its member was found to hang."""
+PROXY_CHECK_S: Final = 5.0
+"""Seconds between the reads that check the cluster behind etcd's grpc-proxy, and for each read."""
 POLL_S: Final = 0.001
 """Seconds in which a poll reads what has arrived."""
 ALL: Final = -1
@@ -87,6 +89,8 @@ class Watches:
         self._creations = Creations()
         self._silence = 0.0
         """Seconds of waiting for a confirmation; see `OPEN_TIMEOUT`."""
+        self._checked_at = engine.clock()
+        """When the cluster behind etcd's grpc-proxy was last checked."""
         self._doubts = Doubts(engine, self.lock)
         self._leader: AnyWatcher | Watches | None = None
         """The watch whose consumer leads; this object while `_resume` does."""
@@ -371,7 +375,7 @@ class Watches:
         began = self._engine.clock()
         creating = self._creations.is_waiting
         until = deadline
-        if creating or len(engine.pool) > 1:
+        if creating or len(engine.pool) > 1 or self.is_behind_etcds_proxy:
             until = began + CHECK_PAUSE if deadline is None else min(deadline, began + CHECK_PAUSE)
         try:
             data = yield Receive(stream, until)
@@ -382,6 +386,8 @@ class Watches:
             if self._silence >= OPEN_TIMEOUT or engine.pool.should_leave(self._endpoint):
                 raise CallError(Code.DEADLINE_EXCEEDED, "no answer to a watch") from None
             yield from engine.probe(now)
+            if self.is_behind_etcds_proxy and now >= self._checked_at + PROXY_CHECK_S:
+                yield from self._check_cluster(now)
             if deadline is not None and now >= deadline:
                 raise
             return
@@ -408,6 +414,19 @@ class Watches:
                 raise CallError(Code.DEADLINE_EXCEEDED, "no answer to a watch")
         else:
             self._silence = 0.0
+
+    def _check_cluster(self, now: float) -> Plan[None]:
+        """Start a linearizable read; raises CallError if the one before has not succeeded yet.
+
+        etcd's grpc-proxy keeps a stream open and silent while its members are gone, and after they
+        were restored to an earlier revision. Only a read shows either.
+        """
+        self._checked_at = now
+        if self._doubts.is_resolving:
+            raise CallError(Code.UNAVAILABLE, "etcd's grpc-proxy gets no response from the cluster")
+        with self.lock:
+            self._doubts.watchers.update(dict.fromkeys(self._by_id.values()))
+        yield Detach(self._doubts.resolve(self._resolved), expendable=True)
 
     def _dispatch(self, response: rpc.WatchResponse, size: int) -> None:
         """Deliver a message to its watch; the id -1 addresses all watches."""
