@@ -77,7 +77,7 @@ class Attempts:
     def run(self, attempt: Callable[[str, Metadata], Plan[T]], *, logs_in: bool = True) -> Plan[T]:
         """Repeat `attempt` with an endpoint and metadata until it succeeds; raises EtcdError."""
         engine = self._engine
-        logs_in &= engine.has_login
+        logs_in &= engine.login is not None
         last = None
         try:
             while True:
