@@ -1,12 +1,17 @@
-"""Every scenario runs with both clients, against pykvd and against etcd."""
+"""Every scenario runs with both clients, against pykvd and against etcd.
+
+Those that `matrix.py` names also run through proxies and load balancers.
+"""
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from tests.harness import ETCD, PYKVD, Kind, Server, running
+from tests.harness import ETCD, PYKVD, Kind, Server
+from tests.harness.intermediaries import Intermediary, running_behind
+from tests.integration.client import matrix
 from tests.integration.client.blocked import Making
 
 if TYPE_CHECKING:
@@ -15,13 +20,42 @@ if TYPE_CHECKING:
     from pykvd.client import Client
 
 
+@pytest.hookimpl(trylast=True)
+def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
+    """Add a case for each intermediary that can serve a test; the direct case keeps its id."""
+    test = metafunc.definition
+    if test.path.name in matrix.FILES and "in_between" in metafunc.fixturenames:
+        able = [each for each in Intermediary if test.name not in matrix.LEFT_OUT.get(each, ())]
+        cases = [pytest.param(None, id=pytest.HIDDEN_PARAM)]
+        cases += [pytest.param(each, id=f"via_{each}") for each in able]
+        metafunc.parametrize("in_between", cases, indirect=True, scope="module")
+
+
 @pytest.hookimpl(tryfirst=True)
-def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Leave the asynchronous client against etcd to `make long`: each is tried with the other."""
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
+    """Choose the combinations to run, and those for `make long`.
+
+    CI tries the asynchronous client only with pykvd, and without an intermediary.
+    """
+    config.hook.pytest_deselected(items=list(filter(_is_etcd_behind_an_intermediary, items)))
+    items[:] = [item for item in items if not _is_etcd_behind_an_intermediary(item)]
     for item in items:
-        params = item.callspec.params if hasattr(item, "callspec") else {}
-        if params.get("kind") is ETCD and params.get("make") == "async":
+        params = _params(item)
+        is_async = params.get("make") == "async"
+        if params.get("kind") is ETCD and is_async:
             item.add_marker(pytest.mark.long)
+        intermediary = params.get("in_between")
+        if intermediary and (is_async or not matrix.is_in_ci(item.originalname, intermediary)):
+            item.add_marker(pytest.mark.long)
+
+
+def _params(item: pytest.Item) -> dict[str, Any]:
+    return item.callspec.params if hasattr(item, "callspec") else {}
+
+
+def _is_etcd_behind_an_intermediary(item: pytest.Item) -> bool:
+    params = _params(item)
+    return params.get("kind") is ETCD and params.get("in_between") is not None
 
 
 @pytest.fixture(scope="module", params=[PYKVD, ETCD], ids=lambda kind: kind.name)
@@ -34,16 +68,22 @@ def kind(request: pytest.FixtureRequest) -> Kind:
 
 
 @pytest.fixture(scope="module")
-def server(kind: Kind) -> Iterator[Server]:
+def in_between(request: pytest.FixtureRequest) -> Intermediary | None:
+    """What stands between the clients and `server` or `own_server`."""
+    return getattr(request, "param", None)
+
+
+@pytest.fixture(scope="module")
+def server(kind: Kind, in_between: Intermediary | None) -> Iterator[Server]:
     """A server that scenarios share; each uses keys of its own."""
-    with running(kind) as server:
+    with running_behind(in_between, kind) as server:
         yield server
 
 
 @pytest.fixture
-def own_server(kind: Kind) -> Iterator[Server]:
+def own_server(kind: Kind, in_between: Intermediary | None) -> Iterator[Server]:
     """A server that a scenario may stop, compact and lock up."""
-    with running(kind) as server:
+    with running_behind(in_between, kind) as server:
         yield server
 
 

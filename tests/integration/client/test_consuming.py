@@ -5,6 +5,7 @@ import contextlib
 import itertools
 import json
 import sys
+import threading
 
 import pytest
 
@@ -217,8 +218,11 @@ def test_a_mirror_of_values_that_cannot_be_compared(client, name):
 
 
 @pytest.mark.filterwarnings("ignore::pytest.PytestUnhandledThreadExceptionWarning")
-def test_a_mirror_that_dies_has_a_failure(client, name):
+def test_a_mirror_that_dies_has_a_failure(make, client, name):
+    threads = []
+
     def die(_):
+        threads.append(threading.current_thread())
         raise asyncio.CancelledError
 
     mirror = client.mirror(name, on_change=die)
@@ -227,3 +231,5 @@ def test_a_mirror_that_dies_has_a_failure(client, name):
     assert "CancelledError" in str(mirror.failure)
     with pytest.raises(ClientClosed, match="CancelledError"):
         mirror.wait(client.put(name, "again"))
+    if make.kind == "sync":
+        threads[0].join()  # or its warning would fail the next test
