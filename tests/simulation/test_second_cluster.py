@@ -5,6 +5,7 @@ from contextlib import contextmanager
 
 import pytest
 
+from pykvd.store.membership import Action
 from tests.harness.models import new_seed
 from tests.simulation.simulator.second_cluster import VISITS, Production, run_second_cluster
 from tests.simulation.simulator.site import Layout, site_of
@@ -105,6 +106,18 @@ def test_a_lone_server_and_its_clone_go_on_when_one_grows(grown):
         site.wait(15.0)
         assert all(each.serving and not each.endings for each in (original, copy, added))
         assert original.node.local.identity != copy.node.local.identity
+
+
+def test_a_lone_server_is_not_its_own_clone_after_its_peer_url_is_updated():
+    with production(size=1, listed=1) as first:
+        site, (server,) = first.site, first.members
+        site.wait(15.0)
+        moved = server.node.local.membership.in_order()[0]._replace(peer_urls=("http://new:2380",))
+        update = server.node.reconfigurer.change(Action.UPDATE, moved)
+        server.loop.run(lambda: server.loop.create_task(update))
+        site.wait(15.0)
+        assert server.node.local.membership.in_order() == [moved]
+        assert server.node.local.identity == first.identity
 
 
 @pytest.mark.parametrize("token", TOKENS)

@@ -133,6 +133,8 @@ def is_clone(own: MemberState, other: MemberState) -> bool:
     """Whether `other` is a twin, or has a twin for this member: its log proves nothing here."""
     if not own.identity or other.identity != own.identity or knows_more(own, other):
         return False
+    if (other.member_id, other.nonce) == (own.member_id, own.nonce):
+        return False  # an earlier report of this process, which may list its former URLs
     if is_twin(own, other) and not knows_more(other, own):
         return True
     # A member that boots or has moved may instead be an old disk of the one at those URLs.
