@@ -20,11 +20,14 @@ if TYPE_CHECKING:
     from pykvd.net.tls.layer import TlsLayer
     from pykvd.net.tls.settings import TlsSettings
 
+_PEM_BEGIN = b"-----BEGIN X509 CRL-----"
+_PEM_END = b"-----END X509 CRL-----"
+
 _log = get_logger("tls")
 
 
 class RevocationList:
-    """The list in a file. The issuer of a certificate and the list's signature are ignored."""
+    """The lists in a file. The issuer of a certificate and a list's signature are ignored."""
 
     def __init__(self, path: str) -> None:
         """Read the file, PEM or DER. Raises TlsError."""
@@ -45,14 +48,25 @@ class RevocationList:
 
 
 def revoked_serials(data: bytes) -> frozenset[int]:
-    """The serial numbers in a revocation list, PEM or DER. Raises TlsError."""
+    """The serial numbers in a revocation list in DER, or in all lists in PEM. Raises TlsError."""
     from cryptography import x509  # noqa: PLC0415 - heavy, and only for those who revoke
 
-    parse = x509.load_pem_x509_crl if b"-----BEGIN" in data else x509.load_der_x509_crl
     try:
-        return frozenset(revoked.serial_number for revoked in parse(data))
+        if b"-----BEGIN" in data:
+            lists = [x509.load_pem_x509_crl(each) for each in _pem_lists(data)]
+        else:
+            lists = [x509.load_der_x509_crl(data)]
+        return frozenset(revoked.serial_number for each in lists for revoked in each)
     except (ValueError, TypeError) as error:
         raise TlsError(f"x509: malformed crl: {error}") from None
+
+
+def _pem_lists(data: bytes) -> list[bytes]:
+    """Split a file before each list: `cryptography` reads only the first. Raises ValueError."""
+    lists = [_PEM_BEGIN + rest for rest in data.split(_PEM_BEGIN)[1:]]
+    if len(lists) != data.count(_PEM_END):
+        raise ValueError("a list lacks its BEGIN or END line")
+    return lists or [data]  # the parser says what such a file has instead
 
 
 def serial_number(certificate: bytes) -> int:

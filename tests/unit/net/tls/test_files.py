@@ -214,3 +214,19 @@ def test_damaged_encodings_raise_nothing_but_our_error(
         serial_number(data.draw(_damaged(originals["certificate"])))
     with contextlib.suppress(TlsError):
         revoked_serials(data.draw(_damaged(originals["crl"])))
+
+
+def test_every_revocation_list_of_a_pem_file_counts(ca: CertificateAuthority) -> None:
+    first = ca.revoke(5).read_bytes()
+    second = ca.revoke(6, 7).read_bytes()
+    for between in (b"", b"# the list of the second CA\n", ca.file.read_bytes()):
+        both = first + between + second
+        assert revoked_serials(both) == {5, 6, 7}
+        assert revoked_serials(both.replace(b"\n", b"\r\n")) == {5, 6, 7}
+
+
+@pytest.mark.parametrize("kept", [slice(None, 100), slice(100, None)], ids=["its start", "its end"])
+def test_a_part_of_a_second_revocation_list_is_refused(ca: CertificateAuthority, kept) -> None:
+    whole = ca.revoke(5).read_bytes()
+    with pytest.raises(TlsError, match="malformed crl"):
+        revoked_serials(whole + ca.revoke(6).read_bytes()[kept])
