@@ -65,6 +65,7 @@ class MaintenanceTasks:
             config.auto_compaction_mode,
             config.compaction_retention,
             is_urgent=self.space.is_short,
+            archive_needs_history=lambda: bool(self.archiver and self.archiver.needs_history()),
         )
         self._history_warning = HistoryWarning(
             node.local,

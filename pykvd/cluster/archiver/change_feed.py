@@ -43,6 +43,7 @@ class ChangeFeed:
         self._quota = quota
         self._holding = ExitStack()
         self._written = 0
+        self._written_at_first = self._all_written
         #: The revision after which records are kept.
         self.held: int | None = None
 
@@ -77,11 +78,18 @@ class ChangeFeed:
         """The part of their allowed space that changes delaying a sweep use; 1 is all of it."""
         if not self._delays_sweep:
             return 0.0
-        room = self._quota - self._backend.size_in_use
-        allowed = (
-            min(WAITING_BYTES_MAX, ROOM_SHARE * room) if self._quota > 0 else WAITING_BYTES_MAX
-        )
-        return self.waiting_bytes / max(allowed, 1)
+        return self.waiting_bytes / max(self._allowed_bytes, 1)
+
+    @property
+    def has_room(self) -> bool:
+        """Whether all changes since this feed was made fit into their allowed space."""
+        return self._all_written - self._written_at_first < self._allowed_bytes
+
+    @property
+    def _allowed_bytes(self) -> float:
+        if self._quota <= 0:
+            return WAITING_BYTES_MAX
+        return min(WAITING_BYTES_MAX, ROOM_SHARE * (self._quota - self._backend.size_in_use))
 
     @property
     def is_in_the_way(self) -> bool:

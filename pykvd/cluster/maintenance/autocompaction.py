@@ -26,6 +26,11 @@ REVISION_INTERVAL = 300.0
 #: revision then: ten times an hour, or ten times per retention if that is shorter.
 SAMPLES = 10
 HOUR = 3600.0
+#: Seconds for which a start waits for the archive. Its compaction then follows in the background.
+START_WAIT_S = 2.0
+#: Seconds between two checks of the archive, during a start and after it.
+START_POLL_S = 0.01
+POLL_S = 0.5
 
 _log = get_logger("compactor")
 
@@ -35,7 +40,7 @@ class AutoCompactor(PeriodicTask):
 
     `retention` is in seconds in mode `periodic` and a number of revisions in mode `revision`, which
     checks every `interval` seconds. While `is_urgent()` is true it compacts at every check, but
-    never what the retention keeps.
+    never what the retention keeps. Otherwise it waits while `archive_needs_history()` is true.
     """
 
     def __init__(
@@ -48,6 +53,7 @@ class AutoCompactor(PeriodicTask):
         *,
         interval: float = REVISION_INTERVAL,
         is_urgent: Callable[[], bool] = lambda: False,
+        archive_needs_history: Callable[[], bool] = lambda: False,
     ) -> None:
         super().__init__()
         self._local = local
@@ -56,6 +62,7 @@ class AutoCompactor(PeriodicTask):
         self._retention = retention
         self._interval = interval
         self._is_urgent = is_urgent
+        self._archive_needs_history = archive_needs_history
         self._mode = mode
         self._old_times = OldTimes(local.directory)
         #: After `resume`: the revision to compact to by the stored times, once this member leads.
@@ -69,7 +76,7 @@ class AutoCompactor(PeriodicTask):
 
     async def catch_up(self) -> None:
         """Compact at once; the stored times of revisions replace the samples that a start lacks."""
-        await self._compact(self._expired_at(self._local.machine.time_ns()))
+        await self._compact_at_start(self._expired_at(self._local.machine.time_ns()))
 
     async def resume(self) -> None:
         """Compact what was due at the last write, and use the stored times for the first retention.
@@ -80,7 +87,18 @@ class AutoCompactor(PeriodicTask):
         now = self._local.machine.time_ns()
         written = self._applier.timeline.time_of(self._applier.store.revision, now)
         self._overdue = self._expired_at(now if self._is_urgent() else min(now, written or 0))
-        await self._compact(self._overdue)
+        await self._compact_at_start(self._overdue)
+
+    async def _compact_at_start(self, revision: int) -> None:
+        """Compact before the member serves if possible: it may run only for moments."""
+        clock = asyncio.get_running_loop().time
+        deadline = clock() + START_WAIT_S
+        while self._waits_for_archive(revision):
+            if clock() >= deadline:
+                self._spawn(self._compact(revision))
+                return
+            await asyncio.sleep(START_POLL_S)
+        await self._compact(revision)
 
     def _expired_at(self, time_ns: int) -> int:
         """The revision to compact to at that time, by the stored times; at most 0 for none."""
@@ -141,11 +159,19 @@ class AutoCompactor(PeriodicTask):
     def _is_due(self, ticks: int) -> bool:
         return ticks % SAMPLES == 0 or self._is_urgent()
 
-    async def _compact(self, revision: int) -> None:
-        if revision <= max(0, self._applier.store.compact_revision) or not self._local.is_leader:
-            return
+    def _is_wanted(self, revision: int) -> bool:
         if self._applier.migration.active:
-            return  # migrate-from repeats the source's compactions
+            return False  # migrate-from repeats the source's compactions
+        return self._local.is_leader and revision > max(0, self._applier.store.compact_revision)
+
+    def _waits_for_archive(self, revision: int) -> bool:
+        return self._is_wanted(revision) and self._archive_needs_history() and not self._is_urgent()
+
+    async def _compact(self, revision: int) -> None:
+        while self._waits_for_archive(revision):  # noqa: ASYNC110 - it has several causes to end
+            await asyncio.sleep(POLL_S)
+        if not self._is_wanted(revision):
+            return
         mode = f"auto {self._mode} compaction"
         started = clocks.monotonic()
         _log.info(f"starting {mode}", revision=revision)
