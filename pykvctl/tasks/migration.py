@@ -89,12 +89,20 @@ class Migration:
         except errors.EtcdError as error:
             if error.code != Code.ALREADY_EXISTS:
                 raise
+            await self._conclude_ended(error.message)
+        return stop.is_set()
+
+    async def _conclude_ended(self, refusal: str) -> None:
+        """Fail at a destination whose migration has ended, unless this run has nothing to do."""
+        follower = Replicator(self.source, self.copy, FilledDestination(self.copy), self.tell)
+        if not (self.until_level and await follower.is_identical()):
             raise CommandError(
-                f"{error.message}\nNothing was changed: copying more could delete locks that "
+                f"{refusal}\nNothing was changed: copying more could delete locks that "
                 "clients hold there\nway out: if the clients have moved, nothing is left to do. "
                 f"If they still use the source, {START_AGAIN}"
-            ) from None
-        return stop.is_set()
+            )
+        self.tell("the migration has ended already, and nothing was changed")
+        self.tell(f"level at revision {follower.applied}")
 
     async def _move(self, stop: asyncio.Event) -> None:
         while (destination := await self._checked_destination()) is None:

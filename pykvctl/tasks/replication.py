@@ -198,6 +198,16 @@ class Replicator:
         self._leases.update(batch.grants)
         self._leases -= batch.revokes
 
+    async def is_identical(self) -> bool:
+        """Whether nothing is left to copy; prints the comparison, if both have one revision."""
+        self.applied = await revision_of(self._source)
+        if await revision_of(self._copy) != self.applied:
+            return False
+        self._listed = set(await self._source.leases())
+        if set(await self._copy.leases()) != self._listed:
+            return False
+        return not await self.compare()
+
     async def compare(self) -> list[str]:
         """Print a comparison after a round that ended level; returns the parts that differ."""
         await revision_of(self._copy)

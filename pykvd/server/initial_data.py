@@ -17,7 +17,7 @@ from pykvd.cluster.maintenance.table_checksums import read_table_checksums
 from pykvd.common import formats
 from pykvd.common.files import durable
 from pykvd.pb import rpc_pb2 as rpc
-from pykvd.store.apply.migration import MIGRATION_KEY
+from pykvd.store.apply.migration import MIGRATION_ENDED, MIGRATION_KEY
 from pykvd.store.datadir.storage import BOOTSTRAP_ENTRY
 from pykvd.store.mvcc.hash import hash_kv
 from pykvd.store.mvcc.tables import META_TABLE, QUOTA_KEY
@@ -58,6 +58,7 @@ def _describe(applier: Applier) -> InitialData:
     file = store.backend.environment
     tables = read_table_checksums(file)
     meta = dict(file.table(META_TABLE))
+    is_being_filled = meta.get(MIGRATION_KEY, MIGRATION_ENDED) != MIGRATION_ENDED
     compared = (
         hash_kv(file, tables.revision, tables.compacted),
         tables.compacted,
@@ -66,7 +67,7 @@ def _describe(applier: Applier) -> InitialData:
         tables.quotas,
         int(applier.cluster.level),
         any(kind == rpc.NOSPACE for _, kind in applier.alarms),
-        MIGRATION_KEY in meta,
+        is_being_filled,
     )
     return InitialData(
         revision=tables.revision,

@@ -73,16 +73,18 @@ class MigrationService:
         self._tasks.run(call, work())
 
     async def _begin(self, request: FillRequest, caller: Caller, call: Call) -> bytes:
-        """Begin or resume the migration, unless it has ended. Raises RpcError.
+        """Begin or resume the migration, unless it has ended and leases exist. Raises RpcError.
 
         After the cut-over, leases expire in the abandoned source. Copying that would delete the
-        locks that their holders now renew here.
+        locks that their holders now renew here. Without leases only a client's write can be harmed,
+        and `migrate-from` finds that when it compares the keys.
         """
-        if self._migration.has_ended:
+        had_ended = self._migration.has_ended
+        if had_ended and self._applier.lessor.leases:
             raise _ended()
         endings = self._endings
         header = await self._proposals.execute(Command.FILL, request, caller, call)
-        if self._endings != endings:
+        if self._endings != endings or (had_ended and self._applier.lessor.leases):
             # A client's request came just before this one in the log, so take the BEGIN back.
             request.action = FillRequest.FINISH
             with suppress(RpcError):  # the client's next request has ended the migration again

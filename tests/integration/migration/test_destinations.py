@@ -135,6 +135,36 @@ def test_a_rerun_changes_nothing_once_the_destination_was_used(use: str) -> None
             assert not is_filled(move.new)
 
 
+def test_a_second_finish_succeeds_while_both_sides_are_identical() -> None:
+    with moving(PYKVD, PYKVD) as move:
+        hold_and_move(move)
+        assert move.run("--finish") == 0, move.printed
+        assert move.run("--finish") == 0, move.printed
+        assert "source and destination are identical" in move.printed
+        assert "has ended already" in move.printed
+        assert not is_filled(move.new)
+        move.old.lease(600)
+        assert move.run("--finish") == 1
+        assert ENDED in move.printed
+
+
+def test_a_finished_migration_without_leases_resumes_until_a_client_writes() -> None:
+    with moving(PYKVD, PYKVD) as move:
+        move.begin()
+        assert move.interrupt() == 130, move.printed
+        assert move.run("--finish") == 0, move.printed
+        move.old.put("late", "write")
+        assert move.run("--finish") == 0, move.printed
+        assert move.new.get("late")
+        move.new.put("key", "ours")
+        move.old.put("key", "theirs")
+        move.old.put("later", "write")
+        assert move.run("--finish") == 1
+        assert "another client has written to it" in move.printed
+        assert not move.new.get("later")
+        assert not is_filled(move.new)
+
+
 def test_a_new_leader_knows_that_the_migration_has_ended() -> None:
     with running(PYKVD) as source, clustered() as cluster, ExitStack() as stack:
         cluster.start()
