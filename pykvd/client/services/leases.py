@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
 import math
 import sys
 from functools import partial
@@ -189,10 +188,11 @@ def keep_alive(
         # If the lease has outlived its time, no member could end it, and there is no hurry.
         seconds = attempt_timeout(expires - now, ttl) if now < expires else RENEWAL_MAX
         until = min(call.until, now + seconds)
-        with contextlib.suppress(TimeoutError):
+        try:
             yield from attempts.attempt(endpoint, metadata, [lease_id], on_response, until)
-        if not responses:
-            raise CallError(Code.DEADLINE_EXCEEDED, DEADLINE)
+        except TimeoutError:
+            if not responses:  # of an earlier attempt
+                raise CallError(Code.DEADLINE_EXCEEDED, DEADLINE) from None
         return responses[0]
 
     return engine.as_request(methods.KEEP_ALIVE, call.run(attempt))

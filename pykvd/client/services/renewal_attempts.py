@@ -9,7 +9,6 @@ Retries also leave their connection, because a gateway or load balancer ties it 
 
 from __future__ import annotations
 
-import contextlib
 import math
 from typing import TYPE_CHECKING, Final
 
@@ -104,7 +103,8 @@ class RenewalAttempts:
         clock = self._engine.clock
         began = clock()
         waiting = set(lease_ids)
-        with contextlib.closing((yield opening)) as stream:
+        stream = yield opening
+        try:
             sent = clock()
             for lease_id in lease_ids:
                 # No request is the `last`: etcd's grpc-proxy would end the call without a response.
@@ -117,5 +117,7 @@ class RenewalAttempts:
                 if response.ID in waiting:
                     waiting.remove(response.ID)
                     on_response(response, sent)
+        finally:
+            stream.close()
         self.failures = 0
         self.recent_duration = max(clock() - began, 0.75 * self.recent_duration)

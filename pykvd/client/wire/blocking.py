@@ -154,14 +154,20 @@ class BlockingStream:
     def __init__(self, connection: Connection, call: Call) -> None:
         self._connection = connection
         self._call = call
+        self._has_begun = False
+        """Whether its headers were written."""
         self._interrupted = False
 
     def send(self, message: bytes, *, last: bool = False) -> None:
         """Queue a message."""
+        self._has_begun = True
         self._connection.send(self._call, message, last=last)
 
     def receive(self, deadline: float | None = None) -> bytes | None:
         """The next message, None at the end; raises CallError or TimeoutError."""
+        if not self._has_begun:
+            self._has_begun = True
+            self._connection.flush()
         call = self._call
         self._connection.wait(call, deadline, self._ready)
         if call.messages:

@@ -136,7 +136,10 @@ class Connection:
     def start(
         self, path: str, deadline: float, metadata: Metadata, request: bytes | None
     ) -> Call | None:
-        """Start a call, unary if there is a request; None if the connection is lost."""
+        """Start a call, unary if there is a request; None if the connection is lost.
+
+        The headers of a stream wait for its first message or for `flush`, which saves a write.
+        """
         with self._lock:
             core = self._core
             if not self._leading:
@@ -150,8 +153,14 @@ class Connection:
             call = core.start(path, metadata, timeout)
             if request is not None:
                 core.send(call, request, last=True)
-            self._flush()
+                self._flush()
             return call
+
+    @_whole
+    def flush(self) -> None:
+        """Write what is queued."""
+        with self._lock:
+            self._flush()
 
     @_whole
     def send(self, call: Call, message: bytes, *, last: bool) -> None:
