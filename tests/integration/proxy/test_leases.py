@@ -7,7 +7,9 @@ from contextlib import ExitStack, closing, contextmanager
 import pytest
 
 import pykvd
-from tests.harness import PYKVD, running, wait_until
+from pykvd.pb import rpc_pb2 as rpc
+from tests.harness import PYKVD, Client, running, wait_until
+from tests.harness.freezing import frozen
 from tests.harness.intermediaries import Intermediary, in_front_of
 from tests.integration.client.blocked import Making
 from tests.integration.cluster.cluster import clustered
@@ -137,6 +139,25 @@ def test_renewals_behind_a_gateway_leave_a_member_without_a_leader(stack, makers
         return members == {judge.maintenance.status().member_id}
 
     wait_until(have_moved, "the clients to reach the healthy member", TIMEOUT, pause=0.2)
+
+
+@pytest.mark.parametrize("flags", [(), ("--namespace=kept/",)], ids=["whole", "namespace"])
+def test_the_grpc_proxy_asks_another_member_for_a_client_that_never_retries(stack, flags):
+    """etcd's client waits on its one stream, however long the response takes."""
+    members = [stack.enter_context(running(PYKVD)) for _ in range(2)]
+    endpoints = [member.endpoint for member in members]
+    proxy = stack.enter_context(in_front_of(endpoints, Intermediary.GRPC_PROXY, *flags))
+    client = stack.enter_context(Client(proxy.endpoint))
+    request = rpc.LeaseKeepAliveRequest(ID=1)
+    for _ in members:
+        list(client.keep_alive([request]))  # the proxy connects to each
+    for endpoint in endpoints:
+        with pykvd.Client(endpoint) as direct:
+            direct.lease(TTL, id=request.ID)
+
+    with frozen(members[0].process.pid):
+        for _ in members:
+            assert [response.TTL for response in client.keep_alive([request])] == [TTL]
 
 
 @pytest.mark.etcd
