@@ -10,8 +10,9 @@ from pykvctl.errors import CommandError
 from pykvd.client.core.failures import kind_of
 from pykvd.client.errors import AuthOldRevision, NoSpace
 from pykvd.client.inputs.arguments import MAX_SECONDS
-from pykvd.client.transport import CallError, reconnect
+from pykvd.client.transport import CallError
 from pykvd.client.wire.limits import Times
+from pykvd.client.wire.reconnecting import reconnect
 from pykvd.common.etcd.methods import PLAIN
 from pykvd.common.gotext.durations import SECOND
 from pykvd.common.status import CANNOT_CONNECT, Code

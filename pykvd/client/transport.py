@@ -80,12 +80,6 @@ def decode(kind: type[M], data: bytes) -> M:
         raise CallError(Code.INTERNAL, f"the server sent no valid {kind.__name__}") from None
 
 
-def reconnect(transport: Transport | AsyncTransport) -> None:
-    """Let later calls use a new connection, if the transport can do that."""
-    if method := getattr(transport, "reconnect", None):
-        method()
-
-
 class Stream(Protocol):
     """A streaming call of any kind."""
 

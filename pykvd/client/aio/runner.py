@@ -21,7 +21,8 @@ from pykvd.client.errors import ClientClosed, EtcdError
 from pykvd.client.runtime.finalizers import Finalizers
 from pykvd.client.runtime.forking import Owner, PerProcess
 from pykvd.client.services.cancellation import CLOSE_TIMEOUT
-from pykvd.client.transport import AsyncStream, CallError, reconnect
+from pykvd.client.transport import AsyncStream, CallError
+from pykvd.client.wire.reconnecting import reconnect
 from pykvd.common import clocks
 from pykvd.common.tasks import shield
 

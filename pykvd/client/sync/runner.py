@@ -27,7 +27,8 @@ from pykvd.client.runtime.forking import Owner, PerProcess
 from pykvd.client.runtime.threads import Job, in_greenlet
 from pykvd.client.services.cancellation import CLOSE_TIMEOUT
 from pykvd.client.sync.deferring import DeferredEndings
-from pykvd.client.transport import CallError, Stream, reconnect
+from pykvd.client.transport import CallError, Stream
+from pykvd.client.wire.reconnecting import reconnect
 from pykvd.common import clocks
 from pykvd.common.platforms import LONGEST_WAIT_S
 

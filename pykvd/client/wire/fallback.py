@@ -6,8 +6,9 @@ A health check finds a route that works before a request is sent, so no request 
 import threading
 from collections.abc import Callable
 
-from pykvd.client.transport import CallError, Metadata, Stream, Transport, reconnect
+from pykvd.client.transport import CallError, Metadata, Stream, Transport
 from pykvd.client.wire.limits import CLOSED
+from pykvd.client.wire.reconnecting import reconnect
 from pykvd.common import clocks
 from pykvd.common.etcd.methods import HEALTH_CHECK
 from pykvd.common.platforms import TIMER_SLACK_S

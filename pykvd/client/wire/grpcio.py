@@ -102,7 +102,7 @@ class GrpcioTransport:
             raise CallError(Code.CANCELLED, CLOSED, sent=False) from None
 
     def reconnect(self) -> None:
-        """See `pykvd.client.transport`."""
+        """Let later calls use a new connection; open calls get at least 30 seconds to end."""
         with self._lock:
             if self._closed:
                 return

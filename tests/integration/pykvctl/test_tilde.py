@@ -130,7 +130,7 @@ def test_all_parameters_in_python_are_tried_below():
         ),
     }
     no_options = {
-        *("DataDirLockedError.path", "URL.path"),
+        *("DataDirLockedError.path", "URL.path", "Upstream.stream_at.path"),
         *(
             f"{name}.{call}.path"
             for name in ("GrpcioTransport", "Upstream")
