@@ -132,7 +132,7 @@ class Session(Generic[L]):
             self.lease, self.ends_with_key = lease, True
             # A repeat gets the answer of the first attempt, so the lease may be old by now.
             if engine.clock() - self.granted_at > self.ttl / RENEWALS:
-                yield from leases.renew_once(engine, lease_id, bounded(engine, deadline))
+                yield from leases.renew_once(engine, lease_id, bounded(engine, deadline), self.ttl)
         except errors.LeaseNotFound:
             self._leave()
             return None

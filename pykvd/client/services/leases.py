@@ -39,6 +39,10 @@ LATE_GRANTS: Final = (0.0, 0.1, 0.4, 1.5, 6.0)
 """Pauses in seconds between attempts to revoke a lease that an abandoned call may still grant."""
 ASSUMED_TTL: Final = 10
 """Paces the attempts to renew a lease whose time to live is not known."""
+NOT_RENEWED: Final = (
+    "the response has only the lease's remaining time: etcd's grpc-proxy responds so if the "
+    "members refuse its renewals, as they do while auth is on"
+)
 REFUSED_RENEWALS: Final = 10
 """How often a refused renewal is tried within the time to live: the permission may come back."""
 
@@ -158,15 +162,27 @@ def all_leases(engine: Engine, timeout: Duration | None) -> Plan[list[int]]:
     )
 
 
-def renew_once(engine: Engine, lease_id: int, timeout: Duration | None) -> Plan[int]:
-    """Renew a lease; its time to live from now on. Raises LeaseNotFound."""
+def renew_once(
+    engine: Engine, lease_id: int, timeout: Duration | None, granted_ttl: int = 0
+) -> Plan[int]:
+    """Renew a lease; its time to live from now on. Raises LeaseNotFound.
 
-    def time_left(answer: rpc.LeaseKeepAliveResponse) -> int:
-        if answer.TTL <= 0:
+    With the `granted_ttl` that the caller knows, a response that renews nothing raises Unavailable.
+    """
+    renewal = keep_alive(engine, lease_id, timeout)
+
+    def renew() -> Plan[int]:
+        response = yield from renewal
+        if response.TTL <= 0:
             raise errors.LeaseNotFound
-        return answer.TTL
+        if granted_ttl > response.TTL:
+            # The id may have been granted again since, with a shorter time.
+            found = yield from time_to_live(engine, lease_id, timeout, keys=False)
+            if found.granted_ttl > response.TTL:
+                raise errors.Unavailable(NOT_RENEWED)
+        return response.TTL
 
-    return mapped(keep_alive(engine, lease_id, timeout), time_left)
+    return renew()
 
 
 def keep_alive(
@@ -362,6 +378,8 @@ class Keeper:
         self, waiting: dict[int, Renewal], response: rpc.LeaseKeepAliveResponse, sent: float
     ) -> None:
         renewal = waiting.pop(response.ID)
+        if 0 < response.TTL < renewal.ttl:
+            logger().warning("lease %x was not renewed: %s", renewal.lease_id, NOT_RENEWED)
         if response.TTL <= 0:
             if self._renewals.get(renewal.lease_id) is renewal:
                 self.remove(renewal.lease_id)

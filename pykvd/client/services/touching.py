@@ -43,7 +43,7 @@ def touch(engine: Engine, key: Data, ttl: Duration, timeout: Duration | None) ->
     if spare:
         with contextlib.suppress(errors.LeaseNotFound, errors.PermissionDenied):
             if (yield from _serves_only(engine, spare, whole_key, deadline)):
-                yield from leases.renew_once(engine, spare, engine.left(deadline))
+                yield from leases.renew_once(engine, spare, engine.left(deadline), seconds)
                 remember(spare)
                 request = _request(key, lease=spare)
                 return bool((yield from txn.commit(engine, request, engine.left(deadline))))

@@ -77,7 +77,8 @@ class Lease:
         """Renew it once; returns its new time to live. Raises LeaseNotFound."""
         self._owner.check("lease")
         try:
-            return self._runner.run(leases.renew_once(self._engine, self.id, timeout))
+            plan = leases.renew_once(self._engine, self.id, timeout, self.ttl)
+            return self._runner.run(plan)
         except LeaseNotFound:
             self.let_go()
             raise

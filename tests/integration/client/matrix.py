@@ -4,11 +4,13 @@ from tests.harness.intermediaries import Intermediary
 
 #: The tests of leases, watches and recipes, as far as they use `server` or `own_server`.
 FILES = {
+    "test_cancelling.py",
     "test_consuming.py",
     "test_contenders.py",
     "test_conveniences.py",
     "test_counters.py",
     "test_etcdctl.py",
+    "test_everyday.py",
     "test_holding.py",
     "test_leases.py",
     "test_live.py",
@@ -25,7 +27,7 @@ FILES = {
 
 #: CI runs these through each intermediary with the blocking client. All other cases are `long`.
 IN_CI = {
-    "test_ids_of_the_callers_choice",
+    "test_keys_live_as_long_as_their_lease",
     "test_events",
     "test_history",
     "test_many_watches_on_one_client",
@@ -51,9 +53,13 @@ MENDED = {
 LEFT_OUT = {
     Intermediary.GRPC_PROXY: {
         "test_one_stream": "it counts the member's streams, which are the proxy's",
+        "test_values_as_large_as_put_takes": "the proxy's own size limit raises ResourceExhausted",
     },
     Intermediary.ETCD_PROXY: {
         "test_one_stream": "it counts the member's streams, which are the proxy's",
+        "test_values_as_large_as_put_takes": "the proxy's own size limit raises ResourceExhausted",
+        "test_history_and_undo_of_a_key": "the proxy lacks pykvd's Timeline: changes have no time",
+        "test_the_past_ends_at_a_compaction": "without Timeline `revision_at` raises Unimplemented",
         "test_compaction_while_cut_off": "the proxy resumes the watch before the compaction",
         "test_a_watch_that_was_never_confirmed_misses_nothing": (
             "without a member the proxy holds the request, so `watch` raises DeadlineExceeded"

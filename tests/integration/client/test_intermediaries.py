@@ -7,8 +7,8 @@ from functools import partial
 import pytest
 
 from pykvd.client import Client, Unavailable
-from tests.harness import wait_until
-from tests.harness.intermediaries import Intermediary, in_front_of
+from tests.harness import PYKVD, wait_until
+from tests.harness.intermediaries import Intermediary, in_front_of, running_behind
 from tests.integration.client.blocked import Making
 from tests.integration.cluster.cluster import NAMES, clustered
 
@@ -124,6 +124,23 @@ def test_what_a_hung_member_costs_behind_etcds_proxy_is_reported(cluster, client
         cluster[hung].pause()
         forgotten = direct.lease(TTL + 2)
         direct.put(name + "key", "")
-        wait_until(lambda: mirror.stale or "key" in mirror, "the mirror to follow or to say so")
+        wait_until(lambda: mirror.stale or mirror.snapshot(), "the mirror to follow or to say so")
         wait_until(lambda: forgotten.info().ttl < 0, "a lease without renewals to end", pause=0.2)
         assert lease.id in direct.leases() or not lease.alive
+
+
+def test_with_auth_behind_etcds_proxy_a_renewal_that_renews_nothing_is_reported(caplog):
+    """The proxy renews without the client's token. At last it responds with the time left."""
+    with (
+        running_behind(Intermediary.ETCD_PROXY, PYKVD) as server,
+        Client(server.endpoint, user="root", password="secret", timeout=TIMEOUT) as client,
+    ):
+        client.auth.add_user("root", "secret")
+        client.auth.grant_role("root", "root")
+        client.auth.enable()
+        kept = client.lease(30)
+        kept.keep_alive()
+        with pytest.raises(Unavailable, match="while auth is on"):
+            client.lease(600).refresh()
+        wait_until(lambda: "was not renewed" in caplog.text or not kept.alive, "a warning")
+        assert f"lease {kept.id:x} was not renewed" in caplog.text
