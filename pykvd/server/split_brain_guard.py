@@ -407,6 +407,8 @@ class SplitBrainGuard:
             if error := self._end(decision):
                 self._controls.fail(error)
         elif isinstance(decision, startup_policy.Wait):
+            if decision.with_other_data and decision.reason != self._event_log.abstaining:
+                self._tell_wait(decision)
             self._abstain(decision.reason)
             self._tell_doubt(decision)
         elif self._has_asked:

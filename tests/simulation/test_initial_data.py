@@ -46,6 +46,7 @@ def waits_for_equal_data(machine):
 @pytest.mark.in_ci(
     "empty-snapshot-*",
     "snapshot-other users-old token",
+    "snapshot-empty-new token",
     "etcd-later etcd-new token",
     "snapshot-old directory-old token",
 )

@@ -166,6 +166,8 @@ def decide(disk: Empty | Data, heard: PeerReports) -> Decision:
             *_beside_forced(own, heard),
             *_beside_clones(own, heard),
             _with_entries(disk, [each for each in same_id if not is_clone(own, each)]),
+            # It has met an equal member first, but their cluster has not begun yet.
+            _beside_other_data(own, heard) or Serve(),
         )
     if disk.was_restored_alone and len(own.members) == 1 and not own.removed:
         predecessor = _in_working_cluster(disk, heard)
@@ -364,7 +366,7 @@ def _blank(disk: Data, heard: PeerReports, same_id: list[MemberState]) -> Decisi
 def _beside_other_data(own: MemberState, heard: PeerReports) -> Wait | None:
     """Raft would keep the difference for ever, and a majority without data would win."""
     differing = {each.urls: each for _, each in heard.standings if began_with_other_data(own, each)}
-    if not differing:
+    if own.has_data or not differing:
         return None
     places = {"this member": own} | {", ".join(urls): each for urls, each in differing.items()}
     texts = [
