@@ -62,6 +62,7 @@ class Backups:
         self._convert("other compaction", "etcd")
         self.revisions["later backup"] = _write(client, "tuesday")
         self._save(client, "later")
+        self._convert("later", "etcd, written later")
         client.compact(self.revisions["later backup"], physical=True)
         self._save(client, "later, compacted")
         self._convert("later, compacted", "later etcd")

@@ -14,7 +14,7 @@ from pykvd.store.apply.commands import Command
 from tests.harness.models import new_seeds
 from tests.simulation.simulator.plan import draw_plan
 from tests.simulation.simulator.run import run_seed
-from tests.simulation.simulator.site import site_of
+from tests.simulation.simulator.site import Site, site_of
 from tests.simulation.simulator.site_starts import EMPTY, LAYOUT, made_sources, prepare
 
 NO_MEMBER_BLAMED = {(consistency.UNKNOWN_MEMBER, rpc.CORRUPT)}
@@ -73,11 +73,10 @@ def alarms(site):
     return {alarm for each in site.machines if each.node for alarm in each.node.applier.alarms}
 
 
-def compact(site, revision):
+def propose(site, command, request):
     machine = site.machines[0]
-    request = rpc.CompactionRequest(revision=revision)
-    compacting = machine.node.writes.proposals.execute(Command.COMPACT, request)
-    machine.loop.run(lambda: machine.loop.create_task(compacting))
+    proposing = machine.node.writes.proposals.execute(command, request)
+    machine.loop.run(lambda: machine.loop.create_task(proposing))
 
 
 @pytest.mark.parametrize("leader", [0, 2])
@@ -104,6 +103,23 @@ def test_a_mixed_cluster_gets_an_alarm_that_blames_no_member(
 
 
 @pytest.mark.parametrize("leader", [0, 2])
+@pytest.mark.parametrize("pair", ["etcd", EMPTY])
+def test_an_idle_mixed_cluster_gets_the_alarm_again_right_after_it_is_disarmed(
+    sources, monkeypatch, pair, leader
+):
+    monkeypatch.setattr(Site, "_use", lambda _: None)
+    with site_of(layout=LAYOUT) as site:
+        mix(site, sources, (pair, pair, "etcd, written later"), leader, monkeypatch)
+        site.wait(20.0, lambda: alarms(site))
+        assert alarms(site) >= NO_MEMBER_BLAMED
+        for member, kind in alarms(site):
+            request = rpc.AlarmRequest(action="DEACTIVATE", memberID=member, alarm=kind)
+            propose(site, Command.ALARM, request)
+        site.wait(5.0)
+        assert alarms(site) >= NO_MEMBER_BLAMED
+
+
+@pytest.mark.parametrize("leader", [0, 2])
 def test_members_that_differ_only_in_their_compaction_are_compared_without_an_alarm(
     sources, monkeypatch, every_round, leader
 ):
@@ -115,7 +131,7 @@ def test_members_that_differ_only_in_their_compaction_are_compared_without_an_al
         assert set(monitor.uncompared_seconds().values()) == {0.0}
         # A revision that only the pair still has; then one that makes all three equal.
         for revision in (5, 20):
-            compact(site, revision)
+            propose(site, Command.COMPACT, rpc.CompactionRequest(revision=revision))
             site.wait(10.0)
         assert {each.node.store.compact_revision for each in site.machines} == {20}
         assert alarms(site) == set()

@@ -341,6 +341,7 @@ class ConsistencyMonitor(PeriodicTask):
     def _accuse(
         self, member: int, kind: str, readings: Mapping[int, object], where: Mapping[str, object]
     ) -> None:
+        self._rounds_until_tables = 0  # compare them again as soon as the alarm is disarmed
         if (member, rpc.CORRUPT) in self._applier.alarms:
             return
         _log.error(

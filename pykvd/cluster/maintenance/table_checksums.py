@@ -34,7 +34,7 @@ class TableChecksums(NamedTuple):
     compacted: int
     """The revision of the last compaction; -1 before the first."""
     origin: int
-    """The revision at which the running checksum of the records began."""
+    """The revision at which the running checksum of the records began; 0 if it has not."""
     auth: int
     """The checksum of users and roles. It includes the auth revision, so it never returns."""
     leases: int
@@ -87,7 +87,7 @@ def differing_parts(
     own = after if after.applied_index == other.applied_index else before
     if own.applied_index == other.applied_index:
         comparable += ["leases", "quotas"]
-        # With one origin the running checksums find this difference, and can name the member.
-        if own.origin != other.origin:
+        # Running checksums with one origin find this difference too, and can name the member.
+        if not own.origin or own.origin != other.origin:
             comparable.append("revision")
     return [name for name in comparable if getattr(own, name) != getattr(other, name)]
