@@ -13,6 +13,8 @@ FORCE_ONCE = "force-new-cluster"
 FORCE_ADVICE = "make an empty file force-new-cluster in its --data-dir and restart it"
 #: The failure reason for a peer whose address answers, but whose data directory is empty.
 NO_DATA = "it has no data, and waits to join"
+#: How the reason begins for which an initial member does not vote.
+OTHER_DATA = "the initial members began with different data"
 #: The advice for a member whose --join reaches another cluster.
 TWO_CLUSTERS = (
     "clusters are never merged. Correct `--join` (without it, `--initial-cluster`), or choose one "

@@ -3,7 +3,7 @@
 from dataclasses import dataclass
 
 from pykvd.doctor.checks import CHECKS
-from pykvd.doctor.facts import Facts
+from pykvd.doctor.facts import Facts, MemberFacts
 from pykvd.doctor.findings import Finding, Severity
 
 
@@ -50,15 +50,23 @@ def judge(facts: Facts) -> Verdict:
     """The verdict on a cluster."""
     findings = [(check.__name__, finding) for check in CHECKS for finding in check(facts)]
     findings.sort(key=lambda pair: -pair[1].severity)
-    up = [each for each in facts.members if facts.is_up(each)]
-    leader, tolerates = _leader(facts), _tolerates(facts)
-    led = any(each.has_leader for each in facts.answering)
+    ours = _own_members(facts)
+    up = [each for each in ours if facts.is_up(each)]
+    leader = _leader(ours)
+    tolerates = _tolerates(facts, ours)
+    led = any(each.has_leader for each in ours if each.answers)
     summary = headline = "the cluster cannot be reached"
     if up:
         state = leader, led, len(up), len(facts.members), tolerates
         summary, headline = _summary(*state), _headline(*state)
     complete = facts.listed and all(each.answers for each in up)
     return Verdict(summary, headline, leader, tolerates, complete, findings)
+
+
+def _own_members(facts: Facts) -> list[MemberFacts]:
+    """The members, except those at whose address another cluster answers, such as a forced one."""
+    first = next(iter((*facts.asked, *facts.answering)), None)
+    return [each for each in facts.members if not (first and each.is_stranger_to(first))]
 
 
 def _summary(leader: str, led: bool, up: int, members: int, tolerates: int | None) -> str:
@@ -81,20 +89,20 @@ def _failures(count: int) -> str:
     return "1 more failure" if count == 1 else f"{count} more failures"
 
 
-def _leader(facts: Facts) -> str:
+def _leader(members: list[MemberFacts]) -> str:
     """The leader's name according to the member with the highest term."""
-    knowing = [each for each in facts.members if each.leader]
+    knowing = [each for each in members if each.leader]
     if not knowing:
         return ""
     leader = max(knowing, key=lambda each: each.status.raftTerm if each.status else 0).leader
-    return next((each.name for each in facts.members if leader == each.member.ID), f"{leader:x}")
+    return next((each.name for each in members if leader == each.member.ID), f"{leader:x}")
 
 
-def _tolerates(facts: Facts) -> int | None:
+def _tolerates(facts: Facts, ours: list[MemberFacts]) -> int | None:
     if not facts.listed:
         return None  # metrics do not say which peers are learners
     voters = [each for each in facts.members if not each.member.isLearner]
     if any(facts.is_up(each) and not each.answers for each in voters):
         return None  # a hung member stays connected for a while
-    working = [each for each in voters if each.has_leader]
+    working = [each for each in ours if each.has_leader and not each.member.isLearner]
     return max(0, len(working) - (len(voters) // 2 + 1))

@@ -8,7 +8,7 @@ from pykvd.offline.snapshot_file import opened, revision_of
 from pykvd.offline.verify import ReadOnlyFileSystem
 from pykvd.raft import EntryKind
 from pykvd.store.apply.commands import Command, decode_commands
-from pykvd.store.datadir.storage import APPLIED
+from pykvd.store.datadir.storage import APPLIED, BOOTSTRAP_ENTRY
 from pykvd.store.mvcc.tables import APPLIED_KEY, META_TABLE
 from pykvd.store.wal import Wal
 
@@ -19,7 +19,8 @@ _WRITES = {Command.PUT, Command.DELETE_RANGE, Command.TXN, Command.LEASE_REVOKE}
 def last_revision(data_dir: Path, wal_dir: Path | None) -> int | None:
     """The store's revision, plus the writes that only the log has, as after a crash.
 
-    Returns 0 without a member, and None if its store cannot be read; never raises.
+    Returns 0 without a member or for one that has never served, and None if its store cannot
+    be read; never raises.
     """
     revision = None if (data_dir / "member").exists() else 0
     with suppress(Exception), stopped_member(data_dir, wal_dir) as member:
@@ -29,6 +30,8 @@ def last_revision(data_dir: Path, wal_dir: Path | None) -> int | None:
             applied = APPLIED.unpack(dict(store.table(META_TABLE))[APPLIED_KEY])[0]
         log, replay = Wal.open(member.wal, filesystem=ReadOnlyFileSystem())
         log.close()
+        if applied == BOOTSTRAP_ENTRY[0] and not replay.entries:
+            return 0
         for entry in replay.entries:
             if entry.index > applied and entry.kind != EntryKind.CONF_CHANGE:
                 revision += sum(each[0] in _WRITES for each in decode_commands(entry.data))

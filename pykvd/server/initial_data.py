@@ -33,10 +33,12 @@ FILE_NAME = "initial-data"
 def initial_data_of(local: LocalMember, raft: RawNode, applier: Applier) -> InitialData | None:
     """What a member began with; call before its start. Raises OSError.
 
-    The result is None if the member has joined, began alone, or began with a release before 0.12.0.
+    The result is None if the member has joined, began alone and empty, or began with a release
+    before 0.12.0.
     """
     path = local.directory / FILE_NAME
-    if raft.log_state().last == BOOTSTRAP_ENTRY and not local.alone:
+    is_compared = not local.alone or applier.store.revision > 1
+    if is_compared and raft.log_state().last == BOOTSTRAP_ENTRY:
         data = _describe(applier)
         fields = {"format": formats.INITIAL_DATA, **data._asdict()}
         durable.write_file(path, json.dumps(fields).encode())

@@ -4,7 +4,7 @@ from itertools import permutations, product
 
 import pytest
 
-from pykvd.cluster.autopilot.startup_policy import OTHER_DATA
+from pykvd.common.corruption import OTHER_DATA
 from tests.simulation.simulator.site import SERVING_SECONDS, site_of
 from tests.simulation.simulator.site_starts import (
     ALL_STARTS,
@@ -124,6 +124,28 @@ def test_a_member_that_was_restored_with_another_token_holds_empty_members_back(
             machine.options.clear()
         start_in_order(site, (2, 0, 1))
         assert all(map(waits_for_equal_data, site.machines))
+
+
+@pytest.mark.parametrize("token", TOKENS)
+def test_empty_members_form_no_cluster_beside_one_that_was_restored_alone(sources, token):
+    with site_of(layout=LAYOUT) as site:
+        alone, *empty = site.machines
+        prepare(site, sources, (EMPTY,) * 3, TOKENS[token])
+        alone.options["initial_cluster"] = f"m0={alone.url}"
+        fill_disk(alone, sources, "snapshot")
+        start_in_order(site, (0, 1, 2))
+        assert list(site.serving_since(0.0)) == [alone]
+        assert all(map(waits_for_equal_data, empty))
+
+
+def test_empty_members_with_join_say_that_a_restored_member_lists_them(sources):
+    with site_of(layout=LAYOUT._replace(joins=True)) as site:
+        prepare(site, sources, ("snapshot", EMPTY, EMPTY), "restored")
+        for machine in site.machines:
+            machine.options.clear()
+        start_in_order(site, (0, 1, 2))
+        for machine in site.machines[1:]:
+            assert "restore the same backup here" in machine.waiting_for
 
 
 def test_waiting_members_go_on_when_the_odd_one_is_restored_as_they_were(sources):

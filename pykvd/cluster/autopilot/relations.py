@@ -59,9 +59,12 @@ def began_with_other_data(own: MemberState, other: MemberState) -> bool:
         return False
     if other.cluster_id == own.cluster_id:
         return True
-    # The id of a restored cluster depends on its backup and its token. So a member with another id
-    # was meant for this cluster too, if it has a member's address and has never served elsewhere.
-    return not other.has_data and own.member_at(other.urls) is not None
+    if own.member_at(other.urls) is None:
+        return False
+    # The id of a restored cluster depends on its backup and its token, so a member with another id
+    # may have been meant for this cluster. One that has served is left over from an older cluster,
+    # unless this member is empty: then it was restored alone, and this member should join it.
+    return not other.has_data or own.initial_data.is_empty
 
 
 # Copies

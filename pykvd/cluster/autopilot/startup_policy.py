@@ -27,6 +27,7 @@ from pykvd.cluster.autopilot.relations import (
     running_members,
 )
 from pykvd.cluster.autopilot.reports import MemberState, Newcomer, PeerReports
+from pykvd.common.corruption import FORCE_ADVICE, OTHER_DATA
 from pykvd.store.membership import Member, cluster_id, member_id
 
 if TYPE_CHECKING:
@@ -37,7 +38,6 @@ LISTEN = 3.0
 
 HAS_SEEN = "it has seen a cluster with data, and bootstraps no other"
 BESIDE_MAJORITY = "another cluster lists this member, and has a majority"
-OTHER_DATA = "the initial members began with different data"
 
 
 class Empty(NamedTuple):
@@ -243,6 +243,13 @@ def _joining(disk: Empty, running: list[tuple[str, MemberState]]) -> Decision:
         return Wait(
             f"the cluster has no majority until the member that was added as "
             f"{','.join(added.peer_urls)} runs, with that --initial-advertise-peer-urls"
+        )
+    was_restored = newest.initial_data is not None and not newest.initial_data.is_empty
+    if was_restored and not newest.has_data and newest.member_at(own.urls):
+        return Wait(
+            f"{newest.describe()} was restored with this member in --initial-cluster: restore the "
+            f"same backup here with the same flags. Without a backup, go to that member, "
+            f"{FORCE_ADVICE}"
         )
     # The leader checks this too, unless it runs a release before 0.11.0.
     for each in newest.members if disk.removed_from is not None else ():

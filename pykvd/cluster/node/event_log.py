@@ -6,7 +6,7 @@ import time
 from collections import deque
 from typing import TYPE_CHECKING, NamedTuple
 
-from pykvd.common.corruption import FORCE_ADVICE, NO_DATA, TWO_CLUSTERS
+from pykvd.common.corruption import FORCE_ADVICE, NO_DATA, OTHER_DATA, TWO_CLUSTERS
 from pykvd.common.logs import get_logger
 from pykvd.store.membership import Action
 
@@ -132,6 +132,8 @@ class EventLog:
 
     def leaderless(self, network: Network | None) -> str:
         """Describe why there is no leader: how many members answer, and why the others do not."""
+        if self.abstaining.startswith(OTHER_DATA):
+            return f"no leader: {self.abstaining}"
         count = len(self._membership.members)
         missing = self._absent(network) if network else []
         answering = count - len(missing)

@@ -2,7 +2,7 @@
 
 from collections.abc import Iterator
 
-from pykvd.common.corruption import TWO_CLUSTERS
+from pykvd.common.corruption import OTHER_DATA, TWO_CLUSTERS
 from pykvd.common.sockets.resolving import blames_dns
 from pykvd.doctor.facts import Facts, MemberFacts
 from pykvd.doctor.findings import CHECK_DNS, Finding, Severity, lately, names, span
@@ -42,6 +42,13 @@ def leader(facts: Facts) -> Iterator[Finding]:
         yield Finding(Severity.CRITICAL, "no member answers", advice)
         return
     lost = [each for each in asked if not each.has_leader]
+    if waiting := [each for each in lost if OTHER_DATA in str(each.health.get("detail"))]:
+        severity = Severity.CRITICAL if len(lost) == len(asked) else Severity.WARNING
+        for each in waiting:
+            detail = str(each.health["detail"])
+            text = f"{each.name} does not vote: {detail[detail.index(OTHER_DATA) :]}"
+            yield Finding(severity, text, "follow the way out in the log of a member with data")
+        return
     if len(lost) == len(asked):
         detail = "" if facts.listed else asked[0].health.get("detail")
         advice = (

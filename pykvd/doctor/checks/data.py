@@ -219,7 +219,7 @@ def integrity(facts: Facts) -> Iterator[Finding]:
 
 def _uncompared(facts: Facts, member: MemberFacts) -> Iterator[Finding]:
     seconds = max(facts.seen(member, "pykvd_consistency_uncompared_seconds", "To"), default=0)
-    if seconds >= UNCOMPARED_NOTE_S:
+    if seconds >= UNCOMPARED_NOTE_S and member.has_leader:
         severity = Severity.WARNING if seconds >= UNCOMPARED_WARNING_S else Severity.NOTE
         text = f"{member.name} has not been compared with the leader for {span(seconds)}"
         advice = (

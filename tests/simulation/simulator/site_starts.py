@@ -38,9 +38,10 @@ def fill_disk(machine, sources, start):
     if start == OLD_DIRECTORY:
         shutil.copytree(sources.home / machine.name, machine.disk.directory)
     elif start != EMPTY:
+        listed = ",".join(f"m{each.number}={each.url}" for each in machine.site.machines)
         target = backup.Target(
             name=f"m{machine.number}",
-            initial_cluster=",".join(f"m{e.number}={e.url}" for e in machine.site.machines),
+            initial_cluster=machine.options.get("initial_cluster", listed),
             initial_cluster_token=machine.options["initial_cluster_token"],
             initial_advertise_peer_urls=machine.url,
             data_dir=machine.disk.directory,

@@ -235,6 +235,25 @@ def test_the_advice_for_corrupt_replaces_only_a_member_that_the_alarm_names(blam
     assert advice in said(member(1, alarm), member(2), member(3))[0]
 
 
+def test_a_member_that_began_with_other_data_is_not_sent_to_check_its_network():
+    detail = "the initial members began with different data: this member with no data"
+    waiting = member(3, leader=0, health={"detail": detail})
+    leader = member(1, 'pykvd_consistency_uncompared_seconds{To="3"} 60')
+    for others in ((leader, member(2)), (member(1, leader=0), member(2, leader=0))):
+        (line,) = said(*others, waiting)
+        assert f"n3 does not vote: {detail}" in line
+        assert "force-new-cluster" not in line
+
+
+def test_a_member_that_leads_another_cluster_counts_neither_as_leader_nor_as_up():
+    def of(number, identity, **status):
+        info = f'pykvd_cluster_info{{cluster_id="c",identity="{identity}"}} 1'
+        return member(number, info, **status)
+
+    found = verdict(of(1, "aa"), of(2, "aa"), of(3, "bb", leader=3, raftTerm=1000))
+    assert found["summary"] == "n1 leads; 2 of 3 members are up; the cluster survives no failure"
+
+
 def test_a_follower_that_does_not_find_the_backups():
     found = said(member(1, f"{AGE}1"), member(2, f"{ARCHIVES}pykvd_backup_failing 1"), member(3))
     assert [line.partition(" ->")[0] for line in found] == [

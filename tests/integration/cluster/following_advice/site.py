@@ -108,7 +108,7 @@ class Site(Cluster):
     def restore(self, host, *, alone=False, more=""):
         flags = f"--name={host.name} --initial-advertise-peer-urls={host.peer_url} "
         flags = "" if alone else f"{flags} {STATIC}={self.initial_cluster()}"
-        self.ctl(f"snapshot restore {self.backup} --data-dir={host.data} {flags} {more}")
+        return self.ctl(f"snapshot restore {self.backup} --data-dir={host.data} {flags} {more}")
 
     def add(self, host, url=None):
         self.ctl(f"member add {host.name} --peer-urls={url or host.peer_url}")

@@ -575,7 +575,8 @@ def one_with_other_flags(site, hear):
         start_with(host, {}).says(OTHER_DATA)
     assert "restore the same backup here with the same flags and --replace" in hear(odd)
     odd.stop()
-    restore_with_new_token(site, odd, more="--replace")
+    # A store that has never served has given out no revision, so another bump is not advised.
+    assert "restore again" not in site.restore(odd, more=f"{TOKEN}=restored --replace")
 
 
 @mistake("restoring", STATIC, OTHER_DATA, "this member with no data.*already serve clients")
