@@ -25,6 +25,7 @@ POLL_S = 0.1
 SAME_SIGNAL_S = 1.0
 
 _TRANSIENT = (errors.Unavailable, errors.TooManyRequests, errors.FutureRevision)
+_NOT_COMPARED = "stopped without a comparison: one side does not answer"
 _ONLY_ACCOUNTS_DIFFER = (
     "the destination differs from the source, but only in its users and roles\n"
     "way out: repeat the source's changes at the destination with `pykvctl user`, `role` and "
@@ -47,8 +48,12 @@ async def await_destination(client: AsyncClient, tell: Tell) -> bool:
     if await responds(client):
         return True
     tell("waiting for the destination")
-    while not await responds(client):  # noqa: ASYNC110  # another process
-        await asyncio.sleep(POLL_S)
+    try:
+        while not await responds(client):  # noqa: ASYNC110  # another process
+            await asyncio.sleep(POLL_S)
+    except (asyncio.CancelledError, KeyboardInterrupt):
+        tell(_NOT_COMPARED)
+        raise
     return False
 
 
@@ -107,6 +112,7 @@ class Migration:
     async def _move(self, stop: asyncio.Event) -> None:
         while (destination := await self._checked_destination()) is None:
             if stop.is_set():
+                self.tell(_NOT_COMPARED)
                 return
             await asyncio.sleep(POLL_S)
         if isinstance(destination, FilledDestination):
@@ -180,7 +186,7 @@ class Migration:
             else:
                 return
             if stop.is_set():
-                self.tell("stopped without a comparison: one side does not answer")
+                self.tell(_NOT_COMPARED)
                 return
             # The destination's revision shows which of the last changes were made.
             await asyncio.sleep(PAUSE_S)

@@ -135,7 +135,11 @@ class MaintenanceTasks:
 
         def report() -> None:
             advise(self._config, error, members)
-            _log.error("the data of this member are corrupt; it serves no keys", error=str(error))
+            _log.error(
+                "the data of this member are corrupt; it serves no keys",
+                error=str(error),
+                afterwards="if `pykvctl alarm list` shows CORRUPT, run `pykvctl alarm disarm`",
+            )
 
         if self._reporting is None:
             node = self._node

@@ -224,6 +224,14 @@ def test_a_rerun_of_the_move_back_keeps_a_lock_that_has_expired_at_the_source() 
         move.assert_identical()
 
 
+def test_an_interrupt_before_the_destination_runs_says_that_nothing_was_compared() -> None:
+    with moving(PYKVD, PYKVD) as move:
+        move.spawn()
+        move.wait_for("waiting for the destination")
+        assert move.interrupt() == 130
+        assert "stopped without a comparison" in move.printed
+
+
 def test_a_rerun_with_the_data_directory_says_how_to_resume() -> None:
     with moving(PYKVD, PYKVD) as move:
         hold_and_move(move)
