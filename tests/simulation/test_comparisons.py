@@ -115,8 +115,10 @@ def test_an_idle_mixed_cluster_gets_the_alarm_again_right_after_it_is_disarmed(
         for member, kind in alarms(site):
             request = rpc.AlarmRequest(action="DEACTIVATE", memberID=member, alarm=kind)
             propose(site, Command.ALARM, request)
+        site.wait(0.5, lambda: not alarms(site))
+        assert not alarms(site)
         site.wait(5.0)
-        assert alarms(site) >= NO_MEMBER_BLAMED
+        assert alarms(site)  # the slices may be the first to find it now, and name the member
 
 
 @pytest.mark.parametrize("leader", [0, 2])

@@ -45,8 +45,8 @@ def leader(facts: Facts) -> Iterator[Finding]:
     if waiting := [each for each in lost if OTHER_DATA in str(each.health.get("detail"))]:
         severity = Severity.CRITICAL if len(lost) == len(asked) else Severity.WARNING
         for each in waiting:
-            detail = str(each.health["detail"])
-            text = f"{each.name} does not vote: {detail[detail.index(OTHER_DATA) :]}"
+            reason = str(each.health["detail"])
+            text = f"{each.name} does not vote: {reason[reason.index(OTHER_DATA) :]}"
             yield Finding(severity, text, "follow the way out in the log of a member with data")
         return
     if len(lost) == len(asked):
