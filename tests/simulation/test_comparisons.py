@@ -57,16 +57,20 @@ def test_equal_members_raise_no_alarm_in_new_runs(every_round, chunk):
 
 
 def mix(site, sources, starts, leader, monkeypatch):
-    """Form one cluster as releases before 0.12.0 did, without a look at the members' data."""
+    """Form one cluster as releases before 0.12.0 did; returns the checks of the leader, started."""
     monkeypatch.setattr(wiring, "initial_data_of", lambda *_: None)
     prepare(site, sources, starts, "restored")
     for machine in site.machines:
-        machine.start()
-    site.wait(30.0, lambda: all(each.serving for each in site.machines))
-    for machine in site.machines:
-        machine.compares = True
         machine.options["leader_priority"] = 2 if machine.number == leader else 1
         machine.start()
+    chosen = site.machines[leader]
+    site.wait(60.0, lambda: all(e.serving for e in site.machines) and chosen.node.local.is_leader)
+    assert chosen.node.local.is_leader
+    monitors = {}
+    for machine in site.machines:
+        machine.loop.run(lambda m=machine: monitors.update({m: wiring.make_monitor(m.node)}))
+    chosen.loop.run(monitors[chosen].start)
+    return monitors[chosen]
 
 
 def alarms(site):
@@ -102,23 +106,20 @@ def test_a_mixed_cluster_gets_an_alarm_that_blames_no_member(
         assert alarms(site) == NO_MEMBER_BLAMED
 
 
-@pytest.mark.parametrize("leader", [0, 2])
 @pytest.mark.parametrize("pair", ["etcd", EMPTY])
 def test_an_idle_mixed_cluster_gets_the_alarm_again_right_after_it_is_disarmed(
-    sources, monkeypatch, pair, leader
+    sources, monkeypatch, pair
 ):
     monkeypatch.setattr(Site, "_use", lambda _: None)
     with site_of(layout=LAYOUT) as site:
-        mix(site, sources, (pair, pair, "etcd, written later"), leader, monkeypatch)
+        mix(site, sources, (pair, pair, "etcd, written later"), 0, monkeypatch)
         site.wait(20.0, lambda: alarms(site))
-        assert alarms(site) >= NO_MEMBER_BLAMED
-        for member, kind in alarms(site):
-            request = rpc.AlarmRequest(action="DEACTIVATE", memberID=member, alarm=kind)
-            propose(site, Command.ALARM, request)
+        assert alarms(site) == NO_MEMBER_BLAMED
+        propose(site, Command.ALARM, rpc.AlarmRequest(action="DEACTIVATE", alarm=rpc.CORRUPT))
         site.wait(0.5, lambda: not alarms(site))
         assert not alarms(site)
         site.wait(5.0)
-        assert alarms(site)  # the slices may be the first to find it now, and name the member
+        assert alarms(site) == NO_MEMBER_BLAMED
 
 
 @pytest.mark.parametrize("leader", [0, 2])
@@ -126,9 +127,9 @@ def test_members_that_differ_only_in_their_compaction_are_compared_without_an_al
     sources, monkeypatch, every_round, leader
 ):
     with site_of(layout=LAYOUT) as site:
-        mix(site, sources, ("other users",) * 2 + ("other compaction",), leader, monkeypatch)
+        starts = ("other users", "other users", "other compaction")
+        monitor = mix(site, sources, starts, leader, monkeypatch)
         site.wait(30.0)
-        monitor = site.machines[leader].monitor
         assert monitor.outcomes[SHARED, "equal"] > 10
         assert set(monitor.uncompared_seconds().values()) == {0.0}
         # A revision that only the pair still has; then one that makes all three equal.

@@ -23,7 +23,7 @@ from pykvd.raft import InvariantError, Role
 from pykvd.server.addresses import Addresses
 from pykvd.server.bootstrap import BootstrapError, ForgottenError, bootstrap_member
 from pykvd.server.running import node_config
-from pykvd.server.wiring import make_autopilot, make_monitor, make_split_brain_guard
+from pykvd.server.wiring import make_autopilot, make_split_brain_guard
 from pykvd.store.datadir.directory import LEFT, WAS_REMOVED
 from pykvd.store.membership import Action, Member
 from tests.simulation.simulator.disk import Disk, SimulatedWalWriter
@@ -35,7 +35,6 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Mapping
 
     from pykvd.cluster.maintenance.autopilot import Autopilot
-    from pykvd.cluster.maintenance.consistency import ConsistencyMonitor
     from pykvd.raft import SoftState
     from tests.simulation.simulator.site import Site
 
@@ -103,9 +102,6 @@ class Machine:
         #: The member, from its start until it ends.
         self.node: Node | None = None
         self.serving = False
-        #: Whether it compares the members' data when it leads, and the task that does.
-        self.compares = False
-        self.monitor: ConsistencyMonitor | None = None
         self._autopilot: Autopilot | None = None
         self._unary: Mapping[str, Any] = {}
         self._streams: Mapping[str, Any] = {}
@@ -259,14 +255,11 @@ class Machine:
         self._autopilot = make_autopilot(node, config, None)
         addresses = Addresses(node.local, node.peers, node.reconfigurer, config)
         guard = make_split_brain_guard(node, config, None, is_fresh=storage.fresh)
-        self.monitor = make_monitor(node) if self.compares else None
         await guard.confirm()
         guard.start()
         self.node = node
         await node.start()
         self._autopilot.start()
-        if self.monitor:
-            self.monitor.start()
         addresses.record_own()
         self.serving = self.node is node
         self.site.note("m%d serves cluster %.6s", self.number, node.local.identity)
