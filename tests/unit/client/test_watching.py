@@ -52,11 +52,13 @@ class ServerStream:
     def __init__(self, server: Server) -> None:
         self.server = server
         self.at = 0
+        self.watch_id = 0
         self.created = False
 
     def send(self, message: bytes, *, last: bool = False) -> None:
-        start = rpc.WatchRequest.FromString(message).create_request.start_revision
-        self.at = start or self.server.revision + 1
+        create = rpc.WatchRequest.FromString(message).create_request
+        self.at = create.start_revision or self.server.revision + 1
+        self.watch_id = create.watch_id
 
     def receive(self, deadline: float | None = None) -> bytes | None:
         raise NotImplementedError  # the test's driver asks `next`
@@ -68,14 +70,18 @@ class ServerStream:
         pass
 
     def next(self) -> bytes:
+        response = self._next_response()
+        response.watch_id = self.watch_id
+        return response.SerializeToString()
+
+    def _next_response(self) -> rpc.WatchResponse:
         server = self.server
         header = rpc.ResponseHeader(revision=server.revision)
         if not self.created:
             self.created = True
-            return rpc.WatchResponse(header=header, created=True).SerializeToString()
+            return rpc.WatchResponse(header=header, created=True)
         if self.at < server.compacted:
-            gone = rpc.WatchResponse(canceled=True, compact_revision=server.compacted)
-            return gone.SerializeToString()
+            return rpc.WatchResponse(canceled=True, compact_revision=server.compacted)
         if self.at > server.revision:
             server.revision += 1
             header.revision = server.revision
@@ -85,7 +91,7 @@ class ServerStream:
             for revision in range(self.at, last + 1)
         ]
         self.at = last + 1
-        return rpc.WatchResponse(header=header, events=events).SerializeToString()
+        return rpc.WatchResponse(header=header, events=events)
 
 
 def make_watcher(
