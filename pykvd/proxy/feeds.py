@@ -15,6 +15,7 @@ import asyncio
 from typing import TYPE_CHECKING, Final, Protocol
 
 from pykvd.api.v3.guard import REQUIRE_LEADER
+from pykvd.client.core.login import OFFERS
 from pykvd.client.core.markers import (
     PROGRESS_REQUEST,
     MarkerRefusedError,
@@ -29,7 +30,7 @@ from pykvd.common.etcd.methods import RANGE, STATUS, WATCH
 from pykvd.common.tasks import Tasks, shield
 from pykvd.net.transport.grpc import frame_message
 from pykvd.pb import rpc_pb2 as rpc
-from pykvd.proxy.upstream import credentials_of
+from pykvd.proxy.upstream import credentials_of, unreachable
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -41,6 +42,12 @@ if TYPE_CHECKING:
 #: Seconds before a lost watch is resumed, and before each further attempt.
 RESUME_AFTER: Final = 0.02
 RETRY_AFTER: Final = 0.5
+#: Seconds for a member to confirm a watch; less than clients wait for the proxy. Each timeout
+#: doubles them for that feed, so that a member that is merely slow gets enough time.
+CONFIRM_TIMEOUT: Final = 2.0
+LONGEST_CONFIRM_TIMEOUT: Final = 16.0
+#: Seconds to connect, and to get one of the streams that a server allows on a connection.
+OPEN_TIMEOUT: Final = 10.0
 #: Seconds that a stop waits for the members' progress.
 LAST_PROGRESS_S: Final = 2.0
 #: Seconds for a member to tell its version.
@@ -56,6 +63,8 @@ class Subscriber(Protocol):
     #: The create request without id and start revision.
     selector: bytes
     metadata: Metadata
+    #: Whether a member had confirmed another watch of its stream, so with the same token.
+    was_token_accepted: bool
     #: The start revision as requested; 0 means from now on.
     start: int
     #: Lower bound of the revisions still to send; while it has a feed, that may be further.
@@ -173,6 +182,10 @@ class Feed:
         self._key: object = None
         self._overlap = 1
         self._stream: AsyncStream | None = None
+        self._endpoint = ""
+        self._confirm_timeout = CONFIRM_TIMEOUT
+        #: The endpoint of each attempt at which the subscriber's token was refused.
+        self._refused_at: list[str] = []
         #: The watch's id on that stream, once the member has confirmed the watch.
         self._watch_id: int | None = None
         self._fragments: list[rpc.WatchResponse] = []
@@ -259,13 +272,37 @@ class Feed:
             subscriber = next(iter(self._subscribers))
             try:
                 await self._follow(subscriber)
+            except TimeoutError:
+                self._feeds.upstream.avoid(self._endpoint)
+                self._double_timeout()
             except RpcError as error:
-                if _is_final(error, subscriber):
+                if self._may_offer_token_again(subscriber, error.message):
+                    self._refused_at.append(self._endpoint)
+                    continue
+                if error.code == Code.DEADLINE_EXCEEDED:
+                    self._double_timeout()
+                elif _is_final(error, subscriber):
                     self._fail(error)
             finally:
                 was_confirmed = self._watch_id is not None
                 self._disconnect()
             await asyncio.sleep(RESUME_AFTER if was_confirmed else RETRY_AFTER)
+
+    def _double_timeout(self) -> None:
+        self._confirm_timeout = min(2 * self._confirm_timeout, LONGEST_CONFIRM_TIMEOUT)
+
+    def _may_offer_token_again(self, subscriber: Subscriber, reason: str) -> bool:
+        """Whether the reason is a refusal of a new watch's token, which another member may accept.
+
+        In a rolling change of `--auth-token`, a token is valid on only some members. The client
+        cannot mend that by itself: on a new stream its watches would go to different members again.
+        """
+        return (
+            reason.endswith(Failure.INVALID_TOKEN.text)
+            and subscriber.was_token_accepted
+            and not subscriber.revision
+            and len(self._refused_at) < OFFERS
+        )
 
     def _fail(self, error: RpcError) -> None:
         while self._subscribers:
@@ -277,16 +314,37 @@ class Feed:
         Clients that require a leader are told of such an outage. They may turn to another proxy,
         give up, or check afterwards whether the cluster was restored.
         """
-        try:
-            return await self._feeds.upstream.stream(WATCH.path, subscriber.metadata)
-        except RpcError as error:
-            if _wants_leader(subscriber):
-                await asyncio.sleep(RETRY_AFTER)  # etcd's older clients reconnect without a pause
-                self._fail(error)
-            raise
+        upstream = self._feeds.upstream
+        reason = ""
+        for _ in range(len(upstream)):
+            self._endpoint = self._pick(subscriber.metadata)
+            try:
+                async with asyncio.timeout(OPEN_TIMEOUT):
+                    return await upstream.stream_at(self._endpoint, WATCH.path, subscriber.metadata)
+            except TimeoutError:
+                reason = "no stream could be opened in time"
+            except RpcError as error:
+                reason = error.message
+            upstream.avoid(self._endpoint)
+        if _wants_leader(subscriber):
+            await asyncio.sleep(RETRY_AFTER)  # etcd's older clients reconnect without a pause
+            self._fail(unreachable(reason))
+        raise unreachable(reason)
+
+    def _pick(self, metadata: Metadata) -> str:
+        """The next endpoint; a refused token goes to each in turn, whatever other calls pick."""
+        upstream = self._feeds.upstream
+        others = len(upstream) - 1
+        for _ in range(others):
+            if (endpoint := upstream.pick(metadata)) not in self._refused_at[-others:]:
+                return endpoint
+        return upstream.pick(metadata)
 
     async def _follow(self, subscriber: Subscriber) -> None:
-        """Watch with the credentials of one subscriber until the stream ends. Raises RpcError."""
+        """Watch with the credentials of one subscriber until the stream ends.
+
+        Raises RpcError, and TimeoutError if the member does not confirm the watch in time.
+        """
         stream = self._stream = await self._open(subscriber)
         # Only now that a member can be reached: during an outage one feed retries for all.
         for other in [each for each in self._subscribers if each is not subscriber]:
@@ -300,11 +358,16 @@ class Feed:
         create.watch_id = FIRST_WATCH_ID
         known = self._feeds.revision
         stream.send(rpc.WatchRequest(create_request=create).SerializeToString())
-        while self._subscribers and (message := await stream.receive()) is not None:
+        # nginx sets no timeout before a stream's first response, and answers pings by itself.
+        deadline: float | None = clocks.monotonic() + self._confirm_timeout
+        while self._subscribers and (message := await stream.receive(deadline)) is not None:
             response = self._without_markers(rpc.WatchResponse.FromString(message))
             if response is None:
                 continue
             if response.created:
+                deadline = None
+                if self._may_offer_token_again(subscriber, response.cancel_reason):
+                    raise Failure.INVALID_TOKEN.error()
                 if not response.canceled:
                     await self._check_revision(subscriber, response.header, create.key, known)
                     self._watch_id = response.watch_id
@@ -348,7 +411,8 @@ class Feed:
         if header.revision >= (seen if self.next else known):
             return
         request = rpc.RangeRequest(key=key, count_only=True).SerializeToString()
-        answer = await self._feeds.upstream.unary(RANGE.path, request, None, subscriber.metadata)
+        until = clocks.monotonic() + self._confirm_timeout
+        answer = await self._feeds.upstream.unary(RANGE.path, request, until, subscriber.metadata)
         now = rpc.RangeResponse.FromString(answer).header.revision
         if now < known:
             self._feeds.revision = now
@@ -360,6 +424,8 @@ class Feed:
     def _confirm(self, subscriber: Subscriber, response: rpc.WatchResponse) -> None:
         if subscriber.feed is not self:
             return
+        self._confirm_timeout = CONFIRM_TIMEOUT
+        self._refused_at.clear()
         header = self._created = response.header
         # etcd's proxy confirms with the requested revision, which the store may not have reached.
         if header.revision != self._start:

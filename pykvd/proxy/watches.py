@@ -60,6 +60,7 @@ class _Watch:
         request.ClearField("start_revision")
         self.selector = request.SerializeToString(deterministic=True)
         self.metadata = owner.metadata
+        self.was_token_accepted = not owner.is_empty
         self.revision = 0
         self.feed: Feed | None = None
         self._owner = owner

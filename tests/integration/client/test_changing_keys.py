@@ -91,6 +91,21 @@ def test_streams_open_with_few_logins(make, endpoints, name, logins):
     assert 1 <= logins() <= FEW_LOGINS
 
 
+@pytest.mark.in_ci("new_key-sync-grpc_proxy")
+@pytest.mark.parametrize("endpoints", ["direct", Intermediary.GRPC_PROXY], indirect=True)
+def test_watches_open_beside_others_with_few_logins(make, endpoints, name, logins):
+    """The grpc-proxy chooses a member for each watch, but the stream has one token for all."""
+    client = make(endpoints, **LOGIN, timeout=30)
+    with ExitStack() as stack:
+        watches = {
+            key: stack.enter_context(client.watch(key))
+            for key in (f"{name}{number}" for number in range(10))
+        }
+        for key, watch in watches.items():
+            assert client.put(key, "").revision == watch.get(timeout=30).revision
+    assert 1 <= logins() <= FEW_LOGINS
+
+
 @renewing
 @pytest.mark.in_ci("new_key-sync-direct")
 def test_a_kept_lease_is_renewed_with_few_logins(make, endpoints, logins):
