@@ -2,28 +2,35 @@
 
 from __future__ import annotations
 
+import asyncio
 import math
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final, cast
 
 from pykvd.api.v3.access import GATEWAY
+from pykvd.api.v3.decode import decode
 from pykvd.client.core import health, retry
+from pykvd.client.core.attempts import ATTEMPT_MIN
 from pykvd.client.core.pool import Pool
 from pykvd.client.inputs.settings import locate
 from pykvd.client.services.renewal_attempts import RECONNECT_PAUSE
 from pykvd.client.transport import CallError, Metadata
 from pykvd.client.wire.asynchronous import AsyncioTransport
 from pykvd.client.wire.endpoint import clean
+from pykvd.client.wire.limits import SILENT
 from pykvd.common import clocks
-from pykvd.common.etcd.methods import REPEATABLE
+from pykvd.common.cycles import drop_cancellation
+from pykvd.common.etcd import methods
 from pykvd.common.logs import get_logger
-from pykvd.common.status import Code, RpcError
+from pykvd.common.platforms import TIMER_SLACK_S
+from pykvd.common.status import CANNOT_CONNECT, DEADLINE, Code, RpcError
 from pykvd.common.tasks import Tasks
 from pykvd.net.transport.client_connection import DEFAULT_LIMITS
+from pykvd.pb import rpc_pb2 as rpc
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Mapping
+    from collections.abc import Collection, Iterable, Mapping
 
     from pykvd.client.core.steps import Send
     from pykvd.client.transport import AsyncStream
@@ -38,6 +45,16 @@ _OWN: Final = frozenset({"te", "content-type", "user-agent", "host", GATEWAY})
 
 #: The texts of the API's errors begin with this; those of connections do not.
 _FROM_MEMBER: Final = "etcdserver: "
+#: How the error begins if the endpoint is no client port, but a peer port for example.
+_NO_API: Final = "unknown service etcdserverpb."
+#: The methods that change nothing, whatever the request is.
+_READS: Final = methods.REPEATABLE | {
+    methods.TIMELINE_DELETED,
+    methods.TIMELINE_HISTORY,
+    methods.TIMELINE_REVISION_AT,
+    methods.TIMELINE_TIMES,
+    methods.TREE_NAMES,
+}
 
 #: Answers a unary call, given its request, deadline and metadata. Raises RpcError.
 Answer = Callable[[bytes, float | None, Metadata], Awaitable[bytes]]
@@ -61,6 +78,8 @@ class Upstream:
         self._pool = Pool(self._transports)
         self._probes = Tasks()
         self._reconnected_at = -math.inf
+        self._reported: set[str] = set()
+        """The endpoints whose failure is in the log, and whose return is not."""
 
     def __repr__(self) -> str:
         return f"<Upstream {','.join(map(clean, self._transports))}>"
@@ -91,27 +110,75 @@ class Upstream:
     ) -> bytes:
         """Call one member, or the next if it cannot be reached, and return the reply.
 
-        Raises RpcError.
+        A read also goes to the next member after half of its remaining time, and the first reply
+        counts. A write is never sent twice. Raises RpcError.
         """
         until = deadline if deadline is not None else clocks.monotonic() + LONGEST_CALL
-        failure, refusal = "", None
+        if len(self._pool) > 1 and _only_reads(path, request):
+            return await self._read(path, request, until, metadata)
+        failures: list[CallError] = []
         for _ in range(len(self._pool)):
-            endpoint = self.pick(metadata)
-            self._pool.asked(endpoint, clocks.monotonic())
-            try:
-                reply = await self._transports[endpoint].unary(path, request, until, metadata)
-            except CallError as error:
-                if retry.blames_member(error):
-                    self._pool.failed(endpoint, clocks.monotonic())
-                again = not error.sent or path in REPEATABLE
-                if error.code != Code.UNAVAILABLE or not again:
-                    raise
-                failure = error.message
-                refusal = error if failure.startswith(_FROM_MEMBER) else refusal
-            else:
-                self._pool.answered(endpoint, recovered=False)
-                return reply
-        raise refusal or unreachable(failure)
+            outcome = await self._attempt(self.pick(metadata), path, request, until, metadata)
+            if isinstance(outcome, bytes):
+                return outcome
+            failures.append(outcome)
+            may_repeat = not outcome.sent or path in _READS
+            if outcome.code != Code.UNAVAILABLE or not may_repeat:
+                raise _copy(outcome)
+        raise _summary(failures)
+
+    async def _read(self, path: str, request: bytes, until: float, metadata: Metadata) -> bytes:
+        """Ask one member after the other, until one answers. Raises RpcError.
+
+        Each gets the share of the time that a client gives to one of several endpoints. A silent
+        member may only be slow, so its attempt goes on beside the next one.
+        """
+        pending: set[asyncio.Task[bytes | CallError]] = set()
+        tried: list[str] = []
+        failures: list[CallError] = []
+        has_time = True
+        try:
+            while True:
+                if has_time and len(tried) < len(self._pool):
+                    tried.append(self._pick(metadata, tried))
+                    attempt = self._attempt(tried[-1], path, request, until, metadata)
+                    pending.add(asyncio.create_task(attempt))
+                if not pending:
+                    raise _summary(failures)
+                share = max((until - clocks.monotonic()) / 2, ATTEMPT_MIN)
+                done, pending = await asyncio.wait(
+                    pending, timeout=share, return_when=asyncio.FIRST_COMPLETED
+                )
+                for task in done:
+                    outcome = task.result()
+                    if isinstance(outcome, bytes):
+                        return outcome
+                    if not retry.blames_member(outcome):
+                        raise _copy(outcome)
+                    failures.append(outcome)
+                has_time = clocks.monotonic() < until - TIMER_SLACK_S
+        finally:
+            for task in pending:
+                task.cancel()
+                task.add_done_callback(drop_cancellation)
+
+    async def _attempt(
+        self, endpoint: str, path: str, request: bytes, until: float, metadata: Metadata
+    ) -> bytes | CallError:
+        """Call one member, and record what the outcome says about its health."""
+        self._pool.asked(endpoint, clocks.monotonic())
+        try:
+            reply = await self._transports[endpoint].unary(path, request, until, metadata)
+        except CallError as error:
+            if retry.blames_member(error):
+                self._pool.failed(endpoint, clocks.monotonic())
+            if _finds_no_member(error):
+                self._report_failure(endpoint, error)
+            return _copy(error)
+        self._pool.answered(endpoint, recovered=False)
+        if len(self._pool) == 1:  # it is never probed
+            self._report_return(endpoint)
+        return reply
 
     async def stream(self, path: str, metadata: Metadata = ()) -> AsyncStream:
         """Open a stream to a member that can be reached. Raises RpcError."""
@@ -128,7 +195,12 @@ class Upstream:
     async def stream_at(self, endpoint: str, path: str, metadata: Metadata) -> AsyncStream:
         """Open a stream to one member. Raises CallError."""
         until = clocks.monotonic() + LONGEST_CALL
-        return await self._transports[endpoint].stream(path, until, metadata)
+        try:
+            return await self._transports[endpoint].stream(path, until, metadata)
+        except CallError as error:
+            if _finds_no_member(error):
+                self._report_failure(endpoint, error)
+            raise
 
     def avoid(self, endpoint: str) -> None:
         """Send calls to other members for a while.
@@ -143,25 +215,81 @@ class Upstream:
 
     def pick(self, metadata: Metadata) -> str:
         """The next member; one that has failed gets calls again when a probe has succeeded."""
+        return self._pick(metadata, ())
+
+    def _pick(self, metadata: Metadata, tried: Collection[str]) -> str:
         now = clocks.monotonic()
         for endpoint in self._pool.to_probe(now) if len(self._pool) > 1 else ():
             self._probes.start(self._probe(endpoint, credentials_of(metadata)))
-        return self._pool.pick(now)
+        return self._pool.pick(now, tried or None)
 
     async def _probe(self, endpoint: str, token: Metadata) -> None:
         plan = health.probe(self._pool, endpoint, clocks.monotonic, token)
         _, path, request, until, metadata = cast("Send", next(plan))
         with suppress(StopIteration):
             try:
-                plan.send(await self._transports[endpoint].unary(path, request, until, metadata))
+                reply = await self._transports[endpoint].unary(path, request, until, metadata)
             except CallError as error:
+                if retry.blames_member(error) or _finds_no_member(error):
+                    self._report_failure(endpoint, error)
+                else:  # a refusal of the token, for example
+                    self._report_return(endpoint)
                 plan.throw(error)
+            else:
+                self._report_return(endpoint)
+                plan.send(reply)
+
+    def _report_failure(self, endpoint: str, error: CallError) -> None:
+        if endpoint not in self._reported:
+            self._reported.add(endpoint)
+            reason = SILENT if error.message == DEADLINE else error.message
+            _log.warn("a member has failed", endpoint=clean(endpoint), error=reason)
+
+    def _report_return(self, endpoint: str) -> None:
+        if endpoint in self._reported:
+            self._reported.remove(endpoint)
+            _log.info("a member answers again", endpoint=clean(endpoint))
 
     async def close(self) -> None:
         """End all calls and connections."""
         self._probes.cancel()
         for transport in self._transports.values():
             await transport.close()
+
+
+def _only_reads(path: str, request: bytes) -> bool:
+    """Whether a call changes nothing, so that several members may get it."""
+    if path == methods.TXN.path:
+        return _has_only_ranges(decode(rpc.TxnRequest, request))
+    return path in _READS
+
+
+def _has_only_ranges(txn: rpc.TxnRequest) -> bool:
+    return all(operation.HasField("request_range") for operation in (*txn.success, *txn.failure))
+
+
+def _finds_no_member(error: CallError) -> bool:
+    """Whether a failure is worth a line in the log without a probe.
+
+    A timeout is not: a client with short deadlines would fill the log.
+    """
+    if error.code == Code.UNIMPLEMENTED:
+        return error.message.startswith(_NO_API)
+    return error.code == Code.UNAVAILABLE and error.message.startswith(CANNOT_CONNECT)
+
+
+def _copy(error: CallError) -> CallError:
+    """The error without a traceback, which would form a cycle with the frame that keeps it."""
+    return CallError(error.code, error.message, sent=error.sent)
+
+
+def _summary(failures: list[CallError]) -> RpcError:
+    """The error of a call that no member has served; a member's own refusal says the most."""
+    last = failures[-1]
+    if last.code != Code.UNAVAILABLE:
+        return _copy(last)
+    refusals = [each for each in failures if each.message.startswith(_FROM_MEMBER)]
+    return _copy(refusals[-1]) if refusals else unreachable(last.message)
 
 
 def unreachable(reason: str) -> RpcError:

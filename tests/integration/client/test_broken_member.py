@@ -112,7 +112,7 @@ def test_calls_and_watches_leave_a_frozen_member_until_it_is_back(make, members,
 async def test_the_grpc_proxy_leaves_a_frozen_member_until_it_is_back(members):
     async def answering():
         with suppress(RpcError):
-            reply = await upstream.unary(STATUS.path, b"", time.monotonic() + 2)
+            reply = await upstream.unary(STATUS.path, b"", time.monotonic() + 4)
             return STATUS.response.FromString(reply).header.member_id
 
     async def is_back():
@@ -122,7 +122,7 @@ async def test_the_grpc_proxy_leaves_a_frozen_member_until_it_is_back(members):
     try:
         assert all([await answering() for _ in members])
         members[0].pause()
-        assert [await answering() for _ in range(12)].count(None) == 1
+        assert all([await answering() for _ in range(12)])
         members[0].resume()
         await eventually(is_back, "a call to go there")
     finally:
