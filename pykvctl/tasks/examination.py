@@ -44,6 +44,11 @@ WATCH_S = 1.0
 TOP = Method(OVERVIEW_TOP, pb.TopRequest, pb.TopResponse, repeatable=True)
 
 
+def _names_proxies(listed: list[rpc.Member]) -> bool:
+    """Whether a member list is from a gRPC proxy: pykvd's and etcd's list proxies, without IDs."""
+    return bool(listed) and not any(member.ID for member in listed)
+
+
 class Examination:
     """Asks every member once, each call within the dial timeout. `client` must not log in."""
 
@@ -63,9 +68,13 @@ class Examination:
         with ThreadPoolExecutor(PARALLEL) as pool:
             if credentials:
                 self._log_in(pool, *credentials)
-            asked = list(pool.map(self._examine, given))
-            reached = [e for e, facts in zip(given, asked, strict=True) if facts.answers]
-            listed = next(filter(None, map(self._list, reached)), None)
+            examined = dict(zip(given, pool.map(self._examine, given), strict=True))
+            answering = [endpoint for endpoint in examined if examined[endpoint].answers]
+            lists = dict(zip(answering, pool.map(self._list, answering), strict=True))
+            reached = [endpoint for endpoint in answering if not _names_proxies(lists[endpoint])]
+            proxies = [examined.pop(endpoint) for endpoint in answering if endpoint not in reached]
+            asked = list(examined.values())
+            listed = next(filter(None, (lists[endpoint] for endpoint in reached)), None)
             if listed is None:
                 members = with_peers([each for each in asked if each.answers])
             else:
@@ -74,7 +83,7 @@ class Examination:
         advertised = {parse_endpoint(url).address for m in listed or () for url in m.clientURLs}
         silent = [
             facts
-            for endpoint, facts in zip(given, asked, strict=True)
+            for endpoint, facts in examined.items()
             if not facts.answers and endpoint.address not in advertised
         ]
         return Facts(
@@ -88,6 +97,7 @@ class Examination:
             asked=[each for each in asked if each.answers],
             usage=usage,
             window_s=self._window_s,
+            proxies=proxies,
         )
 
     def _ask(

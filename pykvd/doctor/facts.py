@@ -155,6 +155,7 @@ class Facts:
     `obstacle` says why there is no member list. `asked` has the given endpoints that answered,
     and `silent` those that did not and belong to no known member; both are named by the endpoint.
     `usage` has a second of `Overview.Top` by "client" and by "user", if that was sampled.
+    `proxies` has the given endpoints that are gRPC proxies; they appear in no other field.
     """
 
     members: Sequence[MemberFacts]
@@ -167,6 +168,7 @@ class Facts:
     asked: Sequence[MemberFacts] = ()
     usage: Mapping[str, Sequence[pb.Usage]] = field(default_factory=dict)
     window_s: float = WINDOW_S
+    proxies: Sequence[MemberFacts] = ()
 
     @property
     def answering(self) -> list[MemberFacts]:

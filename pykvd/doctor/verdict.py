@@ -2,7 +2,7 @@
 
 from dataclasses import dataclass
 
-from pykvd.doctor.checks import CHECKS
+from pykvd.doctor.checks import CHECKS, consensus
 from pykvd.doctor.facts import Facts, MemberFacts
 from pykvd.doctor.findings import Finding, Severity
 
@@ -48,7 +48,10 @@ class Verdict:
 
 def judge(facts: Facts) -> Verdict:
     """The verdict on a cluster."""
+    if facts.proxies and not facts.members:
+        return _behind_proxies(facts)
     findings = [(check.__name__, finding) for check in CHECKS for finding in check(facts)]
+    findings += _proxy_findings(facts, Severity.NOTE)
     findings.sort(key=lambda pair: -pair[1].severity)
     ours = _own_members(facts)
     up = [each for each in ours if facts.is_up(each)]
@@ -61,6 +64,23 @@ def judge(facts: Facts) -> Verdict:
         summary, headline = _summary(*state), _headline(*state)
     complete = facts.listed and all(each.answers for each in up)
     return Verdict(summary, headline, leader, tolerates, complete, findings)
+
+
+def _behind_proxies(facts: Facts) -> Verdict:
+    """The verdict if only proxies answer, which leaves the checks nothing to judge."""
+    findings = _proxy_findings(facts, Severity.WARNING)
+    findings += [("members", finding) for finding in consensus.members(facts)]
+    if not any(each.has_leader for each in facts.proxies):
+        text = "no member with a leader has answered through the proxy"
+        findings.insert(0, ("leader", Finding(Severity.CRITICAL, text)))
+    summary = "the members behind the proxy were not examined"
+    return Verdict(summary, summary, leader="", tolerates=None, complete=False, findings=findings)
+
+
+def _proxy_findings(facts: Facts, severity: Severity) -> list[tuple[str, Finding]]:
+    advice = "name the members themselves in `--endpoints`"
+    texts = (f"{each.name} is a gRPC proxy, which hides the members" for each in facts.proxies)
+    return [("members", Finding(severity, text, advice)) for text in texts]
 
 
 def _own_members(facts: Facts) -> list[MemberFacts]:

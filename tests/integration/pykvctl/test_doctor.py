@@ -4,11 +4,14 @@ import asyncio
 import json
 from io import BytesIO
 
+import pytest
+
 from pykvctl.session import Session
 from pykvctl.tasks.console import LocalConsole
 from pykvctl.tasks.examination import Examination
 from pykvctl.terminal.streams import Streams
 from tests.harness import PYKVD, running, wait_until
+from tests.harness.intermediaries import Intermediary, in_front_of
 from tests.harness.ports import free_port
 from tests.integration.cluster.cluster import clustered
 from tests.integration.doctor.visits import BY_LOAD, log_in, page, texts
@@ -121,3 +124,35 @@ def test_no_server():
     assert (err, status) == (b"", 2)
     assert out.startswith(b"critical\tcluster\tthe cluster cannot be reached\n")
     assert f"no answer from the endpoint {endpoint}: connection refused" in out.decode()
+
+
+@pytest.mark.parametrize(
+    "intermediary",
+    [Intermediary.GRPC_PROXY, pytest.param(Intermediary.ETCD_PROXY, marks=pytest.mark.etcd)],
+)
+def test_a_grpc_proxy_is_named_as_one_and_not_taken_for_a_dead_member(intermediary):
+    with running(PYKVD) as server, in_front_of([server.endpoint], intermediary) as proxy:
+        alone = doctor(proxy.endpoint)
+        beside = doctor(f"{proxy.endpoint},{server.endpoint}")
+
+    assert (alone["exit"], alone["complete"]) == (1, False)
+    assert alone["summary"] == "the members behind the proxy were not examined"
+    (finding,) = alone["findings"]
+    assert finding["text"] == f"{proxy.endpoint} is a gRPC proxy, which hides the members"
+    assert "`--endpoints`" in finding["advice"]
+    assert beside["complete"]
+    assert "1 of 1 members is up" in beside["summary"]
+    assert finding | {"severity": "note"} in beside["findings"]
+
+
+@pytest.mark.etcd
+def test_etcds_proxy_without_a_login_is_critical_only_if_no_member_has_a_leader():
+    with (
+        running(PYKVD) as server,
+        in_front_of([server.endpoint], Intermediary.ETCD_PROXY) as proxy,
+    ):
+        for words in ("user add root:secret", "auth enable"):
+            assert run_cli(["--endpoints", server.url, *words.split()], {})[2] == 0
+        assert doctor(proxy.endpoint)["status"] == "warning"
+        server.kill()
+        assert doctor(proxy.endpoint, "--dial-timeout=1s")["status"] == "critical"
