@@ -29,6 +29,7 @@ from pykvd.client.core.steps import REQUIRE_LEADER, Await, Detach, Open, Pause, 
 from pykvd.client.core.watch_creations import Creations
 from pykvd.client.core.watch_doubts import Doubts
 from pykvd.client.transport import CallError, decode
+from pykvd.common import platforms
 from pykvd.common.hints import WAIT_FOR_SERVER
 from pykvd.common.status import Code
 from pykvd.pb import rpc_pb2 as rpc
@@ -89,6 +90,7 @@ class Watches:
         self._creations = Creations()
         self._silence = 0.0
         """Seconds of waiting for a confirmation; see `OPEN_TIMEOUT`."""
+        self._longest_silence = OPEN_TIMEOUT
         self._checked_at = engine.clock()
         """When the cluster behind etcd's grpc-proxy was last checked."""
         self._doubts = Doubts(engine, self.lock)
@@ -383,7 +385,7 @@ class Watches:
             now = engine.clock()
             if creating:
                 self._silence += now - began
-            if self._silence >= OPEN_TIMEOUT or engine.pool.should_leave(self._endpoint):
+            if self._silence >= self._longest_silence or engine.pool.should_leave(self._endpoint):
                 raise CallError(Code.DEADLINE_EXCEEDED, "no answer to a watch") from None
             yield from engine.probe(now)
             if self.is_behind_etcds_proxy and now >= self._checked_at + PROXY_CHECK_S:
@@ -470,6 +472,7 @@ class Watches:
         watcher = self._creations.match(response)
         self._engine.pool.answered(self._endpoint)
         self._pause = PAUSE_MIN
+        self._longest_silence = OPEN_TIMEOUT
         self._lost_at = None
         if not response.canceled:
             self._refusals = Refusals(self._engine.login)
@@ -504,6 +507,10 @@ class Watches:
                 self._end(watcher, translate(failure, repeatable=True))
             return
         engine.pool.failed(self._endpoint, now, absent=failure.absent, cause=failure)
+        if failure.code == Code.DEADLINE_EXCEEDED and len(engine.pool) == 1:
+            # A load balancer may give calls to the members in turn. Attempts at a fixed interval
+            # fall into step with lease renewals, and then always reach the same hung member.
+            self._longest_silence = OPEN_TIMEOUT * int.from_bytes(platforms.urandom(1)) / 0xFF
         if self._lost_at is None:
             self._lost_at, self._failed_at = now, []
         # The outage is known to last only until the start of a round in which all endpoints fail.

@@ -352,6 +352,35 @@ def test_a_request_that_etcds_proxy_ignores_does_not_block_later_watches_of_a_bu
     assert (busy.seen, later.seen) == (written, [revision])
 
 
+class BalancedBench(Bench):
+    """One endpoint, which gives calls to three members in turn. The first member hangs."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.engine = Engine(Pool("a"), clock=self.clock)
+        self.calls = 0
+
+    def answer(self, step: Step) -> object:
+        if isinstance(step, Open):
+            self.server.silent = self.calls % 3 == 0
+            self.calls += 1
+        return super().answer(step)
+
+
+def test_a_watch_leaves_a_hung_member_although_regular_calls_take_the_other_turns() -> None:
+    bench = BalancedBench()
+    consumer = bench.watch(b"a", start=2)
+    revision = bench.server.put(b"a")
+    bench.settle()
+    for second in range(1, 1000):
+        if second % watch_multiplexer.OPEN_TIMEOUT in {1, 3}:
+            bench.calls += 1  # a renewal, for example
+        bench.clock.now += 1
+        bench.server.live[0].interrupt()  # the wait for a message times out
+        bench.settle()
+    assert consumer.seen == [revision]
+
+
 def test_history_that_is_gone_ends_one_watch_only() -> None:
     bench = Bench()
     bench.server.revision, bench.server.compacted = 100, 90
