@@ -17,6 +17,7 @@ from pykvd.cluster.archiver import (
     spilling,
 )
 from pykvd.cluster.archiver.archive_check import Inspector
+from pykvd.cluster.archiver.jobs import Job
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.store.archive import ArchiveError, StoreError
 from pykvd.store.archive.names import Name
@@ -95,6 +96,8 @@ async def test_a_log_that_waits_too_long_gives_way_to_a_snapshot(
         await eventually(
             lambda: not member.node.sweeper.sweeping and member.node.sweeper.finished_at
         )
+        # An upload that has just begun would succeed after all, and shorten the gap.
+        await eventually(lambda: Job.LOG not in member.archiver._tasks)
         store.failure = None
         await member.archived()
     found = Archive(store).catalog().stretches()
