@@ -261,6 +261,11 @@ def _joining(disk: Empty, running: list[tuple[str, MemberState]]) -> Decision:
 def _one_cluster(running: list[tuple[str, MemberState]], token: str) -> dict[str, MemberState]:
     """The members to ask, by URL. A refusal or an election there must not lead to another one."""
     known_copies = {identity for _, each in running for identity in each.copies}
+    # After a cut link has returned, a working cluster takes a moment to note a forced one.
+    working = [each for _, each in running if each.leader]
+    for _, each in running:
+        if not each.expels and any(descends_from(each, original) for original in working):
+            known_copies.add(each.identity)
 
     def rank(pair: tuple[str, MemberState]) -> tuple[bool, ...]:
         _, each = pair
@@ -457,7 +462,7 @@ def _beside_forced(own: MemberState, heard: PeerReports) -> Iterator[Decision]:
             yield Stop(Cause.REMOVED, own.itself, other)
         elif is_in_place(own, other, heard) or _goes_on_beside(own, other, heard):
             yield Serve()
-        elif other in heard.answering and heard.seconds >= LISTEN and _has_names(own, other):
+        elif other in heard.answering and heard.seconds >= LISTEN and _has_names(own, other, heard):
             yield Stop(Cause.REMOVED, own.itself, other)
         else:
             yield Wait(f"{other.describe()} may have replaced this member's cluster", other)
@@ -469,9 +474,14 @@ def _goes_on_beside(own: MemberState, other: MemberState, heard: PeerReports) ->
     return is_electing or other.identity in copies(own, heard) or knows_more(own, other)
 
 
-def _has_names(own: MemberState, other: MemberState) -> bool:
-    """Whether the members that both know have the same names in both clusters."""
-    return all(own.member(each.id).name in ("", each.name) for each in other.members)
+def _has_names(own: MemberState, other: MemberState, heard: PeerReports) -> bool:
+    """Whether the members that both know have the same names in both clusters.
+
+    Every report of that cluster counts: a clone has its original's name for a moment.
+    """
+    reports = (each for _, each in heard.standings if each.identity == other.identity)
+    members = (member for report in reports for member in report.members)
+    return all(own.member(each.id).name in ("", each.name) for each in members)
 
 
 def _beside_clones(own: MemberState, heard: PeerReports) -> Iterator[Decision]:

@@ -303,6 +303,8 @@ SECOND_CLUSTER = {
         heard(z=RENAMED._replace(members=(*RENAMED.members, LEARNER))),
         Wait,
     ),
+    # Seed 133000243: the answer is from before the clone has published its own name.
+    "forced, renamed since its answer": (own(), heard(z=FORCED, calling={"z": RENAMED}), Wait),
     "forced, claims the place": (own(), heard(calling={"c": FORCED}), Wait),
     "forced, beside a leader": (own(leader=1), heard(z=FORCED), Serve),
     "forced, beside its original": (own(), heard(c=running("c"), z=FORCED), Serve),
@@ -383,3 +385,11 @@ def test_a_stranger_with_the_same_name_stops_no_restored_member():
 def test_a_removed_member_names_the_copy_that_it_does_not_join():
     wait = decide(empty(removed_from="x"), heard(b=running("b", copies=("ours",))))
     assert "hears only another cluster: b of cluster ours" in wait.reason
+
+
+def test_an_empty_member_prefers_a_working_cluster_to_one_that_was_forced_out_of_it():
+    """Seed 133000179: it hears both when a cut link returns, before either knows the other."""
+    original = running("b", leader=ID["b"])
+    assert decide(empty(), heard(c=FORCED, b=original)) == Join(["b"])
+    assert decide(empty(), heard(c=EXPELLING, b=original)) == Join(["c"])
+    assert decide(empty(), heard(c=FORCED, b=original._replace(leader=0))) == Join(["c"])
