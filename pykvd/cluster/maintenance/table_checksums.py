@@ -8,6 +8,7 @@ from typing import NamedTuple
 
 import google_crc32c
 
+from pykvd.common.levels import Level
 from pykvd.store.datadir.storage import APPLIED
 from pykvd.store.mvcc.backend.environment import Environment
 from pykvd.store.mvcc.integrity.running_crc import Digest
@@ -17,6 +18,7 @@ from pykvd.store.mvcc.tables import (
     AUTH_TABLE,
     COMPACT_KEY,
     DIGEST_KEY,
+    FORMAT_KEY,
     LEASE_TABLE,
     META_TABLE,
     QUOTA_KEY,
@@ -30,6 +32,7 @@ class TableChecksums(NamedTuple):
     """A summary of a store's file, all of it as of one entry of the log."""
 
     applied_index: int
+    level: int
     revision: int
     compacted: int
     """The revision of the last compaction; -1 before the first."""
@@ -53,6 +56,7 @@ def read_table_checksums(file: Environment) -> TableChecksums:
     quotas = [(key, value) for key, value in meta.items() if key.startswith(QUOTA_KEY)]
     return TableChecksums(
         applied_index=APPLIED.unpack(meta[APPLIED_KEY])[0],
+        level=int(meta.get(FORMAT_KEY, b"1")),
         revision=max(file.newest() >> MAIN_SHIFT, compacted, 1),
         compacted=compacted,
         origin=Digest.decode(meta[DIGEST_KEY]).origin if DIGEST_KEY in meta else 0,
@@ -86,7 +90,10 @@ def differing_parts(
     ]
     own = after if after.applied_index == other.applied_index else before
     if own.applied_index == other.applied_index:
-        comparable += ["leases", "quotas"]
+        comparable.append("quotas")
+        # Members of 0.6.0 may differ in leases without keys. The rise to level 5 repairs that.
+        if own.level >= Level.V0_7:
+            comparable.append("leases")
         # Running checksums with one origin find this difference too, and can name the member.
         if not own.origin or own.origin != other.origin:
             comparable.append("revision")
