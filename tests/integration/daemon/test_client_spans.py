@@ -24,7 +24,7 @@ from pykvd.client.recipes import items
 from pykvd.client.recipes import registration as registrar
 from pykvd.client.sync.runner import Runner
 from tests.harness import free_port, wait_until
-from tests.integration.client.conftest import kind, make, server  # noqa: F401 - fixtures
+from tests.integration.client.conftest import in_between, kind, make, server  # noqa: F401 - fixtures
 
 
 class Collector(trace_service_pb2_grpc.TraceServiceServicer):
