@@ -170,9 +170,13 @@ class SplitBrainGuard:
 
     async def _look_for_majority(self) -> None:
         """Learn whether the operator forces this member on purpose beside a running majority."""
-        await self._ask()
-        self._has_asked = False  # so that `start` still waits for a round of its own
-        if relations.has_majority_answered(self._standing(), self._contacts.reports()):
+        from pykvd.cluster.discovery.survey import Survey  # noqa: PLC0415 - as in `_ask`
+
+        # The question has no state. With its old identity, a clone would pass for a member that has
+        # moved; the others would connect to it, and then be told that it has removed them.
+        survey = Survey(None, self._tls, timeout=ASKING_TIMEOUT)
+        heard = PeerReports(await survey.ask_all(None, self._recorded_urls()))
+        if relations.has_majority_answered(self._standing(), heard):
             self._expels_until = self._now() + EXPELLING_SECONDS
 
     def _tell_wait(self, wait: startup_policy.Wait) -> None:
