@@ -22,6 +22,7 @@ import pykvd
 from pykvctl.commands import top
 from pykvctl.errors import CommandError
 from pykvd.cluster.archiver.archive_formats import timeline_of
+from pykvd.cluster.maintenance.table_checksums import TableChecksums, differing_parts
 from pykvd.cluster.node import feature_level, publisher
 from pykvd.common.etcd.errors import Failure
 from pykvd.common.formats import NewerFormatError
@@ -344,6 +345,12 @@ def members_compare_their_leases_before_they_rise_from(level):
         with patch.object(comparison, "start", wraps=comparison.start) as start:
             script.until(have(HIGHEST))
         return start.called
+
+
+@gate("differing_parts", outcomes={4: [], 5: ["leases"]})
+def the_consistency_checks_report_other_leases(level):
+    own = TableChecksums(9, level, 1, -1, 0, auth=0, leases=0, quotas=0, rows=0)
+    return differing_parts(own, own._replace(leases=1), own)
 
 
 @gate(
