@@ -63,7 +63,11 @@ def apply(
         folder, chosen = rollout.folder, _chosen(rollout, args)
         if renew:
             rollout.compare_users()
-            rollout.say(f"Renewed {len(folder.renew())} certificates: give each user its folder.")
+            from pykvctl.provisioning import expiry  # noqa: PLC0415  # slow to import
+
+            ends = expiry.renew(folder)
+            rollout.say(f"Renewed {len(ends)} certificates: give each user its folder.")
+            rollout.say("\n".join(ends))
         if raise_level:
             folder.hold_level(is_held=False)
         rollout.apply(chosen, dry_run=dry_run)

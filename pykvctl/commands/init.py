@@ -2,7 +2,7 @@
 
 import os
 import shlex
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from functools import partial
 from pathlib import Path
@@ -106,10 +106,10 @@ def init(
                 session.warn(warning)
             text = "The folders of the hosts have the settings of shared.conf."
         elif renew:
-            text = _changed(folder, f"Renewed {len(folder.renew())} certificates.")
+            text = _renew(folder)
         elif rotate_ca:
             folder.begin_rotation(_authority(session, ca_cert, ca_key))
-            text = _changed(folder, "Each ca.crt now has the old CA and a new one.", "--renew")
+            text = _rotation_begun(folder)
         else:
             folder.end_rotation()
             text = _changed(folder, "Each ca.crt now has only the new CA.")
@@ -208,14 +208,38 @@ With auth on, give the user its roles:
   pykvctl user grant-role {name} ROLE"""
 
 
-def _changed(folder: "ClusterFolder", what: str, then: str = "") -> str:
+def _renew(folder: "ClusterFolder") -> str:
+    from pykvctl.provisioning import expiry  # noqa: PLC0415  # slow to import
+
+    ends = expiry.renew(folder)
+    return _changed(folder, f"Renewed {len(ends)} certificates.", details=ends)
+
+
+def _rotation_begun(folder: "ClusterFolder") -> str:
+    from pykvctl.provisioning import expiry  # noqa: PLC0415  # slow to import
+
+    what = "Each ca.crt now has the old CA and a new one."
+    if fault := expiry.expired(folder, folder.hosts):
+        return f"""\
+{what} The files before that are in {folder.path / "replaced"}.
+
+Next, renew at once, because {fault}:
+  {folder.command("hosts", "apply", "--renew")}
+Then give each user its folder in {folder.path / "users"}, and restart the applications."""
+    return _changed(folder, what, "--renew")
+
+
+def _changed(
+    folder: "ClusterFolder", what: str, then: str = "", details: Sequence[str] = ()
+) -> str:
     if not then and folder.is_rotating:
         then = "--drop-old-ca"
     again = f"""
 Restart the applications: many read their files only once. Only when all have the new ones:
   {folder.command("init", then)}"""
+    done = "\n".join([f"{what} The files before that are in {folder.path / 'replaced'}.", *details])
     return f"""\
-{what} The files before that are in {folder.path / "replaced"}.
+{done}
 
 Next, give each user its folder in {folder.path / "users"}, and the members theirs:
   {folder.command("hosts", "apply")}{again if then else ""}"""

@@ -23,6 +23,10 @@ BACKDATE = timedelta(hours=1)
 MIN_RSA_BITS = 2048
 
 
+class ExpiredError(CommandError):
+    """The certificate of a CA has expired, so the CA can sign nothing that members accept."""
+
+
 class Authority(NamedTuple):
     """A CA. `key_file` is its key as it is stored: an encrypted one stays so."""
 
@@ -59,6 +63,9 @@ class Authority(NamedTuple):
         if not own:
             raise CommandError(f"{key} is not the key of a certificate in {certificates}")
         certificate = max(own, key=lambda each: each.not_valid_after_utc)
+        if has_expired(certificate):
+            end = shown(certificate.not_valid_after_utc)
+            raise ExpiredError(f"the CA in {certificates} expired on {end}")
         if fault := _fault(certificate):
             raise CommandError(f"{certificates} {fault}")
         return cls(certificate, private, stored)
@@ -81,11 +88,32 @@ class Authority(NamedTuple):
 
     def has_issued(self, certificate: x509.Certificate) -> bool:
         """Whether it has signed this certificate."""
-        try:
-            certificate.verify_directly_issued_by(self.certificate)
-        except (ValueError, TypeError, InvalidSignature):
-            return False
+        return is_issuer(self.certificate, certificate)
+
+
+def is_issuer(ca: x509.Certificate, certificate: x509.Certificate) -> bool:
+    """Whether members that trust only `ca` would accept the signature of `certificate`."""
+    try:
+        certificate.verify_directly_issued_by(ca)
+    except (ValueError, TypeError, InvalidSignature):
+        return False
+    # OpenSSL also compares key identifiers, and a reissued CA may have a new one for its old key.
+    try:
+        wanted = certificate.extensions.get_extension_for_class(x509.AuthorityKeyIdentifier)
+        present = ca.extensions.get_extension_for_class(x509.SubjectKeyIdentifier)
+    except x509.ExtensionNotFound:
         return True
+    return wanted.value.key_identifier in {None, present.value.key_identifier}
+
+
+def has_expired(certificate: x509.Certificate) -> bool:
+    """Whether the end of a certificate has passed, by this machine's clock."""
+    return certificate.not_valid_after_utc <= datetime.now(UTC)
+
+
+def shown(moment: datetime) -> str:
+    """A certificate's date as messages show it."""
+    return f"{moment:%Y-%m-%d %H:%M} UTC"
 
 
 def read_certificates(path: Path) -> list[x509.Certificate]:
@@ -109,9 +137,8 @@ def _fault(certificate: x509.Certificate) -> str:
             or ExtendedKeyUsageOID.ANY_EXTENDED_KEY_USAGE in each
         ):
             return "must allow both serverAuth and clientAuth"
-    begin, end = certificate.not_valid_before_utc, certificate.not_valid_after_utc
-    if not begin <= datetime.now(UTC) < end:
-        return f"is valid only from {begin:%Y-%m-%d %H:%M} to {end:%Y-%m-%d %H:%M} UTC"
+    if certificate.not_valid_before_utc > datetime.now(UTC):
+        return f"is valid only from {shown(certificate.not_valid_before_utc)}"
     return ""
 
 

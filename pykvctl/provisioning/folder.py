@@ -19,13 +19,20 @@ import shlex
 import shutil
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
+from datetime import UTC, datetime, timedelta
 from functools import cached_property
 from itertools import count
 from pathlib import Path
 
 from pykvctl.errors import CommandError
 from pykvctl.provisioning import disk, environment, history, settings
-from pykvctl.provisioning.authority import Authority, read_certificates
+from pykvctl.provisioning.authority import (
+    Authority,
+    ExpiredError,
+    has_expired,
+    read_certificates,
+    shown,
+)
 from pykvctl.provisioning.hosts import DIRECTORY, MEMBER, REQUIRE_AUTH, own_settings, url
 from pykvctl.provisioning.settings import Settings
 from pykvd.common.files import durable, owners
@@ -47,7 +54,10 @@ class ClusterFolder:
         days: int,
         warn: Callable[[str], None] = lambda _: None,
     ) -> None:
-        """New certificates last for `days`. `warn` is told when an env has lost an endpoint."""
+        """New certificates last for `days`.
+
+        `warn` is told when an env has lost an endpoint, or the CA's end shortens a certificate.
+        """
         self.path = path
         self.admin = path / "admin"
         self.shared = path / "shared.conf"
@@ -57,11 +67,25 @@ class ClusterFolder:
         self._ask = ask
         self._days = days
         self._warn = warn
+        self._has_warned_of_ca = False
 
     @cached_property
     def authority(self) -> Authority:
         """The CA that signs; during a rotation the new one."""
-        return Authority.load(self.admin / "ca.crt", self.admin / "ca.key", self._ask)
+        try:
+            return Authority.load(self.admin / "ca.crt", self.admin / "ca.key", self._ask)
+        except ExpiredError as error:
+            rotation = self.command("init", "--rotate-ca")
+            raise ExpiredError(f"{error}: run `{rotation}`, then rerun this command") from None
+
+    def _has_expired_authority(self) -> bool:
+        """Whether the CA that signs has expired. Asks for a passphrase only if some CA has."""
+        if any(map(has_expired, read_certificates(self.admin / "ca.crt"))):
+            try:
+                _ = self.authority
+            except ExpiredError:
+                return True
+        return False
 
     @property
     def hosts(self) -> list[str]:
@@ -131,6 +155,7 @@ class ClusterFolder:
         bundle, known = admin["ca.crt"], self.hosts
         has_new_ca = not (
             (self.admin / "ca.key").exists()
+            and not self._has_expired_authority()
             and bundle.endswith(certificate_pem(self.authority.certificate))
         )
         if has_new_ca:
@@ -307,28 +332,41 @@ class ClusterFolder:
 
     def renew(self) -> list[Path]:
         """Give every holder a new key and certificate; returns their folders."""
-        holders = self._holders()
-        self._replace(
-            {each / name: data for each in holders for name, data in self._issue(each).items()}
-        )
+        holders = self.holders()
+        signer = self.authority.certificate
+        new = {}
+        # A reissued CA that was copied to admin/ca.crt by hand has not reached the other holders.
+        for file in filter(Path.exists, (each / "ca.crt" for each in holders)):
+            if signer not in (trusted := read_certificates(file)):
+                new[file] = certificate_pem(*trusted, signer)
+        for holder in holders:
+            new |= {holder / name: data for name, data in self._issue(holder).items()}
+        self._replace(new)
         return holders
 
     def begin_rotation(self, new: Authority) -> None:
-        """Have all trust a new CA beside the old one, and sign with it from now on."""
-        if self.is_rotating:
+        """Have all trust a new CA beside the old one, and sign with it from now on.
+
+        The new CA may be the old one, reissued with the same key and a later end.
+        """
+        if self.is_rotating and not self._has_expired_authority():
             raise CommandError("a rotation has begun: go on with --renew, then --drop-old-ca")
-        (old,) = read_certificates(self.admin / "ca.crt")
-        if old.public_key() == new.certificate.public_key():
-            raise CommandError("the new CA has the key of the present one")
+        trusted = read_certificates(self.admin / "ca.crt")
+        for old in trusted:
+            has_same_key = old.public_key() == new.certificate.public_key()
+            if has_same_key and old.not_valid_after_utc >= new.certificate.not_valid_after_utc:
+                raise CommandError(
+                    "the new CA has the key of the present one, and does not end later"
+                )
         # The key last: nothing is signed by a CA that some folder does not trust.
-        bundle = self._trusting(certificate_pem(old, new.certificate))
+        bundle = self._trusting(certificate_pem(*trusted, new.certificate))
         self._replace(bundle | {self.admin / "ca.key": new.key_file})
 
     def end_rotation(self) -> None:
         """Have all trust only the CA that signs."""
         if not self.is_rotating:
             raise CommandError("there is no old CA: --rotate-ca begins a rotation")
-        for each in self._holders():
+        for each in self.holders():
             if not self.authority.has_issued(read_certificates(each / "tls.crt")[0]):
                 raise CommandError(f"{each / 'tls.crt'} is of the old CA: run --renew first")
         old = read_certificates(self.admin / "ca.crt")[0]
@@ -336,20 +374,36 @@ class ClusterFolder:
         if old == self.authority.certificate:
             raise CommandError("--rotate-ca was interrupted before it wrote the key: run it again")
 
+    def holders(self) -> list[Path]:
+        """The folders that have a certificate.
+
+        The administrator's is last, so that a step which was interrupted can be repeated.
+        """
+        return [*self._folders("hosts"), *self._folders("users"), self.admin]
+
     def _folders(self, kind: str) -> list[Path]:
         return sorted(each.parent for each in self.path.glob(f"{kind}/[!.]*/tls.crt"))
 
-    def _holders(self) -> list[Path]:
-        """The administrator last, so that a step which was interrupted can be repeated."""
-        return [*self._folders("hosts"), *self._folders("users"), self.admin]
-
     def _trusting(self, bundle: bytes) -> dict[Path, bytes]:
-        return {each / "ca.crt": bundle for each in self._holders()}
+        return {each / "ca.crt": bundle for each in self.holders()}
 
     def _issue(self, folder: Path) -> dict[str, bytes]:
+        self._warn_if_ca_ends_first()
         if folder.parent == self.path / "hosts":
             return self.authority.issue(MEMBER, (folder.name, *_LOCAL), self._days)
         return self.authority.issue("root" if folder == self.admin else folder.name, (), self._days)
+
+    def _warn_if_ca_ends_first(self) -> None:
+        end = self.authority.certificate.not_valid_after_utc
+        if self._has_warned_of_ca or end >= datetime.now(UTC) + timedelta(days=self._days):
+            return
+        self._has_warned_of_ca = True
+        self._warn(
+            f"the CA ends on {shown(end)}, so new certificates end then too, and not after "
+            f"{self._days} days. Before that date, rotate the CA: "
+            f"`{self.command('init', '--rotate-ca')}` creates a new one, or takes your own, "
+            "new or reissued, with --ca-cert and --ca-key"
+        )
 
     def _copies(self, *names: str) -> dict[str, bytes]:
         return {name: (self.admin / name).read_bytes() for name in names}

@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from pykvctl.errors import CommandError, RequestError
-from pykvctl.provisioning import disk
+from pykvctl.provisioning import disk, expiry
 from pykvctl.provisioning.folder import ClusterFolder
 from pykvctl.provisioning.health import Health
 from pykvctl.provisioning.rollout import Rollout
@@ -182,7 +182,10 @@ def _switch(rollout: Rollout, job: Unfinished) -> None:
     rollout.step(job.first, "use_prepared", job.label)
     for group in ([job.first], sorted(hosts.keys() - {job.first})):
         for host in group:
-            if hosts[host].service != "running":
+            if hosts[host].service == "running":
+                # An earlier attempt started this member, perhaps with expired certificates.
+                rollout.step(host, "certify")
+            else:
                 rollout.start(host)
         rollout.wait_healthy(group)
     _delete(rollout.folder.restoring)
@@ -220,6 +223,7 @@ def _inspect(rollout: Rollout) -> None:
     rollout.inspect(rollout.folder.hosts)
     if 2 * len(rollout.states) <= len(rollout.folder.hosts):
         raise CommandError("a restore needs most hosts, or the others could go on as a cluster")
+    expiry.refuse_invalid(rollout.folder, list(rollout.states), is_restore=True)
     rollout.check()
     rollout.refuse_edits()
 

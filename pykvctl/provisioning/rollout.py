@@ -8,7 +8,7 @@ import time
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 
 from pykvctl.errors import CommandError, RequestError
-from pykvctl.provisioning import mismatches
+from pykvctl.provisioning import expiry, mismatches
 from pykvctl.provisioning.health import OTHER_CLUSTER, Health, Members
 from pykvctl.provisioning.inspection import FORCE, Inspection
 from pykvctl.provisioning.release import Release
@@ -99,6 +99,7 @@ class Rollout(Inspection):
         """
         for warning in mismatches.releases(self.folder, self.inspect(hosts)):
             self.warn(warning)
+        expiry.refuse_invalid(self.folder, list(self.states))
         self._refuse_quota(self.check())
         if dry_run:
             self._compare_users_if_renewing()
@@ -111,6 +112,8 @@ class Rollout(Inspection):
     def install(self, hosts: Sequence[str], release: Release) -> None:
         """Build a release beside the present one, then restart the members on it."""
         self.inspect(hosts, needs_pykvd=False)
+        if with_member := [host for host, state in self.states.items() if state.present]:
+            expiry.refuse_invalid(self.folder, with_member)
         self.refuse_edits()
         healthy = self.members.health().healthy
         level = self.members.level(min(healthy)) if healthy else 0
@@ -146,6 +149,7 @@ class Rollout(Inspection):
         if self.folder.hosts == [host]:
             raise CommandError(f"{host} is the only host of the cluster")
         self.inspect([each for each in self.folder.hosts if each != host])
+        expiry.refuse_invalid(self.folder, list(self.states))
         self._remove_member(host)
         with self._skipping(host):
             self.states[host] = self.remote.inspect(host)

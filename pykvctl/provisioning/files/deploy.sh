@@ -9,6 +9,9 @@ fail() { echo "deploy.sh: $*" >&2; exit 1; }
 
 for host; do
   [ -d "$host" ] || fail "there is no folder $PWD/$host"
+  if openssl x509 -noout -checkend 0 -in "$host/tls.crt" 2>/dev/null | grep -q 'will expire'; then
+    fail "the certificate of $host has expired: run pykvctl init --renew, then rerun this script"
+  fi
   if ! sed '1,/^ETCD_JOIN=/d; /^# END of the copy/,$d' "$host/pykvd.conf" | cmp -s - ../shared.conf ||
     sed '1,/^# END of the copy/d' "$host/pykvd.conf" | LC_ALL=C grep -qvE '^(#|#.*[^\\]|[A-Z0-9_]+=[!-}]*|)$' ||
     ! cmp -s "$host/backup.key" ../admin/backup.key; then

@@ -12,6 +12,7 @@ from pykvctl.provisioning import recovering
 from pykvctl.provisioning.disk import packaged
 from pykvctl.provisioning.folder import ClusterFolder
 from pykvctl.provisioning.remote import HostError, Remote
+from tests.harness.aged_folders import YESTERDAY, end_certificates
 from tests.harness.files import contents
 from tests.unit.pykvctl.provisioning.model import Killed, Model
 from tests.unit.pykvctl.provisioning.test_rollout import restore_latest
@@ -193,3 +194,11 @@ def test_deploy_sh_copies_nothing_that_is_unchecked(three, program, name, line, 
         file.write(f"{line}\n")
     status, errors = run_script(script, "a")
     assert (status, text in errors, "copied" in errors) == (1, True, False)
+
+
+@pytest.mark.slow
+def test_deploy_sh_reaches_no_host_if_a_certificate_has_expired(three, program):
+    program("ssh", "echo copied >&2")
+    end_certificates(three.folder.path, YESTERDAY, "hosts/c")
+    status, errors = run_script(three.folder.path / "deploy.sh")
+    assert (status, "pykvctl init --renew" in errors, "copied" in errors) == (1, True, False)
