@@ -15,7 +15,7 @@ from pykvd.store.archive.changes import Step
 from pykvd.store.archive.names import Name, ObjectKind, show_time
 from pykvd.store.archive.objects import Archive, read_log
 from pykvd.store.archive.timeline import Lineage, RestorableTimeline, RestorePlan
-from pykvd.store.archive.timestamps import periods_of, trusted
+from pykvd.store.archive.timestamps import labels_of, periods_of, trusted
 from pykvd.store.mvcc.errors import UncertainTimeError
 from pykvd.store.mvcc.timeline import TOLERANCE_NS, RevisionTimes
 
@@ -99,9 +99,10 @@ class Locator:
 
     def _crossings(self) -> Iterator[tuple[RestorableTimeline, Name, Name]]:
         """Successive objects whose labels lie on both sides of the time."""
+        labels = labels_of(self._lineage)
         for timeline, run in self._runs:
             for (before, _), (name, _) in pairwise([run[0], *run]):
-                low, high = sorted((before.until, name.until))
+                low, high = sorted((labels[before], labels[name]))
                 if low <= self._time_ns <= high:
                     yield timeline, before, name
 

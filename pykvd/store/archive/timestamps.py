@@ -38,8 +38,9 @@ class Period(NamedTuple):
 
 def periods_of(lineage: Lineage, now_ns: int) -> dict[Name, Period]:
     """The period up to each object: dated if trusted at both ends, unmarked and undisputed."""
+    labels = labels_of(lineage)
     times = trusted(lineage, now_ns)
-    disputed = list(_disputed(times))
+    disputed = list(_disputed(times, labels))
     periods = {}
     for timeline in lineage:
         previous = {b.name: a.name for run in timeline.runs for a, b in pairwise(run)}
@@ -49,8 +50,8 @@ def periods_of(lineage: Lineage, now_ns: int) -> dict[Name, Period]:
             if name.kind is ObjectKind.LOG and not 0 < name.since <= name.until + TOLERANCE_NS:
                 marked_from = min(marked_from, name.span[0])
             before = previous.get(name, name)
-            since = starts.get(name) or times[before] or before.until
-            until = times[name] or name.until
+            since = starts.get(name) or times[before] or labels[before]
+            until = times[name] or labels[name]
             is_trusted = None not in (times[before], times[name])
             is_marked = marked_from < name.span[1] or marked_from <= before.span[1]
             is_marked |= any(e.kind is ObjectKind.SNAPSHOT and not e.since for e in (before, name))
@@ -58,6 +59,34 @@ def periods_of(lineage: Lineage, now_ns: int) -> dict[Name, Period]:
             dated = is_trusted and not is_marked and not is_disputed
             periods[name] = Period(before, since, until, dated)
     return periods
+
+
+def labels_of(lineage: Lineage) -> dict[Name, int]:
+    """The label of each object, in order; a lower bound gives way to the label before it."""
+    labels = {}
+    for timeline in lineage:
+        labels[timeline.oldest] = timeline.oldest.until
+        for (before, _), (name, _) in pairwise(timeline.objects):
+            is_bound = _is_lower_bound(name, before, labels[before])
+            labels[name] = labels[before] if is_bound else name.until
+    return labels
+
+
+def _is_lower_bound(name: Name, before: Name, label_before: int) -> bool:
+    """Whether right clocks explain that an object's label is earlier than its predecessor's.
+
+    A member without a majority cannot tell how long its state has lasted, so it labels an object
+    with the time of the last change. When all members stop, another member may have archived the
+    same keys with a majority, and so with a later label, but without the last entries of the log.
+    """
+    if name.last != before.last or not 0 < name.since <= name.until < label_before:
+        return False
+    if name.kind is ObjectKind.SNAPSHOT:
+        # The writer marks a snapshot whose last change is older.
+        return label_before - name.until <= TOLERANCE_NS
+    has_no_change = name.since == name.until
+    is_concurrent = name.start < before.end
+    return has_no_change or is_concurrent
 
 
 def _start_of(run: Run, times: dict[Name, int | None]) -> int | None:
@@ -70,30 +99,31 @@ def _start_of(run: Run, times: dict[Name, int | None]) -> int | None:
     return min(labels, default=first)
 
 
-def _disputed(times: dict[Name, int | None]) -> Iterator[tuple[int, int]]:
+def _disputed(times: dict[Name, int | None], labels: dict[Name, int]) -> Iterator[tuple[int, int]]:
     """The times that the clocks of untrusted and raised labels may have shown."""
     for is_untrusted, group in groupby(times, lambda name: times[name] is None):
         if is_untrusted:
-            labels = [each.until for each in group]
-            yield min(labels), max(labels)
+            untrusted = [labels[each] for each in group]
+            yield min(untrusted), max(untrusted)
     for before, name in pairwise(times):
-        if (raised := times[name] or 0) - name.until > RESOLUTION_NS:
-            yield name.until, raised
-        apart = name.until - before.until
+        if (raised := times[name] or 0) - labels[name] > RESOLUTION_NS:
+            yield labels[name], raised
+        apart = labels[name] - labels[before]
         # A leader marks the jumps of its own clock.
         is_one_clock = name.since and (0 < before.term == name.term or apart <= NEAR_NS)
         if is_one_clock and apart > 0 and (times[before] is None) != (times[name] is None):
-            yield before.until + 1, name.until - 1
+            yield labels[before] + 1, labels[name] - 1
 
 
 def trusted(lineage: Lineage, now_ns: int) -> dict[Name, int | None]:
     """The label of each object, in order; None unless it is among the most that ascend."""
-    names = [each.name for timeline in lineage for each in timeline.objects]
+    labels = labels_of(lineage)
+    names = list(labels)
     times: list[int] = []
-    for name in names:
+    for name, label in labels.items():
         # Members' clocks differ, so a label slightly before the previous one is raised to it.
         slight = TOLERANCE_NS if name.since else RESOLUTION_NS
-        times.append(times[-1] if times and 0 < times[-1] - name.until <= slight else name.until)
+        times.append(times[-1] if times and 0 < times[-1] - label <= slight else label)
     past = [at for at, time_ns in enumerate(times) if time_ns <= now_ns + TOLERANCE_NS]
     kept = _longest_ascent(times, past)
     found: dict[Name, int | None] = dict.fromkeys(names)
@@ -103,8 +133,8 @@ def trusted(lineage: Lineage, now_ns: int) -> dict[Name, int | None]:
         high = min((times[at] for at in past if at > kept[-1]), default=times[kept[-1]] + 1)
         for at in kept:
             found[names[at]] = times[at] if low < times[at] < high else None
-    labels = [each for each in found.values() if each is not None]
-    assert all(a <= b for a, b in pairwise([*labels, now_ns + TOLERANCE_NS]))
+    ascending = [each for each in found.values() if each is not None]
+    assert all(a <= b for a, b in pairwise([*ascending, now_ns + TOLERANCE_NS]))
     return found
 
 

@@ -1,6 +1,7 @@
 """A simulated cluster that archives to a store which fails, fills up and loses objects.
 
-`archive_clocks` makes its clocks jump, and `archive_checks` judges the restores.
+`archive_clocks` makes its clocks jump, `archive_stops` stops its members in the end, and
+`archive_checks` judges the restores.
 """
 
 from __future__ import annotations
@@ -37,6 +38,7 @@ from tests.simulation.simulator.archive_accidents import run_accidents
 from tests.simulation.simulator.archive_checks import Restores, revisions
 from tests.simulation.simulator.archive_clocks import SECOND, JumpingClocks
 from tests.simulation.simulator.archive_model import Model
+from tests.simulation.simulator.archive_stops import draw_stop, run_stop
 from tests.simulation.simulator.clocks import COMPARING_NS, right_time
 from tests.simulation.simulator.member import Process
 from tests.simulation.simulator.plan import Plan, draw_plan
@@ -71,6 +73,8 @@ class ArchivingProcess(Process):
     """A member with an archiver, whose requests take time and may get no answer."""
 
     world: ArchiveWorld
+    #: How long the calls of its clients take to finish when it stops.
+    drain_seconds = 0.0
 
     async def _serve(self) -> None:
         world, node = self.world, self.node
@@ -96,6 +100,8 @@ class ArchivingProcess(Process):
 
     async def _stop(self, loop: ProcessLoop) -> None:
         await self.node.leader.resign()
+        if self.drain_seconds:
+            await asyncio.sleep(self.drain_seconds)
         await self.archiver.finish()
         await super()._stop(loop)
 
@@ -209,6 +215,9 @@ class ArchiveWorld(worlds.World):
             self.jumping.jumps.clear()
         self.violations: list[str] = []
         self.foreign: dict[str, bytes] = {}
+        stopping = self.rng_for("stops")
+        #: What an operator does once everything else is checked.
+        self.stops = [draw_stop(stopping) for _ in range(0 if calm else stopping.randrange(3))]
         if not calm:
             kinds = [each for each in TROUBLES if rng.random() < 0.4]
             for _ in range(rng.choice((1, 2, 4)) if kinds else 0):
@@ -292,6 +301,8 @@ class ArchiveWorld(worlds.World):
         restores = Restores(self)
         restores.check_newest()
         restores.check_moments()
+        for stop in self.stops:
+            run_stop(self, stop)
 
 
 @contextmanager
