@@ -22,7 +22,7 @@ from tests.harness import wait_until
 from tests.harness.releases import released
 from tests.integration.backup.test_restore import Site
 from tests.integration.pykvctl.runner import run_cli
-from tests.integration.pykvctl.test_terminal import on_pty
+from tests.integration.pykvctl.terminals import on_pty
 
 
 @pytest.fixture

@@ -17,7 +17,7 @@ from tests.integration.cluster.cluster import clustered
 from tests.integration.doctor.visits import BY_LOAD, log_in, page, texts
 from tests.integration.http.serving import get
 from tests.integration.pykvctl.runner import run_cli
-from tests.integration.pykvctl.test_terminal import on_pty
+from tests.integration.pykvctl.terminals import on_pty
 
 
 def doctor(url, *flags):

@@ -10,7 +10,7 @@ import pykvd.backup
 from tests.harness import PYKVD, running, wait_until
 from tests.integration.pykvctl.conftest import environment
 from tests.integration.pykvctl.runner import run_cli
-from tests.integration.pykvctl.test_terminal import on_pty
+from tests.integration.pykvctl.terminals import on_pty
 
 NAME = "pykvd-0.pykvd-headless.storage.svc.cluster.local"
 FOLDER = "registry.apiextensions.k8s.io.customresourcedefinitions/"

@@ -17,7 +17,7 @@ from pykvd.common.version import VERSION, build
 from tests.harness import ETCD, PYKVD, Kind, Server, running, wait_until
 from tests.integration.pykvctl.conftest import environment, installed_kinds
 from tests.integration.pykvctl.runner import run_cli
-from tests.integration.pykvctl.test_terminal import on_pty
+from tests.integration.pykvctl.terminals import on_pty
 
 
 class Cli:

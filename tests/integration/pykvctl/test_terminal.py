@@ -1,20 +1,19 @@
 """What people see on a terminal, and that pipes and dumb terminals see plain lines."""
 
-import os
-import pty
 import re
 import threading
 import time
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
 from pykvctl.tasks.timeline import QUIET_S
-from tests.harness import PYKVD, Forked, Server, running
+from tests.harness import PYKVD, Server, running
 from tests.integration.pykvctl.conftest import environment
 from tests.integration.pykvctl.relay import relayed
 from tests.integration.pykvctl.runner import run_cli
+from tests.integration.pykvctl.terminals import on_pty
 from tests.integration.pykvctl.tmux import Tmux, installed
 
 in_tmux = pytest.mark.skipif(not installed(), reason="tmux is not installed")
@@ -31,33 +30,6 @@ def filled() -> Iterator[Server]:
             assert run_cli(words.split(), environment(server))[2] == 0
         assert run_cli(["put", "other", "x" * 5000], environment(server))[2] == 0
         yield server
-
-
-def on_pty(
-    words: list[str], environ: Mapping[str, str], status: int | None = 0, typed: bytes = b""
-) -> bytes:
-    """What a command writes to a terminal; it must end with the status, if one is given."""
-    master, slave = pty.openpty()
-    process = Forked(
-        "pykvctl",
-        words,
-        stdin=slave,
-        stdout=slave,
-        stderr=slave,
-        env={"PATH": os.environ["PATH"], "TERM": "xterm", "COLUMNS": "100", **environ},
-    )
-    os.write(master, typed)
-    os.close(slave)
-    written = b""
-    try:
-        while piece := os.read(master, 65536):
-            written += piece
-    except OSError:
-        pass  # Linux says so when the other end is closed.
-    finally:
-        os.close(master)
-    assert status in {process.wait(), None}, written
-    return written
 
 
 STYLE = re.compile(rb"\x1b\[([0-9;]*)m")

@@ -11,7 +11,7 @@ from pykvd.client import errors
 from tests.harness import ETCD, PYKVD, free_port, running
 from tests.integration.pykvctl.conftest import environment
 from tests.integration.pykvctl.runner import run_cli
-from tests.integration.pykvctl.test_terminal import on_pty
+from tests.integration.pykvctl.terminals import on_pty
 
 
 @pytest.fixture
