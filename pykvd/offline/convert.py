@@ -12,6 +12,7 @@ from pykvd.offline.snapshot_file import (
     RestoreError,
     check_digest,
     digest_of,
+    ends_with_cut_digest,
     opened,
     opened_etcd,
 )
@@ -47,6 +48,8 @@ def convert_snapshot(
     size = check_digest(source)
     if not replace and os.path.lexists(target):
         raise RestoreError(f"{target} exists")
+    if ends_with_cut_digest(size):
+        warn("the snapshot does not end with its checksum, so only its structure is checked")
     to_ours = is_etcd(source)
     with appearing(target) as part:
         if to_ours:

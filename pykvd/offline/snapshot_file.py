@@ -83,9 +83,14 @@ def snapshot_status(
     if the file is not a store, is cut short or does not match its digest.
     """
     status = _read_status(path, progress)
-    if status.total_size % _SECTOR:
+    if ends_with_cut_digest(status.total_size):
         raise RestoreError(f"{path} does not end with its checksum\n{_WAY_OUT}")
     return status
+
+
+def ends_with_cut_digest(size: int) -> bool:
+    """Whether a size from `check_digest` includes bytes that are neither data nor a digest."""
+    return size % _SECTOR != 0
 
 
 def _read_status(path: Path, progress: Callable[[int, int], object]) -> SnapshotStatus:
