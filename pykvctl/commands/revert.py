@@ -19,7 +19,7 @@ from pykvctl.tasks.timeline import CompactedError, revision_at
 from pykvctl.terminal.fancy import is_fancy
 from pykvctl.terminal.interrupts import ending_by_signal
 from pykvctl.terminal.progress_line import ProgressLine
-from pykvctl.terminal.prompt import read_line
+from pykvctl.terminal.prompt import can_ask, confirm
 from pykvd.client import errors
 from pykvd.client.core.steps import Plan
 from pykvd.client.services.differences import Difference
@@ -78,7 +78,7 @@ def revert(
     client, timeout_s = session.client, session.full_timeout_s
     client.check_readable(prefix or FROM_KEY, timeout_s)
     new_job = partial(Revert, client.engine, prefix, rev, seconds(timeout_s), prune=prune)
-    if ends_within_name(prefix) and not (any_prefix or dry_run) and _can_ask(session):
+    if ends_within_name(prefix) and not (any_prefix or dry_run) and can_ask(session.streams):
         any_prefix = _confirm_neighbours(session, new_job(dry_run=True))
     job = new_job(dry_run=dry_run)
     client.run(_explained(session, job.begin()))
@@ -105,12 +105,6 @@ def revert(
         )
 
 
-def _can_ask(session: Session) -> bool:
-    """Any redirection may be that of a script, which must not wait for an answer."""
-    streams = session.streams
-    return all(each.isatty() for each in (streams.stdin, streams.stdout, streams.stderr))
-
-
 def _confirm_neighbours(session: Session, trial: Revert) -> bool:
     """Whether a dry run finds neighbours; raises CommandError unless the user then agrees."""
     session.client.run(_explained(session, trial.begin()))
@@ -120,9 +114,7 @@ def _confirm_neighbours(session: Session, trial: Revert) -> bool:
     if not trial.neighbours.count:
         return False
     session.warn(trial.neighbours.warning("--any-prefix"))
-    session.streams.write(b"Revert them too? Type yes: ")
-    if read_line(session.streams).strip() != "yes":
-        raise CommandError("nothing was changed")
+    confirm(session.streams, "Revert them too?")
     return True
 
 

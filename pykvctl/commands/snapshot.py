@@ -83,7 +83,7 @@ def save(session: Session, /, args: list[str], format: str) -> None:  # noqa: A0
     else:
         version = _save_file(session, name, format)
     _log(session, "saved", path=name)
-    if not _is_stdout(session, name):
+    if not is_stdout(session, name):
         session.streams.line(f"Snapshot saved at {name}")
         if version:
             session.streams.line(f"Server version {version}")
@@ -123,13 +123,14 @@ def is_stream(session: Session, name: str) -> bool:
     """Whether an output is written in place, because a rename would replace it with a file."""
     from pykvd.client.services.saving import is_special  # noqa: PLC0415 - help needs no client
 
-    if _is_stdout(session, name):
+    if is_stdout(session, name):
         return True
     owners.check_output(Path(name))
     return is_special(name)
 
 
-def _is_stdout(session: Session, name: str) -> bool:
+def is_stdout(session: Session, name: str) -> bool:
+    """Whether a name means standard output, as `-` and `/dev/stdout` do."""
     try:
         return name == "-" or os.path.samestat(
             os.stat(name), os.fstat(session.streams.stdout.fileno())
@@ -142,7 +143,7 @@ def _is_stdout(session: Session, name: str) -> bool:
 def stream_output(session: Session, name: str) -> Iterator[BinaryIO]:
     """Open an output for which `is_stream` holds; errors end the command."""
     with interruptible(), _worded(lambda why: f"write {name}: {why}"):
-        if not _is_stdout(session, name):
+        if not is_stdout(session, name):
             with open(name, "wb") as file:
                 yield file
         elif session.streams.stdout.isatty():

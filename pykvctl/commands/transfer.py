@@ -4,14 +4,18 @@ import os
 import time
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import closing, contextmanager, nullcontext, suppress
+from contextlib import closing, contextmanager, nullcontext
 from functools import partial
 from itertools import chain
-from pathlib import Path
-from typing import BinaryIO
 
 import click
 
+from pykvctl.commands.export_output import (
+    Output,
+    export_output,
+    naming_file,
+    protect_from_empty_export,
+)
 from pykvctl.commands.retired import Retired
 from pykvctl.commands.snapshot import is_stream
 from pykvctl.connection.paging import Pages
@@ -27,16 +31,13 @@ from pykvctl.tasks.guarded_writer import how_to_finish
 from pykvctl.tasks.importing import Import, Wanted, moved
 from pykvctl.tasks.keyfiles import FORMATS, READ_FORMATS, read_pairs, write_pairs
 from pykvctl.tasks.timeline import naming_oldest, revision_at
-from pykvctl.terminal.interrupts import ending_by_signal, interruptible
+from pykvctl.terminal.interrupts import ending_by_signal
 from pykvctl.terminal.progress_line import ProgressLine
 from pykvd.client.services.differences import Difference
 from pykvd.client.services.recipe_keys import queue_of
-from pykvd.common.files import durable, owners
 from pykvd.common.files.directories import path_meant
-from pykvd.common.files.oserrors import reason
 from pykvd.common.flags.values import BOOL, INT, STRING
 from pykvd.common.gotext.quoting import quote
-from pykvd.common.platforms import copy_mode
 
 _V2_FLAGS = {"--snap", "-snap", "--hidden", "-c"}
 
@@ -74,17 +75,32 @@ def export(
     if at and rev:
         raise BadArgumentsError("`--at` and `--rev` cannot be set at the same time, choose one")
     prefix = os.fsencode(args[0])
-    if at:
-        with naming_oldest(session, prefix):
-            rev = revision_at(session, at, time.time_ns(), session.timeout_s)
     name = path_meant(args[1]) if len(args) > 1 else "-"
     suffix = name.rpartition(".")[2].lower()
     form = form or next((f for f in (suffix, session.flags.write_out) if f in FORMATS), "yaml")
-    bounds = key_range(prefix, prefix=True)
+    # The output comes first: its reader must also learn of a failure before the first key.
+    with export_output(session, name) as output:
+        with naming_oldest(session, prefix):
+            if at:
+                rev = revision_at(session, at, time.time_ns(), session.timeout_s)
+            count, revision = _write_keys(session, output, prefix, rev, form, with_leased)
+        if not count:
+            session.warn(f"no keys to export under {quote(prefix)}")
+            if output.replaces:
+                protect_from_empty_export(session, output.replaces)
+    if not is_stream(session, name):
+        session.streams.line(f"Exported {_keys(count)} at revision {revision} to {name}")
+
+
+def _write_keys(
+    session: Session, output: Output, prefix: bytes, rev: int, form: str, with_leased: bool
+) -> tuple[int, int]:
+    """Write the keys, and warn of what a file cannot hold; returns their number and revision."""
     client = session.client  # it may ask for a password
-    left_out, jobs = 0, set[bytes]()
-    with naming_oldest(session, prefix), ProgressLine(session, "exporting") as progress:
-        pages = Pages(client, bounds, session.full_timeout_s, revision=rev)
+    left_out = 0
+    jobs = set[bytes]()
+    with ProgressLine(session, "exporting") as progress:
+        pages = Pages(client, key_range(prefix, prefix=True), session.full_timeout_s, revision=rev)
         progress.total = pages.count
 
         def pairs() -> Iterator[Pair]:
@@ -98,50 +114,15 @@ def export(
                         jobs.add(key)
                     yield Pair(key, pair.value)
 
-        with _output(session, name) as out:
-            if out.isatty():
-                progress.hide()
-            out.writelines(map(str.encode, write_pairs(pairs(), form)))
-            out.flush()
-            delayed = delayed_at(client, jobs, pages.revision, session.full_timeout_s)
+        if output.is_terminal:
+            progress.hide()
+        output.write(map(str.encode, write_pairs(pairs(), form)))
+        delayed = delayed_at(client, jobs, pages.revision, session.full_timeout_s)
     for key in sorted(delayed):
-        text = f"Warning: the job {quote(key)} is delayed, and an import will free it at once"
-        session.streams.error_line(text)
+        session.warn(f"the job {quote(key)} is delayed, and an import will free it at once")
     if left_out:
-        text = f"Warning: keys with a lease were left out: {left_out}; --with-leased exports them"
-        session.streams.error_line(text)
-    if not is_stream(session, name):
-        count = pages.count - left_out
-        session.streams.line(f"Exported {_keys(count)} at revision {pages.revision} to {name}")
-
-
-@contextmanager
-def _output(session: Session, name: str) -> Iterator[BinaryIO]:
-    """Open the output; a regular file is replaced only when the new one is complete."""
-    if name == "-":
-        yield session.streams.stdout
-        return
-    with interruptible(), _named(name):
-        if is_stream(session, name):
-            with open(name, "wb") as file:
-                yield file
-            return
-        path = Path(os.path.realpath(name))
-        with durable.atomic_write(path, 0o600) as new:
-            owners.keep_owner(new.fileno(), Path(name))
-            yield new
-            with suppress(OSError):  # it is new, or the file system has no modes
-                copy_mode(path, new.fileno())
-
-
-@contextmanager
-def _named(name: str) -> Iterator[None]:
-    try:
-        yield
-    except BrokenPipeError:
-        raise
-    except OSError as error:
-        raise CommandError(f"{name}: {reason(error)}") from None
+        session.warn(f"keys with a lease were left out: {left_out}; --with-leased exports them")
+    return pages.count - left_out, pages.revision
 
 
 @flag("--dry-run", type=BOOL, default=False, help="Only print the differences")
@@ -293,7 +274,7 @@ def _load(
 
     limit = session.flags.max_request_bytes or MAX_REQUEST_BYTES
     with (
-        _named(name),
+        naming_file(name),
         nullcontext(session.streams.stdin) if name == "-" else open(path_meant(name), "rb") as file,
     ):
         if file.isatty():  # the user types there

@@ -8,6 +8,7 @@ from codecs import BOM_UTF16_BE, BOM_UTF16_LE, getincrementaldecoder
 from collections.abc import Iterable, Iterator
 from typing import BinaryIO, NamedTuple
 
+from pykvctl.terminal.export_stream import FAILURE_LINE
 from pykvd.common.gotext.quoting import quote
 
 CHUNK_BYTES = 1 << 16
@@ -67,6 +68,8 @@ def pieces_of(file: BinaryIO) -> Iterator[str]:
             for piece in io.StringIO(decoder.decode(data, final=not data)):
                 piece.encode()
                 begun += piece
+                if begun == FAILURE_LINE:
+                    raise KeyFileError(number, "the export that wrote this has failed")
                 if piece.endswith("\n") or len(begun) > CHUNK_BYTES:
                     yield begun
                     number, begun = number + piece.endswith("\n"), ""

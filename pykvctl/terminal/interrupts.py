@@ -92,11 +92,33 @@ def ending_by_signal() -> Iterator[None]:
         with interruptible():
             yield
     finally:
-        if _taken:
+        if _taken in before:
             from pykvctl.terminal.platforms import raise_signal  # noqa: PLC0415 - seldom needed
 
             signal.signal(_taken, before[_taken])
             raise_signal(_taken)
+
+
+@contextmanager
+def ending_by_hangup() -> Iterator[None]:
+    """As `ending_by_signal`, for SIGHUP and SIGQUIT unless they are ignored, as under nohup."""
+    numbers = [getattr(signal, name) for name in ("SIGHUP", "SIGQUIT") if hasattr(signal, name)]
+    before = {number: signal.getsignal(number) for number in numbers if _ending}
+
+    def interrupt_once(number: int, frame: FrameType | None) -> None:
+        if not _taken:
+            _interrupt(number, frame)
+
+    try:
+        for number, handler in before.items():
+            if handler != signal.SIG_IGN:
+                signal.signal(number, interrupt_once)
+        yield
+    finally:
+        for number, handler in before.items():
+            signal.signal(number, handler)
+        if _taken in before:
+            signal.raise_signal(_taken)
 
 
 @contextmanager

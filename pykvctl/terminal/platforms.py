@@ -22,6 +22,7 @@ if sys.platform == "win32":
     import msvcrt
     from ctypes import wintypes
 else:
+    import fcntl
     import termios
 
 #: The keys that end the input on a terminal.
@@ -86,6 +87,13 @@ def available(stream: BinaryIO) -> bytes:
         return stream.read(1 << 16) or b""
     finally:
         os.set_blocking(stream.fileno(), blocking)
+
+
+def enlarge_pipe(stream: BinaryIO) -> None:
+    """Double the capacity of a pipe where possible, so that a short write need not wait."""
+    if sys.platform == "linux":
+        with suppress(OSError):
+            fcntl.fcntl(stream, fcntl.F_SETPIPE_SZ, 2 * fcntl.fcntl(stream, fcntl.F_GETPIPE_SZ))
 
 
 def find_program(name: str) -> str:

@@ -3,14 +3,27 @@
 from collections.abc import Iterator
 from contextlib import contextmanager, nullcontext
 
+from pykvctl.errors import CommandError
 from pykvctl.terminal.interrupts import interruptible
 from pykvctl.terminal.platforms import wait_for_line, without_echo
-from pykvctl.terminal.streams import Streams
+from pykvctl.terminal.streams import Streams, encode
 
 
 def read_line(streams: Streams) -> str:
     """The next line of standard input with all its blanks."""
     return streams.stdin.readline().rstrip(b"\r\n").decode("utf-8", "surrogateescape")
+
+
+def can_ask(streams: Streams) -> bool:
+    """Whether a person can answer. Any redirection may be that of a script, which must not wait."""
+    return all(each.isatty() for each in (streams.stdin, streams.stdout, streams.stderr))
+
+
+def confirm(streams: Streams, question: str) -> None:
+    """Ask on standard output; raises CommandError unless the answer is `yes`."""
+    streams.write(encode(f"{question} Type yes: "))
+    if read_line(streams).strip() != "yes":
+        raise CommandError("nothing was changed")
 
 
 def read_password(streams: Streams, prompt: str) -> str:

@@ -1,0 +1,125 @@
+"""Where `export` writes. A failed or an empty export must not cost the user a good one."""
+
+import filecmp
+import os
+import re
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager, suppress
+from itertools import count
+from pathlib import Path
+from typing import BinaryIO, Literal, NamedTuple
+
+from pykvctl.commands.snapshot import is_stdout, is_stream
+from pykvctl.errors import CommandError
+from pykvctl.session import Session
+from pykvctl.terminal.export_stream import ExportStream
+from pykvctl.terminal.interrupts import ending_by_hangup, ending_by_signal, interruptible
+from pykvctl.terminal.prompt import can_ask, confirm
+from pykvd.common.files import durable, owners
+from pykvd.common.files.oserrors import reason
+from pykvd.common.platforms import copy_mode
+
+#: Names of open descriptors. Behind one may be a log that the shell has opened with `>>`.
+_DESCRIPTOR = re.compile(r"/dev/stderr|(/dev|/proc/self)/fd/[0-9]+")
+#: What an export without keys writes, apart from its line end.
+_EMPTY_EXPORTS = (b"", b"{}")
+_EMPTY_EXPORT_BYTES = len(b"{}\r\n")
+
+
+class Output(NamedTuple):
+    """An open output of `export`."""
+
+    write: Callable[[Iterable[bytes]], None]
+    is_terminal: bool = False
+    #: The file that the export replaces when it is complete; None for a stream.
+    replaces: Path | None = None
+
+
+@contextmanager
+def export_output(session: Session, name: str) -> Iterator[Output]:
+    """Open the output. If the block fails, a file stays as it was, and a stream is marked."""
+    with ending_by_hangup():
+        if name == "-":
+            with ending_by_signal(), _to_stream(session.streams.stdout) as output:
+                yield output
+        else:
+            with interruptible(), naming_file(name), _to_name(session, name) as output:
+                yield output
+
+
+@contextmanager
+def _to_name(session: Session, name: str) -> Iterator[Output]:
+    if is_stdout(session, name):  # opening it again would truncate a file behind it
+        with _to_stream(session.streams.stdout) as output:
+            yield output
+    elif is_stream(session, name) or _DESCRIPTOR.fullmatch(name):
+        mode: Literal["ab", "wb"] = "ab" if os.path.isfile(name) else "wb"
+        with open(name, mode) as file, _to_stream(file) as output:
+            yield output
+    else:
+        path = Path(os.path.realpath(name))
+        with durable.atomic_write(path, 0o600) as new:
+            owners.keep_owner(new.fileno(), Path(name))
+            yield Output(new.writelines, replaces=path)
+            with suppress(OSError):  # it is new, or the file system has no modes
+                copy_mode(path, new.fileno())
+
+
+@contextmanager
+def _to_stream(file: BinaryIO) -> Iterator[Output]:
+    stream = ExportStream(file)
+    try:
+        yield Output(stream.write, is_terminal=file.isatty())
+    except BaseException:
+        stream.mark_failed()
+        raise
+
+
+@contextmanager
+def naming_file(name: str) -> Iterator[None]:
+    """Turn an OSError into a CommandError with the name that the user has typed."""
+    try:
+        yield
+    except BrokenPipeError:
+        raise
+    except OSError as error:
+        raise CommandError(f"{name}: {reason(error)}") from None
+
+
+def protect_from_empty_export(session: Session, path: Path) -> None:
+    """Before an export without keys replaces a file with keys, ask, or else keep that file.
+
+    The prefix may be mistyped, or its keys deleted by the accident that the file was made for.
+    """
+    if not _has_keys(path):
+        return
+    if can_ask(session.streams):
+        confirm(session.streams, f"Replace {path} with an empty export?")
+    else:
+        session.warn(f"the previous content of {path.name} is kept in {_keep(path)}")
+
+
+def _has_keys(path: Path) -> bool:
+    if not path.is_file():
+        return False
+    if path.stat().st_size > _EMPTY_EXPORT_BYTES:
+        return True
+    return path.read_bytes().strip() not in _EMPTY_EXPORTS
+
+
+def _keep(path: Path) -> Path:
+    """Give the file a second name, which is returned; an earlier kept file is never replaced."""
+    first = kept = path.with_name(f"{path.name}.before-empty")
+    numbers = count(2)
+    while os.path.lexists(kept):
+        if kept.is_file() and filecmp.cmp(path, kept, shallow=False):
+            return kept
+        kept = first.with_name(f"{first.name}.{next(numbers)}")
+    try:
+        os.link(path, kept)
+    except FileExistsError:  # another export has just taken the name
+        return _keep(path)
+    except OSError:  # the file system has no hard links
+        durable.rename(path, kept)
+    durable.sync(path.parent)
+    return kept

@@ -1,0 +1,60 @@
+"""Writes an export to a stream so that a part of it never parses.
+
+YAML and JSON Lines are valid after each record, and the reader of a pipe does not see the exit
+status of its writer. `import --prune` would take a part for the whole, and delete the other keys.
+"""
+
+import os
+from collections.abc import Iterable
+from contextlib import suppress
+from typing import BinaryIO
+
+from pykvctl.terminal.platforms import enlarge_pipe
+
+#: The last line of an export that has failed. No token of YAML or JSON begins with `@`. After a
+#: key without quotes that was cut, YAML would continue the key here, and then rejects the `: `.
+FAILURE_LINE = "@ incomplete: pykvctl export has failed\n"
+#: Linux puts a write of up to this size into a pipe completely or not at all.
+ATOMIC_BYTES = 4096
+
+
+class ExportStream:
+    """Call `write` once, and `mark_failed` if the export fails before, during or after that."""
+
+    def __init__(self, file: BinaryIO) -> None:
+        self._file = file
+        #: In a regular file, the offset at which the last complete write has ended.
+        self._offset = 0
+
+    def write(self, records: Iterable[bytes]) -> None:
+        """Write the records; raises OSError.
+
+        SIGKILL leaves no time for `mark_failed`. So each write but the last includes the first
+        byte of the next record, which is a syntax error until its rest follows.
+        """
+        chunk = b""
+        for record in records:
+            if chunk and len(chunk) + len(record) >= ATOMIC_BYTES:
+                self._flush(chunk + record[:1])
+                chunk = record[1:]
+            else:
+                chunk += record
+        self._flush(chunk)
+
+    def _flush(self, chunk: bytes) -> None:
+        self._file.write(chunk)
+        self._file.flush()
+        if self._file.seekable():
+            self._offset = self._file.tell()
+
+    def mark_failed(self) -> None:
+        """End the stream with FAILURE_LINE; never raises OSError, which would hide the cause."""
+        enlarge_pipe(self._file)  # or a signal could not end an export whose reader has paused
+        try:
+            self._file.write(b"\n" + FAILURE_LINE.encode())
+            self._file.flush()
+        except OSError:
+            # A full disk may have cut the last write between two records.
+            if self._offset:
+                with suppress(OSError):
+                    os.ftruncate(self._file.fileno(), self._offset)

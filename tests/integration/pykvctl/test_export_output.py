@@ -1,0 +1,201 @@
+"""An export that gets a signal, finds no keys, or writes to a file that the shell has opened."""
+
+import errno
+import os
+import resource
+import signal
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from pykvd.client import Client
+from tests.harness import PYKVD, Forked, frozen, running, wait_until
+from tests.harness.releases import LAST, released
+from tests.integration.pykvctl.conftest import environment
+from tests.integration.pykvctl.runner import run_cli
+from tests.integration.pykvctl.terminals import on_pty
+
+FAILED = b"\n@ incomplete: pykvctl export has failed\n"
+GOOD = b'/app/color: "blue"\n'
+PYKVCTL = (sys.executable, "-m", "pykvctl")
+
+
+@pytest.fixture(scope="module")
+def server():
+    with running(PYKVD) as started, Client(started.endpoint) as client:
+        client.put("/app/color", "blue")
+        client.put("/leased/lock", "1", lease=client.lease(3600))
+        # Far more than a pipe holds. An export has 1024 bytes for each key, so that a cut at the
+        # end of a block falls between two keys.
+        client.put_many({f"/big/{number:04}": "v" * 1010 for number in range(400)})
+        yield started
+
+
+@pytest.fixture
+def cli(server):
+    return lambda *words, stdin=b"": run_cli(list(map(str, words)), environment(server), stdin)
+
+
+@pytest.fixture
+def good(tmp_path):
+    file = tmp_path / "app.yaml"
+    file.write_bytes(GOOD)
+    return file
+
+
+def contents(folder):
+    return {path.name: path.read_bytes() for path in folder.iterdir()}
+
+
+def paused_export(server, *words):
+    """An export that has begun, and cannot end until its output is read."""
+    arguments = ["export", "/big/", *words]
+    export = Forked("pykvctl", arguments, stdout=subprocess.PIPE, env=environment(server))
+    export.stdout.peek(1)
+    return export
+
+
+@pytest.mark.parametrize("name", ["SIGINT", "SIGTERM", "SIGHUP", "SIGQUIT"])
+def test_a_signal_ends_an_export_whose_reader_has_paused_and_marks_its_stream(server, name):
+    number = signal.Signals[name]
+    export = paused_export(server)
+    resource.prlimit(export.pid, resource.RLIMIT_CORE, (0, 0))
+    export.send_signal(number)
+    assert export.wait(60) == -number
+    assert export.communicate()[0].endswith(FAILED)
+
+
+def test_an_interrupted_export_to_dev_stdout_marks_its_stream(server):
+    export = paused_export(server, "/dev/stdout")
+    export.terminate()
+    assert export.communicate(60)[0].endswith(FAILED)
+    assert export.returncode == 130
+
+
+def test_an_export_under_nohup_survives_a_hangup(server, cli):
+    words = ["nohup", *PYKVCTL, "export", "/big/"]
+    with subprocess.Popen(
+        words, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, env=environment(server)
+    ) as export:
+        export.stdout.peek(1)
+        export.send_signal(signal.SIGHUP)
+        assert export.stdout.read() == cli("export", "/big/")[0]
+    assert export.returncode == 0
+
+
+@pytest.mark.parametrize("form", ["yaml", "json", "jsonl"])
+def test_the_stream_of_a_killed_export_is_not_imported(server, cli, form):
+    export = paused_export(server, "--format", form)
+    export.kill()
+    export.wait(60)
+    stream = export.communicate()[0]
+    assert b"/big/0001" in stream
+    assert cli("import", "-", "/big/", "--prune", "--dry-run", stdin=stream)[2] == 3
+
+
+def test_an_export_that_fills_the_disk_behind_a_redirection_is_not_imported(server, cli, good):
+    with good.open("wb") as file:
+        done = subprocess.run(
+            [*PYKVCTL, "export", "/big/"],
+            stdout=file,
+            stderr=subprocess.PIPE,
+            env=environment(server) | {"PYTHONDONTWRITEBYTECODE": "1"},
+            preexec_fn=lambda: resource.setrlimit(resource.RLIMIT_FSIZE, (16384, 16384)),
+            check=False,
+        )
+    assert (done.returncode, b"file too large" in done.stderr.lower()) == (1, True)
+    assert b"/big/0010" in good.read_bytes()
+    assert cli("import", good, "/big/", "--prune", "--dry-run")[2] == 3
+
+
+def test_a_hangup_leaves_the_file_of_an_export_alone(server, good):
+    with frozen(server.pid):
+        words = ["export", "/big/", str(good), "--command-timeout=1m"]
+        export = Forked("pykvctl", words, env=environment(server))
+        wait_until(lambda: len(contents(good.parent)) == 2, "the temporary file")
+        export.send_signal(signal.SIGHUP)
+        assert export.wait(60) == -signal.SIGHUP
+    assert contents(good.parent) == {"app.yaml": GOOD}
+
+
+def test_the_reader_of_a_fifo_learns_of_a_failure_before_the_first_key(cli, tmp_path):
+    fifo = tmp_path / "fifo"
+    os.mkfifo(fifo)
+    with open(os.open(fifo, os.O_RDONLY | os.O_NONBLOCK), "rb") as reader:
+        assert cli("export", "/app/", fifo, "--rev=99999")[2] == 1
+        assert reader.read() == FAILED
+
+
+def test_the_last_release_refuses_a_failed_export_and_writes_the_same_complete_one(
+    server, cli, tmp_path
+):
+    released(LAST, tmp_path)
+
+    def old(*words, stdin=b""):
+        options = {"cwd": tmp_path, "env": environment(server), "capture_output": True}
+        return subprocess.run([*PYKVCTL, *words], input=stdin, check=False, **options)
+
+    for form in ("yaml", "json", "jsonl"):
+        whole = cli("export", "/big/", "--format", form)[0]
+        assert old("export", "/big/", "--format", form).stdout == whole
+        part = b"".join(whole.splitlines(keepends=True)[:100]) + FAILED
+        assert old("import", "-", "/big/", "--prune", "--dry-run", stdin=part).returncode == 3
+
+
+@pytest.mark.parametrize(
+    "redirection", ["/dev/stdout >>log", "/dev/stderr 2>>log", "/dev/fd/3 3>>log"]
+)
+def test_an_export_to_a_descriptor_appends(server, tmp_path, redirection):
+    (tmp_path / "log").write_bytes(b"earlier\n")
+    script = f'"$@" export /app/ {redirection}'
+    words = ["sh", "-c", script, "sh", *PYKVCTL]
+    subprocess.run(words, cwd=tmp_path, env=environment(server), check=True)
+    assert contents(tmp_path) == {"log": b"earlier\n" + GOOD}
+
+
+@pytest.mark.parametrize("prefix", ["/ap/", "/leased/"])
+def test_an_empty_export_names_the_kept_file_which_can_be_imported(cli, good, prefix):
+    good.chmod(0o640)
+    out, err, status = cli("export", prefix, good)
+    assert (status, out.startswith(b"Exported 0 keys")) == (0, True)
+    kept = Path(err.decode().partition(" is kept in ")[2].strip())
+    assert kept.stat().st_mode == good.stat().st_mode == 0o100640
+    assert cli("import", kept)[0] == b"0 added, 0 changed, 0 deleted, 1 unchanged\n"
+
+
+def test_a_kept_file_is_neither_replaced_nor_kept_twice(cli, good):
+    for text in (GOOD, b"a: 1\n", GOOD, b"a: 1\n"):
+        good.write_bytes(text)
+        assert cli("export", "/ap/", good)[2] == 0
+    assert contents(good.parent) == {
+        "app.yaml": b"{}\n",
+        "app.yaml.before-empty": GOOD,
+        "app.yaml.before-empty.2": b"a: 1\n",
+    }
+
+
+def test_a_file_is_kept_on_a_file_system_without_hard_links(cli, good, monkeypatch):
+    def refuse(*_):
+        raise OSError(errno.EPERM, "Operation not permitted")
+
+    monkeypatch.setattr(os, "link", refuse)
+    assert cli("export", "/ap/", good)[2] == 0
+    assert contents(good.parent) == {"app.yaml": b"{}\n", "app.yaml.before-empty": GOOD}
+
+
+def test_an_empty_export_to_a_new_file_keeps_nothing(cli, tmp_path):
+    assert cli("export", "/ap/", tmp_path / "new.yaml")[2] == 0
+    assert contents(tmp_path) == {"new.yaml": b"{}\n"}
+
+
+@pytest.mark.parametrize(
+    ("typed", "status", "left"), [(b"yes\n", 0, b"{}\n"), (b"\n", 1, GOOD), (b"\x04", 1, GOOD)]
+)
+def test_on_a_terminal_an_empty_export_asks_before_it_replaces_a_file(
+    server, good, typed, status, left
+):
+    shown = on_pty(["export", "/ap/", str(good)], environment(server), typed=typed, status=status)
+    assert b"with an empty export? Type yes: " in shown
+    assert contents(good.parent) == {"app.yaml": left}
