@@ -148,6 +148,24 @@ class CertificateAuthority:
         return path
 
 
+def write_generated_pair(
+    directory: Path,
+    ends: timedelta,
+    *,
+    organization: str = "etcd",
+    curve: type[ec.EllipticCurve] = ec.SECP256R1,
+) -> None:
+    """Write a self-signed pair that ends at that time; by default as `--auto-tls` has made it."""
+    key = ec.generate_private_key(curve())
+    name = x509.Name([x509.NameAttribute(NameOID.ORGANIZATION_NAME, organization)])
+    end = datetime.now(UTC) + ends
+    builder = x509.CertificateBuilder(name, name, key.public_key(), x509.random_serial_number())
+    builder = builder.not_valid_before(end - 365 * DAY).not_valid_after(end)
+    certificate = builder.sign(key, hashes.SHA256())
+    _write_key(directory / "key.pem", key)
+    (directory / "cert.pem").write_bytes(certificate.public_bytes(serialization.Encoding.PEM))
+
+
 def encrypt(key: Path, passphrase: str) -> None:
     """Encrypt a file with a private key."""
     loaded = serialization.load_pem_private_key(key.read_bytes(), None)

@@ -2,21 +2,24 @@
 
 from __future__ import annotations
 
+import errno
 import os
 import ssl
-from datetime import timedelta
+from datetime import UTC, datetime, timedelta
 from typing import TYPE_CHECKING
 
 import pytest
 from cryptography import x509
 from cryptography.hazmat.primitives.asymmetric import ec
 
+from pykvd.common.files import durable
 from pykvd.config import Config
 from pykvd.config.urls import parse_urls
+from pykvd.doctor.checks.settings import CERTIFICATE_WARNING_S
 from pykvd.net.tls import TlsError
 from pykvd.net.tls.configured import member_tls
 from pykvd.net.tls.self_signed import self_signed
-from tests.harness.certificates import CertificateAuthority
+from tests.harness.certificates import DAY, CertificateAuthority, write_generated_pair
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -158,3 +161,77 @@ def test_files_and_directories_are_synced(tmp_path: Path, monkeypatch: pytest.Mo
     monkeypatch.setattr(os, "fsync", lambda descriptor: synced.add(os.fstat(descriptor).st_ino))
     self_signed(tmp_path / "fixtures" / "peer", ["localhost"], 1)
     assert synced == {path.stat().st_ino for path in (tmp_path, *tmp_path.rglob("*"))}
+
+
+def contents(directory: Path) -> dict[str, bytes]:
+    return {path.name: path.read_bytes() for path in directory.iterdir()}
+
+
+def assert_is_a_fresh_pair(directory: Path) -> None:
+    assert contents(directory).keys() == {"cert.pem", "key.pem"}
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain(directory / "cert.pem", directory / "key.pem")
+    certificate = x509.load_pem_x509_certificate(contents(directory)["cert.pem"])
+    assert certificate.not_valid_after_utc > datetime.now(UTC) + 364 * DAY
+
+
+@pytest.mark.parametrize("side", ["client", "peer"])
+@pytest.mark.parametrize("left", [-DAY, timedelta(seconds=CERTIFICATE_WARNING_S + 3600)])
+def test_a_start_replaces_a_generated_pair_at_its_end(tmp_path, side, left) -> None:
+    directory = tmp_path / "fixtures" / side
+    directory.mkdir(parents=True)
+    write_generated_pair(directory, left)
+    member_tls(Config(data_dir=str(tmp_path), auto_tls=True, peer_auto_tls=True))
+    assert_is_a_fresh_pair(directory)
+
+
+@pytest.mark.parametrize(
+    "pair",
+    [
+        {"ends": 16 * DAY},
+        {"ends": -DAY, "organization": "the operator"},
+        {"ends": -DAY, "curve": ec.SECP521R1},
+    ],
+)
+def test_a_pair_that_has_time_left_or_another_maker_is_kept(tmp_path, pair) -> None:
+    write_generated_pair(tmp_path, **pair)
+    before = contents(tmp_path)
+    self_signed(tmp_path, ["localhost"], 1)
+    assert contents(tmp_path) == before
+
+
+def test_links_to_an_expired_pair_elsewhere_are_kept(tmp_path: Path) -> None:
+    write_generated_pair(tmp_path, -DAY)
+    (directory := tmp_path / "peer").mkdir()
+    for name in ("cert.pem", "key.pem"):
+        (directory / name).symlink_to(tmp_path / name)
+    self_signed(directory, ["localhost"], 1)
+    assert all(path.is_symlink() for path in directory.iterdir())
+
+
+def test_a_full_disk_leaves_the_old_pair_in_use(tmp_path, monkeypatch, caplog) -> None:
+    def fail(*_):
+        raise OSError(errno.ENOSPC, "No space left on device")
+
+    write_generated_pair(tmp_path, -DAY)
+    before = contents(tmp_path)
+    monkeypatch.setattr(durable, "write_file", fail)
+    self_signed(tmp_path, ["localhost"], 1)
+    assert contents(tmp_path) == before
+    assert "cannot renew the generated certificate" in caplog.text
+
+
+def test_a_crash_at_any_sync_of_a_renewal_is_mended_by_the_next_start(tmp_path, monkeypatch):
+    crashes = []
+    write_generated_pair(tmp_path, -DAY)
+    with monkeypatch.context() as patch:
+        patch.setattr(os, "fsync", lambda _: crashes.append(contents(tmp_path)))
+        self_signed(tmp_path, ["localhost"], 1)
+    assert any("cert.pem" not in files for files in crashes)
+    for number, files in enumerate(crashes):
+        (directory := tmp_path / str(number)).mkdir()
+        for name, content in files.items():
+            if not durable.is_part(name):  # those of a process that has ended are swept
+                (directory / name).write_bytes(content)
+        self_signed(directory, ["localhost"], 1)
+        assert_is_a_fresh_pair(directory)
