@@ -93,7 +93,16 @@ groups:
         annotations:
           check: drift
           summary: "The members of {{ $labels.job }} differ in --{{ $labels.flag }}."
-          description: Give all members the same value, and restart one at a time.
+          description: Give all members the same value, and restart one at a time. A changed CA file or revocation list needs no restart.
+
+      - alert: PykvdKeysDiffer
+        expr: max by (job, flag) (pykvd_peer_key_differs) > 0
+        for: 1h
+        labels: { severity: warning }
+        annotations:
+          check: drift
+          summary: "The members of {{ $labels.job }} have loaded different keys for --{{ $labels.flag }}."
+          description: Give all members the same key, and restart those that have loaded another. pykvctl doctor names them.
 
       - alert: PykvdSetupUnfinished
         expr: max by (job) (pykvd_setup_unfinished) > 0
@@ -410,24 +419,51 @@ groups:
           summary: "The certificate of the client {{ $labels.common_name }} expires in {{ $value | humanizeDuration }}."
           description: Give that client a new one, and restart it.
 
+      # Of a CA file count the CAs that connections depend on, and the last CA to expire.
       - alert: PykvdCertificateExpires
-        expr: pykvd_certificate_expiry_timestamp_seconds - time() < 1209600 # 14 days
+        expr: >-
+          min by (job, instance, flag, subject) (
+            pykvd_certificate_expiry_timestamp_seconds{flag!~".*trusted-ca.*|cacert"}
+            or pykvd_needed_ca_expiry_timestamp_seconds
+            or topk by (job, instance, flag) (1, pykvd_certificate_expiry_timestamp_seconds)
+          ) - time() < 1209600
         for: 1h
         labels: { severity: warning }
         annotations:
           check: certificates
           summary: "The certificate {{ $labels.subject }} of --{{ $labels.flag }} on {{ $labels.instance }} expires in {{ $value | humanizeDuration }}."
-          description: Replace the file; it is read again without a restart. For one of --auto-tls, delete it and restart.
+          description: Replace the file; it is read again without a restart. For one of --auto-tls or --peer-auto-tls, restart.
 
       - alert: PykvdCertificateExpired
         expr: >-
-          min by (job, instance, flag) (pykvd_certificate_expiry_timestamp_seconds{flag!~".*trusted-ca.*"}) < time()
-          or max by (job, instance, flag) (pykvd_certificate_expiry_timestamp_seconds) < time()
+          min by (job, instance, flag) (
+            pykvd_certificate_expiry_timestamp_seconds{flag!~".*trusted-ca.*|cacert"}
+            or pykvd_needed_ca_expiry_timestamp_seconds
+            or topk by (job, instance, flag) (1, pykvd_certificate_expiry_timestamp_seconds)
+          ) < time()
         labels: { severity: critical }
         annotations:
           check: certificates
           summary: "The certificate of --{{ $labels.flag }} on {{ $labels.instance }} has expired."
-          description: New connections fail. Replace the file; it is read again without a restart.
+          description: New connections fail. Replace the file; it is read again without a restart. For one of --auto-tls or --peer-auto-tls, restart.
+
+      - alert: PykvdTlsReloadFailed
+        expr: pykvd_tls_reload_failed{flag!~".*crl-file"} > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          check: certificates
+          summary: "{{ $labels.instance }} cannot load the changed --{{ $labels.flag }}."
+          description: It still uses the former files, and would not start again. Its log says why; a new certificate needs its key.
+
+      - alert: PykvdRevocationListUnusable
+        expr: pykvd_tls_reload_failed{flag=~".*crl-file"} > 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          check: certificates
+          summary: "{{ $labels.instance }} cannot load --{{ $labels.flag }}, and so refuses every certificate."
+          description: Its log says why. Correct the file; it is read again without a restart.
 
       - alert: PykvdBackupOld
         expr: pykvd_backup_snapshot_age_seconds > 2 * pykvd_backup_interval_seconds + 600

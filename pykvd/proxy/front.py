@@ -8,7 +8,6 @@ import socket
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-from pykvd.client import TLS
 from pykvd.client.aio.client import AsyncClient
 from pykvd.client.errors import EtcdError
 from pykvd.client.wire.endpoint import Endpoint
@@ -34,6 +33,7 @@ from pykvd.proxy.gateway import GatewayError, discover, parse_listen_address
 from pykvd.proxy.grpc import GrpcProxy
 from pykvd.proxy.pages import Pages
 from pykvd.proxy.upstream import Upstream
+from pykvd.proxy.upstream_tls import UpstreamTls
 
 _log = get_logger("proxy")
 
@@ -109,13 +109,11 @@ async def start_front(stop: asyncio.Event, options: FrontOptions) -> None:
         options = replace(options, endpoints=tuple(found))
     endpoints = options.endpoints
     try:
-        files = _certificate_files(options)
-        check_strength(files)
+        check_strength(_certificate_files(options))
         tls = _client_tls(options)
         upstream = _upstream(options, tls)
         serving = _server_tls(options)
-        pages = Pages([_http_url(each, tls) for each in endpoints], tls.context if tls else None)
-        pages.certificate_files = files
+        pages = Pages([_http_url(each, tls) for each in endpoints], tls, serving)
     except (ValueError, ConfigError, TlsError) as error:
         raise GatewayError(str(error)) from None
     http = pages.server(profiles=options.enable_pprof)
@@ -172,7 +170,7 @@ async def _listen(listener: Listener, address: str, tls: TlsServer | None) -> No
         raise GatewayError(f"listen tcp {address}: bind: {reason(error)}") from None
 
 
-def _upstream(options: FrontOptions, tls: TLS | None) -> Upstream:
+def _upstream(options: FrontOptions, tls: UpstreamTls | None) -> Upstream:
     times = Times(
         keepalive_interval=options.dial_keepalive_time,
         keepalive_timeout=options.dial_keepalive_timeout,
@@ -207,16 +205,19 @@ def _certificate_files(options: FrontOptions) -> dict[str, str]:
     return {flag: path for flag, path in files.items() if path}
 
 
-def _client_tls(options: FrontOptions) -> TLS | None:
+def _client_tls(options: FrontOptions) -> UpstreamTls | None:
+    """TLS towards the members. Raises ValueError, TlsError."""
     secure = any(endpoint.startswith("https:") for endpoint in options.endpoints)
     if not (secure or options.cert or options.cacert or options.insecure_skip_tls_verify):
         return None
-    return TLS(
+    tls = UpstreamTls(
         ca=options.cacert or None,
         cert=options.cert or None,
         key=options.key or None,
         verify=not options.insecure_skip_tls_verify,
     )
+    tls.loaded_files()  # unusable files stop the start
+    return tls
 
 
 def _server_tls(options: FrontOptions) -> TlsServer | None:
@@ -242,6 +243,7 @@ def _server_tls(options: FrontOptions) -> TlsServer | None:
         key_file=key,
         trusted_ca_file=options.trusted_ca_file,
         crl_file=options.client_crl_file,
+        self_signed=not options.cert_file,
         cipher_suites=options.listen_cipher_suites,
         min_version=options.tls_min_version,
         max_version=options.tls_max_version,
@@ -249,7 +251,7 @@ def _server_tls(options: FrontOptions) -> TlsServer | None:
     return TlsServer(settings, "client")
 
 
-def _http_url(endpoint: str, tls: TLS | None) -> str:
+def _http_url(endpoint: str, tls: UpstreamTls | None) -> str:
     parsed = Endpoint.parse(endpoint)
     secure = parsed.secure if parsed.secure is not None else tls is not None
     return f"{'https' if secure else 'http'}://{parsed.authority}"
@@ -270,7 +272,7 @@ async def _follow(upstream: Upstream, interval: float) -> None:
             _log.warn("failed to look up the members", error=error)
 
 
-async def _register(options: FrontOptions, tls: TLS | None) -> None:
+async def _register(options: FrontOptions, tls: UpstreamTls | None) -> None:
     """Keep a key with the proxy's address in the cluster; its lease ends with the proxy."""
     if not options.resolver_prefix:
         return

@@ -8,17 +8,17 @@ from typing import TYPE_CHECKING
 
 from pykvd.api.metrics import certificates, logs
 from pykvd.api.metrics.exposition import CONTENT_TYPE, counter, gauge, render
-from pykvd.client.wire.tls import verifying_context
 from pykvd.net.http import Application, Exchange, Handler, HttpServer, Response
 from pykvd.net.http.client import WebError, fetch
 from pykvd.net.http.message import TEXT, text_response
 from pykvd.net.http.tasks import async_handler
+from pykvd.proxy.upstream_tls import UpstreamTls
 
 if TYPE_CHECKING:
-    import ssl
     from collections.abc import Sequence
 
     from pykvd.net.http import Head
+    from pykvd.net.tls import TlsServer
     from pykvd.proxy.grpc import GrpcProxy
 
 #: Timeout of the read behind a health check, in seconds, as in etcd.
@@ -32,12 +32,14 @@ METRICS_AT_ONCE = 8
 class Pages:
     """The paths of a proxy; `proxy` is set before the first request."""
 
-    def __init__(self, members: Sequence[str], tls: ssl.SSLContext | None) -> None:
-        """`members` are the URLs of the members' metrics."""
+    def __init__(
+        self, members: Sequence[str], tls: UpstreamTls | None, serving: TlsServer | None = None
+    ) -> None:
+        """`members` are the URLs of their metrics. `tls` is for them, `serving` for clients."""
         self.proxy: GrpcProxy | None = None
-        self.certificate_files: dict[str, str] = {}
         self._members = members
-        self._tls = tls
+        self._tls = tls or UpstreamTls()
+        self._tls_ends = [each for each in (tls, serving) if each]
         self._fetches = asyncio.Semaphore(METRICS_AT_ONCE)
 
     def server(self, *, profiles: bool = False) -> HttpServer:
@@ -67,11 +69,10 @@ class Pages:
     async def _members_metrics(self, _exchange: Exchange) -> Response:
         """Answer with the metrics of the first member that can be reached."""
         failure = ""
-        self._tls = self._tls or verifying_context()  # once: it reads all the system's CAs
         for url in self._members:
             try:
                 async with self._fetches, asyncio.timeout(METRICS_TIMEOUT):
-                    page = await fetch("GET", f"{url}/metrics", tls=self._tls)
+                    page = await fetch("GET", f"{url}/metrics", tls=self._tls.context)
                 return Response(page.status, (("Content-Type", CONTENT_TYPE),), page.body)
             except (WebError, TimeoutError) as error:
                 failure = str(error) or f"{url}: no answer in time"
@@ -80,6 +81,7 @@ class Pages:
     async def _metrics(self, _exchange: Exchange) -> Response:
         assert self.proxy
         cache, watches = self.proxy.cache, self.proxy.watches
+        files = [file for end in self._tls_ends for file in end.loaded_files()]
         families = [
             gauge("etcd_grpc_proxy_cache_hits_total", "Ranges from the cache.", cache.hits),
             gauge("etcd_grpc_proxy_cache_misses_total", "Ranges not in the cache.", cache.misses),
@@ -94,7 +96,7 @@ class Pages:
                 "Watches of clients that share one at a member.",
                 watches.clients - watches.upstream_watches,
             ),
-            *certificates.families(self.certificate_files),
+            *certificates.families(files, [self.proxy.listener.counters]),
             *logs.families(),
         ]
         return Response(200, (("Content-Type", CONTENT_TYPE),), render(families))

@@ -9,6 +9,7 @@ from pykvd.api.metrics import Metrics
 from pykvd.api.v3.services import Services
 from pykvd.cluster.archiver.marks import MarkKeeper
 from pykvd.cluster.maintenance.autocompaction import AutoCompactor
+from pykvd.cluster.maintenance.key_comparison import KeyComparison
 from pykvd.cluster.maintenance.prober import Prober
 from pykvd.cluster.maintenance.scrubber import Scrubber
 from pykvd.cluster.maintenance.token_uses import TokenUses
@@ -25,13 +26,13 @@ from pykvd.server.wiring import (
     make_space,
     source_of,
 )
-from pykvd.store.auth.tokens import SimpleTokens
+from pykvd.store.auth.tokens import SimpleTokens, Tokens
 from pykvd.store.mvcc.errors import StoreDamagedError
 
 if TYPE_CHECKING:
     from pykvd.api.v3.tracing import CallTracer
     from pykvd.cluster.archiver.archiver import Archiver
-    from pykvd.net.tls import TlsClient
+    from pykvd.net.tls.configured import MemberTls
     from pykvd.store.archive.objects import Archive
 
 _MEBIBYTE = 1 << 20
@@ -45,10 +46,10 @@ class MaintenanceTasks:
         self,
         node: Node,
         config: Config,
-        tls: "TlsClient | None" = None,
+        tls: "MemberTls | None" = None,
         archive: "Archive | None" = None,
     ) -> None:
-        """`tls` is for calls to members that have not joined yet, `archive` for backups."""
+        """`tls` is for the metrics and for calls to new members, `archive` for backups."""
         self._node = node
         self._config = config
         gates = config.feature_gates
@@ -81,6 +82,7 @@ class MaintenanceTasks:
             if isinstance(tokens, SimpleTokens)
             else None
         )
+        self._key_comparison = KeyComparison(node.local, node.peers, _shared_keys(tokens, archive))
         self._monitor = make_monitor(
             node,
             hash_interval=config.corrupt_check_time,
@@ -92,14 +94,22 @@ class MaintenanceTasks:
         self._scrubber = Scrubber(node.store, node.local.machine)
         self._reporting: asyncio.Task[None] | None = None
         node.local.while_corrupt.append(self._report_corruption)
-        self.autopilot = make_autopilot(node, config, tls)
+        self.autopilot = make_autopilot(node, config, tls.dialler if tls else None)
         self._addresses = Addresses(node.local, node.peers, node.reconfigurer, config)
         self.archiver = _make_archiver(node, config, archive) if archive else None
         self._marks = self.archiver.marks if self.archiver else MarkKeeper(source_of(node))
         self._exchange: asyncio.Task[bool] | None = None
         state = self.archiver.state if self.archiver else None
         self.metrics = Metrics(
-            node, config, self._prober, self._monitor, self._scrubber, state, memory=memory_use
+            node,
+            config,
+            self._prober,
+            self._monitor,
+            self._scrubber,
+            state,
+            memory=memory_use,
+            tls=tls,
+            key_comparison=self._key_comparison,
         )
         self._tracer = _make_tracer(config) if config.enable_distributed_tracing else None
 
@@ -156,6 +166,7 @@ class MaintenanceTasks:
         await self._prober.start()
         if self._token_uses:
             await self._token_uses.start()
+        self._key_comparison.start()
         self._compactor.start()
         if not self._config.compaction_retention:
             self._history_warning.start()
@@ -188,6 +199,7 @@ class MaintenanceTasks:
         self._prober.stop()
         if self._token_uses:
             self._token_uses.stop()
+        self._key_comparison.stop()
         self._monitor.stop()
         self._scrubber.stop()
         self.autopilot.stop()
@@ -222,6 +234,16 @@ def open_archive(config: Config) -> "Archive | None":
         return Archive.open(config.backup_to, config.backup_key_file)
     except ArchiveError as error:
         raise ConfigError(f"--backup-to: {error}") from None
+
+
+def _shared_keys(tokens: Tokens, archive: "Archive | None") -> dict[str, bytes]:
+    """The loaded keys that all members should share, by flag."""
+    keys = {}
+    if tokens.key:
+        keys["auth-token"] = tokens.key
+    if archive:
+        keys["backup-key-file"] = archive.writing_key
+    return keys
 
 
 def _make_archiver(node: Node, config: Config, archive: "Archive") -> "Archiver":

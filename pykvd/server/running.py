@@ -148,9 +148,7 @@ class RunningMember:
         logged_urls = logged_peer_urls(storage) if has_leftover_force else []
         self.node = node = self._make_node(storage, tokens, names)
         self.fail = node.failed
-        self.maintenance = maintenance = MaintenanceTasks(
-            node, config, self._tls and self._tls.dialler, archive
-        )
+        self.maintenance = maintenance = MaintenanceTasks(node, config, self._tls, archive)
         unattended = None
         if self._unattended:
             unattended = UnattendedTasks(self._unattended, node, storage.wal, maintenance.space)
@@ -410,6 +408,7 @@ class RunningMember:
             tls=self._tls and self._tls.clients,
             counters=maintenance.metrics.clients,
             pids=maintenance.metrics.worker_pids,
+            tls_files=maintenance.metrics.worker_tls_files,
         )
         workers = self._workers_type(self._config, parts)
         self._add(workers)

@@ -7,7 +7,7 @@ import zlib
 from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
-from itertools import product
+from itertools import chain, product
 from typing import TYPE_CHECKING
 
 from pykvd.api.metrics.exposition import Family, counter, counters, gauge, gauges, labels, render
@@ -21,10 +21,13 @@ if TYPE_CHECKING:
 
     from pykvd.cluster.archiver.archive_state import ArchiveState
     from pykvd.cluster.maintenance.consistency import ConsistencyMonitor
+    from pykvd.cluster.maintenance.key_comparison import KeyComparison
     from pykvd.cluster.maintenance.prober import Prober
     from pykvd.cluster.maintenance.scrubber import Scrubber
     from pykvd.cluster.node.node import Node
     from pykvd.config import Config
+    from pykvd.net.tls.configured import MemberTls
+    from pykvd.net.tls.loaded import LoadedFile
     from pykvd.net.transport.statistics import Counters
 
 #: Seconds between two snapshots.
@@ -48,10 +51,16 @@ class Metrics:
         backups: ArchiveState | None = None,
         *,
         memory: Callable[[], tuple[int, int] | None],
+        tls: MemberTls | None,
+        key_comparison: KeyComparison,
     ) -> None:
         self._memory = memory
+        self._tls = tls
+        self._key_comparison = key_comparison
         self.clients: list[Counters] = []
         self.worker_pids: set[int] = set()
+        #: What each running worker has loaded, by its slot.
+        self.worker_tls_files: dict[int, list[LoadedFile]] = {}
         self.health = HealthCounts()
         #: The archiver's state, if there is one.
         self.backups = backups
@@ -111,18 +120,23 @@ class Metrics:
 
     def _families(self) -> Iterator[Family]:
         from pykvd.api.metrics import certificates, process, settings, storage  # noqa: PLC0415
-        from pykvd.net.tls.inventory import member_files  # noqa: PLC0415
 
+        applier = self._node.applier
         yield from self._counts()
-        yield from storage.quota_use(self._node.applier)
+        yield from storage.quota_use(applier)
         yield from self._comparisons()
         if self.backups:
             from pykvd.api.metrics import backups  # noqa: PLC0415
 
             yield from backups.families(self.backups, self._config.backup_every)
-        yield from certificates.families(member_files(self._config))
+        own_files = self._tls.loaded_files() if self._tls else []
+        all_files = list(chain(own_files, *self.worker_tls_files.values()))
+        yield from certificates.families(all_files, self.clients)
         yield from certificates.of_clients(self.clients)
-        yield from settings.families(self._config, has_auth=self._node.applier.auth.enabled)
+        yield from settings.families(
+            self._config, applier.tokens, own_files, has_auth=applier.auth.enabled
+        )
+        yield settings.differing_keys(self._key_comparison.differs)
         yield from process.resources(self._config, self._memory())
         yield from process.families(self.worker_pids)
         yield from self.health.families()

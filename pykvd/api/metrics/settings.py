@@ -1,10 +1,12 @@
 """Metrics of the settings that all members should share, and of a set-up that was not finished."""
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping, Sequence
 
 from pykvd.api.metrics.exposition import Family, gauge, gauges, labels
 from pykvd.config import Config
 from pykvd.config.catalog import OPTIONS
+from pykvd.net.tls.loaded import LoadedFile
+from pykvd.store.auth.tokens import Tokens
 
 #: Where these differ, the cluster behaves differently from one member or leader to the next.
 #: Metrics need no login, so no path, URL or secret belongs here.
@@ -15,14 +17,21 @@ SHARED = (
     *("max-learners", "min-members", "remove-dead-after"),
     *("client-cert-auth", "peer-client-cert-auth", "auth-token-ttl", "enable-v2"),
 )
+#: Where the loaded contents of these files differ, only some members let a certificate in.
+SHARED_FILES = ("trusted-ca-file", "client-crl-file", "peer-crl-file")
 #: The --peer-cert-allowed-cn of a cluster that `pykvctl init` has set up.
 INIT_PEER_NAME = "pykvd-member"
 
 
-def families(config: Config, *, has_auth: bool) -> Iterator[Family]:
-    """Yield the metrics of a member with these settings."""
+def families(
+    config: Config, tokens: Tokens, files: Sequence[LoadedFile], *, has_auth: bool
+) -> Iterator[Family]:
+    """Yield the metrics of a member with these settings, which has loaded `files`."""
     options = (OPTIONS[flag] for flag in SHARED)
     values = {each.flag: each.kind.show(getattr(config, each.field_name)) for each in options}
+    values["auth-token"] = tokens.setting
+    fingerprints = {each.flag: each.fingerprint for each in files}
+    values |= {flag: fingerprints.get(flag, "none") for flag in SHARED_FILES}
     yield gauges(
         "pykvd_setting_info",
         "The value of a flag that all members should share.",
@@ -34,4 +43,16 @@ def families(config: Config, *, has_auth: bool) -> Iterator[Family]:
         "pykvd_setup_unfinished",
         "Whether it was set up by pykvctl init, and auth is still off.",
         int(is_of_init and not has_auth),
+    )
+
+
+def differing_keys(differs: Mapping[tuple[int, str], bool]) -> Family:
+    """The outcome of comparing keys, which is given by member and flag."""
+    return gauges(
+        "pykvd_peer_key_differs",
+        "Whether a peer has loaded another key for a flag than this member.",
+        (
+            (labels(To=f"{member:x}", flag=flag), int(is_different))
+            for (member, flag), is_different in differs.items()
+        ),
     )

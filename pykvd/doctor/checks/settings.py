@@ -1,14 +1,26 @@
 """Checks of how the members are set up: syncs, certificates, releases, flags, auth and TLS."""
 
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Iterator
 from ipaddress import ip_address
+from typing import NamedTuple
 from urllib.parse import urlsplit
 
 from pykvd.doctor.facts import Facts, MemberFacts
 from pykvd.doctor.findings import DAY_S, Finding, Severity, names, span
 
 CERTIFICATE_WARNING_S = 14 * DAY_S
+#: The folders of generated certificates in the data directory, by flag.
+_GENERATED = {"auto-tls": "fixtures/client", "peer-auto-tls": "fixtures/peer"}
+
+
+class _End(NamedTuple):
+    """When a certificate expires, in seconds since the epoch, and the words of its finding."""
+
+    expires: float
+    certificate: str
+    advice: str
+    detail: str = ""
 
 
 def durability(facts: Facts) -> Iterator[Finding]:
@@ -19,28 +31,65 @@ def durability(facts: Facts) -> Iterator[Finding]:
 
 
 def certificates(facts: Facts) -> Iterator[Finding]:
-    """Certificates that expire soon; in a CA bundle only the last one to expire counts."""
-    ends: list[tuple[float, str]] = []
-    for each in facts.members:
-        files = defaultdict(list)
-        for labels, end in each.metrics.each("pykvd_certificate_expiry_timestamp_seconds"):
-            files[labels.get("flag", "").removeprefix("--")].append(end - facts.now)
-        for flag, left in files.items():
-            decisive = max(left) if "trusted-ca" in flag else min(left)
-            ends.append((decisive, f"the certificate in --{flag} of {each.name}"))
-    advice = "replace the file; it is read again without a restart"
-    for seconds, which in sorted(ends):
-        if seconds < CERTIFICATE_WARNING_S:
+    """Files that cannot be loaded, and certificates in use that expire soon."""
+    for member in facts.members:
+        yield from _failed_reloads(member)
+    ends = sorted(end for member in facts.members for end in _ends(member))
+    for end in ends:
+        if (seconds := end.expires - facts.now) < CERTIFICATE_WARNING_S:
             severity = Severity.WARNING if seconds > 0 else Severity.CRITICAL
-            yield Finding(severity, f"{which} {_expiry(seconds)}", advice)
+            yield Finding(severity, f"{end.certificate} {_expiry(seconds)}{end.detail}", end.advice)
     clients = _client_certificates(facts)
     for name, seconds in clients.items():
         if seconds < CERTIFICATE_WARNING_S:
             text = f'the certificate of the client "{name}" {_expiry(seconds)}'
             yield Finding(Severity.WARNING, text, "give that client a new one, and restart it")
-    first = min([*(seconds for seconds, _ in ends), *clients.values()], default=0)
+    first = min([*(end.expires - facts.now for end in ends), *clients.values()], default=0)
     if first >= CERTIFICATE_WARNING_S:
         yield Finding(Severity.OK, f"the first certificate {_expiry(first)}")
+
+
+def _failed_reloads(member: MemberFacts) -> Iterator[Finding]:
+    samples = member.metrics.each("pykvd_tls_reload_failed")
+    flags = [f"--{labels.get('flag', '')}" for labels, failed in samples if failed]
+    advice = f"the log of {member.name} says why; correct the files, which needs no restart"
+    lists = [flag for flag in flags if flag.endswith("crl-file")]
+    for flag in lists:
+        text = f"{member.name} cannot load {flag}, and so refuses every certificate"
+        yield Finding(Severity.CRITICAL, text, advice)
+    if others := [flag for flag in flags if flag not in lists]:
+        text = f"{member.name} cannot load the changed {', '.join(others)}"
+        text += ": it still uses the former files, and would not start again"
+        yield Finding(Severity.WARNING, text, f"{advice}; a new certificate needs its key")
+
+
+def _ends(member: MemberFacts) -> Iterator[_End]:
+    """For each flag, the first certificate whose expiry makes connections fail."""
+    files = defaultdict(list)
+    for labels, expires in member.metrics.each("pykvd_certificate_expiry_timestamp_seconds"):
+        files[labels.get("flag", "").removeprefix("--")].append(expires)
+    needed_cas = member.metrics.each("pykvd_needed_ca_expiry_timestamp_seconds")
+    for flag, dates in files.items():
+        which = f"the certificate in --{flag} of {member.name}"
+        advice = _advice(flag, member)
+        needed = [
+            _End(expires, which, advice, f': the CA "{labels.get("subject", "")}" is in use')
+            for labels, expires in needed_cas
+            if labels.get("flag") == flag
+        ]
+        # A rotation may have left an old CA in the file. Unless the member names the CAs that it
+        # needs, which releases before 0.12.0 do not, only the last CA to expire counts.
+        decisive = max(dates) if "trusted-ca" in flag else min(dates)
+        yield min(needed, default=_End(decisive, which, advice))
+
+
+def _advice(flag: str, member: MemberFacts) -> str:
+    if flag not in _GENERATED:
+        return "replace the file; it is read again without a restart"
+    return (
+        f"restart {member.name}, which then generates a new certificate; if pykvd did not generate "
+        f"this one, or is older than 0.12.0, first delete {_GENERATED[flag]} in its data directory"
+    )
 
 
 def _client_certificates(facts: Facts) -> dict[str, float]:
@@ -58,7 +107,7 @@ def _expiry(seconds: float) -> str:
 
 
 def drift(facts: Facts) -> Iterator[Finding]:
-    """Flags that all members should share, but do not."""
+    """Flags, files and keys that all members should share, but do not."""
     flags: dict[str, dict[str, list[MemberFacts]]] = defaultdict(lambda: defaultdict(list))
     for each in facts.members:
         for labels, _ in each.metrics.each("pykvd_setting_info"):
@@ -67,7 +116,29 @@ def drift(facts: Facts) -> Iterator[Finding]:
         if len(values) > 1:
             groups = ", ".join(f"{value} ({names(them)})" for value, them in values.items())
             advice = "give all members the same value, and restart one at a time"
+            if flag.endswith("-file"):
+                advice = "give all members the same file; only adding the flag needs a restart"
             yield Finding(Severity.WARNING, f"--{flag} differs: {groups}", advice)
+    yield from _differing_keys(facts)
+
+
+def _differing_keys(facts: Facts) -> Iterator[Finding]:
+    """One finding for each member that is the odd one out, until all differences are named."""
+    by_id = {each.id: each for each in facts.members}
+    flags: dict[str, set[frozenset[str]]] = defaultdict(set)
+    for each in facts.members:
+        for labels, differs in each.metrics.each("pykvd_peer_key_differs"):
+            if differs and labels.get("To") in by_id:
+                flags[labels.get("flag", "")].add(frozenset((each.id, labels["To"])))
+    for flag, pairs in flags.items():
+        while pairs:
+            differences = Counter(member for pair in pairs for member in pair)
+            odd = max(by_id, key=differences.__getitem__)
+            others = [each for each in facts.members if {odd, each.id} in pairs]
+            text = f"{by_id[odd].name} has loaded another key for --{flag} than {names(others)}"
+            advice = "give all members the same key, and restart those that have loaded another"
+            yield Finding(Severity.WARNING, text, advice)
+            pairs.difference_update([pair for pair in pairs if odd in pair])
 
 
 def setup(facts: Facts) -> Iterator[Finding]:

@@ -159,11 +159,12 @@ class Acceptor:
         tls: TlsServer,
         make_protocol: Callable[[], asyncio.Protocol],
         handshakes: Handshakes,
-        on_certificate: Callable[[str, float], Callable[[], None]],
+        on_certificate: Callable[[str, float, bytes], Callable[[], None]],
     ) -> None:
         """`make_protocol` makes the protocol of each accepted connection.
 
-        `on_certificate` gets a client's name and expiry, and returns what to call when it is gone.
+        `on_certificate` gets a client's name, its expiry and the DER of the CA that was trusted,
+        and returns what to call when the client is gone.
         """
         self._on_certificate = on_certificate
         self._tls = tls
@@ -226,7 +227,9 @@ class Acceptor:
         if certificate is not None and self._tls.settings.client_cert_auth:
             layer.common_name = certificate.common_name
         if certificate is not None and not layer.gone:
-            layer.on_close = self._on_certificate(certificate.common_name, certificate.expires)
+            layer.on_close = self._on_certificate(
+                certificate.common_name, certificate.expires, certificate.chain[-1]
+            )
         layer.attach(self._make_protocol())
 
     def _refuse(self, layer: TlsLayer, error: TlsError) -> None:

@@ -9,6 +9,7 @@ from typing import Any, NamedTuple
 from pykvd.common.certificates.certificate_names import is_valid_for, parse_address
 from pykvd.common.certificates.keyusage import verified_chain
 from pykvd.net.tls.errors import TlsError
+from pykvd.net.tls.inventory import parse_all
 
 
 class PeerCertificate(NamedTuple):
@@ -18,7 +19,8 @@ class PeerCertificate(NamedTuple):
     dns_names, ip_addresses: its subject alternative names of these kinds, the latter in the
         shortest form of each.
     chain: DER of this certificate and of its issuers.
-    expires: its end, in seconds since the epoch.
+    expires: its end, or the earlier end of an intermediate CA that came with it, in seconds since
+        the epoch.
     """
 
     common_name: str = ""
@@ -54,6 +56,9 @@ def _read(fields: Any, chain: tuple[bytes, ...]) -> PeerCertificate:
             if key == "commonName":
                 common_name = value
     names = fields.get("subjectAltName", ())
+    # The chain ends at the first trusted CA, so the other end has sent all CAs before that one.
+    ends = [each.expires for each in parse_all(chain[1:-1])]
+    ends.append(ssl.cert_time_to_seconds(fields["notAfter"]))
     return PeerCertificate(
         common_name,
         tuple(value for kind, value in names if kind == "DNS"),
@@ -63,7 +68,7 @@ def _read(fields: Any, chain: tuple[bytes, ...]) -> PeerCertificate:
             if kind == "IP Address" and (address := parse_address(value))
         ),
         chain,
-        ssl.cert_time_to_seconds(fields["notAfter"]),
+        min(ends),
     )
 
 

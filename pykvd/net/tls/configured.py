@@ -16,6 +16,7 @@ if TYPE_CHECKING:
 
     from pykvd.config import Config
     from pykvd.config.urls import URL
+    from pykvd.net.tls.loaded import LoadedFile
 
 _log = get_logger("tls")
 
@@ -29,6 +30,11 @@ class MemberTls(NamedTuple):
     clients: TlsServer | None
     peers: TlsServer | None
     dialler: TlsClient
+
+    def loaded_files(self) -> list[LoadedFile]:
+        """What the next connections of this process would use."""
+        ends = (self.clients, self.peers, self.dialler)
+        return [file for end in ends if end for file in end.loaded_files()]
 
 
 def member_tls(config: Config, data_dir: Path | None = None) -> MemberTls:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 from pykvd.common.cycles import drop_traceback, outcome
 from pykvd.common.logs import get_logger
@@ -11,11 +11,12 @@ from pykvd.net.tls.addresses import names_to_look_up
 from pykvd.net.tls.certificate import PeerCertificate, peer_certificate
 from pykvd.net.tls.context import client_context, client_key_pair, server_context
 from pykvd.net.tls.errors import TlsError, reason
+from pykvd.net.tls.loaded import LoadedFile, ReloadedContext, fingerprint
 from pykvd.net.tls.reloading import Reloaded, read_bytes
 
 if TYPE_CHECKING:
     import ssl
-    from collections.abc import Iterable
+    from collections.abc import Callable, Iterable
 
     from pykvd.net.tls.layer import TlsLayer
     from pykvd.net.tls.settings import TlsSettings
@@ -32,19 +33,34 @@ class RevocationList:
     def __init__(self, path: str) -> None:
         """Read the file, PEM or DER. Raises TlsError."""
         # Every certificate is refused while the list cannot be read.
-        self._serials = Reloaded(
-            (path,), lambda: revoked_serials(read_bytes(path)), keep_last_good=False
-        )
+        self._revoked = Reloaded((path,), lambda: _read_revoked(path), keep_last_good=False)
+
+    def file(self, flag: str) -> LoadedFile:
+        """What the next connection would be checked against."""
+        try:
+            return LoadedFile(flag, fingerprint=self._revoked.get().fingerprint)
+        except TlsError:
+            return LoadedFile(flag, reload_failed=True, fingerprint="unusable")
 
     def check(self, chain: Iterable[bytes]) -> None:
         """Raise TlsError if a certificate of the chain (DER) is revoked, or the list is missing."""
-        revoked = self._serials.get()
+        revoked = self._revoked.get().serials
         if not revoked:
             return
         for encoded in chain:
             serial = serial_number(encoded)
             if serial in revoked:
                 raise TlsError(f"transport: certificate serial {serial:x} revoked")
+
+
+class _Revoked(NamedTuple):
+    serials: frozenset[int]
+    fingerprint: str
+
+
+def _read_revoked(path: str) -> _Revoked:
+    serials = revoked_serials(read_bytes(path))
+    return _Revoked(serials, fingerprint(b"%x" % each for each in serials))
 
 
 def revoked_serials(data: bytes) -> frozenset[int]:
@@ -109,11 +125,16 @@ class TlsServer(_End):
         """Read the files. Raises TlsError."""
         super().__init__(settings)
         self.kind = kind
-        self._context = Reloaded(
-            _present(settings.cert_file, settings.key_file, settings.trusted_ca_file),
-            lambda: server_context(settings),
-            keep_last_good=True,
+        self._context = _reloaded_context(
+            lambda: server_context(settings), settings, "peer-" if kind == "peer" else ""
         )
+
+    def loaded_files(self) -> list[LoadedFile]:
+        """What the next connection would use."""
+        files = self._context.files()
+        if self._revoked and self.settings.verifies_clients:
+            files.append(self._revoked.file(f"{self.kind}-crl-file"))
+        return files
 
     def context(self) -> ssl.SSLContext:
         """The context for the next connection, with the present content of the files."""
@@ -143,21 +164,26 @@ class TlsClient(_End):
     def __init__(self, settings: TlsSettings) -> None:
         """Read the files. Raises TlsError."""
         super().__init__(settings)
-        self._context: Reloaded[ssl.SSLContext] | None = None
-        if self._files():
+        self._context: ReloadedContext | None = None
+        if any((*client_key_pair(settings), settings.trusted_ca_file)):
             self.context()
-
-    def _files(self) -> tuple[str, ...]:
-        return _present(*client_key_pair(self.settings), self.settings.trusted_ca_file)
 
     def context(self) -> ssl.SSLContext:
         """The context for the next connection, with the present content of the files."""
         if self._context is None:
             # Reading the system's CAs takes a while, so wait for the first connection.
-            self._context = Reloaded(
-                self._files(), lambda: client_context(self.settings), keep_last_good=True
+            settings = self.settings
+            self._context = _reloaded_context(
+                lambda: client_context(settings), settings, "peer-", as_client=True
             )
         return self._context.get()
+
+    def loaded_files(self) -> list[LoadedFile]:
+        """What the next connection to a peer would use."""
+        files = self._context.files() if self._context else []
+        if self._revoked and not self.settings.self_signed:
+            files.append(self._revoked.file("peer-crl-file"))
+        return files
 
     def check(self, connection: ssl.SSLObject) -> PeerCertificate | None:
         """Return the server's certificate. Raises TlsError if it is not accepted."""
@@ -166,8 +192,25 @@ class TlsClient(_End):
         return certificate
 
 
-def _present(*paths: str) -> tuple[str, ...]:
-    return tuple(filter(None, paths))
+def _reloaded_context(
+    make: Callable[[], ssl.SSLContext],
+    settings: TlsSettings,
+    prefix: str,
+    *,
+    as_client: bool = False,
+) -> ReloadedContext:
+    """A context whose files are named by their flags, which begin with `prefix`."""
+    if as_client and settings.client_cert_file:
+        certificate = {f"{prefix}client-cert-file": settings.client_cert_file}
+        key = {f"{prefix}client-key-file": settings.client_key_file}
+    elif settings.self_signed:
+        certificate = {f"{prefix}auto-tls": settings.cert_file}
+        key = {f"{prefix}auto-tls": settings.key_file}
+    else:
+        certificate = {f"{prefix}cert-file": settings.cert_file}
+        key = {f"{prefix}key-file": settings.key_file}
+    trusted = {f"{prefix}trusted-ca-file": settings.trusted_ca_file}
+    return ReloadedContext(make, certificates=certificate | trusted, keys=key)
 
 
 class Dialler:

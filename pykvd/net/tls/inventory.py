@@ -1,10 +1,8 @@
-"""The certificates in a server's own files: when they expire, and which ones OpenSSL refuses."""
+"""Parses a server's certificates and CAs: when they expire, and which ones OpenSSL refuses."""
 
 from __future__ import annotations
 
-import re
 import warnings
-from contextlib import suppress
 from functools import lru_cache
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, NamedTuple
@@ -12,10 +10,10 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from pykvd.common.certificates import keyusage
 from pykvd.common.logs import get_logger
 from pykvd.net.tls.errors import TlsError
-from pykvd.net.tls.reloading import read_bytes
+from pykvd.net.tls.loaded import read_certificates
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Mapping
+    from collections.abc import Iterable, Mapping
 
     from cryptography import x509
 
@@ -23,19 +21,20 @@ if TYPE_CHECKING:
 
 #: OpenSSL's security level 2, which Python sets, refuses shorter keys.
 MIN_RSA_BITS: Final = 2048
-_BLOCK: Final = re.compile(rb"-----BEGIN CERTIFICATE-----.+?-----END CERTIFICATE-----", re.DOTALL)
 _OPTIONS: Final = ("cert_file", "client_cert_file", "trusted_ca_file")
 
 _log = get_logger("tls")
 
 
-class Listed(NamedTuple):
-    """A certificate in the file of a flag. `expires` is in seconds since the epoch."""
+class Certificate(NamedTuple):
+    """A parsed certificate. `expires` is in seconds since the epoch; `key` is its public key."""
 
-    flag: str
+    der: bytes
     subject: str
+    issuer: str
     serial: str
     expires: float
+    key: bytes
     #: Why connections that depend on it fail; empty if they do not.
     weakness: str
 
@@ -50,27 +49,33 @@ def member_files(config: Config) -> dict[str, str]:
     return {name.replace("_", "-"): path for name, path in files.items() if path}
 
 
-def certificates(files: Mapping[str, str]) -> Iterator[Listed]:
-    """Read the certificates in `files` (flag to path). Skips bad files: loading reports those."""
-    for flag, path in files.items():
-        with suppress(TlsError):
-            for block in dict.fromkeys(_BLOCK.findall(read_bytes(path))):
-                yield from _read(flag, block)
+def parse_all(certificates: Iterable[bytes]) -> list[Certificate]:
+    """Parse certificates in DER. Skips malformed ones: loading reports those."""
+    return [each for each in map(_parse, certificates) if each is not None]
 
 
-@lru_cache(maxsize=1024)  # each scrape of the metrics reads the files
-def _read(flag: str, block: bytes) -> list[Listed]:
+@lru_cache(maxsize=1024)  # each scrape of the metrics asks again
+def _parse(der: bytes) -> Certificate | None:
     from cryptography import exceptions, x509  # noqa: PLC0415 - heavy, and only with TLS
+    from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat  # noqa: PLC0415
 
     try:
         # Bundles of public CAs have certificates whose form the library warns of.
         with warnings.catch_warnings(action="ignore"):
-            found = x509.load_pem_x509_certificate(block)
-            subject, serial = found.subject.rfc4514_string(), f"{found.serial_number:x}"
-            expires = found.not_valid_after_utc.timestamp()
-            return [Listed(flag, subject, serial, expires, _weakness(found))]
+            found = x509.load_der_x509_certificate(der)
+            return Certificate(
+                der=der,
+                subject=found.subject.rfc4514_string(),
+                issuer=found.issuer.rfc4514_string(),
+                serial=f"{found.serial_number:x}",
+                expires=found.not_valid_after_utc.timestamp(),
+                key=found.public_key().public_bytes(
+                    Encoding.DER, PublicFormat.SubjectPublicKeyInfo
+                ),
+                weakness=_weakness(found),
+            )
     except (ValueError, exceptions.UnsupportedAlgorithm, x509.InvalidVersion):
-        return []
+        return None
 
 
 def _weakness(certificate: x509.Certificate) -> str:
@@ -86,12 +91,13 @@ def _weakness(certificate: x509.Certificate) -> str:
 
 def check_strength(files: Mapping[str, str]) -> None:
     """Log weak certificates; raises TlsError if the server itself would present one."""
-    for each in certificates(files):
-        if each.weakness:
-            text = f"--{each.flag}: the certificate of {each.subject!r} is refused: {each.weakness}"
-            if not each.flag.endswith(("ca-file", "cacert")):
-                raise TlsError(f"tls: {text}")
-            _log.warn(f"{text}; so are all that it has issued", path=files[each.flag])
+    for flag, path in files.items():
+        for each in parse_all(read_certificates(path)):
+            if each.weakness:
+                text = f"--{flag}: the certificate of {each.subject!r} is refused: {each.weakness}"
+                if not flag.endswith(("ca-file", "cacert")):
+                    raise TlsError(f"tls: {text}")
+                _log.warn(f"{text}; so are all that it has issued", path=path)
     if files and not keyusage.is_supported():
         _log.warn(
             "this build of Python refuses certificates with anyExtendedKeyUsage, and client "

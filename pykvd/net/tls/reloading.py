@@ -33,6 +33,8 @@ class Reloaded(Generic[T]):
         self._load = load
         self._keep_last_good = keep_last_good
         self._complaint = ""
+        #: The files that had changed when the last `get` could not load them.
+        self.failed_paths: tuple[str, ...] = ()
         self._stamp = list(map(pem.stamp, paths))
         self._value = load()
 
@@ -40,11 +42,15 @@ class Reloaded(Generic[T]):
         """Return the value for the present files. Raises TlsError."""
         # Taken before reading: if the files change in between, they are read again next time.
         stamp = list(map(pem.stamp, self._paths))
+        self.failed_paths = ()
         if stamp == self._stamp:
+            self._complaint = ""  # a link may point to the former files again
             return self._value
         try:
             self._value = self._load()
         except TlsError as error:
+            stamps = zip(self._paths, self._stamp, stamp, strict=True)
+            self.failed_paths = tuple(path for path, old, new in stamps if old != new)
             self._complain(str(error))
             if self._keep_last_good:
                 return self._value

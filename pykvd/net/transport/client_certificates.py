@@ -1,8 +1,10 @@
-"""Which certificates the clients use, so that their expiry can be announced."""
+"""Which certificates the clients use, so that their expiry and that of their CAs is announced."""
 
 import time
 from collections import Counter
 from collections.abc import Callable, Sequence
+from functools import lru_cache
+from typing import NamedTuple
 
 #: Seconds for which a certificate counts after its last connection began: a daily job's does.
 REMEMBERED_S = 25 * 3600
@@ -10,35 +12,59 @@ REMEMBERED_S = 25 * 3600
 NAMES_MAX = 1000
 
 
+class Shown(NamedTuple):
+    """A client's certificate: its common name, its expiry, and the DER of its trusted CA."""
+
+    name: str
+    expires: float
+    anchor: bytes
+
+
 class ClientCertificates:
-    """Those of one listener, each as its common name and its expiry in seconds since the epoch."""
+    """Those of one listener. Times are in seconds since the epoch."""
 
     def __init__(self) -> None:
-        self.connections: Counter[tuple[str, float]] = Counter()
-        #: By name, the oldest first: when it last connected, and that certificate's expiry.
-        self.last: dict[str, tuple[float, float]] = {}
+        self.connections: Counter[Shown] = Counter()
+        #: By name, the oldest first: when it last connected, and with which certificate.
+        self.last: dict[str, tuple[float, Shown]] = {}
 
-    def connected(self, name: str, expires: float) -> Callable[[], None]:
+    def connected(self, name: str, expires: float, anchor: bytes = b"") -> Callable[[], None]:
         """Note a connection; returns what to call at its end."""
-        self.connections[name, expires] += 1
+        shown = Shown(name, expires, _interned(anchor))
+        self.connections[shown] += 1
         self.last.pop(name, None)
-        self.last[name] = time.time(), expires
+        self.last[name] = time.time(), shown
         if len(self.last) > NAMES_MAX:
             del self.last[next(iter(self.last))]
 
         def closed() -> None:
-            self.connections[name, expires] -= 1
-            if not self.connections[name, expires]:
-                del self.connections[name, expires]
+            self.connections[shown] -= 1
+            if not self.connections[shown]:
+                del self.connections[shown]
 
         return closed
 
 
+@lru_cache(maxsize=64)
+def _interned(anchor: bytes) -> bytes:
+    """One object for all clients of a CA, so that a worker's pickled counters have it once."""
+    return anchor
+
+
 def expiries(listeners: Sequence[ClientCertificates], now: float) -> dict[str, float]:
     """By name, the first expiry among its open connections and its last one."""
-    last = sorted((*seen, name) for each in listeners for name, seen in each.last.items())
-    found = {name: expires for at, expires, name in last if now - at < REMEMBERED_S}
-    for each in listeners:
-        for name, expires in each.connections:
-            found[name] = min(expires, found.get(name, expires))
+    found: dict[str, float] = {}
+    for name, expires, _ in _in_use(listeners, now):
+        found[name] = min(expires, found.get(name, expires))
     return found
+
+
+def anchors(listeners: Sequence[ClientCertificates], now: float) -> set[bytes]:
+    """The DER of the CAs by which the certificates of `expiries` were accepted."""
+    return {each.anchor for each in _in_use(listeners, now)}
+
+
+def _in_use(listeners: Sequence[ClientCertificates], now: float) -> list[Shown]:
+    last = sorted(seen for each in listeners for seen in each.last.values())
+    newest = {shown.name: shown for at, shown in last if now - at < REMEMBERED_S}
+    return [*newest.values(), *(shown for each in listeners for shown in each.connections)]

@@ -11,7 +11,7 @@ import socket
 import sys
 from typing import TYPE_CHECKING
 
-from pykvd.common.logs import background, open_log
+from pykvd.common.logs import background, get_logger, open_log
 from pykvd.common.logs.unhandled import new_event_loop
 from pykvd.common.version import VERSION
 from pykvd.net.transport import Server
@@ -22,6 +22,8 @@ from pykvd.server.workers.front import Front
 from pykvd.server.workers.http_relay import HttpRelay
 
 if TYPE_CHECKING:
+    from pykvd.net.tls import TlsServer
+    from pykvd.net.tls.loaded import LoadedFile
     from pykvd.net.transport.statistics import Counters
     from pykvd.server.workers.setup import Setup
 
@@ -61,7 +63,10 @@ class Worker:
         with open_log(*setup.log, background=True):
             relay = HttpRelay(setup.http, setup.max_body_bytes) if setup.http else None
             server = self._make_server(setup, relay)
-            await _listen(server, setup)
+            tls = _load_tls(setup)
+            await _listen(server, setup, tls)
+            if tls:
+                self._report_tls(tls, [])
             gc.freeze()
             self._channel.send(kind.READY)
             self._count(server.counters, None)
@@ -97,13 +102,28 @@ class Worker:
             self._channel.send(kind.COUNTERS, 0, 0, pickle.dumps(counters))
         self._loop.call_later(COUNT_S, self._count, counters, state)
 
+    def _report_tls(self, tls: TlsServer, sent: list[LoadedFile]) -> None:
+        """Load changed TLS files, and tell the main process if other ones are in use now."""
+        files = tls.loaded_files()
+        if files != sent:
+            self._channel.send(kind.TLS_FILES, 0, 0, pickle.dumps(files))
+        self._loop.call_later(COUNT_S, self._report_tls, tls, files)
 
-async def _listen(server: Server, setup: Setup) -> None:
-    tls = None
-    if setup.tls:
-        from pykvd.net.tls import TlsServer  # noqa: PLC0415 - most servers do without
 
-        tls = TlsServer(setup.tls, "client")
+def _load_tls(setup: Setup) -> TlsServer | None:
+    """Read the TLS files. If that fails, exit: the main process serves with what it has loaded."""
+    if not setup.tls:
+        return None
+    from pykvd.net.tls import TlsError, TlsServer  # noqa: PLC0415 - most servers do without
+
+    try:
+        return TlsServer(setup.tls, "client")
+    except TlsError as error:
+        get_logger("workers").error("a worker cannot load the TLS files", error=str(error))
+        sys.exit(1)
+
+
+async def _listen(server: Server, setup: Setup, tls: TlsServer | None) -> None:
     for descriptor, secure, plain in setup.addresses:
         sock = socket.socket(fileno=descriptor)
         await server.listen_socket(sock, tls=tls if secure else None, plain=plain)

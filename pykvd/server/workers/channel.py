@@ -37,6 +37,7 @@ ASK: Final = 10  # may the cache be read now? extra: the number of waiting Range
 DROP_COPIES: Final = 11  # extra: the epoch that begins
 COUNTERS: Final = 12  # payload: pickled `Counters`
 READY: Final = 13  # the worker is serving
+TLS_FILES: Final = 33  # payload: a pickled list of `LoadedFile`
 
 # Records from the main process.
 SETUP: Final = 14  # payload: pickled `setup.Setup`

@@ -21,6 +21,7 @@ if TYPE_CHECKING:
     from pykvd.api.v3.services import Services
     from pykvd.cluster.node.local_member import LocalMember
     from pykvd.cluster.node.read.local_reads import LocalReads
+    from pykvd.net.tls.loaded import LoadedFile
     from pykvd.net.transport.budget import MemoryBudget
     from pykvd.net.transport.statistics import Counters
     from pykvd.store.apply.applier import Applier
@@ -42,7 +43,8 @@ class Head(NamedTuple):
 class Link:
     """One worker as the main process sees it.
 
-    `counters` mirrors those of the worker's listener; `ready` is called once it is serving.
+    `counters` mirrors those of the worker's listener; `ready` is called once it is serving,
+    and `loaded` whenever it uses other TLS files.
     """
 
     def __init__(
@@ -54,6 +56,7 @@ class Link:
         budget: MemoryBudget,
         counters: Counters,
         ready: Callable[[], None],
+        loaded: Callable[[list[LoadedFile]], None],
     ) -> None:
         self._local = local
         self._applier = applier
@@ -83,6 +86,7 @@ class Link:
                 kind.DROP_COPIES: lambda _, epoch, __: self._copied.clear(epoch),
                 kind.COUNTERS: self._count,
                 kind.READY: lambda *_: ready(),
+                kind.TLS_FILES: lambda _, __, payload: loaded(pickle.loads(payload)),  # noqa: S301 - of a process of our own
             },
             self._ended,
         )

@@ -41,6 +41,7 @@ if TYPE_CHECKING:
     from pykvd.config import Config
     from pykvd.config.urls import URL
     from pykvd.net.tls import TlsServer
+    from pykvd.net.tls.loaded import LoadedFile
     from pykvd.net.transport import Http, Server
     from pykvd.store.apply.applier import Applier
     from pykvd.store.mvcc.store import Events
@@ -66,6 +67,8 @@ class Parts(NamedTuple):
     counters: list[Counters]
     pids: set[int]
     """Those of the running workers, for the metrics."""
+    tls_files: dict[int, list[LoadedFile]]
+    """What each running worker has loaded, by its slot, for the metrics."""
 
 
 class Workers:
@@ -194,6 +197,7 @@ class Workers:
             self._parts.listener.budget,
             counters,
             lambda: self._serving(slot, ready),
+            lambda files: self._parts.tls_files.update({slot: files}),
         )
         ours, theirs = socket.socketpair()
         try:
@@ -214,6 +218,7 @@ class Workers:
         finally:
             del self._links[slot]
             link.channel.close()
+            self._parts.tls_files.pop(slot, None)
 
     def _setup(self, slot: int, counters: Counters) -> Setup:
         config, parts = self._config, self._parts

@@ -56,6 +56,11 @@ class Archive:
         return bool(self._keys)
 
     @property
+    def writing_key(self) -> bytes:
+        """The key that encrypts new objects; empty if they are not encrypted."""
+        return self._keys[0] if self._keys else b""
+
+    @property
     def is_remote(self) -> bool:
         """Whether it is in an object store, where downloads cost money."""
         return isinstance(self._store, ObjectStore)
@@ -118,8 +123,10 @@ class Archive:
 
     def write(self, name: Name, content: Iterable[bytes], *, compress: bool = True) -> int:
         """Write an object; returns its size. Raises StoreError."""
-        path, key = str(name), self._keys[0] if self._keys else None
-        packed = pack(content, path, key, compress=compress, version=name.timeline.format)
+        path = str(name)
+        packed = pack(
+            content, path, self.writing_key, compress=compress, version=name.timeline.format
+        )
         return self._upload(path, packed)
 
     def _upload(self, path: str, pieces: Iterable[Data]) -> int:

@@ -72,9 +72,13 @@ class JwtTokens:
         self._signing: Any
         self._checking: Any
         if method.startswith("HS"):
-            self._signing = self._checking = _secret(private)
+            self._signing = self._checking = self.key = _secret(private)
         else:
             self._signing, self._checking = _pair(method, private, public)
+            self.key = self._checking.public_bytes(
+                serialization.Encoding.DER, serialization.PublicFormat.SubjectPublicKeyInfo
+            )
+        self.setting = f"jwt,sign-method={method},ttl={ttl:g}s"
         self._verified: dict[str, tuple[Identity, float]] = {}
 
     def find(self, token: str, revision: int) -> Identity | None:  # noqa: ARG002

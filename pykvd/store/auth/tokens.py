@@ -21,6 +21,11 @@ _INDEX_DIGITS = len(str((1 << 64) - 1))
 class Tokens(Protocol):
     """Issues and checks tokens."""
 
+    #: `--auth-token` without its paths, in one spelling, so that members can be compared.
+    setting: str
+    #: What signatures are checked with, which may be a secret; empty for unsigned tokens.
+    key: bytes
+
     def find(self, token: str, revision: int) -> Identity | None:
         """The user of the token, None if it is invalid; `revision` is the auth store's."""
 
@@ -42,6 +47,9 @@ class Tokens(Protocol):
 
 class NoTokens:
     """Issues no tokens and accepts none (`--auth-token=''`)."""
+
+    setting = "none"
+    key = b""
 
     def find(self, token: str, revision: int) -> Identity | None:  # noqa: ARG002
         """Return None: no token is valid."""
@@ -86,6 +94,9 @@ class SimpleTokens:
     Look-ups use Python's string hashes, which are keyed per process, so their timing reveals
     nothing about existing tokens.
     """
+
+    setting = "simple"
+    key = b""
 
     def __init__(self, ttl: int, clock: Callable[[], float]) -> None:
         self.ttl = ttl if ttl > 0 else DEFAULT_TTL

@@ -84,11 +84,16 @@ BY_DOCTOR = {
     "pykvd_memory_used_bytes",
     "pykvd_memory_usable_bytes",
     "pykvd_setup_unfinished",
+    "pykvd_tls_reload_failed",
     "pykvd_leader_handovers_seen_total",
     "etcd_server_is_learner",
 }
-#: What exists only once a client has shown a certificate, as in tests/integration/doctor.
-OF_CLIENTS = {"pykvd_client_certificate_expiry_timestamp_seconds"}
+#: What exists only with certificates in use or with keys, as in tests/integration/doctor.
+WITH_CREDENTIALS = {
+    "pykvd_client_certificate_expiry_timestamp_seconds",
+    "pykvd_needed_ca_expiry_timestamp_seconds",
+    "pykvd_peer_key_differs",
+}
 
 
 def named_by(expression: str) -> set[str]:
@@ -282,7 +287,7 @@ async def test_what_dashboards_and_alerts_name_exists_and_moves(
         )
         await break_everything(cluster, leader, scrapes)
         scrapes.take()
-    ours -= OF_CLIENTS
+    ours -= WITH_CREDENTIALS
     assert ours | OF_ETCD <= scrapes.values.keys()
     still = {name for name in (ours | OF_ETCD) - CONSTANT - BY_DOCTOR if not scrapes.moved(name)}
     assert still == set()

@@ -1,6 +1,7 @@
 """`pykvd gateway start` and `pykvd grpc-proxy start`: what they serve, and what they refuse."""
 
 import asyncio
+import time
 from collections.abc import AsyncIterator, Coroutine
 from contextlib import asynccontextmanager
 from pathlib import Path
@@ -12,12 +13,14 @@ from pykvd.cli import run
 from pykvd.client import TLS
 from pykvd.client.wire.tls import verifying_context
 from pykvd.config.urls import URL
+from pykvd.doctor.samples import Samples
 from pykvd.net.http.client import fetch
 from pykvd.proxy.front import FrontOptions, start_front
 from pykvd.proxy.gateway import start_gateway
 from tests.harness import eventually
-from tests.harness.certificates import CertificateAuthority, Pair
+from tests.harness.certificates import DAY, CertificateAuthority, Pair
 from tests.harness.ports import free_port
+from tests.integration.tls.processes import key_flags, secure
 
 
 @asynccontextmanager
@@ -169,3 +172,45 @@ async def test_a_grpc_proxy_asks_a_member_for_few_metrics_at_a_time(monkeypatch)
             asked = [fetch("GET", f"http://127.0.0.1:{port}/metrics", tls=tls) for _ in range(12)]
             assert [page.body for page in await asyncio.gather(*asked) if page.status != 200] == []
     assert 0 < most <= 8
+
+
+async def test_failed_renewals_are_reported_and_the_members_metrics_follow_a_new_ca(tmp_path):
+    old = CertificateAuthority(tmp_path, "old", ends=5 * DAY)
+    new = CertificateAuthority(tmp_path, "new", ends=500 * DAY)
+    of_member = old.issue("member")
+    serving = old.issue("serving", ends=3 * DAY)
+    dialling = old.issue("dialling", ends=4 * DAY)
+    renewed = new.issue("renewed", ends=365 * DAY)
+    port, stop = free_port(), asyncio.Event()
+    url = f"http://127.0.0.1:{port}"
+
+    async def reported():
+        page = await fetch("GET", f"{url}/proxy/metrics", tls=verifying_context(new.file))
+        samples = Samples(page.body.decode())
+        ends = samples.each("pykvd_certificate_expiry_timestamp_seconds")
+        days = {labels["flag"]: round((end - time.time()) / 86400) for labels, end in ends}
+        reloads = samples.each("pykvd_tls_reload_failed")
+        return days, {labels["flag"] for labels, failed in reloads if failed}
+
+    with secure(*key_flags(of_member)) as member:
+        options = FrontOptions(
+            listen_addr=f"127.0.0.1:{free_port()}",
+            metrics_addr=url,
+            endpoints=(member.url,),
+            cert_file=str(serving.cert),
+            key_file=str(serving.key),
+            cert=str(dialling.cert),
+            key=str(dialling.key),
+            cacert=str(old.file),
+        )
+        async with started(start_front(stop, options), stop, port):
+            for pair in (serving, dialling):
+                pair.cert.write_bytes(renewed.cert.read_bytes())
+            days = {"cert-file": 3, "cert": 4, "cacert": 5}
+            assert await reported() == (days, {"cert-file", "cert"})
+            for pair in (serving, dialling, of_member):
+                renewed.copy_to(pair)
+            old.file.write_bytes(new.file.read_bytes())
+            assert await reported() == ({"cert-file": 365, "cert": 365, "cacert": 500}, set())
+            page = await fetch("GET", f"{url}/metrics", tls=verifying_context(new.file))
+            assert b"etcd_server_has_leader 1" in page.body

@@ -75,7 +75,21 @@ TRIP = "etcd_network_peer_round_trip_time_seconds"
 FREE = 'pykvd_disk_available_bytes{{flag="{}-dir"}} {}'
 MEMORY = "pykvd_memory_usable_bytes 100\npykvd_memory_used_bytes "
 CLIENT = 'pykvd_client_certificate_expiry_timestamp_seconds{common_name="shop"} '
+NEEDED_CA = 'pykvd_needed_ca_expiry_timestamp_seconds{flag="trusted-ca-file",subject="CN=a"} '
+BUNDLE = certificate(-1, "trusted-ca-file") + certificate(99, "trusted-ca-file")
 SICK = {
+    "critical certificates the certificate in --trusted-ca-file of n2 expired": member(
+        2, f"{BUNDLE}{NEEDED_CA}{NOW - DAY}"
+    ),
+    "warning certificates n2 cannot load the changed --key-file": member(
+        2, 'pykvd_tls_reload_failed{flag="key-file"} 1'
+    ),
+    "critical certificates n2 cannot load --peer-crl-file": member(
+        2, 'pykvd_tls_reload_failed{flag="peer-crl-file"} 1'
+    ),
+    "warning drift n2 has loaded another key for --auth-token than n1, n3": member(
+        2, "".join(f'pykvd_peer_key_differs{{To="{to}",flag="auth-token"}} 1\n' for to in "139")
+    ),
     "warning space n2 has 268 MB free": member(2, FREE.format("data", 256 << 20), dbSize=1),
     "critical space n2 has 3.0 MB free on the disk of --wal": member(2, FREE.format("wal", 3e6)),
     "warning memory n2 uses 80 B": member(2, MEMORY + "80"),
@@ -156,6 +170,8 @@ SICK = {
     "warning exposure TLS is off for clients at http://10.0.0.2": member(2, host="10.0.0.2"),
 }
 WELL = [
+    member(2, f"{BUNDLE}{NEEDED_CA}{NOW + 99 * DAY}"),
+    member(2, 'pykvd_tls_reload_failed{flag="key-file"} 0\npykvd_peer_key_differs{To="1"} 0'),
     member(2, FREE.format("wal", 256 << 20), dbSize=1),
     member(2, f"{MEMORY}79\n{CLIENT}{NOW + 14 * DAY}"),
     lately(2, f"{ELECTED} 9\npykvd_leader_handovers_seen_total 6"),

@@ -1,0 +1,79 @@
+"""Finds the members that have loaded another JWT key or backup key than this one.
+
+Metrics need no login, and a fingerprint there would let anyone test guesses of a secret. So the
+members compare on the peer port, and only the outcome is reported. A member sends a salted hash of
+each key that it has, and the other one names the keys that do not match its own.
+"""
+
+import asyncio
+import hmac
+import json
+import os
+from collections.abc import Mapping
+
+from pykvd.cluster.maintenance.periodic import PeriodicTask
+from pykvd.cluster.node.local_member import LocalMember
+from pykvd.cluster.node.peers import Peers
+from pykvd.common.etcd.errors import RpcError
+
+#: The peer call: JSON of a salt and the hashes by flag; the response is JSON of a list of flags.
+COMPARE_KEYS = "compare-keys"
+#: Seconds between two rounds, and seconds to wait for a response.
+INTERVAL_S = 2.0
+_SALT_BYTES = 16
+
+
+class KeyComparison(PeriodicTask):
+    """Asks the other members regularly, and responds to them."""
+
+    def __init__(self, local: LocalMember, peers: Peers, keys: Mapping[str, bytes]) -> None:
+        """`keys` has the loaded keys by flag; the key of unencrypted backups is empty."""
+        super().__init__()
+        self._local = local
+        self._peers = peers
+        self._keys = keys
+        #: By member and flag, whether the keys differed in the last round.
+        self.differs: dict[tuple[int, str], bool] = {}
+        peers.serve(COMPARE_KEYS, self._respond)
+
+    def start(self) -> None:
+        """Begin to ask, if this member has a key."""
+        if any(self._keys.values()):
+            self._every(INTERVAL_S, self._round)
+
+    async def _round(self) -> None:
+        others = sorted(self._local.membership.members.keys() - {self._local.member_id})
+        responses = await asyncio.gather(*map(self._ask, others))
+        self.differs = {
+            (member, flag): flag in differing
+            for member, differing in zip(others, responses, strict=True)
+            if differing is not None
+            for flag in self._keys
+        }
+
+    async def _ask(self, member: int) -> list[str] | None:
+        """The flags whose keys differ at that member; None if it does not respond."""
+        salt = os.urandom(_SALT_BYTES).hex()
+        request = json.dumps([salt, self._hashes(salt)]).encode()
+        try:
+            response = await self._peers.call(member, COMPARE_KEYS, request, INTERVAL_S)
+        except RpcError:  # also from releases before 0.12.0, which do not know this call
+            return None
+        return list(json.loads(response))
+
+    async def _respond(self, request: bytes) -> bytes:
+        salt, theirs = json.loads(request)
+        # A member without JWTs or backups has nothing to compare; other findings report that.
+        differing = [
+            flag
+            for flag, own in self._hashes(salt).items()
+            if flag in theirs and not hmac.compare_digest(own, theirs[flag])
+        ]
+        return json.dumps(differing).encode()
+
+    def _hashes(self, salt: str) -> dict[str, str]:
+        # The secret is the message, not the HMAC's key, so that no hash is a JWT's signature.
+        return {
+            flag: hmac.digest(salt.encode(), key, "sha256").hex()
+            for flag, key in self._keys.items()
+        }
