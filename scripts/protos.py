@@ -85,6 +85,8 @@ def generate(out: Path) -> None:
         text = text.replace(DEFAULT_POOL, "_POOL")
         text = text.replace(POOL_IMPORT, "from pykvd.pb._pool import POOL as _POOL")
         text = re.sub(r"^import (\w+_pb2)", r"from pykvd.pb import \1", text, flags=re.MULTILINE)
+        # pickle finds a message's class by the name of its module.
+        text = text.replace("Messages(DESCRIPTOR, '", "Messages(DESCRIPTOR, 'pykvd.pb.")
         path.write_text(VERSION_CHECK.sub("", text))
 
 

@@ -19,7 +19,7 @@ DESCRIPTOR = _POOL.AddSerializedFile(b'\n\nauth.proto\x12\x06\x61uthpb\"%\n\x0eU
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
-_builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'auth_pb2', _globals)
+_builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'pykvd.pb.auth_pb2', _globals)
 if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
   _globals['_USERADDOPTIONS']._serialized_start=22

@@ -21,7 +21,7 @@ DESCRIPTOR = _POOL.AddSerializedFile(b'\n\x0fmigration.proto\x12\x07pykvdpb\x1a\
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
-_builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'migration_pb2', _globals)
+_builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'pykvd.pb.migration_pb2', _globals)
 if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
   _globals['_FILLREQUEST']._serialized_start=50

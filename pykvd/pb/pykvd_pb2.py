@@ -20,7 +20,7 @@ DESCRIPTOR = _POOL.AddSerializedFile(b'\n\x0bpykvd.proto\x12\x07pykvdpb\x1a\trpc
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
-_builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'pykvd_pb2', _globals)
+_builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'pykvd.pb.pykvd_pb2', _globals)
 if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
   _globals['_REVISIONATREQUEST']._serialized_start=35

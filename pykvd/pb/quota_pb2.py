@@ -20,7 +20,7 @@ DESCRIPTOR = _POOL.AddSerializedFile(b'\n\x0bquota.proto\x12\x07pykvdpb\x1a\trpc
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
-_builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'quota_pb2', _globals)
+_builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'pykvd.pb.quota_pb2', _globals)
 if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
   _globals['_QUOTASETREQUEST']._serialized_start=35

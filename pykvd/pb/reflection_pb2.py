@@ -19,7 +19,7 @@ DESCRIPTOR = _POOL.AddSerializedFile(b'\n\x10reflection.proto\x12\x12grpc.reflec
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
-_builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'reflection_pb2', _globals)
+_builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'pykvd.pb.reflection_pb2', _globals)
 if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
   _globals['_SERVERREFLECTIONREQUEST']._serialized_start=41

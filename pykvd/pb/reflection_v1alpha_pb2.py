@@ -19,7 +19,7 @@ DESCRIPTOR = _POOL.AddSerializedFile(b'\n\x18reflection_v1alpha.proto\x12\x17grp
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
-_builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'reflection_v1alpha_pb2', _globals)
+_builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'pykvd.pb.reflection_v1alpha_pb2', _globals)
 if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
   _globals['_SERVERREFLECTIONREQUEST']._serialized_start=54

@@ -21,7 +21,7 @@ DESCRIPTOR = _POOL.AddSerializedFile(b'\n\trpc.proto\x12\x0c\x65tcdserverpb\x1a\
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
-_builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'rpc_pb2', _globals)
+_builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'pykvd.pb.rpc_pb2', _globals)
 if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
   _globals['_ALARMTYPE']._serialized_start=9049

@@ -20,7 +20,7 @@ DESCRIPTOR = _POOL.AddSerializedFile(b'\n\x0cv3lock.proto\x12\x08v3lockpb\x1a\tr
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
-_builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'v3lock_pb2', _globals)
+_builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'pykvd.pb.v3lock_pb2', _globals)
 if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
   _globals['_LOCKREQUEST']._serialized_start=37
