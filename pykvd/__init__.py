@@ -121,6 +121,12 @@ def _refuse_both_distributions() -> None:
 
 if "pytest" not in sys.modules:  # it imports the plugin in every run; `_load` refuses then
     _refuse_both_distributions()
+else:
+    # pytest rewrites the asserts of every package that ships a plugin. It cannot use installed
+    # bytecode for that, so a fresh run would compile the whole server for seconds. There is no
+    # public way to decline, so take our packages off the list of pytest's import hook.
+    for _hook in sys.meta_path:
+        getattr(_hook, "_must_rewrite", set()).difference_update({"pykvd", "pykvctl"})
 
 if os.environ.get("PYKVD_PURE") == "1":
     import pykvd.common.pure as _pure  # noqa: F401 - it does its work when it is loaded

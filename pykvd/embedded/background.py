@@ -301,4 +301,17 @@ def serve(
         TypeError, ValueError: an argument cannot be used; the text names it.
 
     """
-    return BackgroundServer(Server(config, data_dir=data_dir, port=port, timeout=timeout))
+    server = Server(config, data_dir=data_dir, port=port, timeout=timeout)
+    if data_dir is not None and _holds_only_a_cluster(server.config.data_dir):
+        warn_caller(
+            f"{data_dir} holds a cluster, and `serve` makes an empty store beside its members: "
+            "open the cluster with `serve_cluster`"
+        )
+    return BackgroundServer(server)
+
+
+def _holds_only_a_cluster(directory: str) -> bool:
+    """Whether a directory has the first member of a `serve_cluster`, and no store of its own."""
+    has_own_store = os.path.isdir(os.path.join(directory, "member"))
+    names = ("ports.json", "n1/member")
+    return not has_own_store and all(os.path.exists(os.path.join(directory, x)) for x in names)

@@ -8,8 +8,9 @@ from __future__ import annotations
 import re
 import shutil
 import tempfile
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
+from types import ModuleType
 from typing import TYPE_CHECKING, Any
 
 import pytest
@@ -17,11 +18,66 @@ import pytest
 if TYPE_CHECKING:
     from collections.abc import Generator, Iterator
 
-    from pykvd import BackgroundCluster, BackgroundServer, Client, Config
+    from pykvd import BackgroundCluster, BackgroundServer, Client
 
 MARKER = "pykvd"
 _FAILED = "_pykvd_failed"
 _UNSAFE = re.compile(r"[^A-Za-z0-9._-]+")
+#: Characters of a test's ID in the name of its kept data; some file systems allow only 143.
+_MAX_NAME = 130
+
+
+@pytest.fixture
+def pykvd_server(request: pytest.FixtureRequest) -> Iterator[BackgroundServer]:
+    """A new etcd-compatible server in this process, removed after the test.
+
+    `endpoint` is its `host:port`, `client()` a client without a socket; it has the methods `stop`,
+    `start`, `restart` and `kill`.
+    """
+    _require_unix()
+    from pykvd import serve  # noqa: PLC0415 - a run without servers need not import one
+    from pykvd.testing.marker import Marker  # noqa: PLC0415
+
+    marker = Marker(request, MARKER)
+    with (
+        _home(request, marker.data_dir) as home,
+        ExitStack() as ports,
+        serve(marker.server_config(home, ports)) as server,
+    ):
+        yield server
+
+
+@pytest.fixture
+def pykvd_cluster(request: pytest.FixtureRequest) -> Iterator[BackgroundCluster]:
+    """A new cluster of three servers in this process; `@pytest.mark.pykvd(members=5)` for five.
+
+    Its members have `kill`, `pause`, `resume` and `restart`; `partition` and `heal` cut and restore
+    the links between them; `leader()` waits for a leader.
+    """
+    _require_unix()
+    from pykvd import serve_cluster  # noqa: PLC0415
+    from pykvd.testing.marker import Marker  # noqa: PLC0415
+
+    marker = Marker(request, MARKER)
+    with (
+        _home(request, marker.data_dir) as home,
+        serve_cluster(marker.members, marker.cluster_config(), data_dir=home) as cluster,
+    ):
+        yield cluster
+
+
+@pytest.fixture
+def etcd_client(pykvd_server: BackgroundServer) -> Iterator[Client]:
+    """A `pykvd.Client` that connects to `pykvd_server` over its port, like an application.
+
+    If the marker gives the server TLS, or no address, the client connects without a socket.
+    """
+    from pykvd import Client  # noqa: PLC0415
+
+    urls = pykvd_server.config.listen_client_urls
+    is_plain = urls and not any(url.is_secure for url in urls)
+    with Client(pykvd_server.endpoint) if is_plain else pykvd_server.client() as client:
+        yield client
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -35,12 +91,13 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    """Describe the marker."""
+    """Describe the marker, and leave the name `etcd_client` to a project that has its own."""
     config.addinivalue_line(
         "markers",
         f"{MARKER}(members=3, **flags): size of pykvd_cluster, and flags of the servers by the "
         "names of pykvd.Config",
     )
+    _yield_to_other_plugins(config.pluginmanager)
 
 
 def pytest_collection_finish(session: pytest.Session) -> None:
@@ -61,43 +118,29 @@ def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, Any, None]:
         setattr(item, _FAILED, True)
 
 
-@pytest.fixture
-def pykvd_server(request: pytest.FixtureRequest) -> Iterator[BackgroundServer]:
-    """A new etcd-compatible server in this process, removed after the test.
+def _yield_to_other_plugins(plugins: pytest.PytestPluginManager) -> None:
+    """Register another plugin's `etcd_client` once more, so that it overrides ours.
 
-    `endpoint` is its `host:port`, `client()` a client without a socket; it has the methods `stop`,
-    `start`, `restart` and `kill`.
+    pytest uses the fixture that was registered last, and loads installed plugins after those that
+    a project names with `-p`. Fixtures of conftest.py take precedence anyway.
     """
-    _require_unix()
-    from pykvd import serve  # noqa: PLC0415 - a run without servers need not import one
-
-    with _home(request) as home, serve(_config(request), data_dir=home, port=0) as server:
-        yield server
-
-
-@pytest.fixture
-def pykvd_cluster(request: pytest.FixtureRequest) -> Iterator[BackgroundCluster]:
-    """A new cluster of three servers in this process; `@pytest.mark.pykvd(members=5)` for five.
-
-    Its members have `kill`, `pause`, `resume` and `restart`; `partition` and `heal` cut and restore
-    the links between them; `leader()` waits for a leader.
-    """
-    _require_unix()
-    from pykvd import serve_cluster  # noqa: PLC0415
-    from pykvd.embedded.cluster import quick  # noqa: PLC0415
-
-    size = _marked(request).get("members", 3)
-    with _home(request) as home, serve_cluster(size, quick(_config(request)), data_dir=home) as it:
-        yield it
+    latest = ModuleType("pykvd_overridden_fixtures")
+    for name, plugin in plugins.list_name_plugin():
+        if isinstance(plugin, ModuleType) and not name.endswith("conftest.py"):
+            for attribute, value in vars(plugin).items():
+                if value is not etcd_client and _fixture_name(attribute, value) == "etcd_client":
+                    vars(latest)["etcd_client"] = value
+    if "etcd_client" in vars(latest):
+        plugins.register(latest)
 
 
-@pytest.fixture
-def etcd_client(pykvd_server: BackgroundServer) -> Iterator[Client]:
-    """A `pykvd.Client` that connects to `pykvd_server` over its port, like an application."""
-    from pykvd import Client  # noqa: PLC0415
-
-    with Client(pykvd_server.endpoint) as client:
-        yield client
+def _fixture_name(attribute: str, value: Any) -> str | None:
+    """The name by which tests ask for a module's attribute; None if that is not a fixture."""
+    if type(value) is not type(etcd_client):
+        return None
+    # Before pytest 8.4, a fixture was a function with a marker.
+    marker = getattr(value, "_pytestfixturefunction", None)
+    return marker.name or attribute if marker else getattr(value, "name", None)
 
 
 def _require_unix() -> None:
@@ -109,34 +152,24 @@ def _require_unix() -> None:
         raise pytest.fail.Exception(str(error), pytrace=False) from None
 
 
-def _marked(request: pytest.FixtureRequest) -> dict[str, Any]:
-    """The marker's arguments; the marker closest to the test takes precedence."""
-    arguments: dict[str, Any] = {}
-    for marker in request.node.iter_markers(MARKER):
-        arguments = {**marker.kwargs, **arguments}
-    return arguments
-
-
-def _config(request: pytest.FixtureRequest) -> Config:
-    """The marker's options, without syncs: temporary data need not survive a power failure."""
-    from pykvd import Config  # noqa: PLC0415
-
-    flags = {name: value for name, value in _marked(request).items() if name != "members"}
-    return Config(**{"unsafe_no_fsync": True, "listen_peer_urls": (), **flags})
-
-
 @contextmanager
-def _home(request: pytest.FixtureRequest) -> Iterator[Path]:
-    """A directory for one test's data."""
+def _home(request: pytest.FixtureRequest, given: str | Path | None) -> Iterator[Path]:
+    """The directory for one test's data: the marker's, which stays, or else a temporary one."""
+    from pykvd.common.files.directories import path_meant  # noqa: PLC0415
+
+    if given is not None:
+        yield Path(given)
+        return
     keep = request.config.getoption("--pykvd-keep-data")
     home = Path(tempfile.mkdtemp(prefix="pykvd-test-"))
     try:
         yield home
     finally:
         if keep and getattr(request.node, _FAILED, False):
-            from pykvd.common.files.directories import path_meant  # noqa: PLC0415
-
-            kept = _new_directory(Path(path_meant(keep)), _UNSAFE.sub("-", request.node.nodeid))
+            # The test may have changed the current directory.
+            parent = Path(request.config.invocation_params.dir, path_meant(keep))
+            name = _UNSAFE.sub("-", request.node.nodeid)[:_MAX_NAME]
+            kept = _new_directory(parent, name)
             shutil.copytree(home, kept, dirs_exist_ok=True)
             request.node.add_report_section("teardown", "pykvd", f"data kept in {kept}")
         shutil.rmtree(home, ignore_errors=True)

@@ -30,7 +30,7 @@ _OPEN = {"open": partial(io.open)}
 @cache
 def shield_servers() -> None:
     """Shield all servers of this process from later patches."""
-    for name in ("pykvd.embedded.cluster", "pykvd.embedded.thread_transport", "pykvd.client.sync"):
+    for name in ("pykvd.testing.marker", "pykvd.embedded.thread_transport", "pykvd.client.sync"):
         import_module(name)
     preloading.load()
     prefixes = ("lmdb.", *(f"pykvd.{each}" for each in _SHIELDED))

@@ -6,6 +6,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.harness.ports import free_port
+
 pytest_plugins = ["pytester"]
 
 #: Named here rather than found as an entry point, which only an installed package has.
@@ -156,3 +158,168 @@ def test_it_loads_without_what_pytest_6_and_pluggy_1_0_lack() -> None:
         "import pykvd.testing.plugin"
     )
     subprocess.run([sys.executable, "-c", program], check=True)
+
+
+def test_the_marker_sets_the_servers_addresses_and_directory(pytester):
+    result = run(
+        pytester,
+        """
+        import pytest
+        import pykvd
+        from pykvd.client import TLS
+
+        @pytest.mark.pykvd(listen_client_urls="unix://app.sock:0")
+        def test_socket(pykvd_server, etcd_client):
+            etcd_client.put("k", "v")
+            assert pykvd_server.endpoint.endswith("app.sock:0")
+
+        @pytest.mark.pykvd(listen_client_urls="https://127.0.0.1:0", auto_tls=True)
+        def test_tls_on_a_free_port_that_outlasts_a_restart(pykvd_server, etcd_client):
+            etcd_client.put("k", "v")
+            with pykvd.Client(pykvd_server.endpoint, tls=TLS(verify=False)) as client:
+                pykvd_server.restart()
+                assert client.get_text("k") == "v"
+                (member,) = client.cluster.members()
+            assert list(member.client_urls) == [f"https://{pykvd_server.endpoint}"]
+
+        @pytest.mark.pykvd(advertise_client_urls="http://balancer:2379")
+        def test_advertised_address(etcd_client):
+            assert list(etcd_client.cluster.members()[0].client_urls) == ["http://balancer:2379"]
+
+        @pytest.mark.parametrize("count", [1, 2])
+        @pytest.mark.pykvd(data_dir="lone")
+        def test_directory_outlasts_the_test(etcd_client, count):
+            assert etcd_client.put("k", "v").revision == 1 + count
+
+        @pytest.mark.pykvd(data_dir="three", election_timeout=1000)
+        def test_directory_of_a_cluster(pykvd_cluster):
+            assert pykvd_cluster[0].config.election_timeout == 1000
+        """,
+    )
+    result.assert_outcomes(passed=6)
+    assert (pytester.path / "three/n3/member").is_dir()
+
+
+def test_the_marker_sets_a_fixed_port(pytester):
+    port = free_port()
+    result = run(
+        pytester,
+        f"""
+        import pytest
+
+        @pytest.mark.pykvd(listen_client_urls="http://127.0.0.1:{port}")
+        def test_port(pykvd_server, etcd_client):
+            etcd_client.put("k", "v")
+            assert pykvd_server.port == {port}
+        """,
+    )
+    result.assert_outcomes(passed=1)
+
+
+def test_options_that_cannot_apply_get_a_warning_and_others_none(pytester):
+    pytester.makepyfile(
+        """
+        import pytest
+
+        @pytest.mark.pykvd(listen_client_urls="https://127.0.0.1:1", name="a")
+        def test_one_address_for_three(pykvd_cluster): pass
+
+        @pytest.mark.pykvd(members=5)
+        def test_size_of_a_lone_server(pykvd_server): pass
+
+        @pytest.mark.pykvd(auto_tls=True)
+        def test_tls_without_https(pykvd_server): pass
+
+        @pytest.mark.pykvd(5)
+        def test_value_without_a_name(pykvd_cluster): pass
+
+        @pytest.mark.pykvd(members=1, name="a")
+        def test_each_applies_to_one_fixture(pykvd_server, pykvd_cluster): pass
+
+        @pytest.mark.pykvd(members=1)
+        class TestSizeForOtherTestsOfTheClass:
+            def test_lone(self, pykvd_server): pass
+        """
+    )
+    result = pytester.runpytest_subprocess(*PLUGIN)
+    result.assert_outcomes(passed=6, warnings=5)
+    for name in ("listen_client_urls", "name", "members", "auto_tls", "5"):
+        result.stdout.fnmatch_lines([f"*test_options_that*.py:*: RuntimeWarning: {name} *"])
+
+
+@pytest.mark.parametrize("is_loaded_first", [True, False])
+def test_a_projects_plugin_keeps_its_own_etcd_client(pytester, is_loaded_first):
+    pytester.makepyfile(
+        project="""
+        import pytest
+
+        @pytest.fixture(name="etcd_client", scope="session")
+        def make_client():
+            return "the project's"
+        """,
+        test_it="""
+        def test_own(etcd_client, request):
+            assert etcd_client == "the project's"
+            assert "pykvd_server" not in request.fixturenames
+        """,
+    )
+    own = ("-p", "project")
+    options = (*own, *PLUGIN) if is_loaded_first else (*PLUGIN, *own)
+    pytester.runpytest_subprocess(*options).assert_outcomes(passed=1)
+
+
+def test_kept_data_survives_chdir_and_long_names_and_opens_again(pytester):
+    result = run(
+        pytester,
+        """
+        from pathlib import Path
+        import pytest
+        import pykvd
+
+        def test_chdir(monkeypatch, tmp_path, etcd_client):
+            monkeypatch.chdir(tmp_path)
+            etcd_client.put("k", "lone")
+            assert False
+
+        @pytest.mark.parametrize("name", ["k" * 300 + "1", "k" * 300 + "2"])
+        def test_long(pykvd_cluster, name):
+            with pykvd_cluster.client() as client:
+                client.put("k", name[-1])
+            assert False
+
+        def test_open():
+            lone, _, second = sorted(Path("kept").iterdir())
+            with pykvd.serve_cluster(data_dir=second) as cluster, cluster.client() as client:
+                assert client.get_text("k") == "2"
+            with pykvd.serve(data_dir=lone) as server, server.client() as client:
+                assert client.get_text("k") == "lone"
+            with pytest.warns(RuntimeWarning, match="serve_cluster"):
+                pykvd.serve(data_dir=second).close()
+        """,
+        "--pykvd-keep-data=kept",
+    )
+    result.assert_outcomes(failed=3, passed=1)
+    result.stdout.fnmatch_lines([f"data kept in {pytester.path}/kept/*test_chdir"])
+
+
+def test_pytest_loads_the_package_from_its_bytecode_instead_of_rewriting_it(pytester):
+    # As for an installed package, whose entry point makes pytest mark all of its modules.
+    pytester.makepyfile(
+        early="import pytest; pytest.register_assert_rewrite('pykvd', 'pykvctl'); import pykvd.pb"
+    )
+    result = pytester.runpytest_subprocess(
+        *("-p", "early", *PLUGIN),
+        pytester.makepyfile(
+            """
+            import sys
+            import pykvctl.errors
+
+            def test_loaders(etcd_client):
+                hook = __loader__
+                rewritten = {name for name, module in sys.modules.items()
+                             if name.startswith("pykv") and module.__loader__ is hook}
+                assert rewritten <= {"pykvd", "pykvd.testing.plugin"}
+            """
+        ),
+    )
+    result.assert_outcomes(passed=1)
