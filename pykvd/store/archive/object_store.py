@@ -4,12 +4,13 @@ import os
 import re
 import time
 from collections.abc import Iterable, Iterator, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from datetime import timedelta
 from pathlib import Path
 from typing import Any
 
 from pykvd.common.files.oserrors import reason
+from pykvd.common.gotext.durations import SECOND, parse_duration
 from pykvd.store.archive import ArchiveError, MissingError, StoreError
 from pykvd.store.archive.credentials import hide_credentials
 from pykvd.store.archive.names import Timeline
@@ -22,9 +23,12 @@ PARTS_AT_ONCE = 2
 RECEIVED_BYTES = 64 << 10
 #: A request fails after this long without an answer, or without further bytes of it.
 STALL_TIMEOUT = timedelta(seconds=60)
-#: The timeout for uploads above QUICK_UPLOAD_BYTES, whose progress the library cannot see.
+#: The time for sending PART_BYTES. The library cannot see the progress of a request that it sends.
 UPLOAD_TIMEOUT = timedelta(minutes=10)
-QUICK_UPLOAD_BYTES = 1 << 20
+#: Requests up to each of these sizes have a client, because a client has only one timeout.
+UPLOAD_SIZES = (64 << 10, 1 << 20, PART_BYTES)
+#: About the size of a request that deletes 1000 objects, the most that S3 allows.
+BATCH_BYTES = 256 << 10
 #: The limit of the library's own retries; the archiver tries again later.
 RETRY_TIMEOUT = timedelta(seconds=20)
 #: Seconds to wait before successive attempts to resume a download that makes no progress.
@@ -51,6 +55,11 @@ _LOCKED = re.compile(
     # Within a batch, Azure gives only a status: no permission, immutable, or leased.
     r"|\(code: (?:403|409|412)\)"
 )
+#: In the error for one object of a batch that the store has understood.
+_ERROR_OF_A_KEY = "request failed for key"
+#: A unit in one of the library's spellings, such as `millis` or `minutes`, and its beginning.
+_UNIT = re.compile(r"(millis|micros|ms|us|[a-z])[a-z]*")
+_SHORT_UNITS = {"millis": "ms", "micros": "us", "n": "ns"}
 _NO_CHECKSUMS = re.compile(r"NotImplemented|not implemented|[Uu]nsupported.*checksum")
 #: The innermost cause in the library's dump of an error.
 _CAUSE = re.compile(
@@ -82,12 +91,25 @@ class ObjectStore:
     def _connect(self, *, checksums: bool) -> None:
         """Make the clients. A bucket with Object Lock takes only uploads with `checksums`."""
         self._checksums = checksums
-        self._store = self._client(timeout=_NO_TIMEOUT, read_timeout=STALL_TIMEOUT)
-        self._uploads = self._client(timeout=UPLOAD_TIMEOUT)
+        #: For requests without a body, which include single deletions.
+        self._store = self._client(self._options(_NO_TIMEOUT), batches=False)
+        self._uploaders = {size: self._client(self._upload_options(size)) for size in UPLOAD_SIZES}
 
-    def _client(self, **defaults: timedelta) -> Any:
-        """A client with these options, unless variables such as AWS_TIMEOUT set others."""
-        options: dict[str, object] = dict(defaults)
+    def _uploader(self, size: int) -> Any:
+        """The client for sending so many bytes, in parts if there are more than PART_BYTES."""
+        fitting = (each for each in UPLOAD_SIZES if size <= each)
+        return self._uploaders[next(fitting, PART_BYTES)]
+
+    def _upload_options(self, size: int) -> dict[str, object]:
+        """The library's read timeout begins before a request is sent, so add the time for that."""
+        options = self._options(UPLOAD_TIMEOUT)
+        sending = max(_duration(options["timeout"]), UPLOAD_TIMEOUT) * size / PART_BYTES
+        options["read_timeout"] = sending + _duration(options["read_timeout"])
+        return options
+
+    def _options(self, timeout: timedelta) -> dict[str, object]:
+        """The options of a client; variables such as AWS_TIMEOUT take priority."""
+        options: dict[str, object] = {"timeout": timeout, "read_timeout": STALL_TIMEOUT}
         if any(os.environ.get(name, "").lower().startswith("http://") for name in _ENDPOINTS):
             options["allow_http"] = True
         # The library ignores these variables as soon as it is given any option.
@@ -96,7 +118,13 @@ class ObjectStore:
                 options[name] = value
         if self._provider == "AWS" and (bundle := os.environ.get("AWS_CA_BUNDLE")):
             options["root_certificate"] = _read_bundle(bundle)
-        config = {"checksum_algorithm": "SHA256"} if self._checksums else {}
+        return options
+
+    def _client(self, options: dict[str, object], *, batches: bool = True) -> Any:
+        """A client that deletes in `batches`, or else singly. For Azure there is no choice."""
+        config: dict[str, object] = {"checksum_algorithm": "SHA256"} if self._checksums else {}
+        if self._provider == "AWS" and not batches:
+            config["disable_bulk_delete"] = True
         retries = {"max_retries": 3, "retry_timeout": RETRY_TIMEOUT}
         try:
             return self._library.store.from_url(
@@ -161,7 +189,7 @@ class ObjectStore:
                 yield piece
 
         content = _joined_if_small(counted())
-        store = self._store if size <= QUICK_UPLOAD_BYTES else self._uploads
+        store = self._uploader(size)
         with self._failing("write to"):
             try:
                 self._library.put(
@@ -175,34 +203,46 @@ class ObjectStore:
 
     def delete(self, paths: Sequence[str]) -> Sequence[str]:
         """Remove objects; returns those that the store refuses to remove."""
+        batches = self._uploader(BATCH_BYTES)
         with self._failing("delete in"):
-            if len(paths) > 1:
-                with suppress(FileNotFoundError):
-                    are_gone = self._delete(paths)
-                    if are_gone:
-                        return ()
-            return self._delete_each(paths)
+            try:
+                self._library.delete(batches, [*paths])
+            except self._errors as error:
+                # Stores that lack batches refuse them in many ways, also with 403 or 404.
+                knows_batches = _ERROR_OF_A_KEY in str(error)
+                return self._delete_each(batches if knows_batches else self._store, paths)
+        return ()
 
-    def _delete_each(self, paths: Sequence[str]) -> Sequence[str]:
-        """The error of a batch does not say which of its objects are locked."""
+    def _delete_each(self, store: Any, paths: Sequence[str]) -> Sequence[str]:
+        """The error of a batch does not say which of its objects are left."""
         locked, in_a_row = [], 0
         for number, path in enumerate(paths, 1):
-            with suppress(FileNotFoundError):
-                is_gone = self._delete([path])
-                in_a_row = 0 if is_gone else in_a_row + 1
-                if not is_gone:
-                    locked.append(path)
+            is_gone = self._delete(store, path)
+            in_a_row = 0 if is_gone else in_a_row + 1
+            if not is_gone:
+                locked.append(path)
             if in_a_row == LOCKED_MAX:
                 return [*locked, *paths[number:]]
         return locked
 
-    def _delete(self, paths: Sequence[str]) -> bool:
-        """Remove objects; False if one of them is locked."""
+    def _delete(self, store: Any, path: str) -> bool:
+        """Remove an object; False if it is locked."""
         try:
-            self._library.delete(self._store, [*paths])
+            self._library.delete(store, [path])
         except self._errors as error:
-            if not _LOCKED.search(_explain(error)):
+            text = _explain(error)
+            if _LOCKED.search(text):
+                return False
+            is_not_found = isinstance(error, FileNotFoundError) or "NoSuchKey" in text
+            # A proxy that does not pass deletions on may answer 404, too.
+            if not is_not_found or self._exists(path):
                 raise
+        return True
+
+    def _exists(self, path: str) -> bool:
+        try:
+            self._library.head(self._store, path)
+        except FileNotFoundError:
             return False
         return True
 
@@ -234,6 +274,17 @@ def _mistakes(provider: str) -> Iterator[str]:
             yield f"{name} contains a space or a line break"
         elif name in _ENDPOINTS and not value.lower().startswith(("http://", "https://")):
             yield f"{name} must begin with http:// or https://"
+
+
+def _duration(option: object) -> timedelta:
+    """The value of a timeout that the library has accepted."""
+    if isinstance(option, timedelta):
+        return option
+    text = _UNIT.sub(lambda unit: _SHORT_UNITS.get(unit[1], unit[1]), "".join(str(option).split()))
+    try:
+        return timedelta(seconds=parse_duration(text) / SECOND)
+    except ValueError:  # months or years
+        return _NO_TIMEOUT
 
 
 def _read_bundle(path: str) -> bytes:

@@ -1,15 +1,10 @@
 """Directories that others share, and an S3 server that stalls, refuses and has foreign keys."""
 
 import os
-import re
 import ssl
 import stat
-import threading
 from collections.abc import Iterator
-from datetime import timedelta
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
-from urllib.parse import parse_qs, unquote, urlsplit
 
 import pytest
 
@@ -18,6 +13,7 @@ from pykvd.store.archive import ArchiveError, MissingError, StoreError, object_s
 from pykvd.store.archive.objects import open_store
 from pykvd.store.archive.stores import UNREADABLE, DirectoryStore
 from tests.harness.certificates import CertificateAuthority
+from tests.unit.store.archive.bucket import Bucket, serving
 
 HISTORY = "2-0000000000000001-0000000a"
 OBJECT = f"{HISTORY}/01"
@@ -58,118 +54,10 @@ def test_directories_that_cannot_be_read(tmp_path: Path, monkeypatch: pytest.Mon
             pykvd.backup.list(str(tmp_path))
 
 
-class Bucket(ThreadingHTTPServer):
-    """Just enough of S3."""
-
-    def __init__(self) -> None:
-        super().__init__(("127.0.0.1", 0), Handler)
-        self.objects: dict[str, bytes] = {}
-        self.locked: set[str] = set()
-        self.refusal = ""
-        #: Bytes of a download after which it stalls, or the connection is closed.
-        self.sends = 1 << 30
-        self.stalls = False
-        self.ended = threading.Event()
-        self.ranges: list[int] = []
-        self.checksums = "optional"
-
-    def handle_error(self, *_: object) -> None:
-        """Clients hang up."""
-
-
-class Handler(BaseHTTPRequestHandler):
-    server: Bucket
-
-    def log_message(self, *_: object) -> None:
-        pass
-
-    @property
-    def key(self) -> str:
-        return unquote(urlsplit(self.path).path).removeprefix("/bucket/")
-
-    def answer(self, status: int, body: bytes, sent: int | None = None, **more: str) -> None:
-        self.send_response(status)
-        headers = {"Content-Length": str(len(body)), "ETag": '"1"', "Connection": "close", **more}
-        for name, value in headers.items():
-            self.send_header(name.replace("_", "-"), value)
-        self.end_headers()
-        self.wfile.write(body[:sent])
-
-    def refuse(self, status: int, code: str) -> None:
-        text = f"<Error><Code>{code}</Code><Message>why</Message><Token>secret</Token></Error>"
-        self.answer(status, b'<?xml version="1.0"?>\n' + text.encode())
-
-    def do_GET(self) -> None:
-        bucket, query = self.server, parse_qs(urlsplit(self.path).query)
-        if bucket.refusal:
-            self.refuse(403, bucket.refusal)
-        elif "list-type" in query:
-            self.answer(200, f"<ListBucketResult>{self.rows(query)}</ListBucketResult>".encode())
-        elif self.key not in bucket.objects:
-            self.refuse(404, "NoSuchKey")
-        else:
-            data = bucket.objects[self.key]
-            first = int(self.headers.get("Range", "bytes=0-")[6:-1])
-            bucket.ranges.append(first)
-            part = f"bytes {first}-{len(data) - 1}/{len(data)}"
-            self.answer(206 if first else 200, data[first:], bucket.sends, Content_Range=part)
-            if bucket.stalls:
-                bucket.ended.wait()
-
-    def rows(self, query: dict[str, list[str]]) -> str:
-        prefix, after = query["prefix"][0], query.get("start-after", [""])[0]
-        keys = sorted(key for key in self.server.objects if key.startswith(prefix) and key > after)
-        if "delimiter" in query:
-            folders = sorted({key[: key.index("/", len(prefix)) + 1] for key in keys})
-            return "".join(
-                f"<CommonPrefixes><Prefix>{e}</Prefix></CommonPrefixes>" for e in folders
-            )
-        rest = "<Size>1</Size><LastModified>2026-01-01T00:00:00Z</LastModified>"
-        return "".join(f"<Contents><Key>{key}</Key>{rest}</Contents>" for key in keys)
-
-    def do_PUT(self) -> None:
-        data = self.rfile.read(int(self.headers["Content-Length"]))
-        has_checksum = "x-amz-checksum-sha256" in self.headers
-        if self.server.checksums == ("unknown" if has_checksum else "required"):
-            self.refuse(400, "NotImplemented" if has_checksum else "InvalidRequest")
-        else:
-            self.server.objects[self.key] = data
-            self.answer(200, b"")
-
-    def do_POST(self) -> None:
-        rows, body = "", self.rfile.read(int(self.headers["Content-Length"])).decode()
-        if "comp=batch" in self.path:
-            self.refuse_as_azure(body.count("DELETE "))
-            return
-        for key in re.findall("<Key>(.*?)</Key>", body):
-            if key in self.server.locked:
-                rows += f"<Error><Key>{key}</Key><Code>AccessDenied</Code><Message/></Error>"
-            else:
-                self.server.objects.pop(key, None)
-                rows += f"<Deleted><Key>{key}</Key></Deleted>"
-        self.answer(200, f"<DeleteResult>{rows}</DeleteResult>".encode())
-
-    def refuse_as_azure(self, count: int) -> None:
-        part = (
-            "--b\r\nContent-Type: application/http\r\nContent-ID: {}\r\n\r\nHTTP/1.1 {}\r\n\r\n\r\n"
-        )
-        body = "".join(part.format(number, self.server.refusal) for number in range(count))
-        self.answer(202, f"{body}--b--\r\n".encode(), Content_Type="multipart/mixed; boundary=b")
-
-
 @pytest.fixture
 def bucket(monkeypatch: pytest.MonkeyPatch) -> Iterator[Bucket]:
-    with Bucket() as server:
-        url = f"http://127.0.0.1:{server.server_port}"
-        variables = {"ACCESS_KEY_ID": "dummy", "SECRET_ACCESS_KEY": "dummy", "REGION": "us-east-1"}
-        for name, value in (variables | {"ENDPOINT_URL": url, "METADATA_ENDPOINT": url}).items():
-            monkeypatch.setenv(f"AWS_{name}", value)
-        # The library's own retries would hide ours.
-        monkeypatch.setattr(object_store, "RETRY_TIMEOUT", timedelta(0))
-        threading.Thread(target=server.serve_forever, args=(0.01,), daemon=True).start()
+    with serving(monkeypatch) as server:
         yield server
-        server.ended.set()
-        server.shutdown()
 
 
 @pytest.mark.parametrize("stalls", [False, True], ids=["dropped", "stalled"])
@@ -216,10 +104,7 @@ def test_a_bucket_with_object_lock(bucket: Bucket) -> None:
         "412 There is currently a lease on the blob and no lease ID was specified in the request.",
     ],
 )
-def test_deletions_that_azure_refuses_count_as_locked(bucket, monkeypatch, refusal):
-    url = f"http://127.0.0.1:{bucket.server_port}"
-    for name, value in {"ACCOUNT_NAME": "dummy", "ACCOUNT_KEY": "a2V5", "ENDPOINT": url}.items():
-        monkeypatch.setenv(f"AZURE_STORAGE_{name}", value)
+def test_deletions_that_azure_refuses_count_as_locked(bucket, refusal):
     bucket.refusal, store = refusal, open_store("az://box/a")
     assert store.delete(["1", "2"]) == ["1", "2"]
     bucket.refusal = "500 Internal Error"
