@@ -15,6 +15,7 @@ from pykvctl.terminal.streams import Streams, encode
 from pykvd.common.files.oserrors import opening
 from pykvd.common.files.shortages import advice_for
 from pykvd.common.flags.commands import FlagError, Line
+from pykvd.common.terminals import is_fancy
 
 #: The hidden first word by which shells ask for completions.
 COMPLETE = "__complete"
@@ -129,14 +130,14 @@ def _advise(session: Session, error: Exception, hint: str = "") -> None:
         session.streams.error_line(f"hint: {text}")
 
 
-def show_usage(streams: Streams, environ: Mapping[str, str], line: Line) -> None:
-    """Write the usage text of a command to standard output, coloured on a terminal."""
+def show_usage(
+    streams: Streams, environ: Mapping[str, str], line: Line, *, complete: bool = False
+) -> None:
+    """Write the help of a command to standard output; on a terminal it is short, or `complete`."""
+    from pykvctl.options.screens import help_screen  # noqa: PLC0415 - commands run without
     from pykvctl.options.usage import usage_text  # noqa: PLC0415
 
-    text = usage_text(line, API_VERSION)
-    if streams.stdout.isatty():
-        from pykvctl.terminal.fancy import print_usage  # noqa: PLC0415
-
-        print_usage(streams, environ, text)
+    if is_fancy(streams.stdout, environ):
+        streams.write(encode(help_screen(line, environ, complete=complete)))
     else:
-        streams.write(encode(text))
+        streams.write(encode(usage_text(line, API_VERSION)))

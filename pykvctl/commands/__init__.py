@@ -42,7 +42,7 @@ ROOT = Group(
         "downgrade": f"{_PACKAGE}.downgrade:downgrade",
         "help": f"{_PACKAGE}.help:help_command",
     },
-    # What etcdctl does not have: our own commands, etcdutl's, and those of v2.
+    # What etcdctl 3.6 does not have: our own commands, etcdutl's, and those of v2.
     extra={
         "history": f"{_PACKAGE}.history:history",
         "diff": f"{_PACKAGE}.diff:diff",
@@ -63,6 +63,7 @@ ROOT = Group(
         "hashkv": f"{_PACKAGE}.data_dir:hashkv",
         "migrate": f"{_PACKAGE}.data_dir:migrate",
         "migrate-from": f"{_PACKAGE}.migrate_from:migrate_from",
+        "options": f"{_PACKAGE}.help:options",
         "set": f"{_PACKAGE}.v2:set_key",
         "mk": f"{_PACKAGE}.v2:make_key",
         "update": f"{_PACKAGE}.v2:update_key",

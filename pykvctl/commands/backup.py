@@ -12,6 +12,7 @@ from pykvctl.terminal.fancy import present
 from pykvctl.terminal.tables import whole_table
 from pykvd.common.flags.values import BOOL, PATH, STRING
 from pykvd.common.gotext.numbers import human_bytes
+from pykvd.common.terminals import is_fancy
 
 if TYPE_CHECKING:
     from rich.console import Console
@@ -219,8 +220,6 @@ def prune(session: Session, args: list[str], keep: str, history: str, dry_run: b
 @contextmanager
 def progress_of_objects(session: Session, text: str) -> Iterator[Callable[[int, int], Any]]:
     """Show a progress line on a terminal; it is removed at the end, or by a total of 0."""
-    from pykvctl.terminal.fancy import is_fancy  # noqa: PLC0415
-
     stderr = session.streams.stderr
     if not is_fancy(stderr, session.environ):
         yield lambda _done, _total: None

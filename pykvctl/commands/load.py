@@ -9,7 +9,7 @@ from pykvctl.options.command import command, flag
 from pykvctl.output.table import draw_table
 from pykvctl.session import Session
 from pykvctl.tasks.timeline import format_time
-from pykvctl.terminal.fancy import console_on, is_fancy
+from pykvctl.terminal.fancy import console_on
 from pykvctl.terminal.interrupts import interruptible
 from pykvctl.terminal.tables import whole_table
 from pykvd.client.errors import Unimplemented
@@ -19,6 +19,7 @@ from pykvd.common.flags.values import INT
 from pykvd.common.gotext.durations import MILLISECOND, SECOND
 from pykvd.common.gotext.numbers import human_bytes
 from pykvd.common.gotext.quoting import visible
+from pykvd.common.terminals import is_fancy
 from pykvd.pb import pykvd_pb2 as pb
 
 TOP = Method(methods.OVERVIEW_TOP, pb.TopRequest, pb.TopResponse, repeatable=True)

@@ -10,11 +10,12 @@ from pykvctl.output.json import pair_to_json
 from pykvctl.output.table import draw_table
 from pykvctl.session import Session
 from pykvctl.tasks.queues import NamedQueue
-from pykvctl.terminal.fancy import is_fancy, progress_of_keys
+from pykvctl.terminal.fancy import progress_of_keys
 from pykvctl.terminal.interrupts import interruptible
 from pykvd.common.flags.values import BOOL, INT, STRING
 from pykvd.common.gotext.numbers import human_bytes
 from pykvd.common.gotext.quoting import quote, unquote
+from pykvd.common.terminals import is_fancy
 
 #: How much of a value a terminal gets.
 SHOWN_BYTES = 200

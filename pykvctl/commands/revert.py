@@ -16,7 +16,6 @@ from pykvctl.output.json import base64
 from pykvctl.session import Session
 from pykvctl.tasks.delayed_jobs import warn_of_freed
 from pykvctl.tasks.timeline import CompactedError, revision_at
-from pykvctl.terminal.fancy import is_fancy
 from pykvctl.terminal.interrupts import ending_by_signal
 from pykvctl.terminal.progress_line import ProgressLine
 from pykvctl.terminal.prompt import can_ask, confirm
@@ -33,6 +32,7 @@ from pykvd.client.services.reverting import Revert, oldest_revision
 from pykvd.client.values import RevertResult
 from pykvd.common.etcd.keyrange import FROM_KEY, ends_within_name
 from pykvd.common.flags.values import BOOL, INT, STRING
+from pykvd.common.terminals import is_fancy
 
 T = TypeVar("T")
 

@@ -18,13 +18,14 @@ from pykvctl.errors import BadArgumentsError, RequestError
 from pykvctl.options.command import command, flag
 from pykvctl.output.rows import yes_no
 from pykvctl.session import Session
-from pykvctl.terminal.fancy import console_on, is_fancy
+from pykvctl.terminal.fancy import console_on
 from pykvctl.terminal.interrupts import interruptible
 from pykvd.common.etcd.methods import STATUS
 from pykvd.common.flags.values import BOOL, DURATION, INT, STRING
 from pykvd.common.gotext.durations import SECOND
 from pykvd.common.gotext.numbers import human_bytes
 from pykvd.common.gotext.quoting import visible
+from pykvd.common.terminals import is_fancy
 from pykvd.doctor.samples import Samples
 from pykvd.pb import rpc_pb2 as rpc
 

@@ -12,7 +12,6 @@ from pykvctl.output.values import described, readable
 from pykvctl.session import Session
 from pykvctl.tasks.delayed_jobs import warn_of_freed
 from pykvctl.tasks.timeline import progress_of_search
-from pykvctl.terminal.fancy import is_fancy
 from pykvd.client import errors
 from pykvd.client.core.steps import Plan
 from pykvd.client.services.rescue_advice import command_line, counted
@@ -24,6 +23,7 @@ from pykvd.common.etcd.keyrange import FROM_KEY
 from pykvd.common.flags.values import BOOL, INT
 from pykvd.common.gotext.quoting import quote
 from pykvd.common.hints import FROM_BACKUP
+from pykvd.common.terminals import is_fancy
 
 LEASE_ENDED = "its lease has ended; --without-lease restores it without one"
 

@@ -157,5 +157,6 @@ CATALOG: dict[str, CatalogEntry] = {
     "exec-watch": CatalogEntry(V2, "pykvctl watch KEY -- COMMAND ARGS", hidden=True),
     "completion": CatalogEntry(PROGRAM, "source <(pykvctl completion bash)"),
     "version": CatalogEntry(PROGRAM, "pykvctl version"),
+    "options": CatalogEntry(PROGRAM, "pykvctl options"),
     "help": CatalogEntry(PROGRAM, "pykvctl help get"),
 }

@@ -48,7 +48,8 @@ def candidates(
     line = root.read(before, resilient_parsing=True)
     if line.open_flag is not None:
         return _starting(last, _values(line.open_flag))
-    while line.command.name == "help":  # what follows it is what would follow the program
+    # What follows `help` is what would follow the program, except for its own flags.
+    while line.command.name == "help" and (line.args or not last.startswith("-")):
         line = root.read(line.args, resilient_parsing=True)
     node = line.command
     assert isinstance(node, Command | Group)

@@ -64,6 +64,7 @@ SUMMARIES = {
     "mk": "v2: creates a key",
     "mkdir": "v2: prints its replacement",
     "move-leader": "Transfers leadership to another etcd cluster member.",
+    "options": "Lists the global flags, which every command takes",
     "put": "Puts the given key into the store",
     "queue failed": "Lists the dead letters: items that failed their last attempt",
     "queue retry": "Requeues failed items",

@@ -13,6 +13,7 @@ from pykvd.common.flags.commands import Line
 from pykvd.common.flags.values import Option
 
 TAB_WIDTH = 8
+GLOBAL_FLAGS_NOTE = "Each flag has a variable: --endpoints is ETCDCTL_ENDPOINTS."
 
 
 def usage_text(line: Line, api_version: str) -> str:
@@ -37,6 +38,11 @@ def usage_text(line: Line, api_version: str) -> str:
     if path:
         sections.append(("GLOBAL OPTIONS:", _flag_rows(GLOBAL_OPTIONS)))
     return "\n\n".join("\n".join([title, *rows]) for title, rows in sections) + "\n"
+
+
+def global_flags_text() -> str:
+    """The output of `pykvctl options`."""
+    return "\n".join([GLOBAL_FLAGS_NOTE, "", *_flag_rows(GLOBAL_OPTIONS)]) + "\n"
 
 
 def _command_sections(group: Group, path: list[str]) -> list[tuple[str, list[str]]]:

@@ -8,9 +8,10 @@ from typing import TYPE_CHECKING
 from pykvctl.connection.ranges import key_range
 from pykvctl.errors import CommandError, ExitCode
 from pykvctl.session import Session
-from pykvctl.terminal.fancy import console_on, is_fancy
+from pykvctl.terminal.fancy import console_on
 from pykvd.common.etcd.methods import COMPACT, DEFRAGMENT, DELETE_RANGE, RANGE
 from pykvd.common.gotext.quoting import quote
+from pykvd.common.terminals import is_fancy
 from pykvd.pb import rpc_pb2 as rpc
 
 if TYPE_CHECKING:

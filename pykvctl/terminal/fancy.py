@@ -6,25 +6,16 @@ import, hence only here and only on a terminal.
 """
 
 import io
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, BinaryIO
 
 from pykvctl.session import Session
 from pykvctl.terminal.interrupts import interruptible
-from pykvctl.terminal.streams import Streams, encode
+from pykvd.common.terminals import is_fancy
 
 if TYPE_CHECKING:
     from rich.console import Console
-
-
-def is_fancy(stream: BinaryIO, environ: Mapping[str, str]) -> bool:
-    """Whether the stream is a terminal that supports more than lines.
-
-    A terminal of unknown type counts as one that does not, as for curses.
-    """
-    known = environ.get("TERM", "") not in {"", "dumb"}
-    return known and stream.isatty()
 
 
 @contextmanager
@@ -109,22 +100,6 @@ def progress_of_keys(
     ):
         task = progress.add_task(text, total=None)
         yield lambda done, total: progress.update(task, completed=done, total=total or None)
-
-
-def print_usage(streams: Streams, environ: Mapping[str, str], text: str) -> None:
-    """A usage text, with its titles, commands and flags in colours if that is possible."""
-    if not is_fancy(streams.stdout, environ):
-        streams.write(encode(text))
-        return
-    from rich.text import Text  # noqa: PLC0415
-
-    with console_on(streams.stdout) as console:
-        coloured = Text(text.rstrip("\n"), tab_size=8)
-        coloured.highlight_regex(r"(?m)^[A-Z][A-Z0-9 ,]*:$", "bold yellow")
-        coloured.highlight_regex(r"(?m)^\t[a-z][a-z0-9-]*( [a-z-]+)?(?=\t)", "bold")
-        coloured.highlight_regex(r"(?m)^ +(-[A-Za-z], )?(--[a-z-]+)?", "cyan")
-        coloured.highlight_regex(r"(?m)(?<=^EXAMPLE:\n)\t.*$", "green")
-        console.print(coloured, soft_wrap=True)
 
 
 def present(

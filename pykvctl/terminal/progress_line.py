@@ -12,6 +12,7 @@ from typing import Self, TypeVar
 
 from pykvctl.session import Session
 from pykvd.common.gotext.quoting import visible
+from pykvd.common.terminals import is_fancy
 
 T = TypeVar("T")
 
@@ -37,12 +38,8 @@ class ProgressLine:
         self._ended = threading.Event()
 
     def __enter__(self) -> Self:
-        streams = self._session.streams
-        if streams.stderr.isatty():
-            from pykvctl.terminal.fancy import is_fancy  # noqa: PLC0415 - scripts do without
-
-            if is_fancy(streams.stderr, self._session.environ):
-                self._start_refreshing()
+        if is_fancy(self._session.streams.stderr, self._session.environ):
+            self._start_refreshing()
         return self
 
     def __exit__(self, *_: object) -> None:

@@ -25,6 +25,7 @@ __complete member remove ''
 completion bash
 help get
 version
+options
 put /a/k 1
 put /a/k 2
 increment n --ttl 60
