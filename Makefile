@@ -4,6 +4,8 @@ PYTHON ?= python3
 VENV := .venv
 BIN := $(VENV)/bin
 INSTALL := $(BIN)/python -m pip install --quiet --constraint constraints.txt
+# pip is quiet for a long time, so a person is told what it does.
+installing = @if [ -t 1 ]; then echo "Installing $(1) into $(VENV); the first time, this can take a few minutes ..."; fi
 
 CLIENT_URL ?= http://127.0.0.1:2379
 DATA_DIR ?= default.etcd
@@ -75,21 +77,28 @@ help:
 	@echo "make docs         build the pages of docs/ in ./site"
 	@echo "make clean        remove what the above made, except data directories"
 
+# On a terminal the server introduces itself. A file or a pipe gets this text, and the warnings.
+define INTRODUCTION
+Starting a server on $(CLIENT_URL), with its data in $(DATA_DIR).
+In another terminal (etcdctl takes the same arguments):
+  $(BIN)/pykvctl --endpoints $(CLIENT_URL) put greeting hello
+  $(BIN)/pykvctl --endpoints $(CLIENT_URL) get greeting
+The console is at $(CLIENT_URL)/ui
+Ctrl-C stops it. Warnings appear below; FLAGS=--log-level=info shows more.
+endef
+
+run: export INTRODUCTION := $(INTRODUCTION)
 run: $(VENV)/.run
-	@echo "Starting a server on $(CLIENT_URL), with its data in $(DATA_DIR)."
-	@echo "In another terminal (etcdctl takes the same arguments):"
-	@echo "  $(BIN)/pykvctl --endpoints $(CLIENT_URL) put greeting hello"
-	@echo "  $(BIN)/pykvctl --endpoints $(CLIENT_URL) get greeting"
-	@echo "The console is at $(CLIENT_URL)/ui"
-	@echo "Ctrl-C stops it. Warnings appear below; FLAGS=--log-level=info shows more."
-	@if [ ! -d build/compiled ]; then \
-	  echo "This is the pure Python build; 'make build/compiled' builds a faster one."; \
+	@if [ -t 0 ] && [ -t 2 ]; then say=:; quiet=; else say=echo; quiet="$(QUIET_LOG)"; fi; \
+	$$say "$$INTRODUCTION"; \
+	if [ ! -d build/compiled ]; then \
+	  $$say "This is the pure Python build; 'make build/compiled' builds a faster one."; \
 	elif [ -n "$$(find $(SOURCES) -newer build/compiled)" ]; then \
 	  echo "The sources are newer than build/compiled: running them; 'make build/compiled' updates it."; \
 	else \
-	  echo "This is the compiled build of build/compiled."; export $(ON_COMPILED); \
+	  $$say "This is the compiled build of build/compiled."; export $(ON_COMPILED); \
 	fi; \
-	exec $(BIN)/pykvd --data-dir $(DATA_DIR) $(QUIET_LOG) \
+	exec $(BIN)/pykvd --data-dir $(DATA_DIR) $$quiet \
 	  --listen-client-urls $(CLIENT_URL) --advertise-client-urls $(CLIENT_URL) $(FLAGS)
 
 cluster: $(VENV)/.run
@@ -240,19 +249,23 @@ $(VENV)/.python:
 	@touch $@
 
 $(VENV)/.run: $(VENV)/.python pyproject.toml constraints.txt
+	$(call installing,pykvd)
 	$(INSTALL) --editable .
 	@touch $@
 
 $(VENV)/.test: $(VENV)/.python pyproject.toml constraints.txt
+	$(call installing,pykvd and pytest)
 	$(INSTALL) --editable '.[test]'
 	@touch $(VENV)/.run $@
 
 $(VENV)/.dev: $(VENV)/.python pyproject.toml constraints.txt
+	$(call installing,pykvd and the development tools)
 	$(INSTALL) --editable '.[dev]'
 	@# Apart: the first would patch every process, and other packages would import the second.
 	$(INSTALL) --upgrade --no-deps --target $(VENV)/apart pip-system-certs eventlet
 	@touch $(VENV)/.run $(VENV)/.test $(VENV)/.docs $@
 
 $(VENV)/.docs: $(VENV)/.python pyproject.toml constraints.txt
+	$(call installing,pykvd and MkDocs)
 	$(INSTALL) --editable '.[docs]'
 	@touch $@

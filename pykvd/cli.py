@@ -22,8 +22,10 @@ from pykvd.common.files.pinned_paths import Pins
 from pykvd.common.flags.commands import HELP, Group, Line
 from pykvd.common.hints import hint_field, hint_for
 from pykvd.common.interpreter import GC_THRESHOLDS
-from pykvd.common.logs import STREAMS, get_logger, open_log
+from pykvd.common.logs import STREAMS, Log, get_logger, open_log
+from pykvd.common.logs.terminal import is_started_by_person, open_terminal_log, show
 from pykvd.common.optional import remedy
+from pykvd.common.terminals import BOLD, RED, is_fancy, styled, wrapped
 from pykvd.common.version import API_VERSION, VERSION, build
 from pykvd.config import (
     Config,
@@ -32,13 +34,19 @@ from pykvd.config import (
     ShadowedVariableError,
     UsageError,
 )
+from pykvd.config.catalog import GROUPS
 from pykvd.config.commandline import ServerCommand
-from pykvd.config.config import configure
+from pykvd.config.config import configure, read_source
+from pykvd.config.errors import CompleteHelpRequested
+from pykvd.config.options import variable_of
 from pykvd.config.paths import pinned_log_outputs, with_home_expanded
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
     from types import FrameType
+
+#: With any of these options the log is as they say, also on a terminal.
+_LOG_FLAGS = frozenset(option.flag for option in GROUPS["Logging"])
 
 _log = get_logger()
 
@@ -93,12 +101,15 @@ def run(arguments: Sequence[str]) -> int:
     """Run a command line; returns the exit code."""
     try:
         return int(_PROGRAM.main(arguments, "pykvd", standalone_mode=False))
-    except HelpRequested:
-        from pykvd.config.usage import usage  # noqa: PLC0415 - a start does without
+    except HelpRequested as request:
+        from pykvd.config.usage import help_screen, usage  # noqa: PLC0415 - a start does without
 
+        if sys.stdout and is_fancy(sys.stdout, os.environ):
+            complete = isinstance(request, CompleteHelpRequested)
+            return _print(help_screen(os.environ, complete=complete))
         return _print(usage())
     except ConfigError as error:
-        _report(error)
+        _report(error, is_readable=is_started_by_person())
     except click.ClickException as error:
         error.show()
         _print_hint(error.message)
@@ -112,13 +123,25 @@ def run(arguments: Sequence[str]) -> int:
 def _start(given: dict[str, object], **fixed: Any) -> int:
     if given.get("version"):
         return _print(version_text())
-    with open_log(background=True):
-        source = click.get_current_context().get_parameter_source("config")
-        if source is click.ParameterSource.COMMANDLINE:
-            text = "--config is ignored, as in etcd"
-            _log.warn(text, **hint_field(text))
-        config = configure(Config, given, os.environ)
-    return _serve(with_home_expanded(replace(config, **fixed) if fixed else config))
+    variables = [flag for flag in _LOG_FLAGS if os.environ.get(variable_of(flag))]
+    is_readable = is_started_by_person() and _LOG_FLAGS.isdisjoint([*given, *variables])
+    try:
+        with open_terminal_log() if is_readable else open_log(background=True):
+            _warn_of_config_flag()
+            source = read_source(given, os.environ)
+            config = configure(Config, source)
+    except ConfigError as error:
+        _report(error, is_readable=is_readable)
+        return 1
+    config = with_home_expanded(replace(config, **fixed) if fixed else config)
+    return _serve(config, is_readable=is_readable and _LOG_FLAGS.isdisjoint(source.settings))
+
+
+def _warn_of_config_flag() -> None:
+    source = click.get_current_context().get_parameter_source("config")
+    if source is click.ParameterSource.COMMANDLINE:
+        text = "--config is ignored, as in etcd"
+        _log.warn(text, **hint_field(text))
 
 
 def _end(number: int, _: FrameType | None) -> NoReturn:
@@ -143,16 +166,20 @@ def _print(text: str) -> int:
     return 0
 
 
-def _serve(config: Config) -> int:
+def _open_server_log(config: Config, pins: Pins) -> Log:
     rotation = None
     if config.enable_log_rotation:
         from pykvd.common.logs.rotation import RotationConfig  # noqa: PLC0415 - few ask for it
 
         rotation = RotationConfig.parse(config.log_rotation_config_json)
+    outputs = pinned_log_outputs(config, pins)
+    return open_log(config.log_level, config.log_format, outputs, rotation, background=True)
+
+
+def _serve(config: Config, *, is_readable: bool) -> int:
     pins = Pins()
     try:
-        outputs = pinned_log_outputs(config, pins)
-        log = open_log(config.log_level, config.log_format, outputs, rotation, background=True)
+        log = open_terminal_log() if is_readable else _open_server_log(config, pins)
     except OSError as error:
         sys.stderr.write(f"{opening(error)}\n")
         return 1
@@ -164,17 +191,25 @@ def _serve(config: Config) -> int:
     # Before the imports, which make many permanent objects.
     gc.set_threshold(*GC_THRESHOLDS)
     with log:
+        if is_readable:
+            name = styled(f"pykvd {VERSION}", BOLD, os.environ)
+            show(f"{name} ({build()} build, etcd API {API_VERSION})")
         # Import only now: --help and errors should not wait for the server's modules.
         from pykvd.server import process  # noqa: PLC0415
 
         return process.run(config, on_hangup=log.reopen if to_files else None, pins=pins)
 
 
-def _report(error: ConfigError) -> None:
+def _report(error: ConfigError, *, is_readable: bool) -> None:
     """Report an error: wrong syntax as plain text, others as a log line with etcd's level."""
     if isinstance(error, UsageError):
         suggestion = f"Did you mean --{error.similar}? " if error.similar else ""
-        sys.stderr.write(f"{error}\n{suggestion}`pykvd --help` lists all flags.\n")
+        flag = "--help-all" if is_fancy(sys.stderr, os.environ) else "--help"
+        sys.stderr.write(f"{error}\n{suggestion}`pykvd {flag}` lists all flags.\n")
+        _print_hint(str(error))
+        return
+    if is_readable:
+        sys.stderr.write(wrapped(f"{styled('error:', RED, os.environ)} {error}") + "\n")
         _print_hint(str(error))
         return
     with open_log():

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, cast
 from pykvd.common.flags.commands import Command, FlagError, Line
 from pykvd.common.flags.values import FlagType, Option
 from pykvd.config.catalog import FLAGS, IGNORED_FLAGS, Flag
-from pykvd.config.errors import ConfigError, HelpRequested, UsageError
+from pykvd.config.errors import CompleteHelpRequested, ConfigError, HelpRequested, UsageError
 from pykvd.config.options import URLS
 from pykvd.config.values import quote
 
@@ -67,6 +67,8 @@ class ServerCommand(Command):
         body = word[1:].removeprefix("-")
         if body.partition("=")[0] in {"h", "help"}:
             raise HelpRequested
+        if body == "help-all":
+            raise CompleteHelpRequested
         yield from self.long_flag(line, word, body, rest)
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 from dataclasses import fields
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 from pykvd.common.logs import get_logger
 from pykvd.config.catalog import OPTIONS
@@ -46,22 +46,12 @@ class Config(AllOptions):
         from pykvd.config.commandline import ServerCommand  # noqa: PLC0415
 
         given = ServerCommand("pykvd").read(list(argv)).params
-        return configure(cls, given, os.environ if environ is None else environ)
+        return configure(cls, read_source(given, os.environ if environ is None else environ))
 
     @classmethod
     def from_file(cls, path: str) -> Config:
         """Read and check the configuration in a YAML file. Raises ConfigError."""
-        from pykvd.config.assemble import assemble  # noqa: PLC0415
-        from pykvd.config.file import read_file  # noqa: PLC0415
-
-        config = cls(**assemble(read_file(path), from_file=True))
-        config.validate()
-        _log.info(
-            "loaded server configuration, other configuration command line flags and environment "
-            "variables will be ignored if provided",
-            path=path,
-        )
-        return config
+        return configure(cls, _read_file(path))
 
     @property
     def discovery_only(self) -> bool:
@@ -93,14 +83,38 @@ class Config(AllOptions):
         }
 
 
-def configure(cls: type[Config], given: Settings, environ: Mapping[str, str]) -> Config:
-    """As `Config.from_args`, for flags that are parsed already."""
-    from pykvd.config.assemble import assemble  # noqa: PLC0415
+class Source(NamedTuple):
+    """The options that were set, by flag name, and the file that has them; "" without a file."""
+
+    settings: Settings
+    path: str = ""
+
+
+def read_source(given: Settings, environ: Mapping[str, str]) -> Source:
+    """The parsed flags `given` with the variables, or else the file that one of them names."""
     from pykvd.config.environment import read_environment  # noqa: PLC0415
 
-    path = given.get("config-file") or environ.get("ETCD_CONFIG_FILE")
-    if path:
-        return cls.from_file(path)
-    config = cls(**assemble(given | read_environment(environ, given), from_file=False))
+    if path := given.get("config-file") or environ.get("ETCD_CONFIG_FILE"):
+        return _read_file(path)
+    return Source(given | read_environment(environ, given))
+
+
+def _read_file(path: str) -> Source:
+    from pykvd.config.file import read_file  # noqa: PLC0415
+
+    return Source(read_file(path), path)
+
+
+def configure(cls: type[Config], source: Source) -> Config:
+    """Make and check the configuration. Raises ConfigError."""
+    from pykvd.config.assemble import assemble  # noqa: PLC0415
+
+    config = cls(**assemble(source.settings, from_file=bool(source.path)))
     config.validate()
+    if source.path:
+        _log.info(
+            "loaded server configuration, other configuration command line flags and environment "
+            "variables will be ignored if provided",
+            path=source.path,
+        )
     return config

@@ -1,15 +1,16 @@
-"""The help text."""
+"""The help texts: all flags for a pipe, and a screen of the common flags for a terminal."""
 
 from __future__ import annotations
 
 import textwrap
 from typing import TYPE_CHECKING
 
+from pykvd.common.flags.screen import HelpScreen, with_default
 from pykvd.config.catalog import GROUPS
 from pykvd.config.support import NO_EFFECT, REFUSED
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Iterator, Mapping
 
     from pykvd.config.options import Option
 
@@ -33,6 +34,27 @@ Examples:
 Flags take one or two dashes. Each flag also has an environment variable: --data-dir is
 ETCD_DATA_DIR. Durations are written 300ms, 1h30m, 7d. The value shown is the default.
 """
+#: The flags that most people need: a name for the value, and a description that fits one line.
+COMMON = {
+    "data-dir": ("DIR", "Where the data is kept (<name>.etcd)"),
+    "name": ("NAME", "This member's name in its cluster (default)"),
+    "listen-client-urls": ("URLS", "For clients (http://localhost:2379)"),
+    "advertise-client-urls": ("URLS", "What clients are told; give both flags"),
+    "listen-peer-urls": ("URLS", "For other members (http://localhost:2380)"),
+    "join": ("ADDRESSES", "Find a cluster through these members"),
+    "bootstrap-expect": ("N", "Form a new cluster once N members are there"),
+    "auto-compaction-retention": ("1h", "How much history to keep (all)"),
+    "backup-to": ("PLACE", "Back up to a directory, or s3://bucket/path"),
+    "cert-file": ("FILE", "TLS certificate for clients, with --key-file"),
+    "config-file": ("FILE", "Read all options from a YAML file instead"),
+    "log-level": ("info", "Write the full log, as JSON"),
+}
+_EXAMPLE = "pykvd --data-dir /var/lib/pykvd --auto-compaction-retention 1h"
+_COMMANDS = (
+    ("pykvd discovery", "Run a server that also hands out tokens for --discovery"),
+    ("pykvd gateway start", "Forward TCP connections to a cluster"),
+    ("pykvd grpc-proxy start", "Proxy a cluster's gRPC API"),
+)
 
 
 def usage() -> str:
@@ -43,16 +65,42 @@ def usage() -> str:
     return "".join(parts)
 
 
+def help_screen(environ: Mapping[str, str], *, complete: bool) -> str:
+    """The help on a terminal: the common flags, or if `complete` every flag by subject."""
+    screen = HelpScreen(environ)
+    screen.text("A distributed key-value store that speaks the etcd v3 API.")
+    screen.usage("pykvd [flags]", _EXAMPLE)
+    if not complete:
+        rows = ((f"--{flag} {value}", text) for flag, (value, text) in COMMON.items())
+        screen.table("Common flags (and their defaults)", rows)
+        screen.text("`pykvd --help-all` lists all flags, and the commands for proxies.")
+        return str(screen)
+    screen.table("Other commands", _COMMANDS)
+    for title, options in GROUPS.items():
+        screen.table(title, map(_row, options))
+    screen.text(
+        "Flags take one or two dashes. Each flag also has an environment variable: --data-dir is "
+        "ETCD_DATA_DIR. Durations are written 300ms, 1h30m, 7d."
+    )
+    return str(screen)
+
+
+def _row(option: Option) -> tuple[str, str]:
+    return f"--{option.flag}", with_default(_description(option), option.kind.show(option.default))
+
+
+def _description(option: Option) -> str:
+    if option.flag in REFUSED:
+        return f"{option.help} Refused: not supported yet."
+    return f"{option.help} No effect yet." if option.flag in NO_EFFECT else option.help
+
+
 def _lines(options: tuple[Option, ...]) -> Iterator[str]:
     for option in options:
         shown = option.kind.show(option.default)
         default = shown if shown or option.kind.file_type == "bool" else "''"
         yield f"  --{option.flag} {default}\n"
-        text = option.help
-        if option.flag in REFUSED:
-            text += " Refused: not supported yet."
-        elif option.flag in NO_EFFECT:
-            text += " No effect yet."
+        text = _description(option)
         yield (
             textwrap.fill(text, _WIDTH, initial_indent="      ", subsequent_indent="      ") + "\n"
         )

@@ -3,23 +3,29 @@
 from __future__ import annotations
 
 import asyncio
+import os
 import signal
 import sys
 from typing import TYPE_CHECKING, Any
 
 from pykvd.common.certificates.pem import PemError
 from pykvd.common.flags.commands import Command, Group
+from pykvd.common.flags.screen import HelpScreen
 from pykvd.common.flags.values import BOOL, STRING, UINT, Counted, FlagType, ListType, Option, Sized
 from pykvd.common.gotext.durations import SECOND, YEAR
 from pykvd.common.logs import get_logger, open_log
+from pykvd.common.logs.terminal import is_started_by_person, open_terminal_log
 from pykvd.common.logs.unhandled import new_event_loop
 from pykvd.common.optional import warn_of_fallbacks
+from pykvd.common.terminals import is_fancy
 from pykvd.config.values import format_duration, parse_duration
 from pykvd.proxy.front import FrontOptions, start_front
 from pykvd.proxy.gateway import GatewayError, start_gateway
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine, Sequence
+
+    import click
 
 _log = get_logger()
 
@@ -62,6 +68,32 @@ def _option(name: str, default: object, text: str, *, hidden: bool = False) -> O
     return Option([flag], type=kind, default=default, help=text, hidden=hidden)
 
 
+class _Start(Command):
+    """A proxy's `start`. On a terminal its help has the `common` flags, by default all."""
+
+    def __init__(
+        self, name: str, *, example: str, common: Sequence[str] = (), **attributes: Any
+    ) -> None:
+        super().__init__(name, **attributes)
+        self._example = example
+        self._common = common
+
+    def get_help(self, ctx: click.Context) -> str:
+        if not (sys.stdout and is_fancy(sys.stdout, os.environ)):
+            return super().get_help(ctx)
+        options = [each for each in self.params if isinstance(each, Option)]
+        screen = HelpScreen(os.environ)
+        screen.text(self.help or "")
+        screen.usage(f"{ctx.command_path} [flags]", f"{ctx.command_path} {self._example}")
+        if self._common:
+            screen.flags("Common flags", (each for each in options if each.name in self._common))
+        else:
+            screen.flags("Flags", options)
+        if self._common:
+            screen.text(f"`{ctx.command_path} --help | more` lists all flags.")
+        return str(screen).rstrip("\n")
+
+
 gateway = Group("gateway", help="Forward TCP connections to a cluster.")
 grpc_proxy = Group(
     "grpc-proxy", help="Proxy a cluster's gRPC API, and coalesce identical requests."
@@ -79,9 +111,10 @@ def serve(
             asyncio.get_running_loop().add_signal_handler(number, stop.set)
         await work(stop)
 
+    is_readable = level == "info" and is_started_by_person()
     try:
         with (
-            open_log(level, background=True),
+            open_terminal_log(is_brief=False) if is_readable else open_log(level, background=True),
             asyncio.Runner(loop_factory=new_event_loop) as runner,
         ):
             runner.run(main())
@@ -93,7 +126,8 @@ def serve(
 
 @gateway.command(
     "start",
-    cls=Command,
+    cls=_Start,
+    example="--endpoints n1.example:2379,n2.example:2379",
     params=[
         _option("listen_addr", "127.0.0.1:23790", "Address to listen on."),
         _option("endpoints", ("127.0.0.1:2379",), "Addresses of the members, comma-separated."),
@@ -157,7 +191,17 @@ _TEXTS = {
 
 @grpc_proxy.command(
     "start",
-    cls=Command,
+    cls=_Start,
+    example="--endpoints n1.example:2379 --namespace /shop/",
+    common=(
+        "endpoints",
+        "listen_addr",
+        "namespace",
+        "metrics_addr",
+        "cacert",
+        "cert_file",
+        "debug",
+    ),
     params=[
         _option("debug", default=False, text="Enable debug logging."),
         *(_option(name, getattr(FrontOptions, name), text) for name, text in _TEXTS.items()),

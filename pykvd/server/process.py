@@ -20,12 +20,13 @@ from pykvd.common.formats import NewerFormatError
 from pykvd.common.hints import hint_field
 from pykvd.common.levels import HIGHEST
 from pykvd.common.logs import get_logger
+from pykvd.common.logs.terminal import is_terminal_log_open
 from pykvd.common.logs.unhandled import new_event_loop
 from pykvd.common.systemd import STOPPING, notify, notify_ready
 from pykvd.common.version import API_VERSION, VERSION, build
 from pykvd.config import Config, ConfigError
 from pykvd.server.bootstrap import BootstrapError, FullClusterError
-from pykvd.server.member import Server
+from pykvd.server.member import PROMOTION_INTERVAL, Server
 from pykvd.server.running import RemovedError
 from pykvd.server.unattended import Unattended
 from pykvd.store.wal import WalError, WalFailed
@@ -66,6 +67,28 @@ class _ProcessServer(Server):
         super().__init__(config)
         self._pins = pins
         self._unattended = unattended
+
+    @property
+    def _is_ready(self) -> bool:
+        """Whether reads and writes work. A learner or a corrupt member listens, but refuses."""
+        node = self._node
+        if not (node and self._life and self._life.serving):
+            return False
+        return bool(node.local.leader) and not (node.local.is_learner or self.damage)
+
+    async def introduce(self) -> None:
+        """Show a person where the server listens, and later that it is ready, unless it fails."""
+        from pykvd.server import start_screen  # noqa: PLC0415 - services do without
+
+        if node := self._node:
+            start_screen.show_places(self, has_auth=node.applier.auth.enabled)
+            if node.local.is_learner:
+                start_screen.show_learner(self.config, node.local.member_id)
+        while not self.failure:
+            if self._is_ready:
+                start_screen.show_ready()
+                return
+            await asyncio.sleep(PROMOTION_INTERVAL)
 
 
 def run(
@@ -117,7 +140,9 @@ def _exit_at_alarm() -> None:
         libc.signal(signal.SIGALRM, libc["_exit"])
 
 
-async def _serve(server: Server, beside: Beside | None, on_failure: Callable[[str], object]) -> int:
+async def _serve(
+    server: _ProcessServer, beside: Beside | None, on_failure: Callable[[str], object]
+) -> int:
     if server.config.workers:
         from pykvd.server.workers.processes import Workers  # noqa: PLC0415 - few ask for them
 
@@ -149,7 +174,7 @@ async def _serve(server: Server, beside: Beside | None, on_failure: Callable[[st
     return 0
 
 
-async def _live(server: Server) -> None:
+async def _live(server: _ProcessServer) -> None:
     """Serve until it is cancelled; raises the error that ends the member."""
     try:
         await server.start(as_learner=True)
@@ -163,6 +188,8 @@ async def _live(server: Server) -> None:
     gc.freeze()
     _keep_freed_memory()
     notify_ready()
+    if is_terminal_log_open():
+        await server.introduce()
     raise await server.wait_failed()
 
 

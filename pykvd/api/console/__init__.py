@@ -5,6 +5,6 @@ permissions of the user who is logged in. `files` serves them, and `static/` is 
 browser.
 """
 
-from pykvd.api.console.files import ROOT, console_routes, disabled_routes
+from pykvd.api.console.files import ROOT, console_routes, disabled_routes, missing_flags
 
-__all__ = ["ROOT", "console_routes", "disabled_routes"]
+__all__ = ["ROOT", "console_routes", "disabled_routes", "missing_flags"]

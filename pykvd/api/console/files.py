@@ -6,11 +6,14 @@ import gzip
 from functools import cache, partial
 from hashlib import sha256
 from pathlib import Path
-from typing import Final, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from pykvd.net.http import Exchange, Handler, Response
 from pykvd.net.http.hosts import host_of, is_loopback
 from pykvd.net.http.message import Headers, method_not_allowed, not_found, takes_gzip, text_response
+
+if TYPE_CHECKING:
+    from pykvd.config import Config
 
 ROOT: Final = "/ui/"
 _FILES: Final = Path(__file__).parent / "static"
@@ -52,6 +55,17 @@ class _File(NamedTuple):
     tag: str
     body: bytes
     zipped: bytes
+
+
+def missing_flags(config: Config) -> list[str]:
+    """The flags that a server lacks for serving the console."""
+    urls = config.listen_client_http_urls or config.listen_client_urls
+    local = any(is_loopback(url.host) for url in urls if not url.is_unix)
+    needed = {
+        "--enable-ui": local if config.enable_ui is None else config.enable_ui,
+        "--enable-grpc-gateway": config.enable_grpc_gateway,
+    }
+    return [flag for flag, given in needed.items() if not given]
 
 
 def console_routes(*, local: bool) -> dict[str, Handler]:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from typing import TYPE_CHECKING
 
-from pykvd.api.console import ROOT, console_routes, disabled_routes
+from pykvd.api.console import ROOT, console_routes, disabled_routes, missing_flags
 from pykvd.api.gateway import Gateway
 from pykvd.api.gateway.errors import refusal
 from pykvd.api.http import about
@@ -21,7 +21,7 @@ from pykvd.api.v3.hashing import hash_kv
 from pykvd.common.etcd.errors import RpcError
 from pykvd.config.sizes import json_bytes, message_bytes
 from pykvd.net.http import Application, Exchange, Handler, HttpLimits, HttpServer, Response
-from pykvd.net.http.hosts import Hosts, is_loopback
+from pykvd.net.http.hosts import Hosts
 from pykvd.net.http.message import JSON, TEXT, method_not_allowed, text_response
 from pykvd.net.http.tasks import async_handler
 from pykvd.net.transport.statistics import Counters
@@ -142,16 +142,9 @@ def _hosts(config: Config) -> tuple[Hosts, Hosts]:
 
 def _console(config: Config) -> dict[str, Handler]:
     """Return the console's routes, or a page that names the flags that enable it."""
-    urls = config.listen_client_http_urls or config.listen_client_urls
-    asked = config.enable_ui
-    local = any(is_loopback(url.host) for url in urls if not url.is_unix)
-    needed = {
-        "--enable-ui": local if asked is None else asked,
-        "--enable-grpc-gateway": config.enable_grpc_gateway,
-    }
-    if missing := [flag for flag, given in needed.items() if not given]:
+    if missing := missing_flags(config):
         return disabled_routes(" and ".join(missing))
-    return console_routes(local=asked is None)
+    return console_routes(local=config.enable_ui is None)
 
 
 def _starting(exchange: Exchange) -> None:

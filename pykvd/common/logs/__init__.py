@@ -14,7 +14,7 @@ import logging
 import sys
 import time
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any, Self, TextIO
+from typing import TYPE_CHECKING, Self, TextIO
 
 from pykvd.common.files.directories import path_meant
 
@@ -63,7 +63,7 @@ class Event:
 
     def __str__(self) -> str:
         fields = (f"{key}={value}" for key, value in self.fields.items())
-        return _printable(" ".join((self.text, *fields)))
+        return printable(" ".join((self.text, *fields)))
 
 
 class Logger:
@@ -126,10 +126,10 @@ class JsonFormatter(logging.Formatter):
         head = {"level": _level(record), "ts": _timestamp(record.created)}
         if name := _logger_name(record):
             head["logger"] = name
-        head |= {"caller": _caller(record), "msg": _text(record)}
+        head |= {"caller": _caller(record), "msg": text_of(record)}
         # A field must not replace the line's own attributes.
-        fields = {(f"field.{k}" if k in head else k): v for k, v in _fields(self, record).items()}
-        return _to_json(head | fields)
+        fields = {(f"field.{k}" if k in head else k): v for k, v in fields_of(self, record).items()}
+        return to_json(head | fields)
 
 
 class ConsoleFormatter(logging.Formatter):
@@ -137,12 +137,12 @@ class ConsoleFormatter(logging.Formatter):
 
     def format(self, record: logging.LogRecord) -> str:
         """The line for `record`, followed by its traceback."""
-        fields = dict(_fields(self, record))
+        fields = dict(fields_of(self, record))
         trace = fields.pop("stacktrace", None)
         parts = [_timestamp(record.created), _level(record), _logger_name(record), _caller(record)]
-        parts += [_text(record), _to_json(fields) if fields else ""]
-        line = "\t".join(map(_printable, filter(None, parts)))
-        return "\n".join((line, *map(_printable, str(trace).split("\n")))) if trace else line
+        parts += [text_of(record), to_json(fields) if fields else ""]
+        line = "\t".join(map(printable, filter(None, parts)))
+        return "\n".join((line, *map(printable, str(trace).split("\n")))) if trace else line
 
 
 class Log:
@@ -206,7 +206,7 @@ def open_log(
     try:
         for output in dict.fromkeys(outputs):
             place = path_meant(output) if str(output).startswith("~") else output
-            handlers.append(_open_handler(place, rotation, background))
+            handlers.append(open_handler(place, rotation, background=background))
     except OSError:
         for handler in handlers:
             handler.close()
@@ -224,9 +224,10 @@ class _StreamHandler(logging.StreamHandler[TextIO]):
             super().handleError(record)
 
 
-def _open_handler(
-    output: str | Path, rotation: RotationConfig | None, background: bool
+def open_handler(
+    output: str | Path, rotation: RotationConfig | None, *, background: bool
 ) -> logging.Handler:
+    """A handler without a formatter, for one of the outputs of `open_log`."""
     from pykvd.common.logs.background import BackgroundHandler, Stream  # noqa: PLC0415 - a cycle
 
     if output in STREAMS:
@@ -246,7 +247,7 @@ def _open_handler(
     return handler(LogFile(output))
 
 
-def _printable(text: str) -> str:
+def printable(text: str) -> str:
     """JSON-escape line breaks, control codes and direction marks, since clients choose names."""
     if text.isprintable():
         return text
@@ -272,11 +273,13 @@ def _caller(record: logging.LogRecord) -> str:
     return f"{'/'.join(record.pathname.split('/')[-2:])}:{record.lineno}"
 
 
-def _text(record: logging.LogRecord) -> str:
+def text_of(record: logging.LogRecord) -> str:
+    """The message of a record, without its fields."""
     return record.msg.text if isinstance(record.msg, Event) else record.getMessage()
 
 
-def _fields(formatter: logging.Formatter, record: logging.LogRecord) -> dict[str, object]:
+def fields_of(formatter: logging.Formatter, record: logging.LogRecord) -> dict[str, object]:
+    """The fields of a record as the log names them, including those of its exception."""
     fields: dict[str, object] = {}
     if isinstance(record.msg, Event):
         fields = {key.replace("_", "-"): value for key, value in record.msg.fields.items()}
@@ -286,8 +289,9 @@ def _fields(formatter: logging.Formatter, record: logging.LogRecord) -> dict[str
     return fields
 
 
-def _to_json(value: Mapping[str, Any]) -> str:
-    return _printable(json.dumps(value, default=_plain, ensure_ascii=False, separators=(",", ":")))
+def to_json(value: object) -> str:
+    """One printable line of JSON, for a value of any type."""
+    return printable(json.dumps(value, default=_plain, ensure_ascii=False, separators=(",", ":")))
 
 
 def _plain(value: object) -> object:

@@ -12,6 +12,7 @@ import sys
 from typing import TYPE_CHECKING
 
 from pykvd.common.logs import background, get_logger, open_log
+from pykvd.common.logs.terminal import open_terminal_log
 from pykvd.common.logs.unhandled import new_event_loop
 from pykvd.common.version import VERSION
 from pykvd.net.transport import Server
@@ -60,7 +61,7 @@ class Worker:
         connection = socket.socket(fileno=descriptor)
         await self._loop.create_unix_connection(lambda: self._channel, sock=connection)
         setup = await self._begun
-        with open_log(*setup.log, background=True):
+        with open_log(*setup.log, background=True) if setup.log else open_terminal_log():
             relay = HttpRelay(setup.http, setup.max_body_bytes) if setup.http else None
             server = self._make_server(setup, relay)
             tls = _load_tls(setup)

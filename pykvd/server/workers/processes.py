@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from pykvd.common.interpreter import module_command
 from pykvd.common.logs import get_logger
+from pykvd.common.logs.terminal import is_terminal_log_open
 from pykvd.common.threads import in_thread
 from pykvd.common.version import VERSION
 from pykvd.config.sizes import json_bytes
@@ -222,8 +223,9 @@ class Workers:
 
     def _setup(self, slot: int, counters: Counters) -> Setup:
         config, parts = self._config, self._parts
+        log = (config.log_level, config.log_format, config.log_outputs)
         return Setup(
-            log=(config.log_level, config.log_format, config.log_outputs),
+            log=None if is_terminal_log_open() else log,
             addresses=[address for _, address in self._sockets[slot]],
             unary=list(parts.services.unary),
             streams=list(parts.services.streams),

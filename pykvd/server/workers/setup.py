@@ -23,8 +23,8 @@ class Address(NamedTuple):
 class Setup(NamedTuple):
     """Sent by the main process, pickled."""
 
-    log: tuple[str, str, Sequence[str]]
-    """Level, format and outputs."""
+    log: tuple[str, str, Sequence[str]] | None
+    """Level, format and outputs; None for readable lines on a terminal."""
     addresses: Sequence[Address]
     unary: Sequence[str]
     """Paths of unary methods."""
