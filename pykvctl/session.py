@@ -63,6 +63,8 @@ class Session:
         self.attachment: Attachment | None = None
         """To the directory that is an endpoint, if one is."""
         self._has_told = False
+        # The endpoints of the global flags, once the command uses them.
+        self._dialled: list[Endpoint] = []
         # The client of a call that timed out, until `why_unanswered` has looked for the reason.
         self._unanswered: Client | None = None
 
@@ -177,6 +179,7 @@ class Session:
                 raise BadArgumentsError(f"empty string is passed to --{name} option")
         credentials = self.credentials if login else None
         assert self.printer is not None
+        self._dialled = self.endpoints
         return self._connect(self.endpoints, self.flags, credentials)
 
     def connect(self, endpoints: list[Endpoint], flags: GlobalFlags, *, prompt: str) -> "Client":
@@ -247,17 +250,30 @@ class Session:
         """After a failure say why no server was reached, unless that was said while waiting."""
         reasons = {k: v for client in self._clients for k, v in client.unreachable().items()}
         if reasons and not self._has_told:
-            hint(self.streams, f"no answer from {_listed(reasons)}")
+            for text in self._no_server_hints(reasons) or [f"no answer from {_listed(reasons)}"]:
+                hint(self.streams, text)
             hint_about(self.streams, reasons.values())
 
+    def _no_server_hints(self, reasons: dict[str, str]) -> list[str]:
+        """On a terminal, what to do if nothing listens at any endpoint of the global flags."""
+        if not (self.streams.stderr.isatty() and self._dialled):
+            return []
+        from pykvctl.connection.no_server import no_server_hints  # noqa: PLC0415  # seldom used
+
+        return no_server_hints(self._dialled, reasons, self.router, self._how_to_name("HOST:PORT"))
+
     def hint_at_endpoints(self, whom: str, example: str = "URL") -> None:
-        """Say how to name another endpoint: the flag is refused while its variable is set."""
+        """Say how to name another endpoint."""
+        hint(self.streams, f"name {whom}: {self._how_to_name(example)}")
+
+    def _how_to_name(self, example: str) -> str:
+        """What to type for another endpoint: the flag is refused while its variable is set."""
         how = f"--endpoints={example}"
         if self.environ.get("ETCDCTL_ENDPOINTS"):
             how = f"put ETCDCTL_ENDPOINTS={example} before the command"
         if self.flags.discovery_srv:
             how += ", without --discovery-srv"
-        hint(self.streams, f"name {whom}: {visible(how)}")
+        return visible(how)
 
     def name_full_prefixes(self) -> None:
         """After a write that was refused for lack of space, print the quotas that explain it."""
@@ -304,7 +320,12 @@ class Session:
 
     def _tell_waiting(self, reasons: dict[str, str]) -> None:
         self._has_told = True
-        self.streams.error_line(f"Still waiting for an answer from {_listed(reasons)}")
+        hints = self._no_server_hints(reasons)
+        # The hints give the reason in plainer words.
+        servers = visible(", ".join(reasons)) if hints else _listed(reasons)
+        self.streams.error_line(f"Still waiting for an answer from {servers}")
+        for text in hints:
+            hint(self.streams, text)
         hint_about(self.streams, reasons.values())
 
     def close(self) -> None:

@@ -2,6 +2,7 @@
 
 from collections.abc import Iterator
 from contextlib import contextmanager
+from shutil import get_terminal_size
 
 from pykvctl.connection.members import find_member, survey
 from pykvctl.errors import BadArgumentsError, CommandError, RequestError
@@ -18,7 +19,10 @@ from pykvd.common.etcd.methods import (
     Method,
     Resp,
 )
+from pykvd.common.flags.screen import continued
 from pykvd.common.flags.values import BOOL, STRING
+from pykvd.common.gotext.quoting import visible
+from pykvd.common.terminals import typed_name
 from pykvd.pb import rpc_pb2 as rpc
 
 
@@ -37,8 +41,26 @@ def add(session: Session, args: list[str], peer_urls: str, learner: bool) -> Non
     request = rpc.MemberAddRequest(peerURLs=_checked(urls), isLearner=learner)
     with _changing(session, MEMBER_ADD, request, session.full_timeout_s) as answer:
         session.printer.member_add(args[0], peer_urls, answer)
+    # With the name of another member it cannot start, as a warning says.
+    if session.streams.stderr.isatty() and all(each.name != args[0] for each in answer.members):
+        _tell_start_command(session, args[0], answer)
     for text in advice.after_adding(answer, args[0]):
         session.warn(text)
+
+
+def _tell_start_command(session: Session, name: str, answer: rpc.MemberAddResponse) -> None:
+    # Import late, for the reason in `_checked`.
+    from pykvctl.tasks.start_command import start_flags, uses_tls  # noqa: PLC0415
+
+    parts = [typed_name("pykvd"), *map(visible, start_flags(name, answer))]
+    command_lines = continued(parts, get_terminal_size().columns - 2)
+    lines = ["", "Start the new member on its host:", *(f"  {each}" for each in command_lines)]
+    if uses_tls(answer):
+        lines.append("Add the TLS flags of the other members, with this member's certificates.")
+    if answer.member.isLearner:
+        promote = " ".join(["member promote", f"{answer.member.ID:x}", *session.cluster_flags])
+        lines += ["Once it has caught up, let it vote:", f"  {typed_name('pykvctl')} {promote}"]
+    session.streams.error_line("\n".join(lines))
 
 
 @command(

@@ -25,6 +25,7 @@ from pykvd.common.gotext.durations import format_duration
 from pykvd.common.gotext.numbers import human_bytes
 from pykvd.common.gotext.quoting import quote
 from pykvd.common.platforms import require_unix
+from pykvd.common.terminals import is_fancy
 from pykvd.pb import rpc_pb2 as rpc
 
 if TYPE_CHECKING:
@@ -86,7 +87,9 @@ def save(session: Session, /, args: list[str], format: str) -> None:  # noqa: A0
     if not is_stdout(session, name):
         session.streams.line(f"Snapshot saved at {name}")
         if version:
-            session.streams.line(f"Server version {version}")
+            # People take etcdctl's words for the release of pykvd.
+            is_terminal = is_fancy(session.streams.stdout, session.environ)
+            session.streams.line(f"{'etcd API' if is_terminal else 'Server'} version {version}")
 
 
 def _save_file(session: Session, path: str, wanted: str) -> str:

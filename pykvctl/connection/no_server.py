@@ -1,0 +1,37 @@
+"""The hints for a person whose command finds that no server is running."""
+
+from collections.abc import Mapping, Sequence
+from importlib.util import find_spec
+
+from pykvctl.connection.endpoints import Endpoint
+from pykvd.client.wire.proxy import Router
+from pykvd.common.gotext.quoting import visible
+from pykvd.common.platforms import server_refusal
+from pykvd.common.terminals import typed_name
+
+#: Only these errors prove that nothing listens. A silent server may be slow, or behind a firewall.
+_NO_LISTENER = ("connect: connection refused", "connect: no such file or directory")
+#: Where a server without flags listens.
+_DEFAULT_ADDRESSES = frozenset({"127.0.0.1:2379", "localhost:2379"})
+
+
+def no_server_hints(
+    endpoints: Sequence[Endpoint], reasons: Mapping[str, str], router: Router, how_to_name: str
+) -> list[str]:
+    """Hints if nothing listens at any of the endpoints; `reasons` are the failures by address."""
+    for endpoint in endpoints:
+        if not reasons.get(endpoint.address, "").endswith(_NO_LISTENER):
+            return []
+        if any(router.routes(endpoint.locate())):  # it may be the proxy that has refused
+            return []
+    addresses = dict.fromkeys(endpoint.address for endpoint in endpoints)
+    errors = dict.fromkeys(reasons[address].rpartition(": ")[2] for address in addresses)
+    can_serve = find_spec("pykvd.server") and not server_refusal("")  # not in pykvd-client
+    if can_serve and not _DEFAULT_ADDRESSES.isdisjoint(addresses):
+        start = f"start a server with `{typed_name('pykvd')}`"
+    else:
+        start = "start pykvd at that address"
+    return [
+        f"nothing listens at {visible(', '.join(addresses))} ({', '.join(errors)})",
+        f"{start}, or choose another: {how_to_name}",
+    ]
