@@ -15,6 +15,7 @@ from pykvctl.output.differences import show_differences
 from pykvctl.session import Session
 from pykvctl.tasks.delayed_jobs import warn_of_freed
 from pykvctl.tasks.guarded_writer import GuardedWriter, how_to_finish
+from pykvctl.tasks.within_quotas import write_within_quotas
 from pykvd.backup.operations import reading
 from pykvd.backup.restore_point import Moment
 from pykvd.backup.selection import Selection
@@ -61,7 +62,9 @@ class WriteBack:
         count = rpc.RangeRequest(key=key, count_only=True)
         self._start = self._client.unary(RANGE, count, session.full_timeout_s).header
         self._writer = GuardedWriter(self._client, session.full_timeout_s, on_skip=self._skip)
-        self._skipped = self._refused = self._leased = self._neighbours = self._archived = 0
+        self._refused = self._leased = self._neighbours = self._archived = 0
+        self._left_alone: set[bytes] = set()
+        """The keys that have changed meanwhile or were refused; each gets one warning."""
         self._delayed: set[bytes] = set()
         """The jobs that are delayed in the archive."""
         self._added_jobs: set[bytes] = set()
@@ -88,14 +91,13 @@ class WriteBack:
                     f"the keys are from cluster {restored.history.cluster_id:x}, and this is "
                     f"cluster {cluster_id:x}"
                 )
-            wanted = self._wanted(self._selected(archived))
-            shown = wanted if dry_run else self._write_all(wanted)
+            self._survey(archived)
+            shown = self._wanted(archived) if dry_run else self._write_all(archived)
             heads = {"from": self._start.revision, "to": restored.revision, "dry_run": dry_run}
             try:
                 show_differences(session, self._noting_jobs(shown), heads, keys_only=keys_only)
             finally:
                 # Also after a failure: the next run finds these jobs in place.
-                self._delayed.update(delayed_item(mark) for mark in archived if mark.lease)
                 warn_of_freed(session, self._added_jobs & self._delayed, dry_run=dry_run)
         self._sum_up(restored.revision, dry_run=dry_run)
 
@@ -108,7 +110,8 @@ class WriteBack:
         if self._leased:
             self._warn(f"{self._leased} keys with a lease were left alone")
         if self._session.printer.name == "simple" and not dry_run:
-            skipped = f"; {self._skipped} had changed meanwhile" if self._skipped else ""
+            changed = len(self._left_alone) - self._refused
+            skipped = f"; {changed} had changed meanwhile" if changed else ""
             written = self._writer.written
             self._session.streams.line(
                 f"{written} keys were written, as they were at revision {revision}{skipped}"
@@ -131,13 +134,13 @@ class WriteBack:
             pages = Pages(self._client, bounds, timeout_s, keys_only=keys_only, pinned=False)
             yield from (each for each in pages if each.key in self._selection)
 
-    def _selected(self, archived: Iterable[KeyValue]) -> Iterator[KeyValue]:
+    def _survey(self, archived: Iterable[KeyValue]) -> None:
+        """Note the delayed jobs, and count the selected keys."""
         for pair in archived:
             if pair.lease and (item := delayed_item(pair)):
                 self._delayed.add(item)
             if pair.key in self._selection:
                 self._archived += 1
-                yield pair
 
     def _noting_jobs(self, changes: Iterable[Difference]) -> Iterator[Difference]:
         for change in changes:
@@ -146,8 +149,11 @@ class WriteBack:
             yield change
 
     def _wanted(self, archived: Iterable[KeyValue]) -> Iterator[Difference]:
-        for change in differences(self._present(), iter(archived), lambda pair: pair.value):
-            if self._only_missing and change.before:
+        """Compare anew, and count the keys that this comparison leaves out."""
+        self._leased = self._neighbours = 0
+        selected = (pair for pair in archived if pair.key in self._selection)
+        for change in differences(self._present(), selected, lambda pair: pair.value):
+            if (self._only_missing and change.before) or change.key in self._left_alone:
                 continue
             if any(pair and pair.lease for pair in (change.before, change.after)):
                 self._leased += 1
@@ -164,16 +170,22 @@ class WriteBack:
         return bool(beside) and all(beside)
 
     def _skip(self, change: Difference, refusal: RequestError | None = None) -> None:
+        self._left_alone.add(change.key)
         if refusal:
             self._refused += 1
             self._warn(f"{quote(change.key)} was not written: {refusal}")
         else:
-            self._skipped += 1
             self._warn(f"{quote(change.key)} has changed meanwhile and is left alone")
 
-    def _write_all(self, wanted: Iterable[Difference]) -> Iterator[Difference]:
+    def _write_all(self, archived: Iterable[KeyValue]) -> Iterator[Difference]:
         try:
-            yield from self._writer.write(wanted)
+            yield from write_within_quotas(
+                self._client,
+                self._writer,
+                lambda: self._wanted(archived),
+                self._selection.prefixes,
+                self._session.full_timeout_s,
+            )
         except RequestError as error:
             advice = how_to_finish(error) or "run the command again"
             raise CommandError(

@@ -31,6 +31,7 @@ from pykvctl.tasks.guarded_writer import how_to_finish
 from pykvctl.tasks.importing import Import, Wanted, moved
 from pykvctl.tasks.keyfiles import FORMATS, READ_FORMATS, read_pairs, write_pairs
 from pykvctl.tasks.timeline import naming_oldest, revision_at
+from pykvctl.tasks.within_quotas import DoesNotFitError
 from pykvctl.terminal.interrupts import ending_by_signal
 from pykvctl.terminal.progress_line import ProgressLine
 from pykvd.client.services.differences import Difference
@@ -188,8 +189,11 @@ def _import(
         job = Import(client, wanted, session.full_timeout_s)
         _warn_of_jobs(session, job, dry_run=dry_run)
         signs: Counter[str] = Counter()
-        found = chain(job.changes(progress.reach), job.surplus(target) if prune else ())
-        done = _counted(found if dry_run else job.write(found), signs)
+
+        def compare() -> Iterator[Difference]:
+            return chain(job.changes(progress.reach), job.surplus(target) if prune else ())
+
+        done = _counted(compare() if dry_run else job.write(compare, target), signs)
         done = progress.beside_output(done)
         with nullcontext() if dry_run else _reporting_writes(session, job):
             heads = {"dry_run": dry_run}
@@ -212,6 +216,8 @@ def _reporting_writes(session: Session, job: Import) -> Iterator[None]:
 
     try:
         yield
+    except DoesNotFitError:
+        raise
     except (RequestError, CommandError) as error:
         raise CommandError(f"{error}; {outcome(how_to_finish(error))}") from None
     except KeyboardInterrupt:

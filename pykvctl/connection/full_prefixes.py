@@ -18,20 +18,25 @@ if TYPE_CHECKING:
 _TIMEOUT_S = 2.0
 
 
+def enforced_quotas(client: "Client") -> list[Quota]:
+    """The quotas that can refuse a write of this user; none if the server does not list them."""
+    try:
+        quotas = client.unary(QUOTA_LIST, QuotaListRequest(), _TIMEOUT_S, quiet=True).quotas
+    except RequestError:
+        return []
+    return [quota for quota in quotas if not (quota.warn or quota.counting)]
+
+
 def full_prefixes(client: "Client") -> list[Quota]:
     """The quotas without room for a client's refused puts; else those whose usage is hidden."""
     refused = client.out_of_space
     puts = list(puts_of(rpc.TxnRequest.FromString(refused.get(TXN.path, b""))))
     if PUT.path in refused:
         puts.append(rpc.PutRequest.FromString(refused[PUT.path]))
-    try:
-        quotas = client.unary(QUOTA_LIST, QuotaListRequest(), _TIMEOUT_S, quiet=True).quotas
-    except RequestError:
-        return []
     full, hidden = [], []
-    for quota in quotas:
+    for quota in enforced_quotas(client):
         sizes = [len(put.key) + len(put.value) for put in puts if put.key.startswith(quota.prefix)]
-        if quota.warn or quota.counting or not sizes:
+        if not sizes:
             continue
         if 0 < quota.max_bytes < quota.used_bytes + sum(
             sizes

@@ -9,6 +9,7 @@ from pykvctl.errors import RequestError
 from pykvctl.tasks.delayed_jobs import delayed_at, deleted_while_delayed
 from pykvctl.tasks.filetext import KeyFileError, Pair, too_large
 from pykvctl.tasks.guarded_writer import GuardedWriter, is_too_large
+from pykvctl.tasks.within_quotas import Compare, write_within_quotas
 from pykvd.client.services.differences import Difference
 from pykvd.client.services.guarded_writes import request_bytes
 from pykvd.client.services.recipe_keys import delayed_item, is_mark, queue_of
@@ -97,9 +98,10 @@ class Import:
         self.overwritten: list[bytes] = []
         self._first_revision = 0
 
-    def write(self, differences: Iterable[Difference]) -> Iterator[Difference]:
-        """Write the differences, and yield each once it is written."""
-        for each in self.writer.write(differences):
+    def write(self, compare: Compare, prefix: bytes) -> Iterator[Difference]:
+        """Write the differences below the prefix, and yield each once it is written."""
+        client = self._client
+        for each in write_within_quotas(client, self.writer, compare, [prefix], self._timeout_s):
             if each.before and each.before.mod_revision > self._first_revision:
                 self.overwritten.append(each.key)
             yield each
@@ -152,6 +154,7 @@ class Import:
 
     def surplus(self, prefix: bytes) -> Iterator[Difference]:
         """Keys below the prefix that the file does not have; those with a lease stay."""
+        self.spared = 0
         for pair in Pages(self._client, key_range(prefix, prefix=True), self._timeout_s):
             if self._wanted.line_of(pair.key):
                 continue

@@ -4,7 +4,7 @@ import builtins
 import os
 import tempfile
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import closing, contextmanager
 from dataclasses import replace
 from datetime import datetime, timedelta
@@ -261,8 +261,8 @@ def reading(
     *,
     key_file: str | Path = "",
     progress: Progress = no_progress,
-) -> Iterator[tuple[Restored, Iterator[KeyValue]]]:
-    """Like `read`, but with an iterator over the pairs, which are kept in a file below TMPDIR."""
+) -> Iterator[tuple[Restored, Iterable[KeyValue]]]:
+    """Like `read`, but each iteration over the pairs reads them from a file below TMPDIR."""
     archive = Archive.open(place, key_file)
     catalog = _catalog(archive, place, moment.timeline)
     with tempfile.TemporaryDirectory(prefix="pykvd-read-") as name:

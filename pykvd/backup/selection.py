@@ -2,14 +2,18 @@
 
 import fnmatch
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import closing, contextmanager
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 from pykvd.pb.kv_pb2 import KeyValue
 from pykvd.store.archive import ArchiveError
 from pykvd.store.mvcc.integrity.verify import read_records
 from pykvd.store.mvcc.record import TOMBSTONE, keys_of, parse
+
+if TYPE_CHECKING:
+    import sqlite3
 
 
 class Selection:
@@ -31,8 +35,19 @@ class Selection:
         return key.startswith(self.prefixes) and self._pattern.match(key) is not None
 
 
+class _SortedPairs:
+    """The live pairs in the database of `selected`; each iteration begins with the first key."""
+
+    def __init__(self, database: "sqlite3.Connection") -> None:
+        self._database = database
+
+    def __iter__(self) -> Iterator[KeyValue]:
+        found = self._database.execute("SELECT record FROM pairs WHERE record NOTNULL ORDER BY key")
+        return (parse(record) for (record,) in found)
+
+
 @contextmanager
-def selected(file: Path, selection: Selection) -> Iterator[Iterator[KeyValue]]:
+def selected(file: Path, selection: Selection) -> Iterator[Iterable[KeyValue]]:
     """The selected live pairs of a data file in the order of keys, sorted in a file beside it."""
     import sqlite3  # noqa: PLC0415 - a Python may lack it
 
@@ -49,7 +64,6 @@ def selected(file: Path, selection: Selection) -> Iterator[Iterator[KeyValue]]:
                     if key in selection
                 ]
                 database.executemany("REPLACE INTO pairs VALUES (?, ?)", rows)
-            found = database.execute("SELECT record FROM pairs WHERE record NOTNULL ORDER BY key")
-            yield (parse(record) for (record,) in found)
+            yield _SortedPairs(database)
     except sqlite3.Error as error:
         raise ArchiveError(f"sort the keys in {file.parent}: {error}") from None

@@ -30,6 +30,25 @@ class Difference(NamedTuple):
         assert pair is not None
         return pair.key
 
+    @property
+    def added_keys(self) -> int:
+        """By how much it changes the number of keys: 1, 0 or -1."""
+        return {"+": 1, "~": 0, "-": -1}[self.sign]
+
+    @property
+    def added_bytes(self) -> int:
+        """By how much it changes the bytes that a quota counts; negative if it frees some."""
+        before, after = (len(pair.key) + len(pair.value) if pair else 0 for pair in self)
+        return after - before
+
+    @property
+    def frees_space(self) -> bool:
+        """Whether it deletes a key or shortens a value, which no quota refuses.
+
+        If these are written first, the others only add, and so succeed whenever the result fits.
+        """
+        return self.added_bytes < 0
+
 
 def differences(
     old: Iterator[KeyValue],

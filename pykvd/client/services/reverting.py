@@ -232,7 +232,7 @@ class Revert:
         """Whether a key needs its old value; any other key is counted."""
         now, then = difference
         self.compared += bool(then)
-        if any(pair and pair.lease for pair in difference):
+        if _has_lease(difference):
             self._count_leased(now, then)
         elif not then:
             self._counts["newer"] += 1
@@ -313,10 +313,11 @@ class Revert:
 
 
 def _frees_space(difference: Difference) -> bool:
-    now, then = difference
-    if not now or now.lease:
-        return False
-    return not then or (not then.lease and len(then.value) < len(now.value))
+    return difference.frees_space and not _has_lease(difference)
+
+
+def _has_lease(difference: Difference) -> bool:
+    return any(pair and pair.lease for pair in difference)
 
 
 class _Pages:

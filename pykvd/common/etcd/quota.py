@@ -8,6 +8,8 @@ SHORT = 0.8
 FULL = 0.95
 #: Bytes below a quota that let writes go on: ten requests of the largest usual size.
 ROOM = 16 << 20
+#: Bytes by which a write that adds no key may exceed the quota of a prefix; part of level 3.
+HEADROOM_STEP = 8 << 10
 
 
 def writable_size(quota: float) -> float:

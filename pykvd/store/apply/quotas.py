@@ -13,6 +13,7 @@ from typing import Final
 
 from pykvd.common.etcd.errors import Code, RpcError
 from pykvd.common.etcd.keyrange import prefix_end
+from pykvd.common.etcd.quota import HEADROOM_STEP
 from pykvd.common.gotext.quoting import quote
 from pykvd.common.levels import Level
 from pykvd.common.steps import Budget, Work
@@ -40,7 +41,6 @@ LOOKUP_ITEMS: Final = 3
 #: may take HEADROOM_STEP bytes of it. All members must agree on these: they are part of level 3.
 HEADROOM_PART: Final = 10
 HEADROOM_MIN: Final = 64 << 10
-HEADROOM_STEP: Final = 8 << 10
 #: The spare room of a full prefix is its headroom, and the same part of its keys, at least so many.
 #: These are part of level 5.
 SPARE_KEYS_MIN: Final = 64
