@@ -78,7 +78,8 @@ def _complete(words: Sequence[str], streams: Streams, environ: Mapping[str, str]
 
 
 def _run_command(line: Line, session: Session) -> int:
-    line.obj, session.dash = session, line.dash
+    line.obj = session
+    session.dash = line.dash
     try:
         return _run_and_explain(line, session)
     except UnicodeEncodeError:

@@ -34,7 +34,8 @@ class CommandError(Exception):
 
     def __init__(self, text: str, exit_code: int = ExitCode.ERROR, hint: str = "") -> None:
         super().__init__(text)
-        self.exit_code, self.hint = exit_code, hint
+        self.exit_code = exit_code
+        self.hint = hint
 
 
 class BadArgumentsError(CommandError):

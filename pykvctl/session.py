@@ -129,7 +129,8 @@ class Session:
         if flags.discovery_srv:
             from pykvctl.connection.discovery import discover  # noqa: PLC0415  # seldom used
 
-            suffix, insecure = flags.discovery_srv_name, flags.insecure_discovery
+            suffix = flags.discovery_srv_name
+            insecure = flags.insecure_discovery
             found = discover(flags.discovery_srv, suffix, self.streams, insecure=insecure)
         return parse_endpoints(found) or self.reach(flags.endpoints)
 
@@ -216,7 +217,8 @@ class Session:
             return None
         name, has_password, password = flags.user.partition(":")
         if flags.password:
-            name, password = flags.user, flags.password
+            name = flags.user
+            password = flags.password
         elif not has_password:
             password = read_password(self.streams, prompt)
         return (name, password) if name and password else None

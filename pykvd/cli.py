@@ -228,7 +228,8 @@ def version_text() -> str:
     """The output of `--version`: four lines as in etcd, and the build."""
     import platform  # noqa: PLC0415 - a start does without
 
-    system, machine = platform.system().lower(), platform.machine()
+    system = platform.system().lower()
+    machine = platform.machine()
     return (
         f"pykvd Version: {VERSION}\n"
         f"etcd API Version: {API_VERSION}\n"

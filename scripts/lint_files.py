@@ -1,7 +1,8 @@
-"""Fails if code in the given folders renames a file by itself, or calls `os.open` on Windows.
+"""Checks the rules of the source that ruff cannot express, in the given folders.
 
-ruff's banned-api cannot do this: it does not see methods such as `Path.rename`, and has one list
-for all folders.
+Code may not rename a file by itself, call `os.open` on Windows, or pack several assignments into
+one statement. ruff's banned-api does not see methods such as `Path.rename`, and has one list for
+all folders.
 """
 
 import ast
@@ -64,12 +65,24 @@ def bare_opens(nodes: list[ast.AST]) -> Iterator[int]:
             yield from () if "O_BINARY" in ast.unparse(node) else (node.lineno,)
 
 
+def packed_assignments(nodes: list[ast.AST]) -> Iterator[int]:
+    """The lines like `a, b = x, y`, except swaps, in which a value reads one of the targets."""
+    for node in nodes:
+        match node:
+            case ast.Assign(targets=[ast.Tuple(elts=targets), *_], value=ast.Tuple() as values):
+                written = {ast.unparse(each) for each in targets}
+                if written.isdisjoint(ast.unparse(each) for each in ast.walk(values)):
+                    yield node.lineno
+
+
 def findings(path: Path) -> Iterator[str]:
     """What is wrong in a file."""
     nodes = list(ast.walk(ast.parse(path.read_text(encoding="utf-8"))))
     for line, text in renames(nodes):
         if text not in ALLOWED and text != ALLOWED_IN.get(str(path)):
             yield f"{path}:{line}: a power cut can undo `{text}`: use pykvd.common.files.durable"
+    for line in packed_assignments(nodes):
+        yield f"{path}:{line}: give each assignment a statement of its own"
     if any(fnmatch(".".join(path.parent.parts), pattern) for pattern in ON_WINDOWS):
         for line in bare_opens(nodes):
             yield f"{path}:{line}: Windows opens it as text: use platforms.open_descriptor"

@@ -33,7 +33,8 @@ def _no_arguments(name: str, args: list[str]) -> None:
 def enable(session: Session, args: list[str]) -> None:
     """Enable authentication."""
     _no_arguments("enable", args)
-    client, timeout = session.client, session.full_timeout_s
+    client = session.client
+    timeout = session.full_timeout_s
 
     try:
         client.unary(AUTH_ENABLE, rpc.AuthEnableRequest(), timeout)

@@ -142,7 +142,8 @@ def _check_unused(session: Session, name: str, prefix: str, password_file: Path 
 
 def _replace(session: Session, old: str, new: str) -> None:
     """Pass on a user's roles, then delete it; so an interrupted run can be repeated."""
-    client, timeout = session.client, session.full_timeout_s
+    client = session.client
+    timeout = session.full_timeout_s
     for role in client.unary(methods.USER_GET, rpc.AuthUserGetRequest(name=old), timeout).roles:
         grant = rpc.AuthUserGrantRoleRequest(user=new, role=role)
         client.unary(methods.USER_GRANT_ROLE, grant, timeout)
@@ -211,7 +212,8 @@ def _password(file: Path) -> str:
 
 def _add_role(session: Session, name: str) -> bool:
     """Give a user the role of its own name; returns whether it lacked it."""
-    client, timeout = session.client, session.full_timeout_s
+    client = session.client
+    timeout = session.full_timeout_s
     if name not in _roles(session):
         client.unary(methods.ROLE_ADD, rpc.AuthRoleAddRequest(name=name), timeout)
     roles = client.unary(methods.USER_GET, rpc.AuthUserGetRequest(name=name), timeout).roles
@@ -225,8 +227,10 @@ def _add_role(session: Session, name: str) -> bool:
 
 def _grant(session: Session, role: str, prefix: str) -> bool:
     """Give a role a prefix; returns whether it lacked it."""
-    client, timeout = session.client, session.full_timeout_s
-    wanted, granted = _permission(prefix), _permissions(session, role)
+    client = session.client
+    timeout = session.full_timeout_s
+    wanted = _permission(prefix)
+    granted = _permissions(session, role)
     if wanted not in granted:  # each change of auth makes all JWTs invalid
         request = rpc.AuthRoleGrantPermissionRequest(name=role, perm=wanted)
         client.unary(methods.ROLE_GRANT_PERMISSION, request, timeout)

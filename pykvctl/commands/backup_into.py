@@ -73,7 +73,8 @@ class WriteBack:
         self, url: str, moment: Moment, key_file: str, *, dry_run: bool, keys_only: bool
     ) -> None:
         """Print each difference after it is written; a dry run only prints."""
-        session, cluster_id = self._session, self._start.cluster_id
+        session = self._session
+        cluster_id = self._start.cluster_id
         moment = replace(moment, cluster_id=cluster_id)
         selection = _WithMarks(self._selection)
         with (
@@ -128,7 +129,8 @@ class WriteBack:
         self._session.streams.error_line(f"Warning: {text}")
 
     def _present(self) -> Iterator[KeyValue]:
-        timeout_s, keys_only = self._session.full_timeout_s, self._only_missing
+        timeout_s = self._session.full_timeout_s
+        keys_only = self._only_missing
         for prefix in self._selection.prefixes:
             bounds = key_range(prefix, prefix=True)
             pages = Pages(self._client, bounds, timeout_s, keys_only=keys_only, pinned=False)

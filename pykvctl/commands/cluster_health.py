@@ -96,7 +96,8 @@ def _ask(session: Session, endpoint: Endpoint) -> tuple[str, bool]:
 
     Healthy means, as for /health, that it answers a linearizable read and that no alarm is active.
     """
-    client, timeout_s = session.client, session.full_timeout_s
+    client = session.client
+    timeout_s = session.full_timeout_s
     try:
         if endpoint.remote:
             check_remote(client, endpoint, timeout_s)

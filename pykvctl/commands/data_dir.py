@@ -107,7 +107,8 @@ def _lines(data_dir: str, found: "Verification") -> list[str]:
     lines = []
     if found.replay is not None:
         replay = found.replay
-        first, last = replay.snapshot.index + 1, replay.last_index
+        first = replay.snapshot.index + 1
+        last = replay.last_index
         entries = f"entries {first} to {last}" if first <= last else f"no entries above {last}"
         lines.append(
             f"log: {_count(found.segments, 'segment')}, {entries}, term {replay.hard_state.term}"
@@ -142,7 +143,8 @@ def _count(number: int, thing: str) -> str:
 
 
 def _value(found: "Verification") -> dict[str, object]:
-    replay, store = found.replay, found.store
+    replay = found.replay
+    store = found.store
     return {
         "sound": found.sound,
         "log": replay

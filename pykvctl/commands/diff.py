@@ -51,7 +51,8 @@ def diff(
     key = os.fsencode(args[2]) if len(args) > 2 else b""
     end = os.fsencode(args[3]) if len(args) > 3 else b""
     bounds = key_range(key, end, prefix=prefix or not key, from_key=from_key)
-    client, timeout_s = session.client, session.timeout_s
+    client = session.client
+    timeout_s = session.timeout_s
     # Scripts may read the last line of an error.
     with naming_oldest(session, key) if session.streams.stderr.isatty() else nullcontext():
         first, second = (

@@ -113,10 +113,8 @@ class _View:
         """Describe the compacted part of the history; empty if nothing is compacted."""
         if not self.found.compact_revision:
             return ""
-        text, base = (
-            f"changes up to revision {self.found.compact_revision} are compacted",
-            self.found.base,
-        )
+        text = f"changes up to revision {self.found.compact_revision} are compacted"
+        base = self.found.base
         if base is None:
             return f"{text}; the key did not exist then"
         value = "there" if self.keys_only else show(base.value)

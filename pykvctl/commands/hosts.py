@@ -60,7 +60,8 @@ def apply(
     if dry_run and (renew or raise_level):
         raise BadArgumentsError("--dry-run goes with neither --renew nor --raise-level")
     with _rollout(session, **common) as rollout:
-        folder, chosen = rollout.folder, _chosen(rollout, args)
+        folder = rollout.folder
+        chosen = _chosen(rollout, args)
         if renew:
             rollout.compare_users()
             from pykvctl.provisioning import expiry  # noqa: PLC0415  # slow to import

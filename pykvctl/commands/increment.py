@@ -25,7 +25,8 @@ def increment(session: Session, args: list[str], by: int, ttl: int) -> None:
     if len(args) != 1 or not args[0]:
         raise BadArgumentsError("increment command needs one argument as key; --by sets the amount")
     check_ttl(ttl)
-    client, key = session.client, os.fsencode(args[0])
+    client = session.client
+    key = os.fsencode(args[0])
     timeout = seconds(session.timeout_s)
     count = client.run(counters.increment(client.engine, key, by, ttl or None, timeout))
     if session.printer.name in {"simple", "table"}:

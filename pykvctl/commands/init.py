@@ -22,7 +22,8 @@ if TYPE_CHECKING:
     from pykvctl.provisioning.authority import Authority
     from pykvctl.provisioning.folder import ClusterFolder
 
-DAYS, MAX_DAYS = 365, 36500
+DAYS = 365
+MAX_DAYS = 36500
 
 
 @command(

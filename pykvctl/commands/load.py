@@ -61,7 +61,8 @@ def show_usage(
     request = pb.TopRequest(
         by=GROUPS[by], milliseconds=interval // MILLISECOND, limit=limit, depth=depth
     )
-    titles, samples = (by, *USAGE_TITLES), _samples(session, request)
+    titles = (by, *USAGE_TITLES)
+    samples = _samples(session, request)
     if session.printer.name == "simple" and is_fancy(session.streams.stdout, session.environ):
         _refresh(session, titles, islice(samples, count if count > 0 else None))
         return

@@ -54,13 +54,16 @@ def make_mirror(session: Session, /, args: list[str], **flags: object) -> None:
     source = session.client
     from pykvctl.tasks.mirror import Mirror  # noqa: PLC0415  # slow to import
 
-    prefix, new_prefix = str(flags["prefix"]), str(flags["dest_prefix"])
+    prefix = str(flags["prefix"])
+    new_prefix = str(flags["dest_prefix"])
     if not new_prefix and not flags["no_dest_prefix"]:
         new_prefix = prefix
-    ops_max, revision = flags["max_txn_ops"], flags["rev"]
+    ops_max = flags["max_txn_ops"]
+    revision = flags["rev"]
     assert isinstance(ops_max, int)
     assert isinstance(revision, int)
-    old, new = os.fsencode(prefix), os.fsencode(new_prefix)
+    old = os.fsencode(prefix)
+    new = os.fsencode(new_prefix)
     bookmark = os.fsencode(str(flags["bookmark"]))
     mirror = Mirror(source, destination, old, new, ops_max or sys.maxsize, bookmark)
     ended = threading.Event()

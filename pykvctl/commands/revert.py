@@ -75,7 +75,8 @@ def revert(
     if session.printer.name not in {"simple", "json"}:
         session.printer.unsupported()
     rev = _revision(session, prefix, rev, at)
-    client, timeout_s = session.client, session.full_timeout_s
+    client = session.client
+    timeout_s = session.full_timeout_s
     client.check_readable(prefix or FROM_KEY, timeout_s)
     new_job = partial(Revert, client.engine, prefix, rev, seconds(timeout_s), prune=prune)
     if ends_within_name(prefix) and not (any_prefix or dry_run) and can_ask(session.streams):

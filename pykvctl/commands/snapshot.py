@@ -165,7 +165,8 @@ def _worded(text: Callable[[str], str]) -> Iterator[None]:
         raise
     except OSError as error:
         reason = (error.strerror or str(error)).lower()
-        old, new = f"{error.filename2}.part", error.filename2
+        old = f"{error.filename2}.part"
+        new = error.filename2
         renaming = f"could not rename {old} to {new} (rename {old} {new}: {reason})"
         message = text(reason) if new is None else renaming
         raise CommandError(message, ExitCode.INTERRUPTED) from None
@@ -195,7 +196,8 @@ def fetch(session: Session, client: "Client", file: "SupportsWrite[bytes]") -> s
     """Write a snapshot to `file`; returns the storage version from the server, if any."""
     from pykvd.client.services.snapshots import Checksum, Freshness  # noqa: PLC0415 - as above
 
-    endpoint, freshness = client.endpoints[0], Freshness(client.engine)
+    endpoint = client.endpoints[0]
+    freshness = Freshness(client.engine)
     started = time.monotonic_ns()
     version = ""
     size = 0

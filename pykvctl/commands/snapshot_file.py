@@ -153,7 +153,8 @@ def hint_at_start(
     else:
         flags = " and the member's usual flags"
         if log_lone_member(session, member):
-            made, flags = f"{directory} as a cluster of one member", ""
+            made = f"{directory} as a cluster of one member"
+            flags = ""
         # A service cannot open the files that the command makes when root runs it.
         how = "the server as usual" if as_usual else f"it with `{shlex.join(words)}`{flags}"
     text = f"wrote {made}, and changed no running server; start {how}"

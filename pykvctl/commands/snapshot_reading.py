@@ -99,7 +99,8 @@ def salvage(session: Session, args: list[str], max_unpacked_bytes: int) -> None:
     """Write a snapshot, and print what it lacks."""
     if len(args) != 2:
         raise BadArgumentsError("snapshot salvage expects two arguments <filename> <new filename>")
-    printer, target = session.printer, Path(path_meant(args[1]))
+    printer = session.printer
+    target = Path(path_meant(args[1]))
     from pykvd.offline.salvage import salvage as save  # noqa: PLC0415
 
     with snapshot_input(session, args[0], max_unpacked_bytes, near=target.parent) as file:

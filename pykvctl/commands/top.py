@@ -148,7 +148,8 @@ class Row:
 
     def cells(self) -> list[str]:
         """As texts, in the order of `TITLES`."""
-        status, name = self.status, visible(self.name or self.endpoint)
+        status = self.status
+        name = visible(self.name or self.endpoint)
         if status is None:
             return [
                 visible(self.endpoint),
@@ -258,7 +259,8 @@ def top(
     endpoints = addressed_endpoints(session, cluster=cluster)
     members = known_members(session.client, session.flags.dial_timeout / SECOND)
     looks = _looks(lambda: _read(session, endpoints, members), interval / SECOND)
-    stdout, printer = session.streams.stdout, session.printer
+    stdout = session.streams.stdout
+    printer = session.printer
     if printer.name == "simple" and is_fancy(stdout, session.environ):
         _refresh(session, looks, count)
         return

@@ -37,7 +37,8 @@ class TreeNode:
 
     def add(self, pair: kvpb.KeyValue) -> None:
         """Insert a pair below this node."""
-        node, size = self, len(pair.key) + len(pair.value)
+        node = self
+        size = len(pair.key) + len(pair.value)
         node.keys, node.size = node.keys + 1, node.size + size
         for path in _steps(pair.key, len(self.path)):
             node = node.children.setdefault(path, TreeNode(path))

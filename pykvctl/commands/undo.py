@@ -181,7 +181,8 @@ def _of_key(
     session: Session, head: str, key: bytes, result: UndoResult, *, keys_only: bool
 ) -> tuple[list[str], dict[str, object]]:
     _, before, after, _ = result.changes[0]
-    outcome, details = "deleted", list[str]()
+    outcome = "deleted"
+    details = list[str]()
     if before and keys_only:
         outcome = "restored"
     elif before and is_fancy(session.streams.stdout, session.environ):

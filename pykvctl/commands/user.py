@@ -54,7 +54,8 @@ def add(
     """Make a user."""
     if len(args) != 1:
         raise BadArgumentsError("user add command requires user name as its argument")
-    name, password = args[0], ""
+    name = args[0]
+    password = ""
     if not no_password:
         if new_user_password:
             password = new_user_password

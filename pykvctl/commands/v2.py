@@ -107,7 +107,8 @@ def _write(
     session: Session, args: list[str], compare: list[rpc.Compare], ttl: int
 ) -> tuple[rpc.TxnResponse, kvpb.KeyValue | None]:
     """Put the pair of the arguments if all of `compare` holds, and print its value."""
-    key, value = _key(session, args), _value(session, args)
+    key = _key(session, args)
+    value = _value(session, args)
     put = rpc.RequestOp(request_put=rpc.PutRequest(key=key, value=value))
     if ttl > 0:
         check_ttl(ttl)

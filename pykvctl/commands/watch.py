@@ -67,7 +67,8 @@ def read_order(args: list[str], dash: int | None, environ: Mapping[str, str]) ->
     keys, program = (args, []) if dash is None else (args[:dash], args[dash:])
     if dash is not None and not program:
         raise BadArgumentsError("bad number of arguments (found separator --, but no commands)")
-    key, range_end = environ.get(KEY_VARIABLE, ""), environ.get(RANGE_END_VARIABLE, "")
+    key = environ.get(KEY_VARIABLE, "")
+    range_end = environ.get(RANGE_END_VARIABLE, "")
     if range_end and not key:
         raise BadArgumentsError(
             f"{KEY_VARIABLE} is empty but got {RANGE_END_VARIABLE}={quote(range_end)}"

@@ -33,7 +33,8 @@ def full_prefixes(client: "Client") -> list[Quota]:
     puts = list(puts_of(rpc.TxnRequest.FromString(refused.get(TXN.path, b""))))
     if PUT.path in refused:
         puts.append(rpc.PutRequest.FromString(refused[PUT.path]))
-    full, hidden = [], []
+    full = []
+    hidden = []
     for quota in enforced_quotas(client):
         sizes = [len(put.key) + len(put.value) for put in puts if put.key.startswith(quota.prefix)]
         if not sizes:

@@ -31,7 +31,8 @@ def first_to_answer(runner: Runner, endpoints: Sequence[str], timeout_s: float) 
             answers = runner.run(_answers(endpoints[position], deadline))
         outcomes.put(position if answers else None)
 
-    failed, head_start_s = 0, min(HEAD_START_S, timeout_s / len(endpoints))
+    failed = 0
+    head_start_s = min(HEAD_START_S, timeout_s / len(endpoints))
     for position in range(len(endpoints)):
         Thread(target=ask, args=(position,), daemon=True).start()
         with suppress(Empty):

@@ -117,7 +117,9 @@ class FlagStream:
         self._translate = translate
         self._stream = stream
         self._limit = limit
-        self.send, self.interrupt, self.close = stream.send, stream.interrupt, stream.close
+        self.send = stream.send
+        self.interrupt = stream.interrupt
+        self.close = stream.close
 
     def receive(self, deadline: float | None = None) -> bytes | None:
         """Return the next message, None at the end; raises CallError or TimeoutError."""

@@ -25,7 +25,8 @@ _VALUES = {
     "form": ("json", "jsonl", "yaml"),
 }
 
-FILES, DIRECTORIES = ":files", ":directories"
+FILES = ":files"
+DIRECTORIES = ":directories"
 _PATHS = {
     **dict.fromkeys(("cacert", "cert", "key", "dest_cacert", "dest_cert", "dest_key"), FILES),
     **dict.fromkeys(("data_dir", "wal_dir"), DIRECTORIES),

@@ -18,7 +18,8 @@ GLOBAL_FLAGS_NOTE = "Each flag has a variable: --endpoints is ETCDCTL_ENDPOINTS.
 
 def usage_text(line: Line, api_version: str) -> str:
     """The text `--help` prints for the command of `line`."""
-    node, (program, *path) = line.command, line.command_path.split()
+    node = line.command
+    (program, *path) = line.command_path.split()
     assert isinstance(node, Command | Group)
     name = " ".join(path) or program
     synopsis = " ".join([program, *path[:-1], node.usage if path else "<command>"])

@@ -128,8 +128,10 @@ def encode_pair(pair: kv_pb2.KeyValue) -> bytes:
     """`dumps(to_json(pair))`, several times as fast; base64 and numbers need no escapes."""
     key = b2a_base64(pair.key, newline=False)
     value = b2a_base64(pair.value, newline=False)
-    created, modified = pair.create_revision, pair.mod_revision
-    version, lease = pair.version, pair.lease
+    created = pair.create_revision
+    modified = pair.mod_revision
+    version = pair.version
+    lease = pair.lease
     if key and created and modified and version and value and not lease:
         return _USUAL_PAIR % (key, created, modified, version, value)
     contents = (key, created, modified, version, value, lease)
@@ -205,7 +207,8 @@ class JsonPrinter(Printer):
         if not self.hex:
             super().member_add(name, peer_urls, answer)
             return
-        member, members = _hex_member(answer.member), list(map(_hex_member, answer.members))
+        member = _hex_member(answer.member)
+        members = list(map(_hex_member, answer.members))
         self._print({"header": _hex_header(answer), "member": member, "members": members})
 
     def member_change(self, member_id: int, done: str, answer: "MemberChange") -> None:

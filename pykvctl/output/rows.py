@@ -111,7 +111,8 @@ def hash_rows(items: Sequence[EndpointHash]) -> Rows:
 
 def snapshot_rows(status: "SnapshotStatus") -> Rows:
     """One row."""
-    keys, size = str(status.total_keys), human_bytes(status.total_size)
+    keys = str(status.total_keys)
+    size = human_bytes(status.total_size)
     return [[f"{status.hash:x}", str(status.revision), keys, size, status.version]]
 
 

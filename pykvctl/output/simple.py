@@ -245,7 +245,8 @@ class SimplePrinter(Printer):
 
 def _permission(permission: "authpb.Permission") -> bytes:
     """A key or a range, with a note if it equals a prefix."""
-    key, end = permission.key, permission.range_end
+    key = permission.key
+    end = permission.range_end
     if not end:
         return b"\t" + key
     if end == ZERO:

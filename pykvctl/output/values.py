@@ -79,10 +79,12 @@ def described(
     A Kubernetes object that is added or removed is only named, unless `whole` is set.
     """
     if before is None or after is None:
-        only, sign = readable(before or after or b""), "+" if before is None else "-"
+        only = readable(before or after or b"")
+        sign = "+" if before is None else "-"
         shown = only.lines if whole or not only.named else None
         return only.summary, [f"{sign} {line}" for line in shown or ()]
-    old, new = readable(before), readable(after)
+    old = readable(before)
+    new = readable(after)
     if before == after:
         return f"{new.summary} (written again)", []
     if old.lines is None and new.lines is None:
@@ -178,7 +180,8 @@ def _kubernetes(envelope: bytes, size: str) -> Readable | None:
 
 def _fields(data: bytes) -> _Fields | None:
     """The numbers and contents of the fields of a protobuf message; None if it is malformed."""
-    position, found = 0, _Fields()
+    position = 0
+    found = _Fields()
 
     def varint() -> int:
         nonlocal position

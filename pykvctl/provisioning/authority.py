@@ -37,7 +37,8 @@ class Authority(NamedTuple):
     @classmethod
     def new(cls) -> Self:
         """A new CA, with a name of its own: during a rotation two share a file."""
-        key, now = new_key(), datetime.now(UTC)
+        key = new_key()
+        now = datetime.now(UTC)
         name = _name(f"pykvd-ca-{secrets.token_hex(4)}")
         unsigned = draft(key, name, (now - BACKDATE, now + CA_LIFE), []).issuer_name(name)
         return cls(unsigned.sign(key, hashes.SHA256()), key, key_pem(key))
@@ -48,7 +49,8 @@ class Authority(NamedTuple):
 
         Raises CommandError, OSError.
         """
-        known, stored = read_certificates(certificates), key.read_bytes()
+        known = read_certificates(certificates)
+        stored = key.read_bytes()
         passphrase = ask(f"Passphrase of {key}: ") if b"ENCRYPTED" in stored else None
         try:
             private = load_pem_private_key(stored, passphrase.encode() if passphrase else None)
@@ -75,7 +77,8 @@ class Authority(NamedTuple):
 
         `name` is the Common Name. Without `hosts` it is for a client only.
         """
-        key, now = new_key(), datetime.now(UTC)
+        key = new_key()
+        now = datetime.now(UTC)
         end = min(now + timedelta(days=days), self.certificate.not_valid_after_utc)
         purposes = [x509.OID_CLIENT_AUTH, *([x509.OID_SERVER_AUTH] if hosts else [])]
         unsigned = draft(key, _name(name), (now - BACKDATE, end), purposes, hosts)

@@ -28,7 +28,8 @@ class Hosts(NamedTuple):
 
     def update(self, endpoints: str) -> str:
         """Give the present hosts to a list that had all hosts, or that loses a former host."""
-        listed, former = endpoints.split(","), _urls({*self.ever} - {*self.present})
+        listed = endpoints.split(",")
+        former = _urls({*self.ever} - {*self.present})
         kept = [each for each in listed if each not in former]
         had_all = self.before and set(_urls(self.before)) <= set(listed)
         if self.present and (had_all or kept != listed):

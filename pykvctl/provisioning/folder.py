@@ -152,7 +152,8 @@ class ClusterFolder:
 
         `admin` has ca.crt, backup.key and history. Without `shared` the files are those of 0.4.0.
         """
-        bundle, known = admin["ca.crt"], self.hosts
+        bundle = admin["ca.crt"]
+        known = self.hosts
         has_new_ca = not (
             (self.admin / "ca.key").exists()
             and not self._has_expired_authority()
@@ -282,7 +283,8 @@ class ClusterFolder:
         shared = settings.decode(self.shared.read_bytes())
         settings.typed(shared, self.shared)
         shared = f"ETCD_JOIN={','.join(url(each, 2380) for each in self.hosts)}\n{shared}"
-        homes, key = self._folders("hosts"), (self.admin / "backup.key").read_bytes()
+        homes = self._folders("hosts")
+        key = (self.admin / "backup.key").read_bytes()
         for file in (each / "pykvd.conf" for each in homes):
             disk.update(file, settings.with_shared(file.read_bytes(), shared, file))
         new = {each / "backup.key": key for each in homes}

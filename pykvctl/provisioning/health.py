@@ -58,7 +58,8 @@ class Members:
 
     def health(self) -> Health:
         """Ask all members. Of several clusters, that with the most healthy members counts."""
-        answers, faults = {}, {}
+        answers = {}
+        faults = {}
         with ThreadPoolExecutor() as pool:
             asked = {host: pool.submit(self._ask, host) for host in self._folder.hosts}
         for host, future in asked.items():
@@ -79,7 +80,8 @@ class Members:
         ids |= {each.name: each.ID for each in members}
         own = {each.header.member_id: host for host, (each, _) in ours.items()}
         ids |= {host: number for number, host in own.items()}
-        voters, leader = sum(not each.isLearner for each in members), own.get(status.leader, "")
+        voters = sum(not each.isLearner for each in members)
+        leader = own.get(status.leader, "")
         size = max(each.dbSize for each, _ in ours.values())
         alarms = frozenset(alarm for each, _ in ours.values() for alarm in _alarms(each))
         healthy = frozenset(own.values())

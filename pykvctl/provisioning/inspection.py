@@ -80,7 +80,8 @@ class Inspection:
         """Have each host's release check the settings, and show what differs; returns quotas."""
         quotas = {}
         for host, state in self.states.items():
-            wanted, changes = self.folder.settings(host), sorted(self._changes(host))
+            wanted = self.folder.settings(host)
+            changes = sorted(self._changes(host))
             # Even if the host has it already: its next start would obey.
             if FORCE in wanted:
                 raise CommandError(

@@ -64,7 +64,8 @@ def recover(
 def _read_hosts(
     remote: Remote, named: Sequence[str], say: Callable[[str], None]
 ) -> dict[str, HostState]:
-    found, hosts = {}, list(named)
+    found = {}
+    hosts = list(named)
     for host in hosts:
         try:
             state = remote.inspect(host, "ca.crt", "tls.crt", "tls.key")

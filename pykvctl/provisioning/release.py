@@ -35,11 +35,13 @@ def read_release(source: Path, *, is_compiled: bool) -> Release:
     if source.match("pykvd-*.whl"):
         if is_compiled:
             raise BadArgumentsError("--compile needs a checkout: a wheel is installed as it is")
-        target, files = source.name, {source.name: source}
+        target = source.name
+        files = {source.name: source}
     elif (source / "pyproject.toml").is_file() and (source / "pykvd").is_dir():
         found = (each for pattern in _SOURCES for each in source.glob(pattern) if each.is_file())
         wanted = sorted(each for each in found if each.suffix not in {".pyc", ".so"})
-        target, files = "source", {f"source/{each.relative_to(source)}": each for each in wanted}
+        target = "source"
+        files = {f"source/{each.relative_to(source)}": each for each in wanted}
     else:
         raise BadArgumentsError(f"{source} is neither a wheel nor a checkout of pykvd")
     digest = hashlib.sha256(bytes([is_compiled]))

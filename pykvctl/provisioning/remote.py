@@ -145,7 +145,8 @@ class Remote:
                 ssh.stdin.write(password)
                 if files:
                     _pack(files, ssh.stdin)
-            output, errors = _read(out), _read(err).strip()
+            output = _read(out)
+            errors = _read(err).strip()
         if ssh.returncode == _SSH_FAILED:
             hint = f" {SSH_USER}." * ("Permission denied" in errors)
             raise HostError(f"{host}: {errors or 'the connection has ended'}{hint}")

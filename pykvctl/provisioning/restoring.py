@@ -85,7 +85,8 @@ class Unfinished(NamedTuple):
 def restore(rollout: Rollout, backup: Backup, confirm: Callable[[str], None]) -> None:
     """Restore a backup, unless `confirm` raises CommandError at its question."""
     _inspect(rollout)
-    health, earlier = rollout.members.health(), Unfinished.read(rollout.folder)
+    health = rollout.members.health()
+    earlier = Unfinished.read(rollout.folder)
     if earlier and _continues(rollout, earlier, backup, health):
         job = earlier
         rollout.say(f"Continuing the restore {job.label}")
@@ -113,7 +114,8 @@ def restore(rollout: Rollout, backup: Backup, confirm: Callable[[str], None]) ->
 
 def _continues(rollout: Rollout, earlier: Unfinished, backup: Backup, health: Health) -> bool:
     """Whether to continue a restore instead of beginning one; raises if neither is safe."""
-    folder, first = rollout.folder, earlier.first
+    folder = rollout.folder
+    first = earlier.first
     notes = filter(Path.exists, map(folder.missed_abort, folder.hosts))
     if any(earlier.label in note.read_text().split() for note in notes):
         raise CommandError(f"the last restore is partly aborted: first rerun {ABORT}")
@@ -149,7 +151,8 @@ def _begin(
     prefix = time.strftime("%Y%m%d-%H%M%S-")
     if earlier and not _is_over(rollout, earlier, health):
         prefix = f"{earlier.label}+"
-    first, label = min(rollout.states), prefix + secrets.token_hex(2)
+    first = min(rollout.states)
+    label = prefix + secrets.token_hex(2)
     job = Unfinished(backup.name, first, label, backup.digest())
     try:
         _prepare(rollout, backup, first, label, health.revision)
@@ -199,7 +202,8 @@ def abort(rollout: Rollout, confirm: Callable[[str], None]) -> None:
         _inspect(rollout)
         confirm(_question(rollout, rollout.members.health(), "the data before the restore"))
         for host in folder.hosts:
-            note, missed = folder.missed_abort(host), folder.missed_restore(host)
+            note = folder.missed_abort(host)
+            missed = folder.missed_restore(host)
             earlier = note.read_text().split() if note.exists() else []
             disk.write(note, " ".join(unfinished.labels + earlier).encode())
             if missed.exists() and missed.read_text() in unfinished.labels:
@@ -259,7 +263,8 @@ def _raise_revision(rollout: Rollout, backup: Backup, host: str, label: str, ser
     Returns the new revision.
     """
     old = served or max(_revision(rollout, each) for each in rollout.states)
-    needed, new = old + BUMP_REVISION // 2, _revision(rollout, host, label)
+    needed = old + BUMP_REVISION // 2
+    new = _revision(rollout, host, label)
     if needed <= max(BUMP_REVISION, new):
         return new
     words = [*backup.words, f"--bump-revision={old + BUMP_REVISION}"]

@@ -51,7 +51,8 @@ def delete_keys(session: Session, prefix: str) -> int:
 
 def reclaim(session: Session, revision: int, *, compact: bool, defrag: bool) -> None:
     """Compact at the revision and defragment all endpoints, if asked to."""
-    client, line = session.client, session.streams.line
+    client = session.client
+    line = session.streams.line
     if compact:
         line(f"Compacting with revision {revision}")
         request = rpc.CompactionRequest(revision=revision, physical=True)

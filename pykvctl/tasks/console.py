@@ -56,7 +56,8 @@ class Relay:
         self.unary: dict[str, UnaryHandler] = {}
         self.streams: dict[str, StreamHandler] = {}
         for service, name in ROUTES.values():
-            method, path = find_method(service, name), f"/{service}/{name}"
+            method = find_method(service, name)
+            path = f"/{service}/{name}"
             if method.client_streaming or method.server_streaming:
                 self.streams[path] = async_stream(partial(self._stream, path))
             else:

@@ -64,7 +64,8 @@ class FilledDestination:
         for offset in range(0, len(data), self._part_bytes):
             end = offset + self._part_bytes
             request = FillRequest(action=FillRequest.REPEAT, revision=revision, offset=offset)
-            request.data, request.more = data[offset:end], end < len(data)
+            request.data = data[offset:end]
+            request.more = end < len(data)
             await self._fill(request)
 
     async def restart_leases(self) -> None:

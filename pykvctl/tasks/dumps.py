@@ -62,9 +62,11 @@ class Dump:
             elif name == "kvs":
                 tokens.expect("[")
                 for first in tokens.items("]"):
-                    record, line = tokens.record(first), tokens.line
+                    record = tokens.record(first)
+                    line = tokens.line
                     seen, values = seen + 1, values + ("value" in record)
-                    key, value = record.get("key", ""), record.get("value", "")
+                    key = record.get("key", "")
+                    value = record.get("value", "")
                     if record.get("lease", 0) in (0, "0") or self.with_leased:
                         yield Pair(from_base64(key, line), from_base64(value, line), line)
                     else:
@@ -82,7 +84,8 @@ class Dump:
         tokens.expect("[")
         for first in tokens.items("]"):
             record = {name.lower(): each for name, each in tokens.record(first).items()}
-            key, line = record.get("key"), tokens.line
+            key = record.get("key")
+            line = tokens.line
             # Without `flags` it may be a list of plain text, and `blue` is valid base64.
             if not (isinstance(key, str) and "value" in record):
                 raise KeyFileError(line, 'expected "key" and "value", as in Consul\'s export')

@@ -142,7 +142,8 @@ class Examination:
 
     def _examine(self, endpoint: Endpoint) -> MemberFacts:
         """Ask one endpoint, which also names the member until the member list does."""
-        status, error = None, ""
+        status = None
+        error = ""
         try:
             status = self._ask(endpoint, STATUS, rpc.StatusRequest())
         except RequestError as failure:
@@ -156,7 +157,8 @@ class Examination:
         health = read_health(endpoint, self._flags, self._timeout_s)
         before = time.time()
         text = fetch_metrics(endpoint, self._flags, self._timeout_s)
-        metrics, scraped = Samples(text), (before, time.time())
+        metrics = Samples(text)
+        scraped = (before, time.time())
         windows = self._windows(endpoint, text) if metrics else []
         own = member_id(metrics.label("etcd_server_id", "server_id"))
         member = rpc.Member(ID=status.header.member_id if status else own, name=endpoint.text)
@@ -176,7 +178,8 @@ class Examination:
     def _complete(self, member: rpc.Member, asked: list[MemberFacts]) -> MemberFacts:
         """The facts of a listed member: from a given endpoint, or from its advertised URLs."""
         known = {each.member.name: each for each in asked}
-        error, frozen = "", False
+        error = ""
+        frozen = False
         for url in (
             *(e.member.name for e in asked if e.member.ID == member.ID),
             *member.clientURLs,

@@ -62,7 +62,8 @@ def pieces_of(file: BinaryIO) -> Iterator[str]:
     decoder = io.IncrementalNewlineDecoder(
         getincrementaldecoder(encoding)("surrogateescape"), translate=True
     )
-    number, begun = 1, ""
+    number = 1
+    begun = ""
     try:
         while True:
             for piece in io.StringIO(decoder.decode(data, final=not data)):
@@ -111,7 +112,8 @@ class Tokens:
                 break
         if not found:
             return ""
-        self.line, self._end = self._lines_before + 1, found.end()
+        self.line = self._lines_before + 1
+        self._end = found.end()
         return found[0]
 
     def strings_between(self, *separators: str, end: str = "") -> list[bytes]:
@@ -119,7 +121,8 @@ class Tokens:
 
         Otherwise it takes nothing and returns no strings: reading by tokens then finds out why.
         """
-        text, position = self._text, self._end
+        text = self._text
+        position = self._end
         strings = []
         for separator in separators:
             if not text.startswith(f'{separator}"', position):
@@ -145,7 +148,8 @@ class Tokens:
 
     def _read_more(self) -> bool:
         """At least double the text from the present token on; False at the end of the file."""
-        kept, more = self._text[self._start :], io.StringIO()
+        kept = self._text[self._start :]
+        more = io.StringIO()
         if len(kept) > CHARS_PER_BYTE * self._max_bytes:
             raise too_large(self._lines_before + 1, self._max_bytes)
         for piece in self._pieces:

@@ -119,8 +119,10 @@ class Import:
 
     def added_jobs(self) -> tuple[set[bytes], set[bytes]]:
         """The items of queues that the store lacks: those known to be delayed, and the others."""
-        client, timeout_s = self._client, self._timeout_s
-        items, marked = list[Difference](), set[bytes]()
+        client = self._client
+        timeout_s = self._timeout_s
+        items = list[Difference]()
+        marked = set[bytes]()
         for key in self._wanted.sorted_keys():
             if queue_of(key):
                 items.append(Difference(None, KeyValue(key=key)))

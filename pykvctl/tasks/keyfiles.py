@@ -154,7 +154,8 @@ def _recognise(start: str, name: str) -> str:
 def _read_json(tokens: Tokens) -> Iterator[Pair]:
     tokens.expect("{")
     for name in tokens.names():
-        line, encoded = tokens.line, name.removeprefix(BINARY_KEY)
+        line = tokens.line
+        encoded = name.removeprefix(BINARY_KEY)
         key = name.encode() if encoded == name else from_base64(encoded, line)
         yield Pair(key, tokens.data(), line)
     tokens.expect("")
@@ -187,7 +188,8 @@ class _YamlSource:
 
     def parsed(self, line: int) -> None:
         """Note an event: the parser holds all text since the last one in memory."""
-        self._event_line, self._unparsed = line, 0
+        self._event_line = line
+        self._unparsed = 0
 
     def read(self, _size: int = -1, /) -> str:
         if self._unparsed > CHARS_PER_BYTE * self._max_bytes + CHUNK_BYTES:

@@ -61,7 +61,8 @@ def hold(
     A signal while `use` runs ends it and is not an error. Raises CommandError with `lost` if the
     lease ends before `use` begins, or is found to be gone afterwards; and RequestError.
     """
-    engine, runner = client.engine, client.runner
+    engine = client.engine
+    runner = client.runner
     make = partial(Lease, runner, engine, Renewer(runner, Keeper(engine)))
     session = Session(engine, ttl, None, make)
     held = None
@@ -139,12 +140,14 @@ def leaders(
     """Each announcement of an election's leaders, in the form that etcdctl prints."""
     observation = Observation(client.engine, name)
     observation.warn = tell
-    leader, found = b"", rpc.RangeResponse()
+    leader = b""
+    found = rpc.RangeResponse()
     while (pair := client.run(observation.next())) is not None:
         if pair.key == leader:
             found.header.revision = pair.mod_revision
         else:
-            leader, found = pair.key, client.unary(RANGE, first_created(name + b"/"), None)
+            leader = pair.key
+            found = client.unary(RANGE, first_created(name + b"/"), None)
         announced = kvpb.KeyValue(
             key=pair.key,
             value=pair.value,

@@ -94,7 +94,8 @@ class Mirror:
         for op in map(self._put, pairs):
             if batch and (len(batch) == self.ops_max or size + op.ByteSize() > BATCH_BYTES):
                 yield batch
-                batch, size = [], 0
+                batch = []
+                size = 0
             batch.append(op)
             size += op.ByteSize()
         if batch:

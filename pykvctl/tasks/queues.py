@@ -78,7 +78,8 @@ class NamedQueue:
 
     def warn_of_wrong_name(self) -> None:
         """Say if the queue is used in another namespace, or has no key at all."""
-        session, client = self._session, self._session.client
+        session = self._session
+        client = self._session.client
         prefix = self.namespace + self._queue.prefix
         with suppress(RequestError):  # the command has its result already
             used = client.run(inspection.namespaces_in_use(client.engine, prefix))

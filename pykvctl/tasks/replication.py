@@ -98,7 +98,8 @@ class Replicator:
 
     async def _check_history(self) -> None:
         """Refuse a destination whose content differs from the source's at the same revision."""
-        at, newest = await revision_of(self._copy), await revision_of(self._source)
+        at = await revision_of(self._copy)
+        newest = await revision_of(self._source)
         if at > newest:
             problem = f"the destination is at revision {at}, the source at {newest}"
         elif not (await compare_keys(self._source, self._copy, at))[0]:
@@ -246,7 +247,8 @@ class Replicator:
 
 async def compare_keys(source: AsyncClient, copy: AsyncClient, revision: int) -> tuple[bool, str]:
     """Whether both have the same keys at a revision, and how that is known. Raises Compacted."""
-    there, here = await _hash(source, revision), await _hash(copy, revision)
+    there = await _hash(source, revision)
+    here = await _hash(copy, revision)
     # A hash covers the history since the last compaction.
     if there and here and max(there.compact_revision, 1) == max(here.compact_revision, 1):
         if there.hash == here.hash:
@@ -287,12 +289,14 @@ async def accounts(client: AsyncClient) -> dict[str, object]:
 
 async def compare_auth(source: AsyncClient, copy: AsyncClient) -> tuple[bool, str]:
     """Whether both have the same users and roles, and the details."""
-    theirs, ours = await accounts(source), await accounts(copy)
+    theirs = await accounts(source)
+    ours = await accounts(copy)
     different = sorted(each for each in theirs | ours if theirs.get(each) != ours.get(each))
     users = sum(each.startswith("user ") for each in theirs)
     text = f"users: {users}, roles: {len(theirs) - users}"
     with suppress(Unimplemented):  # etcd 3.4
-        there, here = await source.auth.status(), await copy.auth.status()
+        there = await source.auth.status()
+        here = await copy.auth.status()
         if there.enabled != here.enabled:
             different.append("whether authentication is on")
         elif users and not different and there.revision > here.revision:

@@ -92,7 +92,8 @@ def revision_at(
     session: Session, text: str, now_ns: int, timeout_s: float | None, instead: str = "use --rev"
 ) -> int:
     """The newest revision at the time in `text`; raises CommandError."""
-    client, time_ns = session.client, read_time(session, text, now_ns)
+    client = session.client
+    time_ns = read_time(session, text, now_ns)
     if time_ns > now_ns:
         raise BadArgumentsError(f"{quote(text)} is in the future")
     try:

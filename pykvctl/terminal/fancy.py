@@ -110,7 +110,8 @@ def present(
     draw: Callable[["Console"], None],
 ) -> None:
     """Show a result in the chosen format: drawn on a terminal, else as lines or as a value."""
-    printer, stdout = session.printer, session.streams.stdout
+    printer = session.printer
+    stdout = session.streams.stdout
     if printer.name == "simple" and is_fancy(stdout, session.environ):
         with console_on(stdout) as console:
             draw(console)

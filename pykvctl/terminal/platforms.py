@@ -36,7 +36,8 @@ def without_echo(terminal: int) -> Iterator[None]:
     """Hide what is typed inside the block."""
     if sys.platform == "win32":  # `NUL` counts as a terminal too, and has no mode
         kernel = ctypes.WinDLL("kernel32")
-        handle, mode = wintypes.HANDLE(msvcrt.get_osfhandle(terminal)), wintypes.DWORD()
+        handle = wintypes.HANDLE(msvcrt.get_osfhandle(terminal))
+        mode = wintypes.DWORD()
         kernel.GetConsoleMode(handle, ctypes.byref(mode))
         try:
             kernel.SetConsoleMode(handle, mode.value & ~_ENABLE_ECHO_INPUT)

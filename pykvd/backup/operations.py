@@ -351,7 +351,8 @@ def prune(
     catalog = _catalog(archive, place, history)
     heads = catalog.only(history).timelines if history else catalog.succession.heads()
     chosen = [*map(catalog.lineage, heads), *map(catalog.succession.prunable, heads)]
-    now_ns, absorbed = time.time_ns(), catalog.succession.absorbed()
+    now_ns = time.time_ns()
+    absorbed = catalog.succession.absorbed()
     expired = (e for each in chosen for e in to_remove(each, rule, now_ns, absorbed=absorbed))
     old = [*dict.fromkeys(expired)]
     removed = old if dry_run else archive.remove(old)

@@ -147,7 +147,8 @@ class _Builder:
             raise BadObjectError(name, f"{name} does not continue the objects before it")
         revision, entries, is_last = self._replay.take(name, changes, self._at)
         end = bisect_left(changes.ids, (revision + 1) << MAIN_SHIFT)
-        ids, records = changes.ids[first:end], changes.records[first:end]
+        ids = changes.ids[first:end]
+        records = changes.records[first:end]
         if ids:
             self._digest.extend(ids, records)
             entries[META_TABLE, DIGEST_KEY] = self._digest.encode()
@@ -159,7 +160,8 @@ class _Builder:
 
     def finish(self) -> Rebuilt:
         """Remove what is newer than the plan's end, and what belongs to the old members."""
-        plan, replay = self._plan, self._replay
+        plan = self._plan
+        replay = self._replay
         if plan.revision is not None and plan.revision < self._at:
             self._cut(plan.revision)
         leases = dict(self._environment.table(LEASE_TABLE))
@@ -178,7 +180,8 @@ class _Builder:
         entries |= {(META_TABLE, key): None for key, _ in meta if key.startswith(QUOTA_USE_KEY)}
         self._environment.write([], [], entries)
         corrupt = any(ALARM.unpack(key)[1] == CORRUPT for key in alarms)
-        times, until = RevisionTimes(), self._last.until
+        times = RevisionTimes()
+        until = self._last.until
         times.load(self._samples.items())
         time_ns = times.time_of(self._at, until) or 0
         label_ns = time_ns or self._sampled(self._at) or until
@@ -192,7 +195,8 @@ class _Builder:
 
     def _cut(self, revision: int) -> None:
         """Remove everything newer than `revision`."""
-        environment, first = self._environment, (revision + 1) << MAIN_SHIFT
+        environment = self._environment
+        first = (revision + 1) << MAIN_SHIFT
         while ids := [each for each, _ in islice(environment.scan(first, _END), REMOVED_AT_ONCE)]:
             environment.write([], ids, {})
         entries: Entries = {

@@ -130,7 +130,8 @@ def rebuild_moment(
         else:
             warnings = [f"{text}; other objects were used instead" for text in bad.values()]
             warnings += [INEXACT] * found.inexact + [WAS_CORRUPT] * found.corrupt
-            revision, timeline = found.revision, plan.snapshot.timeline
+            revision = found.revision
+            timeline = plan.snapshot.timeline
             return Restored(
                 revision, found.time_ns, revision, timeline, (*warnings,), found.label_ns
             )
@@ -160,7 +161,8 @@ def _attempt(
     whole: bool,
 ) -> tuple[RestorePlan, Rebuilt]:
     """Rebuild a moment as if all objects of the catalog could be read."""
-    lineage, time_ns = catalog.choose(moment.cluster_id, moment.includes), moment.time_ns
+    lineage = catalog.choose(moment.cluster_id, moment.includes)
+    time_ns = moment.time_ns
     locator = None
     if time_ns is not None:
         times = partial(times_of, archive, directory=directory)

@@ -44,7 +44,8 @@ def restore_snapshot(
         max_unpacked_bytes: the most bytes to take from a compressed file.
 
     """
-    name, bump = path_meant(path), integer("bump_revision", bump_revision)
+    name = path_meant(path)
+    bump = integer("bump_revision", bump_revision)
     with plain_snapshot(Path(name), name, max_unpacked_bytes, near=target.data_dir) as file:
         try:
             restore(

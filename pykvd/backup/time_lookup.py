@@ -35,7 +35,8 @@ class Locator:
         times_of: Callable[[Name], RevisionTimes],
     ) -> None:
         self._read = partial(read_log, archive)
-        self._catalog, self._lineage = catalog, lineage
+        self._catalog = catalog
+        self._lineage = lineage
         self._time_ns = time_ns
         self._times_of = times_of
         self._periods = periods_of(lineage, catalog.now_ns)
@@ -55,7 +56,8 @@ class Locator:
 
     def _in_a_run(self) -> RestorePlan | None:
         """The plan if a dated period has the time; of several, the last."""
-        time_ns, places = self._time_ns, []
+        time_ns = self._time_ns
+        places = []
         for timeline, run in self._runs:
             for position, (name, _) in enumerate(run):
                 before, since, until, dated = self._periods[name]
@@ -75,7 +77,8 @@ class Locator:
         """The plan for the keys in the past of a snapshot, by its own samples."""
         if any(self._crossings()):
             raise UncertainTimeError
-        time_ns, times = self._time_ns, trusted(self._lineage, self._catalog.now_ns)
+        time_ns = self._time_ns
+        times = trusted(self._lineage, self._catalog.now_ns)
         for base in (run[0].name for _, run in self._runs):
             if times[base] and base.since <= time_ns < base.until:
                 stored = self._times_of(base)

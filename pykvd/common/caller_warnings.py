@@ -21,7 +21,8 @@ def warn_caller(
     `may_raise`: whether `-W error` fails the call. If not, it prints the warning.
     """
     filename, line, names = _caller()
-    module, registry = str(names.get("__name__")), names.setdefault("__warningregistry__", {})
+    module = str(names.get("__name__"))
+    registry = names.setdefault("__warningregistry__", {})
     try:
         warnings.warn_explicit(text, category, filename, line, module, registry)
     except category:

@@ -24,7 +24,8 @@ FEW = 8
 DOWNLOADS_MAX = 128
 #: A member does not start with so few, as in etcd.
 TOO_FEW = 150
-CLIENTS_MAX, PEERS_MAX = 20_000, 1024
+CLIENTS_MAX = 20_000
+PEERS_MAX = 1024
 
 
 def _limit() -> int:

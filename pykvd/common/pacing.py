@@ -9,7 +9,8 @@ from pykvd.common.slices import Slices
 from pykvd.common.system import start_writeback, sync_data
 
 #: The bounds of a slice, and the seconds that its sync should take.
-SLICE_BYTES_MIN, SLICE_BYTES_MAX = 256 << 10, 16 << 20
+SLICE_BYTES_MIN = 256 << 10
+SLICE_BYTES_MAX = 16 << 20
 SLICE_S = 0.01
 #: Bytes of a slice that the disk begins on while the next ones are made.
 WRITEBACK_BYTES = 1 << 20
@@ -35,7 +36,9 @@ class Pacer:
         size: int = 0,
         syncs: bool = True,
     ) -> None:
-        self._descriptor, self._write, self._syncs = descriptor, write, syncs
+        self._descriptor = descriptor
+        self._write = write
+        self._syncs = syncs
         self._size = self._slice_start = self._handed_over = size
         self._slices = Slices(SLICE_BYTES_MIN, SLICE_BYTES_MAX, SLICE_S)
 

@@ -3,7 +3,8 @@
 from collections import deque
 
 #: Slices of the least size measure the disk's latency: so many first, and then one in so many.
-FIRST_PROBES, PROBE_EVERY = 3, 16
+FIRST_PROBES = 3
+PROBE_EVERY = 16
 #: Only the newest of those count.
 PROBES_KEPT = 5
 #: The most seconds that a varying latency adds to a slice.
@@ -15,7 +16,8 @@ class Slices:
 
     def __init__(self, least: int, most: int, seconds: float) -> None:
         self.size = self._full_size = self._least = min(least, most)
-        self._most, self._seconds = most, seconds
+        self._most = most
+        self._seconds = seconds
         self._latencies: deque[float] = deque(maxlen=PROBES_KEPT)
         self._count = 0
 

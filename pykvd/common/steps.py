@@ -63,7 +63,8 @@ class Pause:
 
     def begin(self, now: float) -> None:
         """Note the end of a slice."""
-        self._begun, self._left = now, PAUSE_ITERATIONS
+        self._begun = now
+        self._left = PAUSE_ITERATIONS
 
     def lasts(self, now: float) -> bool:
         """Whether the reader leaves out this loop iteration; ask once in each."""
@@ -136,7 +137,8 @@ def joined(pieces: list[bytes], budget: Budget) -> Work[bytes]:
     if size <= budget.step * ITEM_BYTES:
         return b"".join(pieces)
     # The buffer's pages are mapped as they are written, and `getvalue` does not copy them.
-    buffer, waiting = io.BytesIO(bytes(size)), deque(pieces)
+    buffer = io.BytesIO(bytes(size))
+    waiting = deque(pieces)
     pieces.clear()
     while waiting:
         if budget.spend(1, buffer.write(waiting.popleft())):

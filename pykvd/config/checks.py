@@ -171,7 +171,8 @@ def _discovery(config: AllOptions) -> None:
 
 
 def _clocks(config: AllOptions) -> None:
-    heartbeat, election = config.heartbeat_interval, config.election_timeout
+    heartbeat = config.heartbeat_interval
+    election = config.election_timeout
     if heartbeat == 0:
         raise ConfigError("--heartbeat-interval must be >0 (set to 0ms)")
     if election == 0:
@@ -274,7 +275,8 @@ def _tls(config: AllOptions) -> None:
     _key_pair(config.peer_cert_file, config.peer_key_file)
     _client_key_pair(config.client_cert_file, config.client_key_file)
     _client_key_pair(config.peer_client_cert_file, config.peer_client_key_file)
-    names, hosts = config.peer_cert_allowed_cn, config.peer_cert_allowed_hostname
+    names = config.peer_cert_allowed_cn
+    hosts = config.peer_cert_allowed_hostname
     if names and hosts:
         raise ConfigError(
             f"AllowedCNs and AllowedHostnames are mutually exclusive "

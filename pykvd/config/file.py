@@ -105,7 +105,8 @@ def read_file(path: str) -> Settings:
                 _log.warn(text, key=entry.name, path=path, line=entry.line)
             if settings.get(flag.name, value) != value:
                 _report_twice(path, given[flag.name], entry)
-            settings[flag.name], given[flag.name] = value, entry
+            settings[flag.name] = value
+            given[flag.name] = entry
     return settings
 
 

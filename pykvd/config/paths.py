@@ -71,7 +71,8 @@ def pinned_log_outputs(config: Config, pins: Pins) -> list[str | Path]:
     """The log's outputs; files in the data directory stay with it."""
 
     def place(output: str) -> str | Path:
-        path, top = Path(os.path.realpath(output)), os.path.realpath(config.data_dir)
+        path = Path(os.path.realpath(output))
+        top = os.path.realpath(config.data_dir)
         inside = path.is_relative_to(top)
         return pins.pin(config.data_dir) / path.relative_to(top) if inside else output
 

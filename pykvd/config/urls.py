@@ -79,7 +79,8 @@ class URL:
         match = _SCHEME.match(text)
         if match is None:
             raise ValueError(_unparsable(text))
-        scheme, rest = match[1].lower(), text[match.end() :]
+        scheme = match[1].lower()
+        rest = text[match.end() :]
         if scheme not in {"http", "https", "unix", "unixs"}:
             raise ValueError(f"URL scheme must be http, https, unix, or unixs: {text}")
         address, slash, tail = rest.removeprefix("//").partition("/")

@@ -103,7 +103,8 @@ class Attachment:
         #: How many attempts in a row have found the store lost.
         self._losses = 0
         self._supervisor_pid = 0
-        self._pins, self._store = Pins(), Pins()
+        self._pins = Pins()
+        self._store = Pins()
         self._finalizer = weakref.finalize(
             self, _release, self._connections, self._pins, self._store
         )
@@ -332,7 +333,8 @@ class Attachment:
     def _launch(self, hello: Hello, deadline: float) -> Outcome:
         check_owner(self.files.home)
         launcher, connection = spawning.spawn(self.files.directory)
-        child, output = launcher, ""
+        child = launcher
+        output = ""
         try:
             for answer in self._ask(connection, hello, deadline):
                 match answer:
@@ -362,7 +364,8 @@ class Attachment:
     ) -> Iterator[Answer | str]:
         """Say hello, and yield what arrives until the connection ends."""
         send(connection, hello._replace(process=_this_process()))
-        unread, self._waiting_for = b"", _SILENT
+        unread = b""
+        self._waiting_for = _SILENT
         while not self._closed:
             connection.settimeout(min(self._left(deadline), CHECK_S))
             try:

@@ -81,7 +81,8 @@ class Callers(Generic[T]):
 
     def _arrive_beside_others(self, caller: T, hello: Hello) -> Arrival:
         if hello.step == "take over":
-            self.successor, self.ending = caller, True
+            self.successor = caller
+            self.ending = True
             return Arrival.SUCCESSOR
         if not self._needs_restart(hello):
             return self._admit(caller, hello)
@@ -104,7 +105,8 @@ class Callers(Generic[T]):
         return compatible(hello.release, self._release) and not self._differences(hello)
 
     def _needs_restart(self, hello: Hello) -> bool:
-        theirs, ours = numbers(hello.release), numbers(self._release)
+        theirs = numbers(hello.release)
+        ours = numbers(self._release)
         if hello.step == "legacy" or theirs < ours or self._settings.get("leave_on_stop"):
             return False
         return theirs > ours or self.has_lost_code or bool(self._differences(hello))

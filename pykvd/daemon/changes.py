@@ -40,7 +40,8 @@ def _weakens(name: str, old: Settings, new: Settings) -> bool:
     if name in PROTECTIONS:
         return bool(old.get(name)) and not (new.get(name) or new.get(_STRONGER.get(name, name)))
     if name.startswith("listen_"):
-        before, after = str(old.get(name)), str(new.get(name))
+        before = str(old.get(name))
+        after = str(new.get(name))
         return "https://" in before and "http://" not in before and "http://" in after
     return name in _UNSAFE and bool(new.get(name))
 

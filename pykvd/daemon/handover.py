@@ -49,7 +49,8 @@ def take(control: str, hello: Hello) -> Seat | None:
 
     Raises OpenError if it refuses.
     """
-    lines, descriptors = b"", []
+    lines = b""
+    descriptors = []
     with socket.socket(socket.AF_UNIX) as daemon, suppress(FileNotFoundError, ConnectionError):
         daemon.connect(control)
         send(daemon, hello)

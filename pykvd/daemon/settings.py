@@ -74,7 +74,8 @@ def remember(files: Files, settings: Settings, pins: Pins) -> None:
         "inode": _inode(pins.path(files.home)),
         "settings": settings,
     }
-    path, data = pins.path(files.settings), json.dumps(record, indent=2).encode() + b"\n"
+    path = pins.path(files.settings)
+    data = json.dumps(record, indent=2).encode() + b"\n"
     if not (path.exists() and path.read_bytes() == data):
         durable.write_file(path, data, 0o600)
 
@@ -107,7 +108,8 @@ def remembered(files: Files, hello: Hello) -> Settings:
             raise formats.NewerFormatError(
                 files.settings, record["format"], formats.DAEMON_SETTINGS
             )
-        release, directory = str(record["release"]), str(record["directory"])
+        release = str(record["release"])
+        directory = str(record["directory"])
         settings = dict(record["settings"])
     except FileNotFoundError:
         return {}

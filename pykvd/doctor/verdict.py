@@ -61,7 +61,8 @@ def judge(facts: Facts) -> Verdict:
     summary = headline = "the cluster cannot be reached"
     if up:
         state = leader, led, len(up), len(facts.members), tolerates
-        summary, headline = _summary(*state), _headline(*state)
+        summary = _summary(*state)
+        headline = _headline(*state)
     complete = facts.listed and all(each.answers for each in up)
     return Verdict(summary, headline, leader, tolerates, complete, findings)
 

@@ -221,7 +221,8 @@ class _Life:
     def __init__(self, server: Server) -> None:
         check_threads()
         check_streams()
-        self.started, self.ended = threading.Event(), threading.Event()
+        self.started = threading.Event()
+        self.ended = threading.Event()
         self.served = False
         self.failure: BaseException | None = None
         self.ending: Ending | None = None

@@ -133,7 +133,8 @@ class ClusterMember(BackgroundServer):
         life = self._life
         if life is None or not self.running or self.paused:
             return
-        stopped, gate = threading.Event(), threading.Event()
+        stopped = threading.Event()
+        gate = threading.Event()
 
         def hold() -> None:
             stopped.set()

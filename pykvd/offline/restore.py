@@ -353,7 +353,8 @@ def _bootstrap(target: Target) -> Bootstrap:
 
 def _check_vacant(target: Target) -> None:
     """Refuse existing directories as etcd does, except those whose data was set aside."""
-    data_dir, wal_dir = target.data_dir, target.wal_dir
+    data_dir = target.data_dir
+    wal_dir = target.wal_dir
     if target.replaces and (reason := foreign_folder(data_dir, "member")):
         raise RestoreError(f"data-dir {quote(str(data_dir))}: {reason}")
     durable.sweep(data_dir)  # a killed restore must not block the next

@@ -115,7 +115,8 @@ class _Salvage:
         self._write_tables()
         self._pairs.executemany(_KEEP_NEWEST, self._rows())
         self._write_records()
-        digest, compacted = self._meta.get(DIGEST_KEY, b""), self._meta.get(COMPACT_KEY, b"")
+        digest = self._meta.get(DIGEST_KEY, b"")
+        compacted = self._meta.get(COMPACT_KEY, b"")
         self._result.revision = max(
             self._result.revision,
             Digest.decode(digest).newest.revision if len(digest) == len(NO_DIGEST) else 1,
@@ -125,7 +126,8 @@ class _Salvage:
         return self._result
 
     def _write_tables(self) -> None:
-        tables, number = self._remains.tables, self._meta.get(FORMAT_KEY, b"1")
+        tables = self._remains.tables
+        number = self._meta.get(FORMAT_KEY, b"1")
         if META_TABLE not in tables:
             self._lose("the quotas of prefixes, if there were any, are lost")
             number = b"%d" % formats.STORE
@@ -187,7 +189,8 @@ class _Salvage:
                 self._result.keys += 1
                 if (size := size + len(framed)) >= _COMMIT_BYTES:
                     self._store.write(batch, [], {})
-                    batch, size = [], 0
+                    batch = []
+                    size = 0
         self._store.write(batch, [], {})
 
     def _keep_lease(self, lease: int, leases: set[bytes]) -> None:

@@ -106,7 +106,8 @@ def _read_status(path: Path, progress: Callable[[int, int], object]) -> Snapshot
 
 def _status_of_etcd(path: Path, size: int) -> SnapshotStatus:
     with opened_etcd(path) as store:
-        content, version = store.hash(), store.storage_version
+        content = store.hash()
+        version = store.storage_version
         return SnapshotStatus(content, revision_of(store), _count_keys(store), size, version)
 
 
@@ -163,7 +164,8 @@ def snapshot_hash(path: Path, revision: int = 0) -> SnapshotHash:
     0 stands for the newest one. Raises RestoreError.
     """
     with opened_snapshot(path) as store:
-        at, compacted = readable_revision(store, revision), _compacted(store)
+        at = readable_revision(store, revision)
+        compacted = _compacted(store)
         return SnapshotHash(hash_kv(store, at, compacted), at, compacted)
 
 

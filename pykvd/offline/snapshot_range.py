@@ -13,7 +13,8 @@ def snapshot_range(path: Path, request: RangeRequest) -> RangeResponse:
 
     Keeps the result in memory. Raises RestoreError.
     """
-    key, end = request.key, request.range_end
+    key = request.key
+    end = request.range_end
     found: dict[bytes, bytes] = {}
     with opened_snapshot(path) as store:
         revision = readable_revision(store, request.revision)

@@ -44,7 +44,8 @@ def fill_from_member(
     acknowledged them. v2 keys are converted unless `skip_v2`; `alone` says that the new cluster has
     one member. Raises RestoreError, OSError.
     """
-    snap, wal = data_dir / "member" / "snap", wal_dir or data_dir / "member" / "wal"
+    snap = data_dir / "member" / "snap"
+    wal = wal_dir or data_dir / "member" / "wal"
     file = snap / "db"
     _check_kind(data_dir, file)
     with opened_etcd(file) as database:
@@ -56,7 +57,8 @@ def fill_from_member(
             _copy(database, file.stat().st_size, directory, progress)
     if not is_followed:
         # A crash came before a received snapshot replaced the database.
-        start, file = tail.start, snap / f"{tail.start:016x}.snap.db"
+        start = tail.start
+        file = snap / f"{tail.start:016x}.snap.db"
         if not file.is_file():
             raise RestoreError(f"{wal} continues after entry {start}, for which {file} is missing")
         with opened_etcd(file) as database:

@@ -54,7 +54,8 @@ class StoreSummary:
     def _add_records(self, ids: list[int], keys: list[bytes], records: list[bytes]) -> None:
         packed_ids = list(map(int.to_bytes, ids, repeat(ID_BYTES)))
         parts = packed_ids + records
-        parts[::2], parts[1::2] = packed_ids, records
+        parts[::2] = packed_ids
+        parts[1::2] = records
         self._hash(RECORD_TABLE, b"".join(parts))
         for record_id, key in zip(ids, keys, strict=True):
             if record_id & TOMBSTONE:

@@ -19,7 +19,9 @@ from pykvd.api.v2.nodes import Expiry, Node, Tree, clean, to_text
 from pykvd.api.v2.watches import CAPACITY
 from pykvd.pb.etcd_files_pb2 import ConfChange, V2Request
 
-CLUSTER, KEYS, AUTH = "/0", "/1", "/2"
+CLUSTER = "/0"
+KEYS = "/1"
+AUTH = "/2"
 _MEMBERS = "/0/members"
 _REMOVED = "/0/removed_members"
 _VERSION = "/0/version"
@@ -88,7 +90,8 @@ class V2Replay:
         if request.path.startswith(f"{_MEMBERS}/"):
             # A member that was removed may still publish its attributes.
             return self.tree.get(posixpath.dirname(request.path)) is None
-        node, version = self.tree.get(request.path), self.tree.get(_VERSION)
+        node = self.tree.get(request.path)
+        version = self.tree.get(_VERSION)
         # etcd 3.5 cannot update the TTL of a directory.
         is_3_5 = version is not None and version.value.startswith("3.5.")
         return is_3_5 and request.action == "update" and node is not None and node.is_dir

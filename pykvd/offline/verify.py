@@ -206,7 +206,8 @@ def _compare(member: MemberDirectory, replay: Replay, store: StoreReport) -> Ite
     """
     assert member.store is not None
     file = str(member.store / DATA_FILE)
-    index, term = store.applied_index, store.applied_term
+    index = store.applied_index
+    term = store.applied_term
     mark = replay.snapshot
     if index < mark.index:
         text = f"it is at entry {index}, but the log continues after entry {mark.index}"

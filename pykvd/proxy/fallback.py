@@ -20,7 +20,8 @@ if TYPE_CHECKING:
     from pykvd.config import Config
 
 #: Seconds between two look-ups of the members; shorter while none was found.
-REFRESH, HURRY = 30.0, 1.0
+REFRESH = 30.0
+HURRY = 1.0
 _TIMEOUT = 5.0
 
 _log = get_logger("proxy")

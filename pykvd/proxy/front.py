@@ -225,13 +225,15 @@ def _server_tls(options: FrontOptions) -> TlsServer | None:
     check_tls_versions(
         options.tls_min_version, options.tls_max_version, options.listen_cipher_suites
     )
-    cert, key = options.cert_file, options.key_file
+    cert = options.cert_file
+    key = options.key_file
     if options.auto_tls and not cert:
         host, _ = parse_listen_address(options.listen_addr)
         pair = self_signed(
             Path(options.data_dir, *_FIXTURES), [host], options.self_signed_cert_validity
         )
-        cert, key = pair.certificate, pair.key
+        cert = pair.certificate
+        key = pair.key
     if not cert:
         given = [name for name in _NEED_CERTIFICATE if getattr(options, name)]
         if given:

@@ -218,7 +218,8 @@ class GrpcProxy:
         local, request.serializable = request.serializable, True
         query = Query.of(request, metadata)
         # A member checks credentials for every read, so its answer to those is not cached.
-        cached, writes = not credentials_of(metadata), self.cache.writes
+        cached = not credentials_of(metadata)
+        writes = self.cache.writes
         known = self.cache.get(query, clocks.monotonic()) if local and cached else None
         if known and self._note_order(known):
             return known

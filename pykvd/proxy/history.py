@@ -32,7 +32,8 @@ class EventHistory:
         }
 
     async def _names(self, payload: bytes, deadline: float | None, metadata: Metadata) -> bytes:
-        request, prefix = decode(pb.NamesRequest, payload), self._namespace.prefix
+        request = decode(pb.NamesRequest, payload)
+        prefix = self._namespace.prefix
         request.prefix = prefix + request.prefix
         request.start = self._namespace.enter(request.start)
         answer = await self._upstream.unary(
@@ -63,7 +64,8 @@ class EventHistory:
 
     async def _quotas(self, payload: bytes, deadline: float | None, metadata: Metadata) -> bytes:
         answer = await self._upstream.unary(QUOTA_LIST.path, payload, deadline, metadata)
-        found, prefix = QUOTA_LIST.response.FromString(answer), self._namespace.prefix
+        found = QUOTA_LIST.response.FromString(answer)
+        prefix = self._namespace.prefix
         inside = [each for each in found.quotas if each.prefix.startswith(prefix)]
         for quota in inside:
             quota.prefix = quota.prefix.removeprefix(prefix)

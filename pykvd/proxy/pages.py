@@ -44,7 +44,8 @@ class Pages:
 
     def server(self, *, profiles: bool = False) -> HttpServer:
         """Return an HTTP server for them, with `profiles` for `/debug/pprof/` too."""
-        health, own = async_handler(self._health), async_handler(self._metrics)
+        health = async_handler(self._health)
+        own = async_handler(self._metrics)
         routes: dict[str, Handler] = {
             "/health": health,
             "/proxy/health": health,
@@ -80,7 +81,8 @@ class Pages:
 
     async def _metrics(self, _exchange: Exchange) -> Response:
         assert self.proxy
-        cache, watches = self.proxy.cache, self.proxy.watches
+        cache = self.proxy.cache
+        watches = self.proxy.watches
         files = [file for end in self._tls_ends for file in end.loaded_files()]
         families = [
             gauge("etcd_grpc_proxy_cache_hits_total", "Ranges from the cache.", cache.hits),

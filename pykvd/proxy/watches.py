@@ -85,7 +85,8 @@ class _Watch:
 
     def deliver(self, batch: Batch) -> None:
         """As `Subscriber.deliver`."""
-        owner, position = self._owner, self.position
+        owner = self._owner
+        position = self.position
         if owner.stream.congested:
             self.leave()
             owner.paused[self] = None
@@ -180,7 +181,8 @@ class _WatchStream:
     def confirm(self, watch: _Watch, response: rpc.WatchResponse) -> None:
         """Forward the member's answer to a create request, with this stream's watch id."""
         if not response.canceled and watch.id and watch.id in self._watches:
-            response.canceled, response.cancel_reason = True, DUPLICATE_ID
+            response.canceled = True
+            response.cancel_reason = DUPLICATE_ID
         if response.canceled:
             watch.leave()
             response.watch_id = _NO_WATCH

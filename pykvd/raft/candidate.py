@@ -30,7 +30,8 @@ class Candidate(RoleState):
         """Ask all voters; a pre-candidate that is the only voter continues at once."""
         raft = self.raft
         pre_vote = self.kind is Role.PRE_CANDIDATE
-        conf, log = raft.conf, raft.log
+        conf = raft.conf
+        log = raft.log
         for voter in sorted({*conf.voters, *conf.voters_outgoing}):
             if voter == raft.id:
                 continue

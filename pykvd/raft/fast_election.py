@@ -80,7 +80,8 @@ class FastElection:
         self._connected.discard(peer)
         if not self._is_majority(self._connected):
             # The fault may be in a proxy that all share; when it is back, so is the leader.
-            self.poll, self.may_replace = None, False
+            self.poll = None
+            self.may_replace = False
         elif link is Link.REFUSED and peer == raft.leader and self.may_replace:
             self._leader_is_gone("refuses connections")
 
@@ -103,7 +104,8 @@ class FastElection:
 
     def tick(self) -> None:
         """Repeat requests that may be lost, and give up a leader that is silent."""
-        raft, poll = self._raft, self.poll
+        raft = self._raft
+        poll = self.poll
         self._electing = max(0, self._electing - 1)
         if poll is not None:
             poll.elapsed += 1

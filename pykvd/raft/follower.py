@@ -40,7 +40,8 @@ class Follower(RoleState):
     # From the leader
 
     def _handle_append(self, message: Message) -> None:
-        raft, log = self.raft, self.raft.log
+        raft = self.raft
+        log = self.raft.log
         raft.follow(message.sender)
         raft.outbox.appended(message.entries)
         if message.index < log.commit:
@@ -55,7 +56,8 @@ class Follower(RoleState):
             self._reject(message)
 
     def _handle_commit(self, message: Message) -> None:
-        raft, log = self.raft, self.raft.log
+        raft = self.raft
+        log = self.raft.log
         raft.follow(message.sender)
         if message.index < log.commit:
             return
@@ -112,7 +114,8 @@ class Follower(RoleState):
         )
 
     def _handle_snapshot(self, message: Message) -> None:
-        raft, snapshot = self.raft, message.snapshot
+        raft = self.raft
+        snapshot = message.snapshot
         raft.follow(message.sender)
         if snapshot is None:
             return
@@ -124,7 +127,8 @@ class Follower(RoleState):
 
     def _restore(self, snapshot: Snapshot) -> bool:
         """Install `snapshot` unless the log already has its last entry (figure 13)."""
-        raft, log = self.raft, self.raft.log
+        raft = self.raft
+        log = self.raft.log
         if snapshot.index <= log.commit:
             return False
         if log.matches(snapshot.index, snapshot.term):
@@ -167,7 +171,8 @@ class Follower(RoleState):
 
     def transfer_leader(self, target: int, /) -> None:
         """Forward the request to the leader."""
-        raft, leader = self.raft, self._require_leader()
+        raft = self.raft
+        leader = self._require_leader()
         raft.send(Message(MessageKind.TRANSFER_LEADER, leader, raft.id, raft.term, index=target))
 
     # Reads

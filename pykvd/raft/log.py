@@ -61,7 +61,8 @@ class RaftLog:
     def __init__(
         self, start: EntryId, entries: Iterable[Entry], *, commit: int, applied: int
     ) -> None:
-        self.offset, self.offset_term = start.index, start.term
+        self.offset = start.index
+        self.offset_term = start.term
         self.entries: list[Entry] = []
         #: Index of the last entry, or of the last compacted one if the log is empty.
         self.last_index = self.offset
@@ -140,7 +141,8 @@ class RaftLog:
 
     def slice(self, low: int, high: int, max_bytes: int | None = None) -> list[Entry]:
         """Entries `low <= i < high`, up to `max_bytes` but at least one."""
-        first, end = low - self.offset - 1, high - self.offset - 1
+        first = low - self.offset - 1
+        end = high - self.offset - 1
         if max_bytes is not None:
             size = 0
             for position in range(first, end):
@@ -211,7 +213,8 @@ class RaftLog:
         self.entries.clear()
         self._forget_writes_from(1)
         self.snapshot = self.unwritten_snapshot = snapshot
-        self.offset, self.offset_term = snapshot.index, snapshot.term
+        self.offset = snapshot.index
+        self.offset_term = snapshot.term
         self.last_index = self.handed_out = self.commit = self.applying = snapshot.index
 
     # Storage
@@ -246,7 +249,8 @@ class RaftLog:
 
     def unapplied(self, max_bytes: int) -> Sequence[Entry]:
         """Committed and persisted entries for the state machine, limited as by `slice`."""
-        low, high = self.applying, min(self.commit, self.persisted)
+        low = self.applying
+        high = min(self.commit, self.persisted)
         if high <= low:
             return ()
         return self.slice(low + 1, high + 1, max_bytes)
@@ -265,4 +269,5 @@ class RaftLog:
             raise InvariantError(f"compaction at {index} is past applied {self.applied}")
         term = self.entries[index - self.offset - 1].term
         del self.entries[: index - self.offset]
-        self.offset, self.offset_term = index, term
+        self.offset = index
+        self.offset_term = term

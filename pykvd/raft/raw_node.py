@@ -184,12 +184,14 @@ class RawNode:
         )
 
     def _soft_state_changed(self) -> bool:
-        raft, soft = self._raft, self._soft_state
+        raft = self._raft
+        soft = self._soft_state
         return raft.leader != soft.leader or raft.role.kind is not soft.role
 
     def ready(self) -> Ready:
         """Return everything new since the last call; `Ready` describes what to do with it."""
-        raft, log = self._raft, self._raft.log
+        raft = self._raft
+        log = self._raft.log
         raft.role.prepare_ready()
         self._number += 1
         soft_state = None
@@ -199,7 +201,9 @@ class RawNode:
         hard_state = None
         if vote_changed or log.commit != self._commit:
             hard_state = raft.hard_state()
-            self._term, self._vote, self._commit = raft.term, raft.vote, log.commit
+            self._term = raft.term
+            self._vote = raft.vote
+            self._commit = log.commit
         entries = log.unwritten()
         snapshot = log.unwritten_snapshot
         must_sync = bool(entries) or vote_changed or snapshot is not None
@@ -220,7 +224,9 @@ class RawNode:
             raft.read_states,
             must_sync,
         )
-        raft.messages, raft.persisted_messages, raft.read_states = [], [], []
+        raft.messages = []
+        raft.persisted_messages = []
+        raft.read_states = []
         return ready
 
     # Confirmations
@@ -253,7 +259,8 @@ class RawNode:
         Followers that still need them get a snapshot. A leader keeps the entries after a snapshot
         until its receiver has caught up, as long as they have at most `spare_bytes`.
         """
-        log, role = self._raft.log, self._raft.role
+        log = self._raft.log
+        role = self._raft.role
         if spare_bytes and isinstance(role, Leader):
             needed = role.peers.needed_after(index)
             if log.is_within(needed, index, spare_bytes):

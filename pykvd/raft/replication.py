@@ -121,7 +121,8 @@ class Replication:
 
     def send_append(self, peer: int) -> bool:
         """Send one append, even an empty one, or a snapshot; returns False if none may be sent."""
-        progress, log = self.progress[peer], self.raft.log
+        progress = self.progress[peer]
+        log = self.raft.log
         if progress.paused:
             return False
         if log.term(progress.next - 1) is None:
@@ -155,7 +156,8 @@ class Replication:
         )
 
     def _send_snapshot(self, peer: int) -> bool:
-        progress, raft = self.progress[peer], self.raft
+        progress = self.progress[peer]
+        raft = self.raft
         if not progress.recent_active:
             raft.logger.debug("%x sends no snapshot to %x: it is not active", raft.id, peer)
             return False

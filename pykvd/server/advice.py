@@ -69,7 +69,8 @@ def advise(config: Config, error: DamagedError, members: Sequence[Member] = ()) 
     aside, moved = _aside(directory)
     kept = str(moved / store.relative_to(directory.member)) if store else ""
     if is_sound and members:
-        what, source = "what its store holds", ["snapshot", "restore", kept, "--skip-hash-check"]
+        what = "what its store holds"
+        source = ["snapshot", "restore", kept, "--skip-hash-check"]
     else:
         what, source = _newest_backup(config)
     if source[0] == "snapshot":  # clients may have seen later revisions
@@ -227,7 +228,8 @@ def _spreading_own_data(config: Config) -> str:
 
 def beside_successor(config: Config, other: MemberState) -> str:
     """Says that the cluster of `other` has removed this member by force, and both ways out."""
-    joining, back = f"stop this member, {_entering(config, other.members, None)}", ""
+    joining = f"stop this member, {_entering(config, other.members, None)}"
+    back = ""
     if config.join:
         directory = directory_of(config)
         kept, _ = directory.paths_aside()
@@ -267,7 +269,8 @@ def _entering(config: Config, members: Sequence[Member], own: Member | None, *fi
     aside, _ = _aside(directory_of(config))
     if config.join:
         return f"{_quoted(*aside)}, and start it again"
-    calls, others = [*filter(None, first)], [each for each in members if each != own]
+    calls = [*filter(None, first)]
+    others = [each for each in members if each != own]
     if own and not own.started:
         names = {each: each.name or f"{each.id:x}" for each in others} | {own: config.name}
         listed = ",".join(f"{name}={url}" for each, name in names.items() for url in each.peer_urls)

@@ -211,7 +211,8 @@ class _Initial(NamedTuple):
 
 async def _initial(config: Config) -> _Initial:
     """The members given by the options or found by discovery. Raises BootstrapError."""
-    own, token = config.initial_advertise_peer_urls, config.initial_cluster_token
+    own = config.initial_advertise_peer_urls
+    token = config.initial_cluster_token
     if not config.discovers:
         return _Initial(config.initial_members or {config.name: own}, own, token)
     from pykvd.cluster.discovery.errors import DiscoveryError, FullError  # noqa: PLC0415 - few ask for it

@@ -71,7 +71,8 @@ class Lifecycle:
         #: Whether the data directory was removed, moved or replaced; the member is then killed.
         self._is_lost = False
         self._ending: asyncio.Task[None] | None = None
-        self._pins, self._pinning = pins or pinned_paths.Pins(), ExitStack()
+        self._pins = pins or pinned_paths.Pins()
+        self._pinning = ExitStack()
         if not pins:
             self._pinning.callback(self._pins.close)
         self._renew()
@@ -117,7 +118,8 @@ class Lifecycle:
             error.filename = format(error.filename)  # the name of a held path
         if isinstance(error, RemovedWhileConnectedError) and not self._is_leaving:
             _record_removal(self.member.directory.member)
-        self.serving, self._is_lost = False, isinstance(error, pinned_paths.LostError)
+        self.serving = False
+        self._is_lost = isinstance(error, pinned_paths.LostError)
         if self.up.done() or self._failed.done():
             self._on_failure(error)
         return error

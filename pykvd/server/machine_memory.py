@@ -66,9 +66,11 @@ def _limits(cgroups: Path, membership: Path) -> Iterator[tuple[Path, int]]:
     for line in _read(membership).splitlines():
         _, controllers, path = line.split(":", 2)
         if not controllers:
-            root, name = cgroups, "memory.max"
+            root = cgroups
+            name = "memory.max"
         elif "memory" in controllers.split(","):
-            root, name = cgroups / "memory", "memory.limit_in_bytes"
+            root = cgroups / "memory"
+            name = "memory.limit_in_bytes"
         else:
             continue
         # A container may see its own group as the root, whatever its path is outside.

@@ -117,7 +117,8 @@ class MaintenanceTasks:
         """The services, traced if `--enable-distributed-tracing` is set."""
         if self._tracer is None:
             return services
-        unary, streams = self._tracer.unary(services.unary), self._tracer.streams(services.streams)
+        unary = self._tracer.unary(services.unary)
+        streams = self._tracer.streams(services.streams)
         return replace(services, unary=unary, streams=streams)
 
     async def prepare(self) -> None:
@@ -153,10 +154,8 @@ class MaintenanceTasks:
 
         if self._reporting is None:
             node = self._node
-            file, members = (
-                node.store.backend.environment.contents.file,
-                node.local.membership.in_order(),
-            )
+            file = node.store.backend.environment.contents.file
+            members = node.local.membership.in_order()
             error = StoreDamagedError(file, -1, node.local.corruption)
             # On a thread: the advice looks for the newest backup.
             self._reporting = asyncio.create_task(asyncio.to_thread(report))

@@ -217,7 +217,8 @@ class Server:
         self.config.validate()
         self.failure = None
         self._life = life = Lifecycle(self.config, self._make_member, self._failed, self._pins)
-        limit, allowed = asyncio.timeout(self.timeout), self.timeout or 0.0
+        limit = asyncio.timeout(self.timeout)
+        allowed = self.timeout or 0.0
         try:
             async with limit:
                 await asyncio.wait((life.up, life.task), return_when=asyncio.FIRST_COMPLETED)
@@ -319,7 +320,8 @@ class Server:
         if self._life is life:
             self._unarchived = life.member.unarchived
             # The next start may be on another event loop, where this event could not be used.
-            self._life, self._ended = None, asyncio.Event()
+            self._life = None
+            self._ended = asyncio.Event()
 
     async def close(self) -> None:
         """Stop for good, and remove the directory if it was a temporary one."""

@@ -35,7 +35,8 @@ def same_listener(left: URL, right: URL, addresses: Mapping[str, frozenset[str]]
         return False
     if left.is_unix:
         return left.socket_path == right.socket_path
-    first, second = _host(left), _host(right)
+    first = _host(left)
+    second = _host(right)
     if first == second:
         return True
     return not _hosts(first, addresses).isdisjoint(_hosts(second, addresses))

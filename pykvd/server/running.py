@@ -212,7 +212,8 @@ class RunningMember:
 
     async def _open_storage(self) -> tuple[Storage, Mapping[str, str]]:
         """Open the storage, bootstrapping if it is empty; also returns member names it learnt."""
-        config, loop = self._config, asyncio.get_running_loop()
+        config = self._config
+        loop = asyncio.get_running_loop()
         if not (has_data(config) or config.socket_reuse_port):
             # A failed start must leave neither a directory nor a registration for discovery.
             check_free((*config.listen_peer_urls, *config.listen_client_urls))
@@ -287,7 +288,8 @@ class RunningMember:
         maintenance.metrics.clients.append(self.listener.counters)
 
     async def _listen_to_peers(self) -> None:
-        network, endpoints = self._network, self.endpoints
+        network = self._network
+        endpoints = self.endpoints
         if not (network and endpoints):
             return
         listener = Listener(

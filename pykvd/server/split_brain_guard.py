@@ -134,7 +134,8 @@ class SplitBrainGuard:
         # Members that restart together do not listen at the same moment.
         patience = self._local.config.request_timeout
         _log.warn("forcing a new cluster unless another member answers", within=f"{patience:g}s")
-        deadline, own = self._now() + patience, self._standing()
+        deadline = self._now() + patience
+        own = self._standing()
         while True:
             await self._ask(logged_urls)
             self._has_asked = False  # so that `start` still waits for a round of its own
@@ -149,7 +150,8 @@ class SplitBrainGuard:
         """Wait until the member may vote. Raises ForgottenError, BootstrapError, RpcError."""
         if self._config.force_new_cluster and self._recorded_urls():
             await self._look_for_majority()
-        self._begun, silence = self._now(), 1.0
+        self._begun = self._now()
+        silence = 1.0
         while self._is_blank or self._remembered:
             await self._ask(self._initial_urls())
             decision = self._decide()
@@ -158,7 +160,8 @@ class SplitBrainGuard:
                 raise self._end(decision) or Failure.STOPPED.error()
             if not isinstance(decision, startup_policy.Wait):
                 self._note_lone_restore()
-                self._is_blank, self._memory = False, self._old_copy
+                self._is_blank = False
+                self._memory = self._old_copy
                 return
             waited = self._now() - self._begun
             if decision.with_other_data:
@@ -262,7 +265,8 @@ class SplitBrainGuard:
 
     def _missing_urls(self) -> list[str]:
         """Those of the members that are not connected: one may have forced a new cluster."""
-        members, connected = self._local.membership.members, self._peers.connected_since
+        members = self._local.membership.members
+        connected = self._peers.connected_since
         missing = (e for e in members if e != self._local.member_id and connected(e) is None)
         return [url for each in missing for url in members[each].peer_urls]
 
@@ -298,7 +302,8 @@ class SplitBrainGuard:
         self._survey = self._survey or Survey(self._config, self._tls, self._answer, timeout)
         self._contacts.answers = await self._survey.ask_all(self._standing(), further)
         self._has_asked = True
-        own, heard = self._standing(), PeerReports(self._contacts.answers)
+        own = self._standing()
+        heard = PeerReports(self._contacts.answers)
         for other in heard.answering:
             self._note(own, other)
         # Only now: in older answers a survivor would still run as a member, beside itself.
@@ -310,7 +315,8 @@ class SplitBrainGuard:
 
     def _report(self, survey: Survey) -> None:
         """Tell the log, /health and the metrics of other clusters."""
-        own, log = self._standing(), self._event_log
+        own = self._standing()
+        log = self._event_log
         listed = self._contacts.other_clusters(own, [*survey.listed, *self._unmet_urls()])
         calling = (e for e in self._contacts.calling_copies(own) if e not in listed.values())
         log.other_clusters = list(listed)

@@ -52,7 +52,8 @@ class UnattendedTasks(PeriodicTask):
         node = self._node
         if node.peers.network:
             return  # the cluster's leader has the clocks
-        lessor, term = node.applier.lessor, node.applier.header.term
+        lessor = node.applier.lessor
+        term = node.applier.header.term
         self._leases = LeaseFile(self._options.lease_file, lessor, node.local.identity, term)
         left = self._leases.read()
         if not left and (down := self._options.downtime(term)):

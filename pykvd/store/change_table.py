@@ -105,7 +105,8 @@ class TableWriter(ChangeTable):
 def receive(connection: socket.socket, size: int) -> tuple[bytes, ChangeTable | None]:
     """As `connection.recv`, with the table that comes with these bytes, if it can be used."""
     # Not `socket.recv_fds`, which ignores its flags.
-    control_bytes, flags = socket.CMSG_LEN(_DESCRIPTOR.size), getattr(socket, "MSG_CMSG_CLOEXEC", 0)
+    control_bytes = socket.CMSG_LEN(_DESCRIPTOR.size)
+    flags = getattr(socket, "MSG_CMSG_CLOEXEC", 0)
     try:
         data, attached, _, _ = connection.recvmsg(size, control_bytes, flags)
     except BlockingIOError:  # under eventlet only `recv` waits

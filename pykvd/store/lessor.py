@@ -155,7 +155,8 @@ class Lessor:
     def reset(self, lease_id: int, ttl: int) -> None:
         """Give a frozen lease a TTL, all of which remains."""
         lease = self.leases[lease_id]
-        lease.ttl, lease.remaining = ttl, 0
+        lease.ttl = ttl
+        lease.remaining = 0
         self._save_row(lease)
 
     def bind(self, lease_id: int) -> None:
@@ -171,7 +172,8 @@ class Lessor:
 
     def leader_changed(self, now: float, *, known: bool) -> None:
         """Count only the time with a leader: without one, no holder can renew."""
-        self._led, self._led_since = self._time_with_leader(now), now if known else inf
+        self._led = self._time_with_leader(now)
+        self._led_since = now if known else inf
 
     def _time_with_leader(self, now: float) -> float:
         return self._led + max(0.0, now - self._led_since)
@@ -281,7 +283,8 @@ class Lessor:
         If there are many leases, only some clocks start here; `start_clocks` starts the rest.
         """
         self.primary = True
-        self._unstarted, self._promoted = list(self.leases.values()), now + grace
+        self._unstarted = list(self.leases.values())
+        self._promoted = now + grace
         self.start_clocks()
 
     def start_clocks(self) -> bool:
@@ -319,7 +322,8 @@ class Lessor:
             self.promote(now, 0.0)
 
     def _stop_clocks(self) -> None:
-        self._queue, self._unstarted = [], []
+        self._queue = []
+        self._unstarted = []
         for lease in self.leases.values():
             lease.expiry = lease.due = inf
 

@@ -50,7 +50,8 @@ def _copy(value: Any) -> Any:
     if ismodule(value) and value.__name__ in _COPIED + _COPIED_TOO:
         return _namespace(value.__name__)
     if isfunction(value) and (home := value.__globals__["__name__"]) in _COPIED + _COPIED_TOO:
-        scope, defaults = vars(_namespace(home)), tuple(map(_copy, value.__defaults__ or ()))
+        scope = vars(_namespace(home))
+        defaults = tuple(map(_copy, value.__defaults__ or ()))
         copy = FunctionType(value.__code__, scope, None, defaults, value.__closure__)
         copy.__kwdefaults__ = value.__kwdefaults__
         return copy

@@ -77,7 +77,8 @@ class Gateway:
         for path, (service, name) in ROUTES.items():
             method = find_method(service, name)
             grpc_path = f"/{service}/{name}"
-            replies, counts = codec(method.output_type), counters.of_method(grpc_path)
+            replies = codec(method.output_type)
+            counts = counters.of_method(grpc_path)
             kind = _Kind(replies, counts, timed, is_finite_stream=grpc_path in FINITE_STREAMS)
             start: _Starter
             opener = None
@@ -210,10 +211,13 @@ class SocketCall:
         start: Callable[[Exchange, list[bytes] | RpcError], None],
         stream: GatewayStream | None,
     ) -> None:
-        self._socket, self._parse, self._stream = socket, parse, stream
+        self._socket = socket
+        self._parse = parse
+        self._stream = stream
         self._start = None if stream else start
         self._parsing = False
-        socket.on_message, socket.waits = self._received, self._waits
+        socket.on_message = self._received
+        socket.waits = self._waits
         if stream is None:
             socket.exchange.on_drain = self._drain
 

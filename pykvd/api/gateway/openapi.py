@@ -141,7 +141,8 @@ def _operation(method: MethodDescriptor, outputs: dict[str, Descriptor], used: s
 
 def _unique(name: str, used: set[str]) -> str:
     """The name, with the lowest number from 2 on appended if it is taken."""
-    candidate, number = name, 2
+    candidate = name
+    number = 2
     while candidate in used:
         candidate, number = f"{name}{number}", number + 1
     used.add(candidate)

@@ -92,7 +92,8 @@ class Endpoints:
         """Serve probes, metrics and a survivor's methods on the client ports, until cancelled."""
         node, _, config, _, _ = self._parts
         local = node.local
-        urls, http_urls = config.listen_client_urls, config.listen_client_http_urls
+        urls = config.listen_client_urls
+        http_urls = config.listen_client_http_urls
         await asyncio.sleep(PROBE_DELAY_ELECTION_TIMEOUTS * local.config.election_timeout)
         try:
             while self._standing_in:  # in Python 3.11 a drain may swallow the cancellation

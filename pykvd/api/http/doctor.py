@@ -82,7 +82,8 @@ class Doctor:
         with suppress(TimeoutError):
             async with asyncio.timeout(MEMBER_TIMEOUT_S / 2):
                 health = await health_report(self._checks, {"verbose": [""]})
-        metrics, history = self._metrics.render(), self._metrics.history.snapshots(WINDOW_S)
+        metrics = self._metrics.render()
+        history = self._metrics.history.snapshots(WINDOW_S)
         report = {"metrics": metrics.decode(), "history": history, "health": health}
         return json.dumps(report).encode()
 
@@ -143,7 +144,8 @@ class Doctor:
         usage: dict[str, list[pb.Usage]] = {}
 
         async def ask(member: Member, kind: str, request: pb.TopRequest) -> None:
-            payload, seconds = request.SerializeToString(), request.milliseconds / 1000
+            payload = request.SerializeToString()
+            seconds = request.milliseconds / 1000
             with suppress(RpcError):
                 answer = await self._peers.call(member.id, TOP, payload, seconds + MEMBER_TIMEOUT_S)
                 usage.setdefault(kind, []).extend(pb.TopResponse.FromString(answer).rows)

@@ -60,7 +60,10 @@ class HttpServers:
         serving: Callable[[], bool],
     ) -> None:
         self._gateway: Gateway | None = None
-        local, applier, reads, peers = node.local, node.applier, node.reads, node.peers
+        local = node.local
+        applier = node.applier
+        reads = node.reads
+        peers = node.peers
         checks = HealthChecks(
             local,
             applier,

@@ -93,7 +93,8 @@ class Metrics:
 
         timed = self._config.metrics == "extensive"
         yield from calls.families(self.clients, timed=timed)
-        node, local = self._node, self._node.local
+        node = self._node
+        local = self._node.local
         yield from server.families(local, node.applier, node.clock, self._config)
         yield from server.consensus(
             local, node.driver, node.ticker, node.reads.queue, node.membership_follower

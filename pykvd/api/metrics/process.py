@@ -85,8 +85,12 @@ def families(worker_pids: Iterable[int] = ()) -> Iterator[Family]:
     except OSError:
         return
     # proc(5): utime is field 14, and `fields` begins with field 3.
-    user, system, threads = int(fields[11]), int(fields[12]), int(fields[17])
-    started, virtual, resident = int(fields[19]), int(fields[20]), int(fields[21])
+    user = int(fields[11])
+    system = int(fields[12])
+    threads = int(fields[17])
+    started = int(fields[19])
+    virtual = int(fields[20])
+    resident = int(fields[21])
     booted = _boot_time()
     tick = os.sysconf("SC_CLK_TCK")
     limit = resource.getrlimit(resource.RLIMIT_NOFILE)[0]

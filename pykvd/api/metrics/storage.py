@@ -255,7 +255,8 @@ def _leases(lessor: Lessor, lease_keeper: LeaseKeeper) -> Iterator[Family]:
 
 def quota_use(applier: Applier) -> Iterator[Family]:
     """The limits and the use of each quota."""
-    quotas, revision = applier.quotas.by_prefix.values(), applier.store.revision
+    quotas = applier.quotas.by_prefix.values()
+    revision = applier.store.revision
     if not quotas:
         return
     named = [(_labels(each.prefix), each) for each in quotas]

@@ -175,7 +175,8 @@ class Planner:
         return self._event(request, node, old, [node])
 
     def _event(self, request: KeyRequest, node: Node, old: Node | None, puts: list[Node]) -> Change:
-        node.lease, node.expiry = self._lease, self._expiry
+        node.lease = self._lease
+        node.expiry = self._expiry
         fields = describe(node, self._now) | {"modifiedIndex": self._next}
         previous = describe(old, self._now) if old else None
         event = Event(request.action, fields, previous, request.refresh)

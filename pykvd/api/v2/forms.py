@@ -96,8 +96,10 @@ def path_of(head: Head) -> str:
 
 def read_query(exchange: Exchange, path: str) -> Query:
     """Read a request for a key. Raises V2Error; the checks and their order are those of etcd."""
-    form, method = Form(exchange), exchange.head.method
-    previous_index, wait_index = form.number("prevIndex"), form.number("waitIndex")
+    form = Form(exchange)
+    method = exchange.head.method
+    previous_index = form.number("prevIndex")
+    wait_index = form.number("waitIndex")
     recursive, in_order, wait, is_dir, quorum, stream = map(
         form.flag, ("recursive", "sorted", "wait", "dir", "quorum", "stream")
     )
@@ -133,7 +135,8 @@ def read_query(exchange: Exchange, path: str) -> Query:
 
 
 def _check_depth(request: KeyRequest) -> None:
-    depth, length = request.path.count("/") + request.in_order, len(request.path)
+    depth = request.path.count("/") + request.in_order
+    length = len(request.path)
     if depth > MAX_DEPTH:
         raise V2Error(INVALID_FIELD, f"the key has {depth} levels; the limit is {MAX_DEPTH}")
     if depth > (most := MAX_DEPTH_TIMES_LENGTH // length):

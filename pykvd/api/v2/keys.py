@@ -90,16 +90,20 @@ class Keys:
 
     def _observe(self, exchange: Exchange, user: str, response: Response, seconds: float) -> None:
         """Count a request in samples of the load, and log it if it was slow."""
-        timings, peer = self._store.timings, exchange.peer
+        timings = self._store.timings
+        peer = exchange.peer
         is_slow = seconds > timings.slow_log.limit and timings.slow_log.budget.take(peer)
         if not (is_slow or timings.usage.samples):
             return
         key = to_bytes(exchange.head.path.removeprefix(KEYS))
-        sent, received = len(exchange.body), len(response.body)
+        sent = len(exchange.body)
+        received = len(response.body)
         timings.usage.add(peer, user, key, requests=1, size=sent + received)
         if is_slow:
-            method, request = f"v2 {exchange.head.method}", describe(None, RangeRequest(key=key))
-            took_us, status = round(seconds * 1e6), "OK" if response.status < 400 else "FAILED"
+            method = f"v2 {exchange.head.method}"
+            request = describe(None, RangeRequest(key=key))
+            took_us = round(seconds * 1e6)
+            status = "OK" if response.status < 400 else "FAILED"
             slow = SlowRequest(peer, user, method, request, sent, received, took_us, status)
             timings.slow_log.write(slow)
 
@@ -116,7 +120,8 @@ class Keys:
         return json_response(fields, 201 if created else 200, self._headers(event.index))
 
     async def _read(self, query: Query, login: Login | None = None) -> Response:
-        state, request = self._store.state, query.request
+        state = self._store.state
+        request = query.request
         if query.quorum:
             await self._store.settle()
         await self._store.whole()
@@ -177,7 +182,8 @@ class Watch:
         sent, if the history does not go back far enough.
         """
         past = self._watches.past(self._watcher, self._index)
-        self._watcher.deliver, self._watcher.recheck = self._deliver, self._recheck
+        self._watcher.deliver = self._deliver
+        self._watcher.recheck = self._recheck
         exchange = self._exchange
         exchange.begin(200, (("Content-Type", JSON), *self._headers))
         exchange.on_gone = exchange.on_drain = self._end
@@ -200,5 +206,7 @@ class Watch:
 
     def _end(self) -> None:
         self._watches.remove(self._watcher)
-        self._watcher.deliver, self._watcher.recheck = lambda _: None, lambda: None  # no cycle
+        # The callbacks refer to this object, which would leave a reference cycle.
+        self._watcher.deliver = lambda _: None
+        self._watcher.recheck = lambda: None
         self._exchange.end()

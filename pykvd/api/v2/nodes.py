@@ -44,7 +44,8 @@ class Node:
 
     def below(self) -> Iterator[Node]:
         """Yield all nodes below this one, each after its children, and then this node."""
-        found, waiting = [], [self]
+        found = []
+        waiting = [self]
         while waiting:
             found.append(waiting.pop())
             waiting += (found[-1].children or {}).values()

@@ -35,7 +35,8 @@ def allows(role: Fields, path: str, *, write: bool, recursive: bool) -> bool:
 
 def changed_user(old: Fields, request: Fields, password: str) -> Fields:
     """Return a user after grants, revocations or a new password hash. Raises PageError."""
-    name, roles = old["user"], set(old["roles"] or ())
+    name = old["user"]
+    roles = set(old["roles"] or ())
     for role in request.get("grant") or ():
         if role in roles:
             raise PageError(409, f"auth: Granting duplicate role {role} for user {name}")

@@ -146,7 +146,8 @@ class State:
 
     def _take(self, record: Record) -> str:
         """Apply a changed node, user or role; returns the path of a node that was removed."""
-        key, value = record.key, record.value
+        key = record.key
+        value = record.value
         if key.startswith(records.AUTH):
             self._take_auth(record)
         elif key.startswith(records.NODES) and (path := records.node_path(key)):

@@ -94,7 +94,8 @@ class Statistics:
         return handle
 
     def _self(self) -> object:
-        local, links = self._store.local, self._store.peers.network
+        local = self._store.local
+        links = self._store.peers.network
         role = _ROLES.get(self._store.raft.status().role.name, "StateCandidate")
         network = links.statistics() if isinstance(links, PeerNetwork) else None
         sent = sum(each.messages_sent for each in network.peers.values()) if network else 0

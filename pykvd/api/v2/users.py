@@ -123,9 +123,11 @@ class Users:
             return False
         login = rpc.AuthenticateRequest(name=credentials[0], password=credentials[1])
         try:
-            handler, caller = self._unary[AUTHENTICATE.path], V3Caller(exchange.peer)
+            handler = self._unary[AUTHENTICATE.path]
+            caller = V3Caller(exchange.peer)
             token = (await call_handler(handler, caller, login, rpc.AuthenticateResponse)).token
-            handler, caller = self._unary[ROLE_LIST.path], V3Caller(exchange.peer, {"token": token})
+            handler = self._unary[ROLE_LIST.path]
+            caller = V3Caller(exchange.peer, {"token": token})
             await call_handler(handler, caller, rpc.AuthRoleListRequest(), ROLE_LIST.response)
         except RpcError:
             return False

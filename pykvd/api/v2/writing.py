@@ -137,7 +137,8 @@ class Writer:
         """
         chosen: list[tuple[_Asked, Change]] = []
         touched: list[str] = []
-        size, has_doubts = 0, False
+        size = 0
+        has_doubts = False
         for asked in self._queue:
             if asked.answer.done() or _must_wait(asked.request, touched):
                 continue
@@ -148,7 +149,8 @@ class Writer:
                 path = change.puts[0].path if change.puts else change.removed
             except V2Error as error:
                 drop_traceback(error)
-                refusal, path = error, asked.request.path
+                refusal = error
+                path = asked.request.path
             if any(_is_related(path, other) for other in touched):
                 continue
             if refusal:
@@ -258,7 +260,8 @@ class Writer:
 
     def _finish(self, asked: _Asked, change: Change) -> None:
         """Answer with the event as this member has received it."""
-        ttl, index = asked.request.ttl, change.event.index
+        ttl = asked.request.ttl
+        index = change.event.index
         if ttl is not None and ttl < self._local.config.min_lease_ttl:
             # A lease lasts at least an election timeout; v2 clients may want less.
             self._loop.call_later(ttl, self._release, [asked.lease])

@@ -242,7 +242,8 @@ class _Use:
 
     def __init__(self, by_peer: Counter[str], stalled: set[str], share: float) -> None:
         self.by_peer: Counter[str] = Counter()
-        self.stalled, self.share = stalled, share
+        self.stalled = stalled
+        self.share = share
         self.total = 0
         #: The total, if no connection counts for more than its share.
         self.within_shares = 0.0

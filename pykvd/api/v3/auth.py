@@ -198,7 +198,8 @@ class AuthService:
         """Check the password; returns the auth revision at which it was valid. Raises RpcError."""
         if not self._auth.enabled:
             raise Failure.AUTH_NOT_ENABLED.error()
-        user, revision = self._auth.users.get(name), self._auth.revision
+        user = self._auth.users.get(name)
+        revision = self._auth.revision
         if user is not None and user.options.no_password:
             raise RpcError(*NO_PASSWORD)
         stored = user.password if user else None

@@ -161,7 +161,8 @@ class BaseStream(BaseCall):
         """As `Stream.finish`."""
         if not self.done:
             self._requests.clear()
-            self.failure, self._receiver = message, None  # the receiver refers to this stream
+            self.failure = message
+            self._receiver = None  # the receiver refers to this stream, which would be a cycle
             self._end(code)
             self._send_end(RpcError(code, message) if code else None)
 

@@ -91,10 +91,16 @@ class Guard:
         return {path: self._guard_stream(path, handler) for path, handler in handlers.items()}
 
     def _guard_unary(self, path: str, handler: UnaryHandler) -> UnaryHandler:
-        local, auth, access = self._local, self._applier.auth, self._access
-        samples, slow = self._timings.usage.samples, self._timings.slow_log.limit
-        sampled, ended, held = self._observer.sampled, self._observer.ended, self._observer.held
-        backend, alarms = self._applier.store.backend, self._applier.alarms
+        local = self._local
+        auth = self._applier.auth
+        access = self._access
+        samples = self._timings.usage.samples
+        slow = self._timings.slow_log.limit
+        sampled = self._observer.sampled
+        ended = self._observer.ended
+        held = self._observer.held
+        backend = self._applier.store.backend
+        alarms = self._applier.alarms
         plain = methods.PLAIN.get(path, path)
         # A new user's first write must not fail because this member has not applied the user yet.
         is_grant = plain == methods.LEASE_GRANT.path

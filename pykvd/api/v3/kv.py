@@ -134,7 +134,8 @@ class KVService:
     def _read(self, call: Call, request: RangeOp, arrived: float) -> bytes | None:
         if self._auth.enabled:
             self._access.permit(call, "range", self._permissions.check_range, request)
-        started, store = perf_counter(), self._store
+        started = perf_counter()
+        store = self._store
         if request.revision > 0:
             check_revision(store, request.revision)
         response = encode_range(store, self._header.at(store.revision), request, alone=True)
@@ -377,7 +378,8 @@ class KVService:
     async def _look(self, call: Call, template: TxnOp, order: int) -> None:
         await self._reads.read_barrier()
         self._access.permit(call, "txn", partial(check_permissions, self._auth), template)
-        picking, wanted = self._applier.picker.pick(template, order), partial(check_connected, call)
+        picking = self._applier.picker.pick(template, order)
+        wanted = partial(check_connected, call)
         picked = await self._scheduler.run(picking, lambda _: None, wanted)
         reply = self._read_txn(call, picked, 0.0)
         if reply is not None:

@@ -104,7 +104,8 @@ class LeaseService:
             return
         caller = self._access.require_user(call, "lease_grant")
         while request.ID == 0 or (not payload and request.ID in self._lessor.leases):
-            request.ID, payload = self._new_id(), b""
+            request.ID = self._new_id()
+            payload = b""
         payload = payload or request.SerializeToString()
         if write is not None:
             write.request = payload

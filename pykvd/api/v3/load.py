@@ -68,7 +68,8 @@ class LoadService:
         check = self._access.require_lasting_admin(call, "top")
         request = decode(pb.TopRequest, payload)
         _grouping(request)
-        seconds, limit = _seconds(request), _limit(request.limit)
+        seconds = _seconds(request)
+        limit = _limit(request.limit)
 
         async def work() -> None:
             response = pb.TopResponse(milliseconds=round(seconds * 1000))
@@ -89,7 +90,8 @@ class LoadService:
         self._tasks.run_while_wanted(call, work())
 
     async def _sample(self, payload: bytes) -> bytes:
-        request, usage = decode(pb.TopRequest, payload), self._timings.usage
+        request = decode(pb.TopRequest, payload)
+        usage = self._timings.usage
         if len(usage.samples) >= MAX_SAMPLES:
             raise Failure.TOO_MANY_REQUESTS.error()
         try:
@@ -125,7 +127,8 @@ class LoadService:
 
         async def work() -> None:
             response = pb.SlowRequestsResponse()
-            kind, found = pb.SlowRequestsResponse, []
+            kind = pb.SlowRequestsResponse
+            found = []
             for member, answer in await self._ask_all(SLOW, b"", 0.0, kind, response.silent):
                 for each in answer.requests:
                     each.member = member

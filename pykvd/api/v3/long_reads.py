@@ -107,7 +107,8 @@ class LongReads:
         steps = counted(range_in_steps(store, request, revision))
         answer = ResponseBuilder(call)
         answer.add([self._applier.present_header()])
-        header, sorts = answer.size, is_large_sort(store, request)
+        header = answer.size
+        sorts = is_large_sort(store, request)
         with store.slow_readers.hold(revision) as hold:
             first = self._read_ahead(steps, reservation)
             if sorts or not await self._scheduler.run(first, answer.add, check):
@@ -162,8 +163,10 @@ class LongReads:
         caller = self._access.permit(call, "txn", self._permissions.check_txn, request)
         started = perf_counter()
         check = partial(check_still_wanted, self._access, call, caller)
-        counted, store = partial(self._timings.counted, call, request), self._store
-        steps, revision = counted(read_in_steps(store, request)), store.revision
+        counted = partial(self._timings.counted, call, request)
+        store = self._store
+        steps = counted(read_in_steps(store, request))
+        revision = store.revision
         answer = ResponseBuilder(call)
         answer.add([self._applier.present_header()])
         ranges = [op.message for op in ranges_of(request.success + request.failure)]
@@ -190,7 +193,8 @@ class LongReads:
         self, call: Call, ranges: list[rpc.RangeRequest], propose: Callable[[], None]
     ) -> None:
         """Reserve memory for the present size of these ranges, and then propose their write."""
-        size, store = 0, self._store
+        size = 0
+        store = self._store
         with store.holding(store.revision), suppress(CompactedError):
             size = await self._scheduler.run(
                 measure_ranges(store, ranges, store.revision), _ignore, _ignore
@@ -221,7 +225,8 @@ class LongReads:
     ) -> None:
         caller = self._access.permit(stream, "range", self._permissions.check_range, request)
         recheck = partial(self._check_stream, stream, self._access.login(stream), request)
-        revision, header = self._pin(request), self._applier.present_header()
+        revision = self._pin(request)
+        header = self._applier.present_header()
         largest = self._local.config.max_request_bytes  # it is not measured
         with self._store.slow_readers.hold(revision) as hold:
             await self._reserve(reservation, HIGH_WATER + largest, hold)
@@ -287,7 +292,8 @@ def _split(kvs: list[bytes], size: int) -> Iterator[list[bytes]]:
         total += len(framed)
         if total > size and position > start:
             yield kvs[start:position]
-            start, total = position, len(framed)
+            start = position
+            total = len(framed)
     if start < len(kvs):
         yield kvs[start:]
 

@@ -173,7 +173,8 @@ class MaintenanceService:
 
     async def _finish_compaction(self, deadline: float | None) -> None:
         """Wait for a running compaction, whose dead records a defragmentation would copy too."""
-        store, timeout = self._applier.store, None
+        store = self._applier.store
+        timeout = None
         await store.slow_readers.release_before(store.compact_revision)
         if deadline:
             timeout = max(SWEEP_TIMEOUT_S, (deadline - asyncio.get_running_loop().time()) / 2)

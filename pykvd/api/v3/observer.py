@@ -54,7 +54,8 @@ class Observer:
 
     def sampled(self, path: str, handler: UnaryHandler, call: Call, payload: bytes) -> bytes | None:
         """Run a handler, and count the request and the handler's time."""
-        usage, key = self._usage, first_key(_parse(path, payload))
+        usage = self._usage
+        key = first_key(_parse(path, payload))
         started = perf_counter()
         try:
             return handler(call, payload)

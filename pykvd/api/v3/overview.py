@@ -106,7 +106,8 @@ class OverviewService:
         except RpcError as error:
             found.error = self._peers.failure(member.id) or error.message
             if error.code == Code.UNIMPLEMENTED:
-                found.version, found.error = "0.1.0", "pykvd 0.1.0 does not report its status"
+                found.version = "0.1.0"
+                found.error = "pykvd 0.1.0 does not report its status"
         if found.version and not found.level:
             found.level = found.highest_level = Level.BASE
         found.member.CopyFrom(message_of(member))

@@ -22,14 +22,18 @@ from pykvd.common.threads import ThreadPool
 
 T = TypeVar("T")
 
-MIN_COST, MAX_COST, DEFAULT_COST = 4, 31, 10
+MIN_COST = 4
+MAX_COST = 31
+DEFAULT_COST = 10
 #: Most bytes of a password that bcrypt uses; the text is that of Go's library for longer ones.
 MAX_PASSWORD_BYTES = 72
 TOO_LONG = Code.UNKNOWN, "bcrypt: password length exceeds 72 bytes"
 #: The memory of all requests that wait for a thread or run in one, and the least that one takes.
-QUEUE_BYTES, REQUEST_BYTES = 64 << 20, 4 << 10
+QUEUE_BYTES = 64 << 20
+REQUEST_BYTES = 4 << 10
 #: How many passwords are remembered, and for how many seconds.
-REMEMBERED, REMEMBERED_FOR = 1024, 60.0
+REMEMBERED = 1024
+REMEMBERED_FOR = 60.0
 #: A valid hash that no password matches; checked for users that do not exist.
 _NOBODY = "abcdefghijklmnopqrstuu" + "." * 31
 

@@ -102,7 +102,8 @@ class QuotaService:
         grants = self._applier.auth.grants_of(caller) if caller else None
         for quota in self._applier.quotas.by_prefix.values():
             shown = quota.message(self._applier.store.revision)
-            start, end = quota.prefix or b"\0", prefix_end(quota.prefix)
+            start = quota.prefix or b"\0"
+            end = prefix_end(quota.prefix)
             if grants is None or grants.read.covers(start, end):
                 yield shown
             elif grants.read.overlaps(start, end) or grants.write.overlaps(start, end):

@@ -52,7 +52,8 @@ class Renewals:
 
     def renew_here(self, lease_id: int) -> int | None:
         """Renew a lease, if this member leads and nothing has to be confirmed or written first."""
-        lessor, now = self._applier.lessor, self._loop.time()
+        lessor = self._applier.lessor
+        now = self._loop.time()
         lease = lessor.leases.get(lease_id) if self._local.renews_leases(now) else None
         if lease is None or lease.recorded or lessor.frozen or self._local.covers_renewal:
             return None
@@ -97,7 +98,8 @@ class Renewals:
         self._start_batch()
 
     async def _answer(self, request: bytes) -> bytes:
-        ttls, offset = [], 0
+        ttls = []
+        offset = 0
         while offset < len(request):
             (lease_id,) = _INT64.unpack_from(request, offset)
             caller, offset = Identity.decode(request, offset + _INT64.size)

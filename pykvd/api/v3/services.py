@@ -78,8 +78,12 @@ def make_services(
     node: Node, config: Config, scratch: Path, space: Space, budget: MemoryBudget | None = None
 ) -> Services:
     """The services of `node`; `scratch` is a directory for temporary files."""
-    local, applier, peers, timings = node.local, node.applier, node.peers, node.timings
-    proposals, reads = node.writes.proposals, node.reads
+    local = node.local
+    applier = node.applier
+    peers = node.peers
+    timings = node.timings
+    proposals = node.writes.proposals
+    reads = node.reads
     access = Access(applier, node.committer, node.audit, client_cert_auth=config.client_cert_auth)
     timings.user_of = access.user
     node.scheduler.identify = access.client
@@ -111,7 +115,8 @@ def make_services(
         streams |= streaming.streams()
     add_concurrency_services(unary, streams)
     if config.discovery_only:
-        unary, streams = {}, {}
+        unary = {}
+        streams = {}
     guard = Guard(local, applier, reads, timings, access, requires_auth=config.require_auth)
     _add_health(node, unary, streams)
     # Outside the guard: reflection and tickets need neither a leader nor permissions.

@@ -63,7 +63,8 @@ class TimelineService:
         return self._read(call, lambda: self._revision_at(request))
 
     def _revision_at(self, request: pb.RevisionAtRequest) -> bytes:
-        asked, now = max(0, request.time_ns), self._time_ns()
+        asked = max(0, request.time_ns)
+        now = self._time_ns()
         try:
             revision = self._timeline.revision_at(asked, self._store.revision, now)
         except UncertainTimeError:
@@ -85,7 +86,8 @@ class TimelineService:
             raise RpcError(Code.INVALID_ARGUMENT, TOO_MANY_TIMES)
 
         def begin() -> None:
-            revisions, newest = list(request.revisions), self._store.revision
+            revisions = list(request.revisions)
+            newest = self._store.revision
             self._tasks.run(call, self._answer_times(call, caller, revisions, newest))
 
         self._read(call, begin)
@@ -105,7 +107,8 @@ class TimelineService:
         call.reply(self._applier.header.at(newest) + times.SerializeToString())
 
     def _times(self, revisions: list[int], newest: int) -> Generator[list[int], None, None]:
-        now, time_of = self._time_ns(), self._timeline.time_of
+        now = self._time_ns()
+        time_of = self._timeline.time_of
         for start in range(0, len(revisions), STEP):
             some = revisions[start : start + STEP]
             yield [(time_of(each, now) or 0) if each <= newest else 0 for each in some]
@@ -122,7 +125,8 @@ class TimelineService:
         before = request.before_revision or self._store.revision + 1
         limit = _limit(request.limit)
         ids = self._store.history(request.key, before, limit + 1)
-        now, time_of = self._time_ns(), self._timeline.time_of
+        now = self._time_ns()
+        time_of = self._timeline.time_of
         response = pb.HistoryResponse(
             changes=[
                 pb.Change(
@@ -150,7 +154,8 @@ class TimelineService:
         found = list(islice(self._store.deleted(request.key, request.range_end), limit + 1))
         limit = min(limit, fitting([key for key, _ in found], PAGE_BYTES))
         response = pb.DeletedResponse(next=found[limit][0] if len(found) > limit else b"")
-        now, time_of = self._time_ns(), self._timeline.time_of
+        now = self._time_ns()
+        time_of = self._timeline.time_of
         for key, revision in found[:limit]:
             if revision:
                 response.keys.add(key=key, revision=revision, time_ns=time_of(revision, now) or 0)

@@ -43,10 +43,12 @@ class TreeService:
         return self._reads.read(call, read)
 
     def _names(self, call: Call, request: pb.NamesRequest) -> bytes:
-        prefix, end = request.prefix, prefix_end(request.prefix)
+        prefix = request.prefix
+        end = prefix_end(request.prefix)
         asked = rpc.RangeRequest(key=prefix or b"\0", range_end=end)
         self._access.permit(call, "names", self._access.permissions.check_range, asked)
-        store, revision = self._applier.store, request.revision
+        store = self._applier.store
+        revision = request.revision
         if revision > store.revision:
             raise Failure.FUTURE_REVISION.error()
         if 0 < revision < store.compact_revision:
@@ -69,7 +71,8 @@ class TreeService:
             path = name_of(key, len(prefix), request.separator)
             if path == key:
                 record_id = index.id_at(key, revision or store.revision)
-                written, leased = record_id >> MAIN_SHIFT, bool(record_id & LEASED)
+                written = record_id >> MAIN_SHIFT
+                leased = bool(record_id & LEASED)
                 response.names.add(path=key, mod_revision=written, leased=leased)
                 start = key + b"\0"
             else:
@@ -84,7 +87,8 @@ class TreeService:
 
         If none are left, the key is only where to go on.
         """
-        index, size = self._applier.store.index, 1
+        index = self._applier.store.index
+        size = 1
         if not revision:
             return next(index.keys(*bounds), b""), looks
         while looks > 0:

@@ -32,7 +32,9 @@ class WatchBacklog:
     def __init__(
         self, answers: PacedAnswers, stream: Stream, owner: Owner, wake: Callable[[], None]
     ) -> None:
-        self._stream, self._owner, self._wake = stream, owner, wake
+        self._stream = stream
+        self._owner = owner
+        self._wake = wake
         self._reservation = answers.memory.reservation(stream.peer)
         self._rest = Rest(answers, self._reservation)
         #: The number of responses in each part of `_rest`.

@@ -718,7 +718,8 @@ class AsyncClient:
 
     async def existing_lease(self, id: int, *, timeout: Duration | None = None) -> Lease:  # noqa: A002
         """A lease that another client granted; raises LeaseNotFound."""
-        number, asked = arguments.lease(id, "id"), self._engine.clock()
+        number = arguments.lease(id, "id")
+        asked = self._engine.clock()
         info = await self._runner.run(
             leases.time_to_live(self._engine, number, timeout, keys=False)
         )

@@ -117,7 +117,8 @@ class Lease:
             self.let_go()
         if not self.inherited:
             block = self._block or Acquisition(self._runner, _Block(self, self._engine))
-            release, failure = block.recipe.abandon(), error[0] if error else None
+            release = block.recipe.abandon()
+            failure = error[0] if error else None
             try:
                 await block.end(block_ends.ending(self, self._engine, release, failure))
             except block_ends.logged_errors(failure, is_strict=False) as problem:

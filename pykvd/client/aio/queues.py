@@ -224,7 +224,8 @@ class Queue(_Taking):
     _queue: queue.Queue
 
     def __init__(self, runner: Runner, name: Data, session: MakeSession) -> None:
-        self._runner, self._session = runner, session
+        self._runner = runner
+        self._session = session
         self._queue = queue.Queue(session(1).engine, arguments.key("name", name))
 
     async def put(self, value: Data, *, delay: Duration = 0) -> bytes:
@@ -256,7 +257,8 @@ class PriorityQueue(_Taking):
     _queue: queue.PriorityQueue
 
     def __init__(self, runner: Runner, name: Data, session: MakeSession) -> None:
-        self._runner, self._session = runner, session
+        self._runner = runner
+        self._session = session
         self._queue = queue.PriorityQueue(session(1).engine, arguments.key("name", name))
 
     async def put(self, value: Data, priority: int, *, delay: Duration = 0) -> bytes:

@@ -111,7 +111,8 @@ class _Contest(Generic[C]):
 
     @with_statement
     async def __aexit__(self, *error: object, _statement: Statement | None = None) -> None:
-        block, failure = Statement(), error[0] if error else None
+        block = Statement()
+        failure = error[0] if error else None
         is_ending = False
         is_owner = bool(_statement and _statement.acquisition)
         try:
@@ -459,7 +460,8 @@ class DoubleBarrier:
     async def leave(self, timeout: Duration | None = None) -> None:
         """Wait until all have left; raises TimeoutError, after which it may be called again."""
         use = self._acquisitions.ending()
-        recipe, deadline = use.recipe, arguments.deadline(timeout)
+        recipe = use.recipe
+        deadline = arguments.deadline(timeout)
         plan = recipe.abandon() if block_ends.is_interrupt(use.failure) else recipe.leave(deadline)
         await use.end(block_ends.ending(self, recipe.session.engine, plan, use.failure))
 

@@ -54,7 +54,9 @@ class Attempts:
         """`data` is the serialized `request`; for `on_doubt` see `in_doubt` of `Engine.call`."""
         self._engine = engine
         self.deadline = deadline
-        self._method, self._request, self.data = method, request, data
+        self._method = method
+        self._request = request
+        self.data = data
         self._only = only
         self._on_doubt = on_doubt
         self._needs_leader = self._demands_leader = False
@@ -152,7 +154,8 @@ class Attempts:
         A call that can be repeated leaves some time for another endpoint, so that one member that
         does not answer costs a part of the time, not all.
         """
-        pool, now = self._engine.pool, self._engine.clock()
+        pool = self._engine.pool
+        now = self._engine.clock()
         if self._only or len(pool) == 1:
             self._demands_leader = False
             return self._only or pool.pick(now), ()
@@ -182,7 +185,8 @@ class Attempts:
 
         `token` is what the failed attempt carried; None if no login can help.
         """
-        engine, now = self._engine, self._engine.clock()
+        engine = self._engine
+        now = self._engine.clock()
         if self._demands_leader and kind_of(failure) is errors.NoLeader:  # not carried out
             engine.pool.failed(endpoint, now, cause=failure)
             self._tried += (endpoint,)

@@ -65,9 +65,12 @@ class Continuity:
 
         A position that no epoch has reached is in the future, and the watch goes on waiting for it.
         """
-        seen, earlier = self._seen, self.epoch
+        seen = self._seen
+        earlier = self.epoch
         has_outlived_epoch = self._is_established and earlier is not seen.epoch
-        self.epoch, self._is_established, self.in_doubt = seen.epoch, True, False
+        self.epoch = seen.epoch
+        self._is_established = True
+        self.in_doubt = False
         self.expected = min(self.expected, actual)
         if has_outlived_epoch and position <= earlier.revision:
             return _rolled_back(earlier.revision, actual)

@@ -77,7 +77,8 @@ class Extension(NamedTuple):
 
 def write(engine: Engine, attempts: Attempts, extension: Extension | None) -> Plan[Any]:
     """Repeat a write until it is answered; without an identity if its endpoint knows none."""
-    writers, given = engine.writers, extension and extension.writer
+    writers = engine.writers
+    given = extension and extension.writer
     writer = given or writers.take()
     # Taken from the clock, so that two copies of a process, as after a VM snapshot, do not use the
     # same numbers.
@@ -135,7 +136,8 @@ def _fetch_ticket(engine: Engine, endpoint: str, deadline: float) -> Plan[Ticket
         if retry.blames_member(failure) or not failure.sent:
             raise _unsent(failure) from None
         # Not only Unimplemented: a gateway may forbid the methods that it does not know.
-        given, seconds = pb.Ticket(), TICKET_S
+        given = pb.Ticket()
+        seconds = TICKET_S
     engine.pool.exists()
     ticket = Ticket(given.epoch, given.since, engine.clock() + seconds)
     engine.writers.tickets[endpoint] = ticket
@@ -148,7 +150,8 @@ def _for_repeat(
     """Mark a failed identified write as not sent if it is safe to repeat from the start."""
     if failure.message == FORGOTTEN and not attempts.in_doubt:
         # It certainly was not applied, so it starts over with a new ticket.
-        writer.id, writer.doubted = platforms.urandom(16), False
+        writer.id = platforms.urandom(16)
+        writer.doubted = False
         writers.tickets.clear()
         return _unsent(failure)
     # Another endpoint may have the service.

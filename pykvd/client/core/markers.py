@@ -95,7 +95,8 @@ class Markers:
                 raise MarkerRefusedError(Code.UNAVAILABLE, response.cancel_reason)
             return self._marker_ended()
         if response.watch_id == _ALL_WATCHES:
-            self._report, self._rounds = response, _ROUNDS
+            self._report = response
+            self._rounds = _ROUNDS
             self.ask_progress()
         elif response.compact_revision and self._is_pending_marker(response.watch_id):
             # Or it would count as a watch that is behind.

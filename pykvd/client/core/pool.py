@@ -93,7 +93,8 @@ class Pool:
         Endpoints in `tried` come last. Of the other skipped ones, those that refuse at once come
         before those that may hang.
         """
-        order, first = self._order, self._next
+        order = self._order
+        first = self._next
         count = len(order)
         for step in range(count):
             index = (first + step) % count
@@ -181,7 +182,8 @@ class Pool:
         if (state.failures or state.probed_until) and (recovered or len(self) == 1):
             if self._logs and state.failures:
                 logger().info("endpoint %s answers again", endpoint)
-            state.failures, state.failing_since = 0, math.inf
+            state.failures = 0
+            state.failing_since = math.inf
             state.rests_until = state.probed_until = 0.0
             state.refuses = state.hangs = False
 
@@ -206,4 +208,5 @@ class Pool:
         order = list(dict.fromkeys(endpoints))
         if order:
             self._states = {one: self._states.get(one) or _State() for one in order}
-            self._order, self._next = list(self._states.items()), 0
+            self._order = list(self._states.items())
+            self._next = 0

@@ -90,7 +90,8 @@ def may_be_applied(failure: CallError) -> bool:
 def translate(failure: CallError, *, repeatable: bool) -> errors.EtcdError:
     """The exception for the caller; `repeatable` says that the call changes nothing."""
     uncertain = not repeatable and may_be_applied(failure)
-    code, message = failure.code, failure.message
+    code = failure.code
+    message = failure.message
     if failure.permanent and code == Code.UNAVAILABLE:
         return errors.PermanentlyUnavailable(message, maybe_applied=uncertain)
     if message not in errors.BY_TEXT and code == Code.CANCELLED and failure.sent:

@@ -330,7 +330,8 @@ class Watches:
     def _connect(self, deadline: float | None) -> Plan[None]:
         engine = self._engine
         until = self._until(deadline)
-        self._endpoint, self._metadata = "", ()
+        self._endpoint = ""
+        self._metadata = ()
         try:
             self._metadata = yield from engine.metadata(until)
         except errors.Unavailable as error:
@@ -512,7 +513,8 @@ class Watches:
             # fall into step with lease renewals, and then always reach the same hung member.
             self._longest_silence = OPEN_TIMEOUT * int.from_bytes(platforms.urandom(1)) / 0xFF
         if self._lost_at is None:
-            self._lost_at, self._failed_at = now, []
+            self._lost_at = now
+            self._failed_at = []
         # The outage is known to last only until the start of a round in which all endpoints fail.
         self._failed_at = [*self._failed_at, now][-len(engine.pool) :]
         outage = self._failed_at[0] - self._lost_at

@@ -345,4 +345,5 @@ class ProgramWatcher(Watcher):
         with self._watches.lock:
             if self._may_take():
                 self.pending += self._events
-                self._events, self.backlog = [], 0
+                self._events = []
+                self.backlog = 0

@@ -94,7 +94,8 @@ class BaseAcquisition(Owner, Generic[R]):
 
     def bind(self, statement: Statement) -> None:
         """Give it to a `with` statement."""
-        self.in_block, statement.acquisition = True, self
+        self.in_block = True
+        statement.acquisition = self
 
 
 U = TypeVar("U", bound=BaseAcquisition[Any])
@@ -132,7 +133,8 @@ class Acquisitions(Generic[U]):
     @contextlib.contextmanager
     def within(self, statement: Statement) -> Iterator[None]:
         """Make calls, also those of a subclass, apply to the statement's acquisition."""
-        before, cell = _within.get(), dict[object, Statement]({self: statement})
+        before = _within.get()
+        cell = dict[object, Statement]({self: statement})
         try:
             _within.set(cell)
             yield
@@ -167,7 +169,8 @@ class Acquisitions(Generic[U]):
 
     def all_own(self) -> list[U]:
         """The caller's acquisitions that hold, the latest first."""
-        caller, held = self._caller(), self._holding()[::-1]
+        caller = self._caller()
+        held = self._holding()[::-1]
         return [t for t in held if t.owner() is caller and (self._thread_local or t.in_block)]
 
     def orphans(self) -> list[U]:

@@ -207,7 +207,8 @@ class DoubleBarrier(Generic[L]):
         def decides(event: Event) -> bool:
             return opens(event.kv) or (event.key == entry.key and not event.kv.lease)
 
-        both, revision = (self._ready, entry.key + b"\0"), entry.revision
+        both = (self._ready, entry.key + b"\0")
+        revision = entry.revision
         missed = "not all others came in time"
         while True:
             try:
@@ -217,7 +218,8 @@ class DoubleBarrier(Generic[L]):
             except errors.Compacted:
                 look = partial(read, self._engine, range_request(*both), deadline)
                 found = yield from patiently(self._engine, look, deadline)
-                seen, revision = found.kvs, found.revision
+                seen = found.kvs
+                revision = found.revision
             if seen and opens(seen[0]):
                 return seen[0].mod_revision
             if not any(pair.key == entry.key and pair.lease for pair in seen):
@@ -225,7 +227,8 @@ class DoubleBarrier(Generic[L]):
 
     def _leave(self, deadline: float | None) -> Plan[None]:
         """Leave in etcd's order: the first to enter leaves last, and the others wait for it."""
-        entry, found = self._entry, (yield from self._read(deadline))
+        entry = self._entry
+        found = yield from self._read(deadline)
         while True:
             ours = [each for each in _entered(found) if each.create_revision <= self._opened]
             others = [each for each in ours if not (entry and each.key == entry.key)]

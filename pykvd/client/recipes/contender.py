@@ -230,7 +230,8 @@ class ContenderKey:
                 continue
             except errors.LeaseNotFound:
                 self.vanished = True  # with its lease
-            self.revision, self._doubtful = 0, False
+            self.revision = 0
+            self._doubtful = False
 
     def _create(
         self, deadline: float | None, reads: tuple[Operation, ...]
@@ -258,13 +259,15 @@ class ContenderKey:
                 self.revision = self._changed = done.revision
                 return done
             found = _first(done)
-            self._changed, self._is_unleased = done.revision, bool(found and not found.lease)
+            self._changed = done.revision
+            self._is_unleased = bool(found and not found.lease)
             if found is None or not self._doubtful or found.value != self._content:
                 return None
             if self._signature and getattr(_first(done, -1), "value", b"") != self._token:
                 return None
             # Made by an attempt whose answer was lost.
-            self.revision, self._changed = found.create_revision, found.mod_revision
+            self.revision = found.create_revision
+            self._changed = found.mod_revision
             return done
 
     def _leaving_in_doubt(self) -> None:

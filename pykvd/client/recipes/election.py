@@ -101,7 +101,8 @@ class Candidacy(Generic[L]):
 
     def resign(self, *, check: bool = False) -> Plan[bool]:
         """Withdraw the candidate; the result and `check` are those of `Mutex.release`."""
-        entry, key_watch = self._entry, self.key_watch
+        entry = self._entry
+        key_watch = self.key_watch
         self._step_down()
         if not self.session.given:
             return (yield from key_watch.revoke() if key_watch and check else self.session.end())
@@ -145,7 +146,8 @@ class Candidacy(Generic[L]):
         except BaseException as failure:  # an unanswered request may still create the key
             yield from entry.give_up(failure, deadline)
             raise
-        self._entry, self.revision = entry, entry.revision
+        self._entry = entry
+        self.revision = entry.revision
         yield from self.line.wait(entry.revision, deadline)
         yield from patiently(self._engine, partial(entry.check, deadline), deadline)
         return entry
@@ -193,12 +195,15 @@ class Observation:
         return patiently(self._engine, look, None, lambda: self._waits and not self.closed)
 
     def _find_leader(self) -> Plan[None]:
-        found, self._waits = (yield from self._find()), True
-        leader, revision = only(found), found.revision
+        found = yield from self._find()
+        self._waits = True
+        leader = only(found)
+        revision = found.revision
         if leader is not None:
             self._watch_leader(leader, revision)
             return
-        self._leader, self._leased = b"", True
+        self._leader = b""
+        self._leased = True
         request = watch_request(
             self._prefix, prefix=True, start_revision=revision + 1, skip="delete"
         )
@@ -208,7 +213,8 @@ class Observation:
         """Announce a leader and watch it."""
         _check_leader(self.warn, self.name, leader)
         self._pending.append(leader)
-        self._leader, self._leased = leader.key, bool(leader.lease)
+        self._leader = leader.key
+        self._leased = bool(leader.lease)
         request = watch_request(leader.key, start_revision=revision + 1)
         self._watcher = Watcher(self._engine, request, None)
 

@@ -45,7 +45,8 @@ class FailedItems:
         # Each page is read at the newest revision, because the first one may be compacted.
         page = yield from read(self._queue.engine, self._request)
         if not self._revision:
-            self._revision, self.count = page.revision, page.count
+            self._revision = page.revision
+            self.count = page.count
         self.has_more = page.more and bool(page.kvs)
         if self.has_more:
             advance_page(self._request, page.kvs, PAGE)

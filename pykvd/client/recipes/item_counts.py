@@ -21,9 +21,11 @@ class ItemCounts:
     def __init__(
         self, queue: BaseQueue, item: KeyValue, attempts: KeyValue | None, returns: KeyValue | None
     ) -> None:
-        self._engine, self._item = queue.engine, item
+        self._engine = queue.engine
+        self._item = item
         name = item.key.removeprefix(queue.prefix)
-        self.attempts_key, self.returns_key = queue.attempts + name, queue.returns + name
+        self.attempts_key = queue.attempts + name
+        self.returns_key = queue.returns + name
         self.repeats_key = queue.repeats + name
         self._found = [each for each in (attempts, returns) if each]
         self.unlimited = _number(returns)

@@ -30,7 +30,8 @@ class KeyWatch(Generic[L]):
         self._session = session
         self._engine = session.engine
         self._lease = session.lease
-        self._key, self._created = entry.key, entry.revision
+        self._key = entry.key
+        self._created = entry.revision
         self._deleted = self._stopped = False
         self._stopping = self._engine.watches.signal()
         self._watcher: Watcher | None = None
@@ -42,7 +43,8 @@ class KeyWatch(Generic[L]):
 
     def watch(self, pause: float = SHORT_HOLD) -> Plan[None]:
         """Wait for the deletion, beginning after `pause` seconds; `stop` ends this plan."""
-        failures, reason = 0, "the key was deleted"
+        failures = 0
+        reason = "the key was deleted"
         while True:
             with contextlib.suppress(TimeoutError):
                 yield Await(self._stopping, self._engine.clock() + pause)

@@ -39,7 +39,8 @@ class Term(Generic[L]):
     """One term of leadership; passed to the work."""
 
     def __init__(self, candidacy: Candidacy[L], lease: L) -> None:
-        self._held, self._name = candidacy.held(), candidacy.name
+        self._held = candidacy.held()
+        self._name = candidacy.name
         self._is_leading = True
         self.lease = lease
         """Keys that are put with it end with the term."""

@@ -167,7 +167,8 @@ class Replica(Generic[V]):
     def _recover(self, error: errors.EtcdError, failures: int) -> Plan[None]:
         if not self.stale or type(error) is not type(self.failure):
             logger().warning("the mirror of %r is out of date: %s", self.prefix, error)
-        self.stale, self.failure = True, error
+        self.stale = True
+        self.failure = error
         watcher, self._watcher = self._watcher, None
         if watcher:
             watcher.close()
@@ -195,8 +196,11 @@ class Replica(Generic[V]):
                     data[name] = value
         before = self.snapshot()
         with self._lock:
-            self.data, self.count, self.revision = data, len(data), request.revision
-            self._sizes, self._bytes = sizes, total
+            self.data = data
+            self.count = len(data)
+            self.revision = request.revision
+            self._sizes = sizes
+            self._bytes = total
         self._wake()
         return _differences(before, dict.fromkeys(before, _ABSENT) | data)
 
@@ -213,7 +217,8 @@ class Replica(Generic[V]):
         elif not watcher.over:
             if self.failure:
                 logger().info("the mirror of %r is up to date again", self.prefix)
-            self.stale, self.failure = False, None
+            self.stale = False
+            self.failure = None
 
     def _apply_events(self) -> Plan[None]:
         assert self._watcher
@@ -242,7 +247,8 @@ class Replica(Generic[V]):
                 self._sizes[name] = sizes[name]
                 if not sizes[name]:
                     del self._sizes[name]
-            self.count, self.revision = len(self.data), revision
+            self.count = len(self.data)
+            self.revision = revision
         self._wake()
         return changes
 
@@ -283,7 +289,8 @@ class Replica(Generic[V]):
             wanted = yield from self._probe(deadline)
         else:
             wanted = arguments.integer("revision", getattr(revision, "revision", revision))
-        signal, pause = self._engine.watches.signal(), FIRST_PROBE
+        signal = self._engine.watches.signal()
+        pause = FIRST_PROBE
         self._waiters.add(signal)
         try:
             while self.revision < wanted:

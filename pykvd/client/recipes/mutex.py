@@ -96,7 +96,8 @@ class Mutex(Generic[L]):
             if isinstance(failure, errors.StoreRolledBack):
                 return (yield from self.acquire(deadline, blocking=blocking))
             raise
-        self._entry, self.revision = entry, entry.revision
+        self._entry = entry
+        self.revision = entry.revision
         self.key_watch = KeyWatch(self.session, entry)
         return True
 

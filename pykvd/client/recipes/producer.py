@@ -39,7 +39,8 @@ class Producer:
 
     def put(self, value: Data) -> Plan[bytes]:
         """Add an item, and return its key."""
-        data, deadline = arguments.data("value", value), self._engine.deadline(None)
+        data = arguments.data("value", value)
+        deadline = self._engine.deadline(None)
         (key,) = yield from self._queue.next_keys(self._lane, 1, deadline)
         request = self._request(self._pairs([key], [data]))
         txn_result(request, (yield from self._write(request, self._engine.left(deadline))))
@@ -58,7 +59,8 @@ class Producer:
 
         def send(some: slice, max_ops: int) -> Plan[None]:
             nonlocal batch
-            batch, part = some, pairs[some.start * width : some.stop * width]
+            batch = some
+            part = pairs[some.start * width : some.stop * width]
             yield from self._write(self._request(part, max_ops), None)
 
         def capacity(max_ops: int) -> int:
@@ -85,7 +87,8 @@ class Producer:
 
     def _pairs(self, keys: list[bytes], values: list[bytes]) -> list[tuple[bytes, bytes]]:
         """Each item, followed by the keys that hide it."""
-        items, start = list(zip(keys, values, strict=True)), len(self._queue.prefix)
+        items = list(zip(keys, values, strict=True))
+        start = len(self._queue.prefix)
         if not self._hiding:
             return items
         return [

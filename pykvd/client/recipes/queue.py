@@ -133,7 +133,8 @@ class BaseQueue:
         if not item.key.startswith(self.aside):
             raise ValueError(f"item: {item.key!r} is not a failed item of this queue")
         self.checks.warn_if_foreign(item.key)
-        lane, deadline = self.prefix, self.engine.deadline(None)
+        lane = self.prefix
+        deadline = self.engine.deadline(None)
         if self.is_by_key:
             lane += item.key.removeprefix(self.aside).partition(b"/")[0] + b"/"
         (key,) = yield from self.next_keys(lane, 1, deadline)
@@ -200,7 +201,8 @@ class BaseQueue:
         states = [
             _state(created.get(key, 0), claim) for key, claim in zip(keys, claims, strict=True)
         ]
-        claimed, delayed = states.count("claimed"), states.count("delayed")
+        claimed = states.count("claimed")
+        delayed = states.count("delayed")
         return QueueCounts(items.count - claimed - delayed, claimed, delayed, failed.count)
 
     def _take(self, items: Items, deadline: float | None) -> Plan[bytes | None]:
@@ -263,7 +265,8 @@ class BaseQueue:
         elif removed:
             # Repeating the put could add the item twice, so this one attempt goes on after the
             # caller stops waiting.
-            restoring, now = self._restore(removed.pop()), self.engine.clock()
+            restoring = self._restore(removed.pop())
+            now = self.engine.clock()
             again = partial(self._give_back, removed)
             with contextlib.suppress(TimeoutError):
                 yield from finished(self.engine, restoring, again, now + timeout - GRACE)

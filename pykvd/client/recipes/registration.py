@@ -66,9 +66,11 @@ class Registrar(Generic[L]):
         failures = 0
         while True:
             lease = self._session.lease
-            signal, seconds = self._closing, retry.pause(failures or 1, 1)
+            signal = self._closing
+            seconds = retry.pause(failures or 1, 1)
             if lease is not None and is_kept(lease) and not failures:
-                signal, seconds = lease.lost, lease.ttl / RENEWALS
+                signal = lease.lost
+                seconds = lease.ttl / RENEWALS
             with contextlib.suppress(TimeoutError):
                 yield Await(signal, self._engine.clock() + seconds)
             if self.closed:

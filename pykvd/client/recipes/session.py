@@ -106,7 +106,8 @@ class Session(Generic[L]):
             raise RuntimeError("this lease belongs to the process before the fork: make another")
         lease = self.lease
         if lease is None or not (self.given or is_kept(lease)):
-            self.lease, self.granted_at = None, self.engine.clock()
+            self.lease = None
+            self.granted_at = self.engine.clock()
             timeout = bounded(self.engine, deadline)
             granted = yield from leases.grant(self.engine, self.ttl, 0, timeout)
             lease = self._make(*granted, self.granted_at)
@@ -120,7 +121,8 @@ class Session(Generic[L]):
 
         Returns None if nothing is held: no operation ran, or the lease has ended already.
         """
-        engine, self.granted_at = self.engine, self.engine.clock()
+        engine = self.engine
+        self.granted_at = self.engine.clock()
         fields.leases.add(ID=lease_id, TTL=self.ttl)
         lease = self._make(lease_id, self.ttl, self.granted_at)
         if engine.on_owned:  # first, since the process may die before the answer
@@ -129,7 +131,8 @@ class Session(Generic[L]):
             answer = yield from expiring.write_with_leases(engine, request, fields, deadline)
             if not answer.responses:
                 return None
-            self.lease, self.ends_with_key = lease, True
+            self.lease = lease
+            self.ends_with_key = True
             # A repeat gets the answer of the first attempt, so the lease may be old by now.
             if engine.clock() - self.granted_at > self.ttl / RENEWALS:
                 yield from leases.renew_once(engine, lease_id, bounded(engine, deadline), self.ttl)
@@ -186,5 +189,6 @@ class Session(Generic[L]):
         if self.given or lease is None or lease.inherited:
             return None
         lease.let_go()
-        self.lease, self.ends_with_key = None, False
+        self.lease = None
+        self.ends_with_key = False
         return lease.id

@@ -127,7 +127,8 @@ class Memory:
             self._runs_at_once -= 1
             return
         self._pauses += 1
-        self._runs_at_once, self._known = self._pauses // PATIENCE, {}
+        self._runs_at_once = self._pauses // PATIENCE
+        self._known = {}
         yield Pause(retry.after_conflict(2 * self._pauses, self.engine.clock() - self._began))
 
     def _send(self, draft: Draft) -> Plan[TxnResult]:

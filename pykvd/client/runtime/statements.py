@@ -70,7 +70,8 @@ class _Exit(partial[Any]):
     """A `partial`, so that `inspect` sees a coroutine function through it."""
 
     def __get__(self, manager: object, _: object = None) -> Callable[..., Any]:
-        statement, method = Statement(), self.func
+        statement = Statement()
+        method = self.func
         found: Callable[..., Any]
         if manager is None:  # a copy of the function, as ExitStack and mocks expect one
             found = FunctionType(method.__code__, method.__globals__, closure=method.__closure__)

@@ -88,7 +88,8 @@ class Job(Generic[T]):
 
     def __init__(self, work: Callable[[], T], then: Callable[[], object] = lambda: None) -> None:
         """`then` follows in the same thread, and is not waited for."""
-        self._work, self._then = work, then
+        self._work = work
+        self._then = then
         self._results: list[T] = []
         self._failures: list[BaseException] | None = None
         """None unless a caller waits; Python then reports an exception, as for any thread."""

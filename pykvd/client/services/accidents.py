@@ -81,7 +81,8 @@ class Deletions:
 
     def take(self, events: list[Event]) -> None:
         """Note the events of one revision."""
-        self.newest, self.last = events[0].revision, None
+        self.newest = events[0].revision
+        self.last = None
         for event in events:
             self._count += event.created - event.deleted
             self._follow_lease(event)
@@ -103,7 +104,8 @@ class Deletions:
         if deletion := self._by_key.pop(pair.key, None):
             deletion.missing.discard(pair.key)
             if deletion is self.emptying:  # or a second undo would go on to the expiry
-                self.expiry, self.repaired = None, self.newest
+                self.expiry = None
+                self.repaired = self.newest
         for each in filter(None, (self.expiry, *self.doubtful)):
             each.missing.discard(pair.key)
         self._series += _is_data(pair)
@@ -131,7 +133,8 @@ class Deletions:
         if found.has_data or len({pair.lease or pair.key for pair in pairs}) > 1:
             self._by_key |= dict.fromkeys(keys, found)
             if found.emptied:
-                self.emptying, self.expiry = found, None
+                self.emptying = found
+                self.expiry = None
                 self.doubtful.clear()
         elif found.emptied and plain and found.lease:
             if self._outweighs_expiry(found):
@@ -193,7 +196,8 @@ def moments_before(deletions: list[Candidate]) -> Counter[int]:
 
 def _covering(deletions: list[Candidate]) -> Counter[int]:
     """The fewest revisions that have all missing permanent keys, and how many each has."""
-    moments, moment = Counter[int](), 0
+    moments = Counter[int]()
+    moment = 0
     for each in sorted(deletions, key=lambda each: each.revision):
         if each.written > moment:
             moment = each.revision - 1

@@ -88,7 +88,8 @@ def _why_taken(change: Change, members: Sequence[pb.MemberStatus]) -> str:
     owner = next((each for each in members if wanted.intersection(each.member.peerURLs)), None)
     if owner is None:
         return ""
-    who, removal = described(owner.member), _removal(owner.member)
+    who = described(owner.member)
+    removal = _removal(owner.member)
     if not owner.member.name:
         return (
             f"member {who} was added and has not started: start it. To have its settings printed "
@@ -154,7 +155,8 @@ def described(member: rpc.Member) -> str:
 
 def after_adding(answer: rpc.MemberAddResponse, name: str = "") -> Iterator[str]:
     """Warnings about a member that was added, and is to be started as `name`."""
-    added, voters = answer.member, [each for each in answer.members if not each.isLearner]
+    added = answer.member
+    voters = [each for each in answer.members if not each.isLearner]
     # A member has no name until its first start.
     if not added.isLearner and 2 * sum(bool(each.name) for each in voters) <= len(voters):
         yield (

@@ -100,7 +100,8 @@ def _add_puts(request: rpc.TxnRequest, pairs: Sequence[tuple[bytes, bytes]]) -> 
     add = request.success.add
     for key, value in pairs:
         put = add().request_put
-        put.key, put.value = key, value
+        put.key = key
+        put.value = value
 
 
 def put_many(
@@ -113,13 +114,15 @@ def put_many(
         arguments.key("mapping", key): arguments.data("mapping", value)
         for key, value in mapping.items()
     }
-    pairs, seconds = list(by_key.items()), 0 if ttl is None else arguments.ttl(ttl)
+    pairs = list(by_key.items())
+    seconds = 0 if ttl is None else arguments.ttl(ttl)
     sizes = checked_sizes(engine, "mapping", pairs)
     batch = slice(0, 0)
 
     def send(some: slice, max_ops: int) -> Plan[None]:
         nonlocal batch
-        batch, request = some, transaction_of(pairs[some], max_ops)
+        batch = some
+        request = transaction_of(pairs[some], max_ops)
         for put in requests.puts_of(request) if seconds else ():
             requests.set_ttl(put, seconds)
         if some.stop - some.start == 1:  # the largest values fit only into a Put
@@ -188,7 +191,8 @@ def read(
         request = rpc.TxnRequest()
         for key in keys[some]:
             one = request.success.add().request_range
-            one.key, one.revision = key, revision
+            one.key = key
+            one.revision = revision
             if keys_only:
                 one.keys_only = True
         answer = yield from engine.call(methods.REPEATABLE_TXN, request, timeout)
@@ -225,7 +229,8 @@ def read_versions(
         request = rpc.TxnRequest()
         for revision in revisions[some]:
             one = request.success.add().request_range
-            one.key, one.revision = key, revision
+            one.key = key
+            one.revision = revision
         answer = yield from engine.call(methods.REPEATABLE_TXN, request, timeout)
         found.extend(_pairs_of(request, answer))
 

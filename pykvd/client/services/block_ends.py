@@ -58,7 +58,8 @@ def ending(block: object, engine: Engine, release: Plan[T], failure: object) -> 
 def _after_failure(
     block: object, engine: Engine, release: Plan[T], failure: object
 ) -> Plan[T | None]:
-    over, result = engine.watches.signal(), None
+    over = engine.watches.signal()
+    result = None
 
     def run() -> Plan[None]:
         nonlocal result

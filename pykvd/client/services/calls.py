@@ -177,7 +177,8 @@ def _change(
     timeout: Duration | None,
 ) -> Plan[methods.Resp]:
     """Change the members; a refusal gets a note with its cause."""
-    deadline, call = engine.deadline(timeout), engine.call(method, request, timeout)
+    deadline = engine.deadline(timeout)
+    call = engine.call(method, request, timeout)
 
     def plan() -> Plan[methods.Resp]:
         try:
@@ -300,7 +301,8 @@ def disarm(
     request = rpc.AlarmRequest(
         action=rpc.AlarmRequest.DEACTIVATE, memberID=_member_id(member_id), alarm=_alarm_kind(kind)
     )
-    deadline, call = engine.deadline(timeout), engine.call(methods.ALARM, request, timeout)
+    deadline = engine.deadline(timeout)
+    call = engine.call(methods.ALARM, request, timeout)
 
     def plan() -> Plan[list[Alarm]]:
         done = yield from call

@@ -45,7 +45,8 @@ def swap(
 def time_left(engine: Engine, key: Data, timeout: Duration | None) -> Plan[float | None]:
     """The seconds until a key expires: infinity without a lease, None without the key."""
     # With the value, since etcd 3.7 leaves the lease out of a `keys_only` answer.
-    request, deadline = requests.range_request(key), engine.deadline(timeout)
+    request = requests.range_request(key)
+    deadline = engine.deadline(timeout)
     ended = 0
     while found := (yield from calls.get(engine, request, engine.left(deadline))):
         if not found.lease:

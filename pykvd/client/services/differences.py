@@ -56,7 +56,8 @@ def differences(
     by: Callable[[KeyValue], object] | None = None,
 ) -> Iterator[Difference]:
     """Merge two lists of pairs in key order, without the keys for which `by` is equal in both."""
-    before, after = next(old, None), next(new, None)
+    before = next(old, None)
+    after = next(new, None)
     while before is not None or after is not None:
         if after is None or (before is not None and before.key < after.key):
             yield Difference(before, None)
@@ -67,4 +68,5 @@ def differences(
         else:
             if by is None or by(before) != by(after):
                 yield Difference(before, after)
-            before, after = next(old, None), next(new, None)
+            before = next(old, None)
+            after = next(new, None)

@@ -50,7 +50,8 @@ def write(
         return (yield from engine.call(method, request, timeout, extension=Extension(fields)))
     except errors.Unimplemented:
         pass
-    granted, is_sent = [], False
+    granted = []
+    is_sent = False
     try:
         for puts, ttl in groups:
             lease_id, _ = yield from leases.grant(engine, ttl, 0, engine.left(deadline))
@@ -73,7 +74,8 @@ def write(
 
 def _attach(puts: list[rpc.PutRequest], lease_id: int) -> None:
     for put in puts:
-        put.lease, put.ignore_lease = lease_id, False
+        put.lease = lease_id
+        put.ignore_lease = False
 
 
 def _revoke(engine: Engine, lease_ids: Iterable[int], error: Exception | None) -> Plan[None]:
@@ -89,8 +91,10 @@ def write_with_leases(
     If the outcome stays unknown, the leases are revoked as `undo` says. The same writer does
     that, so no delayed attempt can grant them afterwards. Raises Unimplemented as `Extension` says.
     """
-    writer, doubts = engine.writers.take(), list[bool]()
-    extension, timeout = Extension(fields, writer), bounded(engine, deadline)
+    writer = engine.writers.take()
+    doubts = list[bool]()
+    extension = Extension(fields, writer)
+    timeout = bounded(engine, deadline)
     try:
         tell = partial(doubts.append, True)
         return (yield from engine.call(methods.TXN, request, timeout, None, tell, extension))
@@ -107,5 +111,6 @@ def write_with_leases(
 
 def _revoke_as(engine: Engine, writer: Writer, fields: WriteRequest, timeout: float) -> Plan[None]:
     for lease in fields.leases:
-        request, extension = rpc.LeaseRevokeRequest(ID=lease.ID), Extension(WriteRequest(), writer)
+        request = rpc.LeaseRevokeRequest(ID=lease.ID)
+        extension = Extension(WriteRequest(), writer)
         yield from engine.call(methods.REVOKE, request, timeout, extension=extension)

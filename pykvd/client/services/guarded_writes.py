@@ -59,7 +59,8 @@ class GuardedWrites:
             size = request_bytes(each.key, each.after.value if each.after else b"")
             if batch and (len(batch) >= self.keys_at_once or total + size > BYTES_AT_ONCE):
                 yield batch
-                batch, total = [], 0
+                batch = []
+                total = 0
             batch.append(each)
             total += size
         if batch:
@@ -88,10 +89,12 @@ class GuardedWrites:
 
     def _commit(self, batch: list[Difference]) -> Plan[bool]:
         request = rpc.TxnRequest()
-        add_guard, add_write = request.compare.add, request.success.add
+        add_guard = request.compare.add
+        add_write = request.success.add
         target = rpc.Compare.MOD
         for each in batch:
-            key, guard = each.key, add_guard()
+            key = each.key
+            guard = add_guard()
             guard.key = key
             guard.target = target
             guard.mod_revision = each.before.mod_revision if each.before else 0

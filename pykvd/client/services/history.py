@@ -80,7 +80,8 @@ def _listed(
     engine: Engine, key: bytes, limit: int, timeout: Duration | None
 ) -> Plan[tuple[int, list[int]]]:
     """The compacted revision and those of the changes, from pykvd's index."""
-    request, newest_first = pb.HistoryRequest(key=prefix_of(engine) + key), list[int]()
+    request = pb.HistoryRequest(key=prefix_of(engine) + key)
+    newest_first = list[int]()
     while True:
         request.limit = limit and limit - len(newest_first)
         answer = yield from engine.call(HISTORY, request, timeout)
@@ -100,7 +101,8 @@ def _searched(
     request = requests.range_request(key, keys_only=True)
     compacted = yield from compact_revision(engine, request, timeout)
     found = yield from calls.range_(engine, request, timeout)
-    last, newest_first = found[0].mod_revision if found else found.revision, list[int]()
+    last = found[0].mod_revision if found else found.revision
+    newest_first = list[int]()
     while found and found[0].mod_revision > compacted and len(newest_first) < limit:
         newest_first.append(found[0].mod_revision)
         request.revision = last = found[0].mod_revision - 1

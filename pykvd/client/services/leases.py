@@ -229,7 +229,8 @@ class Renewal:
 
     def renewed(self, ttl: int, now: float) -> None:
         """Record a renewal: the lease lives for `ttl` seconds from when it was sent."""
-        self.ttl, self.confirmed = ttl, True
+        self.ttl = ttl
+        self.confirmed = True
         self.due = now + ttl / RENEWALS
         self.expires = now + ttl
         #: The most renewals on this lease's next stream; 0 if its renewal was refused.

@@ -139,7 +139,8 @@ class ProxiedSearch:
                 return []
 
     def _is_wanted(self, key: bytes) -> bool:
-        start, end = self._wanted.key, self._wanted.range_end
+        start = self._wanted.key
+        end = self._wanted.range_end
         if not end:
             return key == start
         return start <= key and (end == FROM_KEY or key < end)

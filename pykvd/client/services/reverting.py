@@ -294,7 +294,8 @@ class Revert:
         if self._expiring or self._skipped:
             yield REPEAT_DISCARDS
         if self._first_damaged:
-            done, prefix = self.result(), prefix_of(self._engine) + self._prefix
+            done = self.result()
+            prefix = prefix_of(self._engine) + self._prefix
             yield (
                 f"keys with a TTL or lease are not reverted: {done.leased_changed} changed and "
                 f"{done.leased_missing} missing, such as {quote(self._first_damaged)}; "
@@ -328,7 +329,8 @@ class _Pages:
 
     def __init__(self, prefix: bytes, revision: int) -> None:
         whole = partial(requests.range_request, prefix, prefix=True, revision=revision)
-        self._listing, self._page = whole(keys_only=True), whole(limit=FIRST_PAGE)
+        self._listing = whole(keys_only=True)
+        self._page = whole(limit=FIRST_PAGE)
         self._listed: list[bytes] = []
         self._has_unlisted = True
         self.pairs: list[KeyValue] = []
@@ -339,9 +341,11 @@ class _Pages:
             return
         page = self._page
         if not self._listed:
-            self._listing.key, self._listing.limit = page.key, LISTED_PAGES * page.limit
+            self._listing.key = page.key
+            self._listing.limit = LISTED_PAGES * page.limit
             found = yield from engine.call(methods.RANGE, self._listing, timeout)
-            self._listed, self._has_unlisted = [pair.key for pair in found.kvs], found.more
+            self._listed = [pair.key for pair in found.kvs]
+            self._has_unlisted = found.more
         if keys := self._listed[: page.limit]:
             del self._listed[: page.limit]
             page.range_end = keys[-1] + b"\0"

@@ -108,7 +108,8 @@ class Snapshot:
         self._timeout = timeout
         self.source = endpoint or str(engine.pool)
         self._freshness = Freshness(engine)
-        request, check = rpc.SnapshotRequest(), self._freshness.check
+        request = rpc.SnapshotRequest()
+        check = self._freshness.check
         self._start = engine.download(
             methods.SNAPSHOT, request, timeout, endpoint, reach, before=check
         )
@@ -147,7 +148,8 @@ class Snapshot:
 
     def batch(self) -> Plan[list[bytes]]:
         """The next chunks, about BATCH_BYTES of them; none at the end. Raises as `next` does."""
-        chunks, enough = [], self.checksum.size + BATCH_BYTES
+        chunks = []
+        enough = self.checksum.size + BATCH_BYTES
         while self.checksum.size < enough and (chunk := (yield from self.next())) is not None:
             chunks.append(chunk)
         return chunks

@@ -63,7 +63,8 @@ class Choice:
             self.last = last.revision
 
     def _read(self, progress: Progress) -> Plan[Deletions]:
-        engine, timeout = self._engine, self._timeout
+        engine = self._engine
+        timeout = self._timeout
         while True:
             keys = requests.range_request(self._prefix, prefix=True, count_only=True)
             self._compacted = yield from compact_revision(engine, keys, timeout)
@@ -78,7 +79,8 @@ class Choice:
 
     def own(self) -> int:
         """The revision at which this client has just deleted the prefix; else 0."""
-        engine, request = self._engine, requests.delete_request(self._prefix, prefix=True)
+        engine = self._engine
+        request = requests.delete_request(self._prefix, prefix=True)
         since = engine.clock() - AT_ONCE.total_seconds()
         own = engine.deleted_ranges.last(prefix_of(engine), request, since)
         # A single key is more likely the application's; several were a deletion like our own.
@@ -91,7 +93,8 @@ class Choice:
     def emptying(self) -> Plan[int]:
         """The revision that emptied the prefix; raises NothingToUndo or AmbiguousUndo."""
         found = self._deletions
-        chosen, expiry = found.emptying, found.expiry
+        chosen = found.emptying
+        expiry = found.expiry
         if not (chosen and chosen.missing):
             settled = max(found.repaired, expiry.revision if expiry else 0)
             if self._doubtful and self._doubtful[-1].revision > settled:

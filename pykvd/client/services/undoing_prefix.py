@@ -215,10 +215,8 @@ class PrefixUndo:
 
     def _compare_skipped(self, work: _Work) -> Plan[None]:
         keys = sorted(work.skipped)
-        old, new = (
-            (yield from self._read(keys, work.revision - 1)),
-            (yield from self._read(keys, 0)),
-        )
+        old = yield from self._read(keys, work.revision - 1)
+        new = yield from self._read(keys, 0)
         deleted_again = False
         for was, now in zip(old, new, strict=True):
             if not was or is_held(was):
@@ -260,7 +258,9 @@ class PrefixUndo:
     # Putting them back
 
     def _undo(self, work: _Work) -> Plan[UndoResult]:
-        revision, pairs, keys = work.revision, work.pairs, {kv.key for kv in work.pairs}
+        revision = work.revision
+        pairs = work.pairs
+        keys = {kv.key for kv in work.pairs}
         others = [each for each in self._choice.unrestored() if each.revision != revision]
         described = yield from self._choice.described(others)
         delayed = yield from delays.cut_short(self._engine, keys, revision, self._timeout)
@@ -271,7 +271,8 @@ class PrefixUndo:
         work.differing |= overtaken
         changes = [KeyChange(revision, kv, None) for kv in pairs]
         result = UndoResult(revision, changes, sorted(work.skipped | overtaken), work.lease_ended)
-        result.held, result.need_revision = sorted(work.held), sorted(work.need_revision)
+        result.held = sorted(work.held)
+        result.need_revision = sorted(work.need_revision)
         result.already_restored = work.already_restored
         result.freed_early = [key for key in delayed if key not in overtaken]
         likely = {each.revision for each in self._choice.others(revision)}
@@ -311,7 +312,8 @@ class PrefixUndo:
     # What is left
 
     def _report(self, work: _Work, others: list[Deletion], moments: Counter[int]) -> Plan[None]:
-        reasons, before = [], work.revision - 1
+        reasons = []
+        before = work.revision - 1
         before_overwrites = min(work.overwritten.values(), default=0) - 1
         expired = self._choice.expired.keys() - {kv.key for kv in work.pairs}
         before_leases = min(self._choice.expired.values(), default=0)

@@ -80,7 +80,8 @@ class DeferredEndings:
             finally:
                 del self._jobs[key]
 
-        job, key = Job(run), object()
+        job = Job(run)
+        key = object()
         self._jobs[key] = job, threading.get_ident()
         if not self._waits_at_exit:
             atexit.register(self.wait)  # late, so that it runs before an embedded server stops

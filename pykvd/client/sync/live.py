@@ -46,7 +46,8 @@ class Mirror(MirrorView[V]):
 
     def start(self, timeout: Duration | None) -> Self:
         """Read the prefix and start following it; called by the client."""
-        replica, runner = self._replica, self._runner
+        replica = self._replica
+        runner = self._runner
         runner.run(replica.start(timeout))
         replica.restart = lambda: runner.spawn(replica.follow(), replica.close)
         replica.restart()
@@ -104,7 +105,8 @@ class Registration:
     def update(self, value: Data, *, timeout: Duration | None = None) -> None:
         """Register another value. After an EtcdError it is still written as soon as possible."""
         self._acquisition.check("registration")
-        data, deadline = arguments.data("value", value), self._engine.deadline(timeout)
+        data = arguments.data("value", value)
+        deadline = self._engine.deadline(timeout)
         self._runner.run(self._registrar.update(data, deadline))
 
     def close(self) -> None:

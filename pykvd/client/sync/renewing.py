@@ -90,7 +90,8 @@ class Renewer(PerProcess):
             try:
                 self._thread = threading.current_thread()
                 # Made here, so that they suit this thread if gevent has patched `threading`.
-                self._changed, self._closing = threading.Lock(), threading.Lock()
+                self._changed = threading.Lock()
+                self._closing = threading.Lock()
                 self._closing.acquire()
                 self._renew()
             except ClientClosed:

@@ -74,7 +74,8 @@ class Watch:
             ClientClosed: the watch is closed.
 
         """
-        events, watcher = self._events, self._watcher
+        events = self._events
+        watcher = self._watcher
         polls = timeout is not None and timeout is not False and timeout in _ZERO
         deadline = None if polls or timeout is None else arguments.deadline(timeout)
         if events and self._slice.is_over():

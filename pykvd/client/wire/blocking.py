@@ -222,7 +222,8 @@ def _secure(sock: socket.socket, endpoint: Endpoint, tls: TLS, deadline: float) 
     from pykvd.client.wire.tls import TlsSession  # noqa: PLC0415 - others start sooner
 
     session = TlsSession(tls.context, tls.server_name or endpoint.host or "localhost")
-    data, done = b"", False
+    data = b""
+    done = False
     while True:
         done, out = session.handshake(data)
         if out:

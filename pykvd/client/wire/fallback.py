@@ -85,7 +85,8 @@ class FallbackTransport:
                 raise CallError(Code.DEADLINE_EXCEEDED, DEADLINE, sent=False)
             route = self._chosen = self._find(deadline)
             if route is not self._direct:
-                self._objection, self._proxy_has_worked = "", True
+                self._objection = ""
+                self._proxy_has_worked = True
             elif self._proxied and not self._proxy_has_worked:  # so it carries no calls
                 self._proxied.close()  # or grpcio would keep dialling
                 self._proxied = None
@@ -116,7 +117,8 @@ class FallbackTransport:
                 if "proxy" in failures:
                     self._objection = failures["proxy"].message
                 return route
-        direct, proxy = failures["direct"], failures["proxy"]
+        direct = failures["direct"]
+        proxy = failures["proxy"]
         late = clocks.monotonic() >= deadline - TIMER_SLACK_S
         code = Code.DEADLINE_EXCEEDED if late else Code.UNAVAILABLE
         text = f"{direct.message}; through HTTPS_PROXY: {proxy.message}"

@@ -123,7 +123,8 @@ class GrpcioTransport:
 
     def _failure(self, error: grpc.RpcError) -> CallError:
         assert isinstance(error, grpc.Call)
-        code, details = Code(error.code().value[0]), error.details() or ""
+        code = Code(error.code().value[0])
+        details = error.details() or ""
         if code == Code.DEADLINE_EXCEEDED and not details.startswith("etcdserver: "):
             return CallError(code, DEADLINE)
         if code in {Code.INTERNAL, Code.UNKNOWN} and details.startswith(_CUT):

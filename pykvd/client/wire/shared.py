@@ -259,7 +259,8 @@ class Connection:
         while True:
             with self._lock:
                 if self._core.closed and call.code is None:  # torn while this call was ending
-                    call.code, call.text = Code.UNAVAILABLE, TORN
+                    call.code = Code.UNAVAILABLE
+                    call.text = TORN
                 if call.code is not None or ready(call):
                     self._pass_lead()
                     return

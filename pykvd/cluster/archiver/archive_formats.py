@@ -58,7 +58,8 @@ class Format2:
     has_entries = True
 
     def __init__(self, source: Source, journal: Journal) -> None:
-        self._source, self._journal = source, journal
+        self._source = source
+        self._journal = journal
         #: Whether a log is due although nothing has changed.
         self.owes_log = False
         #: Whether a new writer should take this one's place.
@@ -146,7 +147,8 @@ class Format1(Format2):
         """Only the last run: names of format 1 would not show a hole that a new log spans."""
         last = self.listed_revision = timeline.newest.last
         names = [each.name for each in timeline.objects if each.name.last == last]
-        self._labelled, self._has_past = [(last, -1, each.until) for each in names], True
+        self._labelled = [(last, -1, each.until) for each in names]
+        self._has_past = True
         if keyless := [each.since for each in names if is_keyless(each)]:
             # An undated log with all tables also ends a doubt about their order.
             self._keyless = last, min(keyless) if timeline.plan_newest() else 0
@@ -168,7 +170,8 @@ class Format1(Format2):
         await self._source.committer.flush()
         entries = await self._source.applier.store.backend.read(read)
         self._begin_with(entries, name.last, self._journal.revision)
-        self.owes_log, self.first_end = True, self._journal.index
+        self.owes_log = True
+        self.first_end = self._journal.index
         return self._journal.at_revision(name.last)
 
     def _begin_with(self, entries: Iterable[tuple[str, bytes, bytes]], first: int, at: int) -> None:

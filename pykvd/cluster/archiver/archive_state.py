@@ -116,7 +116,9 @@ class Attempts(Trouble):
     def __init__(self, verb: str, doing: str, state: ArchiveState) -> None:
         """Take the work's name in two forms, such as `archive changes` and `archiving changes`."""
         super().__init__(state)
-        self._verb, self._doing, self._state = verb, doing, state
+        self._verb = verb
+        self._doing = doing
+        self._state = state
         self._pause = 0.0
         self._next = 0.0
 

@@ -52,7 +52,8 @@ class TipFinder:
 
     async def look(self, base: Name | None) -> Name | None:
         """Warn if the leader's backups are not there; returns the new base. Raises StoreError."""
-        local, revision = self._source.local, await self._archived_revision()
+        local = self._source.local
+        revision = await self._archived_revision()
         self._revisions = [*self._revisions, revision][-LOOKS:] if revision else []
         # With a long lag, or without logs, any object of this cluster will do.
         is_due = self._revisions and self._state.allowed_age < self._interval_s

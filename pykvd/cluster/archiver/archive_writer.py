@@ -112,7 +112,8 @@ class Writer:
             origin.splits(shared)
         else:
             await origin.begins()
-        self._parent, self.absorbed = origin.parent, origin.absorbed
+        self._parent = origin.parent
+        self.absorbed = origin.absorbed
         if leads:
             await write_links(self._parts, self.timeline, origin.links, is_new=not found)
         if self.format.has_entries and (found or leads):
@@ -180,7 +181,8 @@ class Writer:
     @property
     def has_news(self) -> bool:
         """Whether the archive may lack a change."""
-        head, journal = self.head, self._journal
+        head = self.head
+        journal = self._journal
         if head is None or journal.revision > head.revision or not journal.covers(head.entry):
             return True
         steps = journal.steps(head.entry, journal.index)
@@ -238,7 +240,8 @@ class Writer:
         """Add the changes up to now to the backlog, in logs of a bounded size; `pass_on` each."""
         assert self.feed
         origin = self.head
-        begun, started = self._journal.index, self._machine.elapsed_ns() / 1e9
+        begun = self._journal.index
+        started = self._machine.elapsed_ns() / 1e9
         confirmed = await self._confirmed()
         now = self._journal.index, self._journal.revision
         if confirmed is not None and begun < now[0] and self._journal.doubted >= begun:
@@ -353,7 +356,8 @@ class Writer:
         meta = export.table(META_TABLE)
         entry, _ = APPLIED.unpack(meta[APPLIED_KEY])
         crc = Digest.decode(meta[DIGEST_KEY]).newest.crc if DIGEST_KEY in meta else 0
-        first, newest = max(int(meta.get(COMPACT_KEY, b"0")), EMPTY), revision_of(export.newest())
+        first = max(int(meta.get(COMPACT_KEY, b"0")), EMPTY)
+        newest = revision_of(export.newest())
         # Entries up to `begun` were applied before the confirmation, whatever their labels say.
         steps = self._journal.steps(0 if confirmed is None else begun, entry)
         now_ns = self._journal.now_ns()
@@ -374,7 +378,8 @@ class Writer:
             raise ArchiveError("no majority confirms that this member is up to date")
         if confirmed is None and first.time_ns:
             end = self._raised(end)  # a new leader learns the tip after it has pinned its state
-        head, journal = self.head, self._journal
+        head = self.head
+        journal = self._journal
         if head and journal.covers(head.entry) and not journal.steps(head.entry, end.entry):
             first = first._replace(entry=min(head.entry, end.entry))
         until = self.format.snapshot_until(end)
@@ -397,7 +402,8 @@ class Writer:
 
     def _name(self, kind: ObjectKind, first: Tip, end: Tip) -> Name:
         """A name that no other writer uses."""
-        revisions, times = (first.revision, end.revision), (first.time_ns, end.time_ns)
+        revisions = (first.revision, end.revision)
+        times = (first.time_ns, end.time_ns)
         name = Name(
             self.timeline, kind, *revisions, *times, end.crc, self._machine.rng.getrandbits(32)
         )

@@ -52,7 +52,8 @@ class ChangeFeed:
         holding = ExitStack()
         holding.enter_context(self._store.holding(revision))
         self._holding.close()
-        self._holding, self.held = holding, revision
+        self._holding = holding
+        self.held = revision
         self._written = self._all_written
 
     def release(self) -> None:
@@ -103,7 +104,8 @@ class ChangeFeed:
         A piece may end within a revision; the loop runs other work between two. Raises ArchiveError
         if some are gone.
         """
-        first, end = max((revision + 1) << MAIN_SHIFT, after + 1), (last + 1) << MAIN_SHIFT
+        first = max((revision + 1) << MAIN_SHIFT, after + 1)
+        end = (last + 1) << MAIN_SHIFT
         while first < end:
             if self._store.swept_revision > revision:
                 raise ArchiveError("compaction has removed changes that were not archived")

@@ -45,8 +45,10 @@ class Journal:
 
     def __init__(self, source: Source, keep_s: float) -> None:
         """Start recording. Steps are kept for `keep_s` seconds, and longer if `trim` needs them."""
-        self._local, self._committer = source.local, source.committer
-        self._raft, self._batches = source.raft, source.batches
+        self._local = source.local
+        self._committer = source.committer
+        self._raft = source.raft
+        self._batches = source.batches
         self._store = source.applier.store
         self._keep_s = keep_s
         self._steps = array("Q")
@@ -187,7 +189,8 @@ class Journal:
 
     def trim(self, now: float, needed: int | None) -> None:
         """Drop old steps, except those after the entry `needed`; `now` is monotonic."""
-        now_ns, raft = self.now_ns(), self._raft.status()
+        now_ns = self.now_ns()
+        raft = self._raft.status()
         is_behind = self.index < raft.commit or self._raft.term_of(self.index) != raft.term
         if self._local.leader and not is_behind:
             self._current_at = now_ns - self._origin
@@ -223,7 +226,8 @@ class Journal:
             return False
         end = self._steps[2] if self._steps else self.revision
         self._add_samples(samples, revision, end, latest)
-        self._start, self._reconstructed = index, start
+        self._start = index
+        self._reconstructed = start
         return True
 
     async def _time_of_keys(self, after: int, last: int) -> int | None:
@@ -250,7 +254,8 @@ class Journal:
         ordered = sorted((sampled_revision(value), key, value) for key, value in samples)
         # A time of 0 marks revisions that no sample dates.
         bounds = [(0, b"", b""), *ordered, (end, b"", b"")]
-        steps, tables = array("Q"), []
+        steps = array("Q")
+        tables = []
         for (before, key, value), (following, _, _) in pairwise(bounds):
             if max(before, first) < min(following, end):
                 time_ns = int.from_bytes(key) + RESOLUTION_NS if key else 0
@@ -258,4 +263,5 @@ class Journal:
                     time_ns = latest  # exact steps may follow within the sample's second
                 steps.extend((self._start, time_ns, max(before, first)))
                 tables += [TableChange(before, TIME_TABLE, key, value, self._start)] if key else []
-        self._steps[:0], self._tables[:0] = steps, tables
+        self._steps[:0] = steps
+        self._tables[:0] = tables

@@ -24,8 +24,11 @@ class Origin:
     """Call one of `continues`, `splits` and `begins`; then read the attributes."""
 
     def __init__(self, parts: Parts, catalog: Catalog, timeline: Timeline) -> None:
-        self._parts, self._source = parts, parts.source
-        self._catalog, self._succession, self._timeline = catalog, catalog.succession, timeline
+        self._parts = parts
+        self._source = parts.source
+        self._catalog = catalog
+        self._succession = catalog.succession
+        self._timeline = timeline
         self._now_ns = self._source.local.machine.time_ns()
         self._bootstrap_id = cluster_id(self._source.applier.membership.members)
         #: The number of the timeline that this one follows, or 0.
@@ -77,7 +80,8 @@ class Origin:
                 "the archive lacks this store's earlier backups, and cannot show a rollback",
                 advice="unless --backup-to is a new place, stop the server and mount the archive",
             )
-        backend, former = self._source.applier.store.backend, self._source.applier.cluster.former
+        backend = self._source.applier.store.backend
+        former = self._source.applier.cluster.former
         meta = dict(await backend.read(lambda environment: environment.table(META_TABLE)))
         of_format_1 = timelines_like(self._catalog, Timeline(self._timeline.cluster_id, 0, 1))
         forced, shared = self._of_former_identities(former)
@@ -165,13 +169,15 @@ class Origin:
         Say a disk is restored, saved as an image, used for a week, and rolled back to the image.
         Both starts have the same parent and cluster ID, and the second lacks that week.
         """
-        timelines, succession = self._catalog.timelines, self._succession
+        timelines = self._catalog.timelines
+        succession = self._succession
         parents = [each for each in timelines if each.id.number == self.parent]
         same = (each for each in timelines if each.id.cluster_id == self._timeline.cluster_id)
         return succession.successors([e for e in same for p in parents if succession.follows(e, p)])
 
     def _with_same_ids(self) -> list[RestorableTimeline]:
-        succession, ids = self._succession, {self._timeline.cluster_id, self._bootstrap_id}
+        succession = self._succession
+        ids = {self._timeline.cluster_id, self._bootstrap_id}
         same = [each for each in self._catalog.timelines if ids & succession.cluster_ids(each)]
         # A timeline without an identity may be this cluster's own, from before its upgrade.
         return [each for each in succession.successors(same) if each.id.identity]

@@ -19,7 +19,8 @@ class Patience:
     """Waits that together take at most `seconds` from now, by default those of a stop."""
 
     def __init__(self, archive: Archive, seconds: float | None = None) -> None:
-        self._archive, self._loop = archive, asyncio.get_running_loop()
+        self._archive = archive
+        self._loop = asyncio.get_running_loop()
         self._deadline = self._loop.time() + (seconds or STOP_S)
 
     @asynccontextmanager
@@ -33,12 +34,15 @@ class Patience:
                 watch.cancel()
 
     async def _expire(self, limit: asyncio.Timeout) -> None:
-        archive, clock = self._archive, self._loop.time
-        progress, progressed_at = archive.progress, clock()
+        archive = self._archive
+        clock = self._loop.time
+        progress = archive.progress
+        progressed_at = clock()
         while clock() < self._deadline:
             allowed_s = STALL_S + archive.uploading_bytes / SLOWEST_UPLOAD
             if archive.progress != progress:
-                progress, progressed_at = archive.progress, clock()
+                progress = archive.progress
+                progressed_at = clock()
             elif clock() >= progressed_at + allowed_s:
                 break
             await asyncio.sleep(_LOOK_S)

@@ -51,7 +51,8 @@ class Pruner:
 
     def __init__(self, parts: Parts, config: "Config", check_s: float) -> None:
         _, self._archive, _, self._state, self._run, _ = parts
-        self._config, self._answer_s = config, ANSWER_CHECKS * check_s
+        self._config = config
+        self._answer_s = ANSWER_CHECKS * check_s
         self.start_over(is_new_timeline=False)
 
     def start_over(
@@ -62,7 +63,8 @@ class Pruner:
         #: Whether a clone can have noticed this leader, by a snapshot; a new timeline has no clone.
         self._is_announced = is_new_timeline
         #: The monotonic times from which pruning is allowed, and at which it is next due.
-        self._allowed_from, self._due = 0.0 if is_new_timeline else inf, inf
+        self._allowed_from = 0.0 if is_new_timeline else inf
+        self._due = inf
         #: The wall-clock time since which this leader or an earlier one has waited to prune.
         self._waiting_since_ns: int | None = None
         #: The postponements that this leader has removed, and those that it could not remove.
@@ -125,7 +127,8 @@ class Pruner:
 
         `listing` also gives the catalog's age in seconds. `base` is the store's newest snapshot.
         """
-        self._due, self._waiting_since_ns = inf, None
+        self._due = inf
+        self._waiting_since_ns = None
         work = partial(self._remove, base, int(base_age_s * _NS), self._state.time_ns())
         try:
             catalog, catalog_age_s = await listing()

@@ -45,7 +45,8 @@ def report(parts: Parts, catalog: Catalog, own: Timeline, place: str) -> None:
     timeline = catalog.timeline(own)
     if timeline is None:
         return
-    state, succession = parts.state, catalog.succession
+    state = parts.state
+    succession = catalog.succession
     # The advice is typed in another working directory.
     place = place if "://" in place else os.path.abspath(path_meant(place))
     lost = succession.lost(timeline)
@@ -54,4 +55,5 @@ def report(parts: Parts, catalog: Catalog, own: Timeline, place: str) -> None:
     for old, new in ((state.behind, behind), (state.kept, kept)):
         if new and not (old and old.advice == new.advice):
             _log.warn(new.text, advice=new.advice)
-    state.behind, state.kept = behind, kept
+    state.behind = behind
+    state.kept = kept

@@ -29,7 +29,9 @@ class Reviewer:
     """Reviews the archive for one leader. Its coroutines raise StoreError."""
 
     def __init__(self, parts: Parts, place: str, check_s: float) -> None:
-        self._parts, self._place, self._check_s = parts, place, check_s
+        self._parts = parts
+        self._place = place
+        self._check_s = check_s
         self.start_over()
 
     def start_over(self, whole: Catalog | None = None) -> None:
@@ -82,7 +84,8 @@ class Reviewer:
             return None
         report(parts, catalog, writer.timeline, self._place)
         await answer_links(parts, catalog, writer.timeline)
-        self._links, self._watched = catalog.links, deque()
+        self._links = catalog.links
+        self._watched = deque()
         if own:
             self._watched.extend(each.newest for each in catalog.succession.lost(own))
             if listing and writer.absorbed and (old := catalog.timeline(writer.absorbed)):

@@ -6,14 +6,16 @@ import math
 LAG_SHARE = 0.8
 #: The time between two checks of the archive as a multiple of the lag, and its bounds in seconds.
 CHECK_LAGS = 3
-CHECK_MIN_S, CHECK_MAX_S = 1.0, 60.0
+CHECK_MIN_S = 1.0
+CHECK_MAX_S = 60.0
 
 
 class Schedule:
     """The schedule of one leader, from --backup-lag and --backup-every; all is due at first."""
 
     def __init__(self, lag_s: float, every_s: float) -> None:
-        self._lag_s, self._every_s = lag_s, every_s
+        self._lag_s = lag_s
+        self._every_s = every_s
         self.log_due = self.snapshot_due = 0.0
         #: No snapshot ends a gap before this, so that such snapshots take half of the time at most.
         self.rest_until = 0.0
@@ -28,7 +30,8 @@ class Schedule:
 
     def logged(self, started: float, now: float) -> None:
         """Note that the changes up to `started` are archived."""
-        took, interval = now - started, self._lag_s * LAG_SHARE
+        took = now - started
+        interval = self._lag_s * LAG_SHARE
         self.log_due = started + max(interval - took, interval / 4)
         if started >= self._snapshot_ended:
             self._round_s = took if self._lag_s < took < self._round_s else 0.0

@@ -19,7 +19,8 @@ class SoleWriter:
     """Compares each object of a timeline that this writer does not know with the store's past."""
 
     def __init__(self, parts: Parts) -> None:
-        self._parts, self._source = parts, parts.source
+        self._parts = parts
+        self._source = parts.source
         self._term = self._source.raft.term
         self._removed = len(self._source.applier.membership.removed)
         #: The newest object of the last listing; another store would go on from there or later.
@@ -39,7 +40,8 @@ class SoleWriter:
 
         Raises ArchiveError.
         """
-        archive, run = self._parts.archive, self._parts.run
+        archive = self._parts.archive
+        run = self._parts.run
         self._known.add(name)
         size: int = await run(partial(archive.write, name, content, compress=compress))
         catalog = await run(partial(archive.catalog, self._listed or name))

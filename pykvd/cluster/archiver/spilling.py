@@ -20,14 +20,16 @@ class Spiller:
     """Decides when to spill, and handles a failure."""
 
     def __init__(self, parts: Parts) -> None:
-        self._journal, self._clock = parts.journal, parts.state.clock
+        self._journal = parts.journal
+        self._clock = parts.state.clock
         self._in_the_way_since = math.inf
 
     def check_changes(self, writer: Writer, *, is_failing: bool) -> bool:
         """Whether to spill the changes now."""
         if not (feed := writer.feed):
             return False
-        now, is_full = self._clock(), feed.pressure >= 1
+        now = self._clock()
+        is_full = feed.pressure >= 1
         in_the_way = is_full or feed.is_in_the_way
         self._in_the_way_since = min(self._in_the_way_since, now) if in_the_way else math.inf
         # At NOSPACE any waiting change is too much, and an archive that works takes it at once.

@@ -237,7 +237,8 @@ def displaces(removed: BootstrapMember, member: int, name: str, urls: Sequence[s
 
     With both its name and its address it is the same host, which has run on another disk.
     """
-    has_name, has_address = name == removed.name, not set(urls).isdisjoint(removed.urls)
+    has_name = name == removed.name
+    has_address = not set(urls).isdisjoint(removed.urls)
     if not name or has_name == has_address:
         return ""
     return (

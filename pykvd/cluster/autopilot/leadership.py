@@ -133,7 +133,8 @@ class Succession:
         return [each for each in ready if each.id in voting and votes(each) >= majority(voters)]
 
     def _reason(self, own: Report, voter: Voter, fastest: float) -> Reason | None:
-        other, wait = voter.report, max(own.log_wait, own.store_wait)
+        other = voter.report
+        wait = max(own.log_wait, own.store_wait)
         if wait >= self._timeout:
             return Reason.STALLED if other.slowest <= wait / 2 else None
         if own.corrupt:

@@ -235,7 +235,8 @@ def _as_awaited(disk: Empty, running: list[MemberState]) -> Bootstrap | None:
 
 
 def _joining(disk: Empty, running: list[tuple[str, MemberState]]) -> Decision:
-    own, cluster = disk.newcomer.member, _one_cluster(running, disk.token)
+    own = disk.newcomer.member
+    cluster = _one_cluster(running, disk.token)
     newest = max(cluster.values(), key=lambda each: each.applied)
     if added := _second_voter(newest):
         if added == newest.member_at(own.urls):
@@ -426,7 +427,8 @@ def _among_duplicates(disk: Data, same_id: list[MemberState]) -> Decision | None
 
 
 def _with_entries(disk: Data, same_id: list[MemberState]) -> Decision:
-    own, (last_index, last_term) = disk.standing, disk.last
+    own = disk.standing
+    (last_index, last_term) = disk.last
     is_alone = own.voters == {own.member_id} and not disk.is_changing
     decision: Decision = Serve()
     for other in same_id:

@@ -70,7 +70,8 @@ class BootstrapAcceptor:
 
     def disk(self, expected: int) -> Empty:
         """What this member has promised and seen, for the rule."""
-        own, value = Newcomer(self.initial_member, self.nonce), self.acceptor.vote.initial_members
+        own = Newcomer(self.initial_member, self.nonce)
+        value = self.acceptor.vote.initial_members
         refusal = self.known_cluster.refusal()
         return Empty(
             own,

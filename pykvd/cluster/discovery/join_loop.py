@@ -116,7 +116,8 @@ class JoinLoop:
             members = [each.encode() for each in decision.witness.members]
             return Joined(decision.member.id, decision.witness.cluster_id, members)
         if decision != startup_policy.LISTENING:
-            self._complete, self._rounds_ready = None, 0
+            self._complete = None
+            self._rounds_ready = 0
         elif self._complete is None:
             self._complete = self._now()
         for url in decision.urls if isinstance(decision, startup_policy.Join) else ():
@@ -125,7 +126,8 @@ class JoinLoop:
         return None
 
     async def _join(self, url: str) -> Joined | None:
-        own, nonce = self._acceptor.initial_member, self._acceptor.nonce
+        own = self._acceptor.initial_member
+        nonce = self._acceptor.nonce
         was_removed = self._acceptor.removed_from is not None
         request = self._acceptor.request(
             "join",

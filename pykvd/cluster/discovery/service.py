@@ -88,7 +88,9 @@ def _client(config: Config) -> AsyncClient:
 
 def _tls(config: Config) -> TLS | None:
     """TLS for endpoints without a scheme; None if no option asks for it."""
-    cert, key, ca = config.discovery_cert, config.discovery_key, config.discovery_cacert
+    cert = config.discovery_cert
+    key = config.discovery_key
+    ca = config.discovery_cacert
     insecure = config.discovery_insecure_transport
     unverified = config.discovery_insecure_skip_tls_verify
     if insecure and not (cert or key or ca or unverified):

@@ -55,7 +55,8 @@ def lookup_clients(domain: str, suffix: str) -> dict[str, list[Host]]:
 
     Raises LookupFailed if there are no records for either scheme.
     """
-    found, failures = {}, []
+    found = {}
+    failures = []
     for service, scheme in (("etcd-client-ssl", "https"), ("etcd-client", "http")):
         try:
             found[scheme] = lookup(with_suffix(service, suffix), domain)

@@ -34,7 +34,8 @@ REQUEST_TIMEOUT = 5.0
 #: Retries wait 2, 4, 8 ... seconds, and at most this long.
 LONGEST_DELAY = 256.0
 _PLAIN = "quorum=false&recursive=false&sorted=false"
-_KEY_EXISTS, _OUTDATED = 105, 401
+_KEY_EXISTS = 105
+_OUTDATED = 401
 _SIZE_HINT = "put the number of members under {url}/_config/size first"
 
 _log = get_logger("discovery")
@@ -45,7 +46,8 @@ class _RefusedError(DiscoveryError):
 
     def __init__(self, fields: dict[str, Any]) -> None:
         self.code = fields["errorCode"]
-        cause, index = fields.get("cause", ""), fields.get("index", 0)
+        cause = fields.get("cause", "")
+        index = fields.get("index", 0)
         super().__init__(f"{self.code}: {fields['message']} ({cause}) [{index}]")
 
 

@@ -104,7 +104,8 @@ class AutoCompactor(PeriodicTask):
         """The revision to compact to at that time, by the stored times; at most 0 for none."""
         if not self._retention:
             return 0
-        newest, now = self._applier.store.revision, self._local.machine.time_ns()
+        newest = self._applier.store.revision
+        now = self._local.machine.time_ns()
         if self._mode != "periodic":
             return newest - int(self._retention)
         with suppress(UncertainTimeError):
@@ -132,7 +133,8 @@ class AutoCompactor(PeriodicTask):
         # Rounded up, so that the oldest sample is never younger than the retention.
         samples: deque[int] = deque(maxlen=ceil(round(self._retention / interval, 6)))
         clock = self._local.machine.time_ns
-        started, ticks = clock(), 0
+        started = clock()
+        ticks = 0
         while True:
             samples.append(self._applier.store.revision)
             await self._keep_old_times()

@@ -50,7 +50,10 @@ WISH_S = 5.0
 #: Seconds that a new member may take to answer at its URLs.
 REACH_TIMEOUT = 2.0
 #: Peer calls: any member answers `join`, only the leader the others.
-JOIN, ADMIT, VOTE, LEAVE = "join", "admit", "vote", "leave"
+JOIN = "join"
+ADMIT = "admit"
+VOTE = "vote"
+LEAVE = "leave"
 
 _log = get_logger("autopilot")
 
@@ -122,9 +125,11 @@ class Autopilot(PeriodicTask):
         change = planner.next_change(self._seen(), self._now())
         if change is None or self._changing.locked():
             return
-        action, reason = Action.REMOVE, "it has not answered for too long"
+        action = Action.REMOVE
+        reason = "it has not answered for too long"
         if change.kind is ChangeKind.PROMOTE:
-            action, reason = Action.PROMOTE, "it is healthy and has caught up"
+            action = Action.PROMOTE
+            reason = "it is healthy and has caught up"
 
         def check() -> None:
             if planner.next_change(self._seen(), self._now()) != change:
@@ -239,7 +244,8 @@ class Autopilot(PeriodicTask):
             request = json.loads(payload)
             newcomer = BootstrapMember(str(request["name"]), tuple(map(str, request["urls"])))
             nonce = str(request["nonce"])
-            token, was_removed = str(request.get("token", "")), bool(request.get("was_removed"))
+            token = str(request.get("token", ""))
+            was_removed = bool(request.get("was_removed"))
         except (ValueError, KeyError, TypeError) as error:
             raise RpcError(Code.INVALID_ARGUMENT, f"peer: malformed request: {error}") from None
         if not self._local.is_leader:

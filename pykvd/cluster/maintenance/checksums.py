@@ -34,7 +34,10 @@ from pykvd.store.mvcc.errors import CorruptStoreError
 from pykvd.store.mvcc.record import ID_BYTES
 from pykvd.store.mvcc.store import Store
 
-DIGEST, SLICE, HASH, COMPACTION = "digest", "slice", "hash", "compaction"
+DIGEST = "digest"
+SLICE = "slice"
+HASH = "hash"
+COMPACTION = "compaction"
 TABLES = "tables"
 SHARED = "shared"
 #: A slice: about half a millisecond of the store's thread.
@@ -100,7 +103,8 @@ class Checksums:
         The points are the revisions that are still remembered, and the log index of the last
         commit, whose entry includes the revision reached.
         """
-        digest, committer = self._store.backend.digest, self._committer
+        digest = self._store.backend.digest
+        committer = self._committer
         if digest.origin != origin:
             return {}
         found = {f"revision {revision}": digest.at(revision) for revision in revisions}
@@ -120,7 +124,8 @@ class Checksums:
 
     async def _slice(self, first: int, last: int) -> Slice | None:
         """UNREADABLE if the file is corrupt, there or anywhere; None after a shortage."""
-        backend, corrupt = self._store.backend, Slice(first, 1, UNREADABLE)
+        backend = self._store.backend
+        corrupt = Slice(first, 1, UNREADABLE)
         try:
             found = await backend.read(lambda each: _scan(each, first, last))
         except _DAMAGE:
@@ -141,7 +146,8 @@ class Checksums:
 
     async def _commit(self) -> None:
         """Wait until the file has everything that is applied."""
-        committer, backend = self._committer, self._store.backend
+        committer = self._committer
+        backend = self._store.backend
         # A flush writes and syncs even if nothing has changed. In a halted member it raises.
         if committer.settled_index != committer.reached or backend.removing or self._local.stopping:
             await committer.flush()

@@ -176,7 +176,8 @@ class ConsistencyMonitor(PeriodicTask):
     async def _compare_slice(self) -> None:
         """Compare the next records on disk; a difference is checked again before the alarm."""
         store = self._applier.store
-        first, compacted = self._cursor, store.compact_revision
+        first = self._cursor
+        compacted = store.compact_revision
         if not first:
             # Or a pass would follow the writes for ever.
             self._last = (store.revision + 1 << MAIN_SHIFT) - 1
@@ -297,8 +298,10 @@ class ConsistencyMonitor(PeriodicTask):
 
     async def _compare_hash(self) -> None:
         """Compare HashKV of everything."""
-        store, index = self._applier.store, self._committer.reached
-        revision, compacted = store.revision, store.compact_revision
+        store = self._applier.store
+        index = self._committer.reached
+        revision = store.revision
+        compacted = store.compact_revision
         where = {"index": index, "revision": revision, "compacted": compacted}
         asking = self._ask(HASH, where, HASH_TIMEOUT)
         own, readings = await asyncio.gather(self._own.hash(**where), asking)
@@ -365,11 +368,13 @@ class ConsistencyMonitor(PeriodicTask):
         Members that do not answer or cannot be compared now are ignored. Raises
         StorageMismatchError.
         """
-        store, index = self._applier.store, self._committer.reached
+        store = self._applier.store
+        index = self._committer.reached
         # An earlier process may have left a compaction unfinished.
         self._sweeper.resume()
         await self._sweeper.swept()
-        revision, compacted = store.revision, store.compact_revision
+        revision = store.revision
+        compacted = store.compact_revision
         where = {"index": index, "revision": revision, "compacted": compacted}
         own = await self._own.hash(**where)
         readings: dict[int, Reading] = await self._ask(HASH, where, CALL_TIMEOUT)

@@ -67,7 +67,8 @@ class Prober(PeriodicTask):
     async def _probe(self, member: int) -> None:
         seconds = self.seconds.setdefault(member, Histogram(ROUND_TRIP_BOUNDS))
         clock = self._clock
-        started, sent_ns = perf_counter(), clock.elapsed_ns()
+        started = perf_counter()
+        sent_ns = clock.elapsed_ns()
         try:
             answer = await self._peers.call(member, PING, b"", INTERVAL)
         except RpcError:

@@ -30,7 +30,8 @@ class Scrubber(PeriodicTask):
         self._spawn(self._run())
 
     async def _run(self) -> None:
-        backend, slices = self._store.backend, 1
+        backend = self._store.backend
+        slices = 1
         file = backend.environment.path
         while True:
             await self._pause(slices * self._interval)
@@ -43,4 +44,5 @@ class Scrubber(PeriodicTask):
                 continue
             # A new file was checked whole before it was used.
             if has_ended or file != backend.environment.path:
-                self.passed_at, file = self._machine.time_ns() / 1e9, backend.environment.path
+                self.passed_at = self._machine.time_ns() / 1e9
+                file = backend.environment.path

@@ -47,13 +47,15 @@ class TokenUses(PeriodicTask):
 
     async def _round(self) -> None:
         if self._resets != self._tokens.resets:
-            self._resets, self._known = self._tokens.resets, {}
+            self._resets = self._tokens.resets
+            self._known = {}
         if self._auth.enabled:
             others = self._local.membership.members.keys() - {self._local.member_id}
             await asyncio.gather(*map(self._ask, others))
 
     async def _ask(self, member: int) -> None:
-        asked, known = self._now(), self._known
+        asked = self._now()
+        known = self._known
         seconds = asked - known.get(member, -inf) + TIMEOUT_S
         try:
             answer = await self._peers.call(member, TOKEN_USES, b"%f" % seconds, TIMEOUT_S)

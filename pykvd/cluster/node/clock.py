@@ -47,7 +47,9 @@ class ClusterClock:
         middle = clocks[len(clocks) // 2]
         alike = sum(abs(each - middle) <= TOLERANCE_NS for each in clocks)
         if members == 1:
-            self.agreed, self._correction = False, 0
+            self.agreed = False
+            self._correction = 0
         elif 2 * alike > members:
-            self.agreed, self._origin = True, own
+            self.agreed = True
+            self._origin = own
             self._correction = middle - own if abs(middle - own) > TOLERANCE_NS else 0

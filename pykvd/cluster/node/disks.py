@@ -17,7 +17,8 @@ SLOWEST_RATE = 2 << 20
 #: Election timeouts in which the memory of a long wait fades to half.
 HALF_LIFE = 2
 #: Most and fewest samples of the log's sync latency from which the median is taken.
-SAMPLES_MAX, SAMPLES_MIN = 15, 5
+SAMPLES_MAX = 15
+SAMPLES_MIN = 5
 #: Longest time, in seconds, between two log lines about one write.
 SILENCE_MAX = 600.0
 #: Seconds after which a log counts as stalled; less than a change of members waits for it.
@@ -60,7 +61,8 @@ class WatchedFile:
             return
         if self.wait >= self._limit:
             _log.info(f"the write to the {self.name} has finished", **self._fields())
-        self._write, self._log_at = write, self._limit
+        self._write = write
+        self._log_at = self._limit
         self.wait = self._age = 0.0
 
     def outstanding(self) -> float:
@@ -122,12 +124,14 @@ class DiskWatch:
         self.store.tick(elapsed)
         faded = self.slowest * 0.5 ** (elapsed / (HALF_LIFE * self._timeout))
         self.slowest = max(faded, self.log.wait, self.store.wait)
-        count, total = sum(self._syncs.counts), self._syncs.sum
+        count = sum(self._syncs.counts)
+        total = self._syncs.sum
         if count > self._counted[0]:
             # A sync behind the member's own bulk work says nothing about its disk.
             if (bulk := self._bulk_writes()) == self._bulk_counted:
                 self._samples.append((total - self._counted[1]) / (count - self._counted[0]))
-            self._counted, self._bulk_counted = (count, total), bulk
+            self._counted = (count, total)
+            self._bulk_counted = bulk
 
     @property
     def sync(self) -> float | None:

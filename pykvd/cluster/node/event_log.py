@@ -71,7 +71,8 @@ class EventLog:
         self._known: dict[int, str] = {member_id: ""}
         # When each unreachable member went missing, by `clock`.
         self._missing: dict[int, float] = {}
-        self._waiting, self._lost = _Lasting(), _Lasting()
+        self._waiting = _Lasting()
+        self._lost = _Lasting()
         self._catching_up = _Lasting()
         self.lines: deque[EventLine] = deque(maxlen=LINES)
         #: The highest commit index received from another member.
@@ -117,7 +118,8 @@ class EventLog:
         """Log the new leader, or that the leader is lost."""
         if leader:
             _log.info(self._kept(f"elected leader {self.name(leader)} at term {term}"))
-            self._waiting, self._lost = _Lasting(), _Lasting()
+            self._waiting = _Lasting()
+            self._lost = _Lasting()
         else:
             _log.warn(self._kept(f"lost leader {self.name(before)} at term {term}"))
 
@@ -203,7 +205,8 @@ class EventLog:
     def _missed(self, member: Member, now: float, network: Network) -> str:
         since = time.gmtime(self._time_ns() / 1e9 - (now - self._missing[member.id]))
         when = time.strftime("%H:%M:%S", since)
-        where, reason = ", ".join(member.peer_urls), self._failure(member, network)
+        where = ", ".join(member.peer_urls)
+        reason = self._failure(member, network)
         return f"{self.name(member.id)} at {where} since {when} UTC ({reason})"
 
     def _failure(self, member: Member, network: Network) -> str:
@@ -236,5 +239,6 @@ class _Lasting:
         if self.told and now < self._next:
             return False
         self._pause = min(2 * self._pause, SILENCE_MAX)
-        self._next, self.told = now + self._pause, True
+        self._next = now + self._pause
+        self.told = True
         return True

@@ -119,7 +119,8 @@ class FeatureLevel:
 
     def _propose(self, disputed: list[int] | None = None) -> None:
         """Raise the level if all can follow; `disputed` is the result of the lease comparison."""
-        raft, state = self._driver.raft, self._state
+        raft = self._driver.raft
+        state = self._state
         announced = [self.announced(each) for each in self._members]
         if any(holds_back(each, state.level + 1) for each in announced):
             return

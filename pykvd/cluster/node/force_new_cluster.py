@@ -41,7 +41,8 @@ def expel_others(storage: Storage, identity: str) -> None:
     # Removals already in the log still need the mark if power failed before it was written.
     if not others and storage.conf_state.members() == (own,):
         return
-    replay, state = storage.replay, storage.hard_state
+    replay = storage.replay
+    state = storage.hard_state
     term = max(state.term, replay.entries[-1].term if replay.entries else replay.snapshot.term)
     term += TERM_GAP
     # Make it a voter first: the remaining member may be a learner.

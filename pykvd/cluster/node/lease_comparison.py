@@ -77,8 +77,10 @@ class LeaseComparison:
             self._task.cancel()
 
     async def _compare(self) -> None:
-        local, config = self._local, self._local.config
-        members, mark = sorted(local.membership.members), local.machine.rng.getrandbits(63) + 1
+        local = self._local
+        config = self._local.config
+        members = sorted(local.membership.members)
+        mark = local.machine.rng.getrandbits(63) + 1
         try:
             self._append(LevelRequest(level=local.level, mark=mark))
         except ProposalDropped:

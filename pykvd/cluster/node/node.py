@@ -101,7 +101,8 @@ class Node:
         self._storage = storage
         self._on_failure = on_failure
         self._on_removed = on_removed
-        member_id, backend = storage.identity.member_id, storage.backend
+        member_id = storage.identity.member_id
+        backend = storage.backend
         self.store = store = storage.store
         self.clock = ClusterClock(machine.time_ns, machine.elapsed_ns)
         machine = machine._replace(time_ns=self.clock.time_ns)
@@ -127,7 +128,8 @@ class Node:
         self.log = log_writer(storage.wal, self._post_failure)
         self.driver = driver = RaftDriver(raft, self.log, self.failed)
         self.committer = committer = _make_committer(config, storage, driver)
-        batch, pause = config.compaction_batch, config.compaction_pause
+        batch = config.compaction_batch
+        pause = config.compaction_pause
         hashes = CompactionHashes(store, committer, batch=batch, pause=pause)
         self.sweeper = Sweeper(store, committer, hashes, batch=batch, pause=pause)
         self.hub = hub = Hub(

@@ -50,7 +50,8 @@ class Publisher:
 
     async def publish_name(self) -> None:
         """Publish our name and client URLs."""
-        local, config = self._local, self._local.config
+        local = self._local
+        config = self._local.config
         self._warn_of_new_name()
         await self._publish(
             rpc.Member(ID=local.member_id, name=config.name, clientURLs=config.client_urls)
@@ -68,7 +69,8 @@ class Publisher:
         )
 
     async def _publish(self, member: rpc.Member) -> None:
-        repeats, now = Repeats(), asyncio.get_running_loop().time
+        repeats = Repeats()
+        now = asyncio.get_running_loop().time
         while True:
             deadline = now() + self._local.config.request_timeout
             try:

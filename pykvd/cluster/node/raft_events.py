@@ -63,7 +63,8 @@ class RaftEvents:
 
     def role_changed(self, state: SoftState) -> None:
         """Follow a change of leader or role; only the leader runs the clocks of leases."""
-        local, lessor = self.local, self.applier.lessor
+        local = self.local
+        lessor = self.applier.lessor
         before, local.leader = local.leader, state.leader
         if before != local.leader:
             self._leader_changed(before)
@@ -78,7 +79,8 @@ class RaftEvents:
             self.inspector.role_changed(state)
 
     def _leader_changed(self, before: int) -> None:
-        local, term = self.local, self.raft.term
+        local = self.local
+        term = self.raft.term
         local.changed()
         local.leader_changes += bool(local.leader)
         local.handovers += bool(local.leader) and term == local.handover_term

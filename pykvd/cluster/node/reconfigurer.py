@@ -150,10 +150,12 @@ class Reconfigurer:
 
     async def _forward(self, responder: _Responder) -> bool:
         """Have another member that leads judge and propose a change; False if none can."""
-        leader, term = self._raft.leader, self._raft.term
+        leader = self._raft.leader
+        term = self._raft.term
         if leader in (NONE, self._member_id):
             return False
-        responder.term, is_first = term, True
+        responder.term = term
+        is_first = True
         payload = term.to_bytes(8, "big") + responder.change.encode()
         while True:
             try:
@@ -171,7 +173,8 @@ class Reconfigurer:
                 return True
 
     async def _answer_change(self, payload: bytes) -> bytes:
-        term, change = int.from_bytes(payload[:8], "big"), MemberChange.decode(payload[8:])
+        term = int.from_bytes(payload[:8], "big")
+        change = MemberChange.decode(payload[8:])
         with suppress(TimeoutError):
             async with asyncio.timeout(self._timeout):
                 # In a later term the caller proposes it again.
@@ -190,9 +193,11 @@ class Reconfigurer:
         Nothing is awaited after the verdict, and a leader drops a change while another is pending.
         So it judges each against the very members that it changes.
         """
-        raft, quorum = self._raft, self._quorum
+        raft = self._raft
+        quorum = self._quorum
         if strict:
-            term, leader = raft.term, raft.leader
+            term = raft.term
+            leader = raft.leader
             judged = quorum.by_writing if leader == self._member_id else quorum.by_asking
             refusal = await judged(change)
             if raft.term != term or raft.leader not in (leader, NONE):
@@ -286,7 +291,8 @@ class MembershipFollower:
 
     def membership_changed(self, change: MemberChange) -> None:
         """Follow a change that was applied."""
-        member_id, leader = change.member.id, self._local.leader
+        member_id = change.member.id
+        leader = self._local.leader
         member = self._membership.members.get(member_id)
         self.promotions += change.action is Action.PROMOTE and leader == self._member_id
         self._event_log.membership_changed(change)

@@ -67,7 +67,8 @@ class Ticker:
 
     def _until_tick(self) -> float:
         """Note how late the present tick is, and return the seconds until the next."""
-        now, seconds = self._loop.time(), self._config.heartbeat_interval
+        now = self._loop.time()
+        seconds = self._config.heartbeat_interval
         self.late_ticks += now - self._due > seconds and self._local.is_leader
         self._loop_steps.tick(now, now - self._due)
         if seconds < IDLE_TICK_S and self._is_idle():
@@ -87,7 +88,8 @@ class Ticker:
 
     def call_first_election(self) -> None:
         """Spare a lone member, or a new cluster, the wait for an election timeout."""
-        config, voters = self._config, self._local.membership.voters
+        config = self._config
+        voters = self._local.membership.voters
         if self._local.alone:
             self._driver.raft.campaign()
         elif not any(each.started for each in voters) and self._local.member_id == min(voters).id:

@@ -62,7 +62,8 @@ class PeerValidator:
     def _check(self, handshake: wire.Handshake) -> None:
         if handshake.cluster_id != self._cluster_id:
             raise RpcError(Code.FAILED_PRECONDITION, "etcdserver: cluster ID mismatch")
-        own, theirs = self._handler.announcement(handshake.sender), handshake.announcement
+        own = self._handler.announcement(handshake.sender)
+        theirs = handshake.announcement
         # Whether another cluster has replaced the sender's is for its `startup_policy` to decide.
         if not is_foreign(own, theirs):
             self.check_member(handshake.sender)

@@ -75,7 +75,8 @@ class Peer(Batcher):
     # Sending.
 
     def _send_queue(self) -> None:
-        channel, stream = self._channel, self._stream
+        channel = self._channel
+        stream = self._stream
         if channel is None or stream is None:
             # Messages stay queued while connecting, but not during the pause between attempts.
             if not self._dialling:
@@ -88,7 +89,8 @@ class Peer(Batcher):
             self._context.unreachable(self.member_id)
 
     def _write(self, channel: Channel, stream: Call) -> None:
-        totals, limit = self.totals, self._context.limits.max_batch_bytes
+        totals = self.totals
+        limit = self._context.limits.max_batch_bytes
         while self.queue and not stream.congested:
             messages = self.queue.take(limit)
             data = wire.encode_batch(messages)
@@ -133,7 +135,8 @@ class Peer(Batcher):
 
     def repeat_handshake(self) -> None:
         """Switch to a stream with the current handshake; no message is lost if it is accepted."""
-        channel, old = self._channel, self._stream
+        channel = self._channel
+        old = self._stream
         if channel is None or old is None:
             return
         try:
@@ -164,7 +167,8 @@ class Peer(Batcher):
 
     async def _keep_connected(self) -> None:
         limits = self._context.limits
-        pause, lost_at = limits.backoff_min, self._loop.time()
+        pause = limits.backoff_min
+        lost_at = self._loop.time()
         while True:
             self._dialling = True
             self._settled.clear()
@@ -173,7 +177,8 @@ class Peer(Batcher):
             self._dialling = False
             self._settled.set()
             if link is Link.UP:
-                pause, link = await self._stay_connected(), Link.DOWN
+                pause = await self._stay_connected()
+                link = Link.DOWN
                 lost_at = self._loop.time()
             self._hang_up()
             self._context.link_changed(self.member_id, link)
@@ -186,7 +191,8 @@ class Peer(Batcher):
     async def _stay_connected(self) -> float:
         """Wait for the end of the connection; returns the pause before the next one."""
         assert self._channel is not None
-        limits, since = self._context.limits, self._loop.time()
+        limits = self._context.limits
+        since = self._loop.time()
         self._context.link_changed(self.member_id, Link.UP)
         await asyncio.wait([self._channel.gone])
         has_lasted = self._loop.time() - since >= limits.backoff_min

@@ -85,7 +85,8 @@ class SnapshotReceiver:
         await self._take_over(offer)
         task = asyncio.current_task()
         assert task is not None
-        self._current, self._current_id = task, offer.id
+        self._current = task
+        self._current_id = offer.id
         try:
             with timing(self.save_seconds):
                 path, arrival = await self._receive(stream, offer)
@@ -238,7 +239,8 @@ class _Partial:
 
     def open(self, whole: int, max_bytes: int) -> None:
         """Resume the partial file, and delete other files. Raises RpcError without space."""
-        path, directory = self._path, self._path.parent
+        path = self._path
+        directory = self._path.parent
         directory.mkdir(parents=True, exist_ok=True)
         for other in directory.glob(_PARTS):
             if other != path:

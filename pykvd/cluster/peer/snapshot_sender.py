@@ -145,7 +145,8 @@ class SnapshotSender:
         if self._peer.closed:
             raise RpcError(Code.CANCELLED, "peer was removed")
         transfer.send(message)
-        begin, must_wait = perf_counter(), transfer.congested
+        begin = perf_counter()
+        must_wait = transfer.congested
         await transfer.until(lambda: not transfer.congested, self._limits.snapshot_stall_timeout)
         if must_wait:
             transfer.packer.waited(perf_counter() - begin)
@@ -204,7 +205,8 @@ class _Transfer:
     def _progress(self, answer: wire.Answer) -> None:
         """Handle the offset to resume from, or a report of progress."""
         if self.resume is None:
-            self.resume, self.is_version_2 = answer.offset, answer.is_version_2
+            self.resume = answer.offset
+            self.is_version_2 = answer.is_version_2
         self.packer.receiver_waits = answer.is_waiting
         self._confirm(answer.offset)
 

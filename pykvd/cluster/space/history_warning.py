@@ -34,15 +34,18 @@ COMPACTED_S = 900.0
 LEAST_SHARE = 0.1
 #: History is measured again when this share of what was left is used up. After a warning it is
 #: more, so that the lines come with about a half, an eighth and a thirtieth of the whole left.
-RECHECK_SHARE, REMINDER_SHARE = 0.2, 0.75
+RECHECK_SHARE = 0.2
+REMINDER_SHARE = 0.75
 #: It is never measured again before this share of the whole is used up.
 LEAST_STEP = 0.02
 #: Bytes of the file beside each record: its id, and LMDB's node.
 RECORD_FILE_BYTES = 22
 #: Bytes of the index for each old record, and for each key that has some, without a deleted name.
-RECORD_MEMORY_BYTES, KEY_MEMORY_BYTES = 44, 160
+RECORD_MEMORY_BYTES = 44
+KEY_MEMORY_BYTES = 160
 #: Records that are measured in one step, and the seconds that requests get between two steps.
-STEP_RECORDS, STEP_PAUSE_S = 256, 0.001
+STEP_RECORDS = 256
+STEP_PAUSE_S = 0.001
 
 _log = get_logger("quota")
 
@@ -89,13 +92,16 @@ class HistoryWarning(PeriodicTask):
     ) -> None:
         super().__init__()
         self._local = local
-        self._applier, self._store = applier, applier.store
+        self._applier = applier
+        self._store = applier.store
         self._sweeper = sweeper
         self._quota = quota or math.inf
         self._memory_use = memory
-        self._space, self._memory = _Resource(self._in_file), _Resource(self._in_memory)
+        self._space = _Resource(self._in_file)
+        self._memory = _Resource(self._in_memory)
         #: The revisions at the last look. A start counts as the time of an earlier compaction.
-        self._revision, self._compacted = 0, -1
+        self._revision = 0
+        self._compacted = -1
         self._quiet_until = 0.0
 
     def start(self) -> None:
@@ -104,9 +110,11 @@ class HistoryWarning(PeriodicTask):
 
     async def look(self) -> None:
         """Log a warning if one is due."""
-        store, now = self._store, asyncio.get_running_loop().time()
+        store = self._store
+        now = asyncio.get_running_loop().time()
         if store.compact_revision > max(0, self._compacted):
-            self._compacted, self._quiet_until = store.compact_revision, now + COMPACTED_S
+            self._compacted = store.compact_revision
+            self._quiet_until = now + COMPACTED_S
             self._space.reset()
             self._memory.reset()
         # A migration repeats the compactions of its source, and allows no others.
@@ -152,7 +160,8 @@ class HistoryWarning(PeriodicTask):
 
     async def _in_memory(self) -> int:
         """An estimate of the bytes of history in the index."""
-        index, size = self._store.index, 0
+        index = self._store.index
+        size = 0
         keys = iter(list(index.past))
         while step := list(islice(keys, STEP_RECORDS)):
             for key in step:

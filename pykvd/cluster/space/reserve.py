@@ -45,7 +45,8 @@ class Reserve:
         self._credit = 0
         self._reserved_at = (0, 0)
         self.is_disk_full = False
-        self._lock, self._repeats = asyncio.Lock(), Repeats()
+        self._lock = asyncio.Lock()
+        self._repeats = Repeats()
         self._thread = ThreadPool(1, "pykvd-reserve")
         wal.may_cut = lambda: free_bytes(wal.directory) >= 2 * SPARE_BYTES
 
@@ -66,9 +67,11 @@ class Reserve:
                 return
             for credit in sorted({CREDIT_BYTES + waiting() - cost, CREDIT_BYTES}, reverse=True):
                 if await self._reserve(cost + credit):
-                    self._credit, self.is_disk_full = credit, False
+                    self._credit = credit
+                    self.is_disk_full = False
                     return
-            self._credit, self.is_disk_full = 0, True
+            self._credit = 0
+            self.is_disk_full = True
             if spare and await self._reserve(cost, spare=True):
                 return
         if self._repeats.wants(text := "no space left on device; refusing writes"):
@@ -85,7 +88,8 @@ class Reserve:
 
     async def _reserve(self, size: int, *, spare: bool = False) -> bool:
         """Reserve room for `size` more bytes of writes; returns whether the disk has it."""
-        backend, written = self._backend, self._wal.written_bytes
+        backend = self._backend
+        written = self._wal.written_bytes
         coming = max(0, self._promised - written) + size
         pages = PAGE_FACTOR * (coming + backend.uncommitted_bytes)
         pages += min(backend.size_in_use // 4, COPIED_BYTES_MAX)

@@ -11,7 +11,8 @@ from typing import Any, Final
 from pykvd.common.certificates.tls_checks import Connection, refusal
 
 #: From OpenSSL's x509_vfy.h.
-_HOSTNAME_MISMATCH, _IP_ADDRESS_MISMATCH = 62, 64
+_HOSTNAME_MISMATCH = 62
+_IP_ADDRESS_MISMATCH = 64
 _HOST: Final = re.compile(rb"\w[\w-]*(\.\w[\w-]*)*\.?")
 
 

@@ -27,7 +27,9 @@ else:
 #: From OpenSSL's x509_vfy.h and x509v3.h.
 _INVALID_PURPOSE: Final = 26
 _PURPOSE_ANY: Final = 7
-_XKU_SERVER, _XKU_CLIENT, _XKU_ANY = 0x1, 0x2, 0x100
+_XKU_SERVER = 0x1
+_XKU_CLIENT = 0x2
+_XKU_ANY = 0x100
 _DER: Final = 2  # `_ssl.ENCODING_DER`
 
 
@@ -100,7 +102,8 @@ def _openssl() -> "CDLL | None":
         library = CDLL(getattr(_ssl, "__file__", None))
         for name, (result, *arguments) in functions.items():
             function = getattr(library, name)
-            function.restype, function.argtypes = result, arguments
+            function.restype = result
+            function.argtypes = arguments
     except (OSError, AttributeError):
         return None
     return library if library.OpenSSL_version_num() == ssl.OPENSSL_VERSION_NUMBER else None

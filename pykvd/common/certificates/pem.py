@@ -85,7 +85,8 @@ def load_key_pair(
 
 def _checked(role: str, path: str | Path) -> bytes:
     data = read_file(path)
-    kind, other = "certificate", "private key"
+    kind = "certificate"
+    other = "private key"
     if role == "key":
         kind, other = other, kind
     if b"-----BEGIN" not in data:

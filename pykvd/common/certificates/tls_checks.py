@@ -10,7 +10,8 @@ Connection = ssl.SSLObject | ssl.SSLSocket
 def add_check(context: ssl.SSLContext, check: Callable[[Connection], None]) -> None:
     """Call `check` for every connection of the context; it raises a `refusal`."""
     vars(context).setdefault("checks", []).append(check)
-    context.sslobject_class, context.sslsocket_class = _CheckedObject, _CheckedSocket
+    context.sslobject_class = _CheckedObject
+    context.sslsocket_class = _CheckedSocket
     # A second handshake could bring another certificate, which we would not see.
     context.options |= ssl.OP_NO_RENEGOTIATION
 
@@ -20,8 +21,10 @@ def refusal(code: int, text: str) -> ssl.SSLCertVerificationError:
     error = ssl.SSLCertVerificationError(
         ssl.SSL_ERROR_SSL, f"[SSL: CERTIFICATE_VERIFY_FAILED] certificate verify failed: {text}"
     )
-    error.library, error.reason = "SSL", "CERTIFICATE_VERIFY_FAILED"
-    error.verify_code, error.verify_message = code, text
+    error.library = "SSL"
+    error.reason = "CERTIFICATE_VERIFY_FAILED"
+    error.verify_code = code
+    error.verify_message = text
     return error
 
 

@@ -26,7 +26,8 @@ def is_beside(key: bytes, prefix: bytes) -> bool:
 
 def common_prefix(keys: list[bytes]) -> bytes:
     """The longest prefix of all keys, of which there is at least one."""
-    shared, last = min(keys), max(keys)
+    shared = min(keys)
+    last = max(keys)
     for at, byte in enumerate(shared):
         if byte != last[at]:
             return shared[:at]

@@ -104,7 +104,8 @@ def read_varint(data: bytes, offset: int) -> tuple[int, int]:
     byte = data[offset]
     if byte < 128:
         return byte, offset + 1
-    value, shift = byte & 127, 7
+    value = byte & 127
+    shift = 7
     while True:
         offset += 1
         byte = data[offset]

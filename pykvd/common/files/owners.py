@@ -36,7 +36,8 @@ def owner_for(path: Path) -> Owner | None:
     if not is_root():
         return None
     present = nearest_present(path)
-    status, folder = present.stat(), present if present.is_dir() else present.parent
+    status = present.stat()
+    folder = present if present.is_dir() else present.parent
     # In a directory such as /tmp, anyone could have put a file there to get its successor.
     if folder.stat().st_mode & stat.S_ISVTX or not status.st_uid:
         return None

@@ -54,7 +54,8 @@ def _for_rights(path: Path, *, is_server: bool) -> str:
 def _for_mode(path: Path, place: Path) -> str:
     """Advice if a mode shuts out the owner; a folder above `path` may hold anything else."""
     for each in (path, path.parent) if place == path else (place,):
-        status, needed = each.stat(), 0o700 if each.is_dir() else 0o600
+        status = each.stat()
+        needed = 0o700 if each.is_dir() else 0o600
         if status.st_uid == os.geteuid() and needed & ~status.st_mode:
             command = "chmod -R" if each == path else "chmod"
             return f"the mode of {each} may forbid it: {command} u+rwX {each}"

@@ -76,7 +76,8 @@ class Command(click.Command):
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         """Spell the flags out, and let click read them."""
-        line, rest = cast("Line", ctx), deque(args)
+        line = cast("Line", ctx)
+        rest = deque(args)
         flags: list[str] = []
         arguments: list[str] = []
         while rest and (ctx.allow_interspersed_args or not arguments):
@@ -108,17 +109,21 @@ class Command(click.Command):
             return
         letters = word[1:]
         while letters:
-            option, tail = line.flags.get(f"-{letters[0]}"), letters[1:]
+            option = line.flags.get(f"-{letters[0]}")
+            tail = letters[1:]
             names = {"letter": quote(letters[0])[1:-1], "letters": letters}
             if option is None:
                 raise FlagError(self.unknown_short.format_map(names), line)
             if len(tail) > 1 and tail[0] == "=":
-                value, letters = tail[1:], ""
+                value = tail[1:]
+                letters = ""
             elif option.type.switch:
-                value, letters = "true", tail
+                value = "true"
+                letters = tail
             else:
                 missing = self.missing_short.format_map(names)
-                value, letters = tail or _next_word(line, option, rest, missing), ""
+                value = tail or _next_word(line, option, rest, missing)
+                letters = ""
             yield from (option.long, value)
 
     def long_flag(self, line: Line, word: str, body: str, rest: deque[str]) -> tuple[str, str]:

@@ -64,7 +64,8 @@ def parse_duration(text: str) -> int:
 
 def parse_span(text: str) -> int:
     """As `parse_duration`, but leading days and weeks may exceed Go's limit of 292 years."""
-    total, rest = 0, text
+    total = 0
+    rest = text
     while found := _WHOLE_DAYS.match(rest):
         total += int(found[1]) * _UNITS[found[2]]
         rest = rest[found.end() :] or "0"

@@ -29,7 +29,8 @@ AUDIT_BYTES = 32 << 20
 #: Seconds of each second that callers wait for their lines, so that a crash does not lose them.
 WAIT_S = 0.05
 #: Closing gives up when nothing was written for the first of these times, or after the second.
-CLOSE_IDLE_S, CLOSE_S = 2.0, 20.0
+CLOSE_IDLE_S = 2.0
+CLOSE_S = 20.0
 DROPPED = "log lines were dropped: the output did not take them"
 
 _AUDIT = f"{ROOT}.audit"
@@ -102,7 +103,8 @@ class BackgroundHandler(logging.Handler):
         super().__init__()
         self._output = output
         self._changed = threading.Condition()
-        self._ordinary, self._audit = _Queue(), _Queue()
+        self._ordinary = _Queue()
+        self._audit = _Queue()
         #: Numbers of the last line that was queued, and of the last that no longer waits.
         self._queued = self._written = 0
         #: When the oldest line that is not written was queued.
@@ -110,7 +112,8 @@ class BackgroundHandler(logging.Handler):
         self._callbacks: deque[tuple[int, Callable[[], object]]] = deque()
         self.dropped = self._dropped_audit = 0
         self._reported = 0, 0
-        self._second, self._waited = 0, 0.0
+        self._second = 0
+        self._waited = 0.0
         self._closing = False
         self._thread = threading.Thread(target=self._run, name="pykvd-log", daemon=True)
         self._thread.start()
@@ -164,7 +167,8 @@ class BackgroundHandler(logging.Handler):
             with self._changed:
                 self._closing = True
                 self._changed.notify_all()
-            until, before = clocks.monotonic() + CLOSE_S, -1
+            until = clocks.monotonic() + CLOSE_S
+            before = -1
             while self._written != before and clocks.monotonic() < until:
                 before = self._written
                 self._thread.join(CLOSE_IDLE_S)
@@ -203,7 +207,8 @@ class BackgroundHandler(logging.Handler):
     def _wait_briefly(self) -> None:
         now = clocks.monotonic()
         if int(now) != self._second:
-            self._second, self._waited = int(now), 0.0
+            self._second = int(now)
+            self._waited = 0.0
         if (seconds := WAIT_S - max(self._waited, self.delay)) > 0:
             self._changed.wait_for(lambda: self._since is None, seconds)
             self._waited += clocks.monotonic() - now
@@ -227,7 +232,8 @@ class BackgroundHandler(logging.Handler):
             self._output.close()
 
     def _next(self) -> _Queue | None:
-        ordinary, audit = self._ordinary, self._audit
+        ordinary = self._ordinary
+        audit = self._audit
         if ordinary.lines and audit.lines:
             return ordinary if ordinary.lines[0].number < audit.lines[0].number else audit
         return ordinary if ordinary.lines else audit if audit.lines else None
@@ -246,14 +252,16 @@ class BackgroundHandler(logging.Handler):
     def _done(self, number: int) -> None:
         with self._changed:
             queue = self._next()
-            self._written, self._since = number, queue.lines[0].since if queue else None
+            self._written = number
+            self._since = queue.lines[0].since if queue else None
             self._call_back()
             self._changed.notify_all()
 
     def _report_drops(self) -> None:
         counts = self.dropped, self._dropped_audit
         if counts != self._reported:
-            lines, audit = counts[0] - self._reported[0], counts[1] - self._reported[1]
+            lines = counts[0] - self._reported[0]
+            audit = counts[1] - self._reported[1]
             event = Event(DROPPED, {"lines": lines, "audit_lines": audit})
             record = logging.LogRecord(ROOT, logging.WARNING, __file__, 0, event, None, None)
             self._output.write(self._encode(record))

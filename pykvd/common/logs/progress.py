@@ -15,7 +15,8 @@ class Progress:
     """Logs `text` with the share that is done, counted in `unit`. Short work logs nothing."""
 
     def __init__(self, text: str, unit: str) -> None:
-        self._text, self._unit = text, unit
+        self._text = text
+        self._unit = unit
         self._due = clocks.monotonic() + _FIRST_SHARE * INTERVAL_S
 
     def __call__(self, done: int, total: int) -> None:

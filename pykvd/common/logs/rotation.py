@@ -120,7 +120,8 @@ class RotatingFile(LogFile):
 
     def _backups(self) -> list[Path]:
         """The files that `_backup` named; other programs' logs may lie beside them."""
-        stem, suffix = re.escape(self._path.stem), re.escape(self._path.suffix)
+        stem = re.escape(self._path.stem)
+        suffix = re.escape(self._path.suffix)
         name = re.compile(rf"{stem}-([\dT-]{{19}})\.\d{{3}}{suffix}({re.escape(_PACKED)})?")
         return [
             path

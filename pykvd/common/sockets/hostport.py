@@ -20,7 +20,8 @@ def split_host_port(
     """
     host, colon, port = address.rpartition(":")
     if not colon or port.endswith("]"):
-        host, port = address, ""
+        host = address
+        port = ""
     if host.startswith("[") and host.endswith("]"):
         host = host[1:-1]
     elif ":" in host and not bare_ipv6:

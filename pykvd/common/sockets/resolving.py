@@ -75,7 +75,8 @@ class Name:
             return
         self._waiting.add(wake)
         try:
-            now, since = clocks.monotonic(), self._asked_at
+            now = clocks.monotonic()
+            since = self._asked_at
             if since is None or now - since > LOOKUP_S:
                 since = self._asked_at = now
                 self._start()
@@ -100,13 +101,15 @@ class Name:
 
     def _look_up(self) -> None:
         try:
-            self._found, self._failure = self._ask(self._host), ""
+            self._found = self._ask(self._host)
+            self._failure = ""
         except ValueError:  # a malformed name
             self._failure = NO_SUCH_HOST
         except OSError as error:
             if error.errno in _DENIALS.get(type(error), ()):
                 # The addresses of a deleted name may be somebody else's by now.
-                self._found, self._failure = [], NO_SUCH_HOST
+                self._found = []
+                self._failure = NO_SUCH_HOST
             else:
                 self._failure = NO_ANSWER if type(error) in _DENIALS else str(error)
         finally:

@@ -4,7 +4,9 @@ import socket
 from contextlib import suppress
 
 #: Seconds of silence before the first keep-alive probe, seconds between probes, and their number.
-IDLE_S, INTERVAL_S, PROBES = 30, 15, 9
+IDLE_S = 30
+INTERVAL_S = 15
+PROBES = 9
 #: Seconds after which the connection to a host that has vanished ends.
 GIVE_UP_S = IDLE_S + INTERVAL_S * PROBES
 

@@ -11,20 +11,23 @@ from pykvd.doctor.windows import Window
 from pykvd.pb import pykvd_pb2 as pb
 
 #: Shares of the time in which an event loop has work: its clients are sampled; it is overloaded.
-BUSY, OVERLOADED = 0.3, 0.7
+BUSY = 0.3
+OVERLOADED = 0.7
 #: Bytes of writes that may wait for their turn.
 WAITING = 1 << 20
 #: A greedy client causes over half of the load, and at least this share of what a member can do.
 GREEDY = 0.1
 #: The share of a method's calls that may fail, and the fewest failures that count.
-FAILING, FAILURES = 0.05, 20
+FAILING = 0.05
+FAILURES = 20
 #: The codes that speak of the server rather than of the request.
 SERVER_CODES = (
     *("Unknown", "FailedPrecondition", "ResourceExhausted", "Internal", "Unavailable"),
     *("DataLoss", "DeadlineExceeded"),
 )
 #: Failed proposals and slow applies a second that are too many.
-FAILED_PROPOSALS, SLOW_APPLIES = 5, 0.1
+FAILED_PROPOSALS = 5
+SLOW_APPLIES = 0.1
 
 #: The samples of `Facts.usage`.
 USAGE_REQUESTS = {
@@ -75,7 +78,8 @@ def _greedy(kind: str, rows: Sequence[pb.Usage]) -> str:
     if not found:
         return ""
     name, own = min(found, key=lambda pair: (len(pair[1]), -len(pair[0])))
-    requests, size = sum(row.requests for row in own), sum(row.bytes for row in own)
+    requests = sum(row.requests for row in own)
+    size = sum(row.bytes for row in own)
     return (
         f"the {kind} {name} causes {_cost(own) / total:.0%} of the load "
         f"({requests} requests and {human_bytes(size)} a second)"

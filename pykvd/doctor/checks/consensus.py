@@ -82,7 +82,8 @@ def members(facts: Facts) -> Iterator[Finding]:
         state = "is down" if each.member.clientURLs or not facts.listed else "was never started"
         advice = "start it"
         if each.frozen:
-            state, advice = "is frozen: it accepts connections but does not answer", THAW
+            state = "is frozen: it accepts connections but does not answer"
+            advice = THAW
         elif blames_dns(why) or any(facts.seen(each, "pykvd_peer_unresolved", "To")):
             state, advice = f"{state}, or DNS fails for its name", f"{CHECK_DNS}; else start it"
         if seconds := max(facts.seen(each, "pykvd_peer_unreachable_seconds", "To"), default=0):
@@ -155,7 +156,8 @@ def voters(facts: Facts) -> Iterator[Finding]:
 
 def elections(facts: Facts) -> Iterator[Finding]:
     """Frequent unplanned changes of the leader, by the voter that has seen the most."""
-    changes, planned = "etcd_server_leader_changes_seen_total", "pykvd_leader_handovers_seen_total"
+    changes = "etcd_server_leader_changes_seen_total"
+    planned = "pykvd_leader_handovers_seen_total"
     seen = [
         (int(window.total(changes) - window.total(planned)), window)
         for each in facts.members

@@ -14,14 +14,17 @@ from pykvd.doctor.findings import DAY_S, Finding, Severity, lately, names, span
 #: The fraction of a quota at which use is a warning.
 FILLING = 0.8
 #: Revisions of history that call for a compaction, if there was none for `UNCOMPACTED_S`.
-HISTORY, UNCOMPACTED_S = 100_000, 7 * DAY_S
+HISTORY = 100_000
+UNCOMPACTED_S = 7 * DAY_S
 #: A pass over all records may take this long, and a second for each `PASS_BYTES` of the store.
-PASS_S, PASS_BYTES = 3600, 25_000
+PASS_S = 3600
+PASS_BYTES = 25_000
 #: Seconds for which a member may be left out of the comparisons; a large compaction takes minutes.
 UNCOMPARED_NOTE_S = 10
 UNCOMPARED_WARNING_S = 600
 #: Seconds that the newest backup, and the newest snapshot, may be older than the options ask for.
-BACKUP_GRACE_S, SNAPSHOT_GRACE_S = 300, 600
+BACKUP_GRACE_S = 300
+SNAPSHOT_GRACE_S = 600
 #: A member without a backup reports the time since 1970 as its age.
 NEVER_S = 30 * 365 * DAY_S
 
@@ -278,7 +281,8 @@ def _timelines(member: MemberFacts) -> Iterator[Finding]:
     state = member.health.get("backups")
     for key, severity in (("behind", Severity.WARNING), ("kept", Severity.NOTE)):
         if isinstance(state, dict) and isinstance(notice := state.get(key), dict):
-            text, advice = str(notice.get("text")), str(notice.get("advice"))
+            text = str(notice.get("text"))
+            advice = str(notice.get("advice"))
             yield Finding(
                 Severity.WARNING if notice.get("blocks_start") else severity, text, advice
             )

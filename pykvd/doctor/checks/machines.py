@@ -35,9 +35,11 @@ DESCRIPTORS = 0.7
 CLOCK_S = 10
 #: Free bytes that a disk needs beside room for a copy of the store, and those at which it is full:
 #: four segments of the log, and one.
-SPACE_LOW, SPACE_FULL = 256 << 20, 64 << 20
+SPACE_LOW = 256 << 20
+SPACE_FULL = 64 << 20
 #: The shares of its usable memory at which a member has little left, and is about to be killed.
-MEMORY_LOW, MEMORY_FULL = 0.8, 0.95
+MEMORY_LOW = 0.8
+MEMORY_FULL = 0.95
 
 MORE_CPU = "raise its CPU limit or priority, or move other work off its machine"
 

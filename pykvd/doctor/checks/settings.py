@@ -97,7 +97,8 @@ def _client_certificates(facts: Facts) -> dict[str, float]:
     found: dict[str, float] = {}
     for each in facts.members:
         for labels, end in each.metrics.each("pykvd_client_certificate_expiry_timestamp_seconds"):
-            name, left = labels.get("common_name", ""), end - facts.now
+            name = labels.get("common_name", "")
+            left = end - facts.now
             found[name] = min(left, found.get(name, left))
     return found
 

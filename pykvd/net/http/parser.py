@@ -153,9 +153,11 @@ class RequestParser:
         data = bytes(buffer[:end])
         length = _LENGTH.search(data)
         if length is None:
-            head, stop = _plain.get(data), end
+            head = _plain.get(data)
+            stop = end
         else:
-            head, stop = _sized.get(_without(data, length)), end + int(length[1])
+            head = _sized.get(_without(data, length))
+            stop = end + int(length[1])
         self._head = head
         if head is None:
             return None
@@ -279,7 +281,8 @@ def _body_length(event: h11.Request) -> int | None:
 def _make_head(event: h11.Request) -> Head:
     headers: dict[str, str] = {}
     for raw_name, raw_value in event.headers:
-        name, value = raw_name.decode("latin-1"), raw_value.decode("latin-1")
+        name = raw_name.decode("latin-1")
+        value = raw_value.decode("latin-1")
         headers[name] = f"{headers[name]}, {value}" if name in headers else value
     if headers.pop("content-length", None) is not None and "transfer-encoding" in headers:
         # The two disagree about where the next request begins (RFC 9112 6.3).

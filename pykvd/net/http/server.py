@@ -57,7 +57,8 @@ class HttpServer:
         self._empty = asyncio.Event()
         self._empty.set()
         self._timer: asyncio.TimerHandle | None = None
-        self._second, self._date = 0, ""
+        self._second = 0
+        self._date = ""
         limits = self.limits
         shortest = min(
             limits.head_timeout,
@@ -79,7 +80,8 @@ class HttpServer:
         """The text of the `Date` header (RFC 9110 6.6.1)."""
         now = int(time())
         if now != self._second:
-            self._second, self._date = now, formatdate(now, usegmt=True)
+            self._second = now
+            self._date = formatdate(now, usegmt=True)
         return self._date
 
     def make_protocol(self, peer: str) -> asyncio.Protocol:
@@ -88,7 +90,8 @@ class HttpServer:
 
     def open_stream(self, head: RequestHead) -> None:
         """Serve a request on HTTP/2 that is not a gRPC call."""
-        head.open, head.target = HttpStream, self
+        head.open = HttpStream
+        head.target = self
 
     def serve(self, exchange: Exchange) -> None:
         """Begin the answer of an exchange; errors of the handler are answered and logged."""

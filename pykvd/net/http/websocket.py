@@ -30,7 +30,8 @@ _BEARER: Final = "Bearer"
 
 def accept(request: Exchange) -> WebSocket | None:
     """Complete the opening handshake; a wrong one is answered with 400, and gives None."""
-    head, connection = request.head, request.channel
+    head = request.head
+    connection = request.channel
     options = {each.strip() for each in head.headers.get("connection", "").lower().split(",")}
     if (
         isinstance(connection, HttpConnection)
@@ -56,8 +57,10 @@ class WebSocket:
         self.on_message: Callable[[bytes], None] = lambda _: None
         self.waits: Callable[[], bool] = lambda: False
         self.wake = connection.wake
-        self.peer, self.secure = connection.peer, connection.secure
-        self._request, self._connection = request, connection
+        self.peer = connection.peer
+        self.secure = connection.secure
+        self._request = request
+        self._connection = connection
         self._limit = connection.max_body_bytes
         self._frames = Connection(ConnectionType.SERVER)
         self._events: Iterator[events.Event] = iter(())
@@ -183,5 +186,6 @@ class WebSocket:
     def _gone(self) -> None:
         """End the call, and drop what refers back to this socket."""
         exchange, self.exchange = self.exchange, self._request
-        self.on_message, self.waits = lambda _: None, lambda: False
+        self.on_message = lambda _: None
+        self.waits = lambda: False
         exchange.gone()

@@ -250,7 +250,8 @@ class _Journal:
         """Write one line, in etcd's words."""
         second = int(asyncio.get_running_loop().time())
         if second != self._second:
-            self._second, self._count = second, 0
+            self._second = second
+            self._count = 0
         self._count += 1
         if self._count > LOGGED_A_SECOND:
             self._suppressed += 1

@@ -111,7 +111,8 @@ class _End:
 
     def _check_allowed(self, certificate: PeerCertificate) -> None:
         settings = self.settings
-        names, hosts = settings.allowed_cns, settings.allowed_hostnames
+        names = settings.allowed_cns
+        hosts = settings.allowed_hostnames
         if (names and certificate.common_name not in names) or (
             hosts and not any(map(certificate.is_valid_for, hosts))
         ):

@@ -81,7 +81,8 @@ def _parse(der: bytes) -> Certificate | None:
 def _weakness(certificate: x509.Certificate) -> str:
     from cryptography.hazmat.primitives.asymmetric.rsa import RSAPublicKey  # noqa: PLC0415
 
-    key, digest = certificate.public_key(), certificate.signature_hash_algorithm
+    key = certificate.public_key()
+    digest = certificate.signature_hash_algorithm
     if isinstance(key, RSAPublicKey) and key.key_size < MIN_RSA_BITS:
         return f"its RSA key has {key.key_size} bits; at least {MIN_RSA_BITS} are needed"
     if digest and digest.name in {"md5", "sha1"} and certificate.issuer != certificate.subject:

@@ -106,7 +106,8 @@ class TlsLayer(asyncio.Transport, asyncio.Protocol):
             self._flush()  # OpenSSL may have an alert to send
         # The certificate has passed our checks, so records can skip two wrappers in Python.
         native = cast("Any", self._object)._sslobj
-        self._encrypt, self._decrypt = native.write, native.read
+        self._encrypt = native.write
+        self._decrypt = native.read
         return True
 
     def attach(self, protocol: asyncio.Protocol) -> None:
@@ -195,7 +196,8 @@ class TlsLayer(asyncio.Transport, asyncio.Protocol):
 
     def _read(self) -> None:
         """Decrypt all complete records and pass them on together."""
-        incoming, decrypt = self._incoming, self._decrypt
+        incoming = self._incoming
+        decrypt = self._decrypt
         chunks = []
         closed = False
         try:

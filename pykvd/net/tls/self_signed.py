@@ -46,7 +46,8 @@ def self_signed(directory: Path, hosts: Sequence[str], years: int) -> KeyPair:
     """
     if years == 0:
         raise TlsError("selfSignedCertValidity is invalid,it should be greater than 0")
-    certificate, key = directory / "cert.pem", directory / "key.pem"
+    certificate = directory / "cert.pem"
+    key = directory / "key.pem"
     pair = KeyPair(str(certificate.absolute()), str(key.absolute()))
     try:
         durable.make_directory(directory, 0o700, 0o700)
@@ -135,7 +136,8 @@ def _write_new_pair(
 
     from pykvd.net.tls.issuing import certificate_pem, draft, key_pem, new_key  # noqa: PLC0415
 
-    key, now = new_key(), datetime.now(UTC)
+    key = new_key()
+    now = datetime.now(UTC)
     name = x509.Name([x509.NameAttribute(x509.NameOID.ORGANIZATION_NAME, _ORGANIZATION)])
     validity = now, now + timedelta(days=years * _DAYS_A_YEAR)
     unsigned = draft(key, name, validity, [x509.OID_SERVER_AUTH], hosts)

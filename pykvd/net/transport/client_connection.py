@@ -250,7 +250,8 @@ class ClientConnection:
 
     def _open_window(self, call: Call) -> None:
         """Return receive window to the server, unless enough data is unread."""
-        window, full = call.receive_window, self._limits.stream_window_bytes
+        window = call.receive_window
+        full = self._limits.stream_window_bytes
         if window < full // 2 and call.unread_bytes < full and call.code is None:
             self._append(frames.window_update_frame(call.stream_id, full - window))
             call.receive_window = full
@@ -271,7 +272,9 @@ class ClientConnection:
             self._open_waiting()
 
     def _over(self, call: Call, code: int, text: str, *, refused: bool) -> None:
-        call.code, call.text, call.refused = code, text, refused
+        call.code = code
+        call.text = text
+        call.refused = refused
         call.queue.clear()
         call.queued_bytes = 0
         changed, call.changed = call.changed, no_listener  # a listener refers back to its call
@@ -305,7 +308,8 @@ class ClientConnection:
 
     def _parse(self, data: bytes) -> int:
         """Process all complete frames; returns the position after them."""
-        position, end = 0, len(data)
+        position = 0
+        end = len(data)
         while end - position >= frames.HEADER_BYTES:
             high, low, kind, flags, stream_id = frames.unpack_header(data, position)
             length = high << 8 | low
@@ -383,7 +387,8 @@ class ClientConnection:
         payload = _unpadded(payload, flags)
         if flags & frames.PRIORITY_FLAG:
             payload = payload[5:]
-        self._block_stream, self._block_flags = stream_id, flags
+        self._block_stream = stream_id
+        self._block_flags = flags
         if flags & frames.END_HEADERS:
             self._end_block(payload)
         else:

@@ -174,7 +174,8 @@ class ServerConnection(ControlFrames):
     def detach(self) -> None:
         """Drop input, output and the callbacks of the driver, which no longer has the socket."""
         self._wake = self.send_now = no_callback
-        self._tail, self._out = bytearray(), []
+        self._tail = bytearray()
+        self._out = []
 
     def _start(self, data: bytes) -> int:
         """Check the client preface (RFC 9113 3.4): 24 fixed bytes, then a SETTINGS frame."""

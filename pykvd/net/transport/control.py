@@ -108,7 +108,8 @@ class ControlFrames(FrameSender):
             wanted = max(full // 2, min(full * WINDOW_GROWTH, int(rate * WINDOW_S)))
             extra = min(wanted, self.limits.connection_window_bytes) - frames.DEFAULT_WINDOW
             full = frames.DEFAULT_WINDOW + self._lend(full - frames.DEFAULT_WINDOW, max(0, extra))
-            self.connection_window, self._window_floor = full, full >> 1
+            self.connection_window = full
+            self._window_floor = full >> 1
             self._replenished_at = self.now
         self.append(frames.window_update_frame(0, full - self.receive_window))
         self.receive_window = full

@@ -41,7 +41,8 @@ class Cutoffs:
         """Record that the connection of `peer` ends."""
         self.counts[limit] += 1
         if (now := monotonic()) >= self._until:
-            self._until, self._written = now + 1.0, 0
+            self._until = now + 1.0
+            self._written = 0
         self._written += 1
         if self._written > LINES_PER_SECOND:
             self._missed += 1

@@ -19,7 +19,8 @@ def limit_unsent(sock: socket.socket | None) -> None:
 
 def undelivered(transport: asyncio.WriteTransport) -> int:
     """Written bytes that the client's host has not acknowledged; a close could lose them."""
-    size, sock = transport.get_write_buffer_size(), transport.get_extra_info("socket")
+    size = transport.get_write_buffer_size()
+    sock = transport.get_extra_info("socket")
     if sys.platform == "linux" and sock is not None and _is_tcp(sock):
         import fcntl  # noqa: PLC0415 - clients import this package on Windows too
         import termios  # noqa: PLC0415

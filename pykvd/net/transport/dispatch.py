@@ -55,16 +55,19 @@ class Dispatcher:
         """Set how requests with this head are opened."""
         refusal = self._refusal(head)
         if refusal is not None:
-            head.open, head.target = Refusal, refusal
+            head.open = Refusal
+            head.target = refusal
             return
         version = head.metadata.get(CLIENT_VERSION, "")
         head.overdue = self._overdue.get(head.path, OVERDUE)
         head.counts = self._counters.of_method(head.path, str(version) or "unknown")
         unary_call, stream_call = _GZIP if head.encoding == "gzip" else self._plain
         if head.path in self._unary:
-            head.open, head.target = unary_call, self._unary[head.path]
+            head.open = unary_call
+            head.target = self._unary[head.path]
         else:
-            head.open, head.target = stream_call, self._streams[head.path]
+            head.open = stream_call
+            head.target = self._streams[head.path]
 
     def _refusal(self, head: RequestHead) -> bytes | None:
         """The complete response for a refused request, or None if a handler gets it.
@@ -115,5 +118,6 @@ def _refuse(code: int, text: str, *, http_status: int = 200, extra: bytes = b"")
 
 def is_grpc(content_type: str) -> bool:
     """`application/grpc`, alone or followed by `+codec` or parameters."""
-    base, rest = content_type[: len(grpc.CONTENT_TYPE)], content_type[len(grpc.CONTENT_TYPE) :]
+    base = content_type[: len(grpc.CONTENT_TYPE)]
+    rest = content_type[len(grpc.CONTENT_TYPE) :]
     return base.lower() == grpc.CONTENT_TYPE and (not rest or rest[0] in "+;")

@@ -229,7 +229,8 @@ class Http2Protocol(asyncio.Protocol):
             self._transport.write(data)
 
     def _pace(self, *, crowded: bool) -> None:
-        connection, server = self._connection, self._server
+        connection = self._connection
+        server = self._server
         held = connection.peer in server.scheduler.held
         if self._pacing is None:
             if not (server.limits.paced and (held or crowded)):

@@ -43,7 +43,8 @@ def frame_message(message: bytes) -> bytes:
 
 def unframed(framed: bytes, count: int) -> list[bytes]:
     """The `count` messages in the argument of `Stream.send_shared`."""
-    messages, end = [], 0
+    messages = []
+    end = 0
     for _ in range(count):
         start = end + PREFIX_BYTES
         end = start + int.from_bytes(framed[end:start], "big")

@@ -55,7 +55,8 @@ class ClientQueue:
         self._bytes += received
         if self._bytes < QUEUE_BYTES:
             return False
-        before, self._bytes = connection.streams.get(self._followed), 0
+        before = connection.streams.get(self._followed)
+        self._bytes = 0
         recent = islice(reversed(connection.streams.values()), AT_A_TIME)
         unary = (each for each in recent if not isinstance(each, StreamCall))
         self._followed = next((each.stream_id for each in unary if _is_open(each)), 0)

@@ -50,7 +50,8 @@ def _make_anchors() -> tuple[bytes, ...]:
     the fields do not. Here the byte of an index is replaced by one that belongs to its entry (its
     number modulo 65), so that the fields without the timeout can be looked up again.
     """
-    others, downward = bytes(range(_NEWEST)), bytes(range(0xFE, _NEWEST - 1, -1)) * 2
+    others = bytes(range(_NEWEST))
+    downward = bytes(range(0xFE, _NEWEST - 1, -1)) * 2
     starts = range(_REACH - 1, -1, -1)
     return tuple(others + downward[start : start + _REACH] + b"\xff" for start in starts)
 

@@ -109,7 +109,8 @@ class Scheduler:
                 self._arm()
 
     def _run_slice(self) -> None:
-        jobs, now = self._jobs, self.clock()
+        jobs = self._jobs
+        now = self.clock()
         end = now + REQUESTS_SLICE_S
         while jobs and now < end and not self._paused:
             client, job = jobs.pop()

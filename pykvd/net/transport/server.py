@@ -208,7 +208,8 @@ class Server:
         now = self.time()
         for protocol in list(self._protocols):
             protocol.drain(now)
-        deadline, farewell = now + timeout, now
+        deadline = now + timeout
+        farewell = now
         while self._protocols and self.time() < min(deadline, farewell + FAREWELL_S):
             if True in [each.server_stops() for each in list(self._protocols)]:
                 farewell = self.time()

@@ -31,7 +31,8 @@ class SplicedSocket(asyncio.Protocol):
 
     def splice(self, other: SplicedSocket) -> None:
         """Exchange bytes with `other` from now on, beginning with those received so far."""
-        self._other, other._other = other, self
+        self._other = other
+        other._other = self
         self._catch_up(other)
         other._catch_up(self)
 

@@ -104,7 +104,8 @@ class Channel(asyncio.Protocol):
         self._armed = False
         if self._table and self._transport:
             self._transport.write(encode(self._table, self._payloads))
-        self._table, self._payloads = array(_TABLE), []
+        self._table = array(_TABLE)
+        self._payloads = []
 
     # asyncio.Protocol
 
@@ -129,7 +130,8 @@ class Channel(asyncio.Protocol):
                 return
             data = bytes(self._rest)
             self._rest.clear()
-        position, end = 0, len(data)
+        position = 0
+        end = len(data)
         until = monotonic() + WORKER_SLICE_S
         while end - position >= _HEAD.size:
             if position and monotonic() > until:
@@ -163,7 +165,8 @@ class Channel(asyncio.Protocol):
         table = array(_TABLE)
         start = position + count * _COLUMNS * table.itemsize
         table.frombytes(memoryview(data)[position:start])
-        numbers, handlers = iter(table), self._handlers
+        numbers = iter(table)
+        handlers = self._handlers
         for kind, number, extra, size in zip(numbers, numbers, numbers, numbers, strict=True):
             handlers[kind](number, extra, data[start : start + size])
             start += size
@@ -173,7 +176,9 @@ class Channel(asyncio.Protocol):
         del exc
         self._transport = None
         self._lost()
-        self._handlers, self._lost = {}, lambda: None  # they refer back to this channel
+        # The callbacks refer back to this channel, which would leave a reference cycle.
+        self._handlers = {}
+        self._lost = lambda: None
 
     def close(self) -> None:
         """Abort the connection."""

@@ -110,7 +110,8 @@ async def _repeat(
     writable = asyncio.Event()
     fields = {"host": "", **head.headers, "content-length": str(len(exchange.body))}
     headers = [(n.encode(), v.encode("latin-1")) for n, v in fields.items() if n not in _OF_THE_HOP]
-    method, target = head.method.encode("latin-1"), head.target.encode("latin-1")
+    method = head.method.encode("latin-1")
+    target = head.target.encode("latin-1")
     writer.write(http.send(h11.Request(method=method, target=target, headers=headers)))
     writer.write(exchange.body)
     exchange.on_writable = writable.set

@@ -177,7 +177,8 @@ class Workers:
 
     async def _stand_in(self, slot: int) -> None:
         """Take a worker's connections in the main process."""
-        listeners, parts = self._standing_in.setdefault(slot, []), self._parts
+        listeners = self._standing_in.setdefault(slot, [])
+        parts = self._parts
         for sock, (_, secure, plain) in self._sockets[slot][len(listeners) :]:
             tls = parts.tls if secure else None
             listeners.append(await parts.listener.listen_socket(sock.dup(), tls=tls, plain=plain))
@@ -222,7 +223,8 @@ class Workers:
             self._parts.tls_files.pop(slot, None)
 
     def _setup(self, slot: int, counters: Counters) -> Setup:
-        config, parts = self._config, self._parts
+        config = self._config
+        parts = self._parts
         log = (config.log_level, config.log_format, config.log_outputs)
         return Setup(
             log=None if is_terminal_log_open() else log,

@@ -411,7 +411,8 @@ class Applier:
 
     def _revoke(self, lease_id: int) -> Work[bytes]:
         """Delete a lease's keys in order. They stay attached until the lease itself is removed."""
-        store, lease = self.store, self.lessor.leases[lease_id]
+        store = self.store
+        lease = self.lessor.leases[lease_id]
         if lease.keys:
             budget = Budget(store.step)
             store.begin()

@@ -184,7 +184,8 @@ class MigrationState:
             if own != revision:
                 raise _invalid(f"revision {own} comes instead of {revision}")
             for event in events:
-                key, lease = event.kv.key, event.kv.lease
+                key = event.kv.key
+                lease = event.kv.lease
                 deletes = event.type == Event.DELETE
                 if not key or not (lease in granted or lease in self._lessor.leases):
                     raise _invalid(f"revision {revision} has an empty key or an unknown lease")

@@ -64,7 +64,8 @@ class _Ranges:
         if start >= end:
             return
         bounds = self.bounds
-        first, last = bisect_left(bounds, start), bisect_right(bounds, end)
+        first = bisect_left(bounds, start)
+        last = bisect_right(bounds, end)
         # An odd position is inside a range, whose bound on that side stays.
         bounds[first:last] = [start][first & 1 :] + [end][last & 1 :]
 
@@ -111,7 +112,8 @@ class _Touched:
 
 
 def _touched_by(ops: list[Op], budget: Budget) -> Work[_Touched]:
-    touched, own = _Touched(), _Touched()
+    touched = _Touched()
+    own = _Touched()
     nested: list[TxnOp] = []
     count = 0
     for op in ops:

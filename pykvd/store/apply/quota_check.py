@@ -56,7 +56,8 @@ class QuotaCheck:
             if isinstance(op, PutOp) and not op.ignore_value:
                 sizes[op.key] = len(op.key) + len(op.value)
             elif isinstance(op, DeleteOp):
-                start, end = op.key, op.range_end or op.key + b"\0"
+                start = op.key
+                end = op.range_end or op.key + b"\0"
                 deleted.append((start, end))
                 for key in list(sizes.irange(start, _bound(end), (True, False))):
                     del sizes[key]

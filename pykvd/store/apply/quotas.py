@@ -88,7 +88,8 @@ class PrefixQuota:
         """The quota as the API shows it, at the store's revision: without a write in progress."""
         began, size, keys = self.earlier
         if began != revision:
-            size, keys = self.used_bytes, self.used_keys
+            size = self.used_bytes
+            keys = self.used_keys
         return pb.Quota(
             prefix=self.prefix,
             max_bytes=self.max_bytes,
@@ -144,7 +145,8 @@ class Quotas:
                 prefix = name.removeprefix(QUOTA_KEY)
                 quota = self.by_prefix[prefix] = PrefixQuota(prefix, *QUOTA_LIMITS.unpack(value))
                 size, _, keys = meta.get(QUOTA_BORROWED_KEY + prefix, b"0").partition(b" ")
-                quota.borrowed, quota.borrowed_keys = int(size), int(keys or 0)
+                quota.borrowed = int(size)
+                quota.borrowed_keys = int(keys or 0)
                 self._load_use(quota, meta.get(QUOTA_USE_KEY + prefix))
         self._arrange()
 
@@ -211,7 +213,8 @@ class Quotas:
 
     def _set_borrowed(self, quota: PrefixQuota, size: int, keys: int = 0) -> None:
         if (size, keys) != (quota.borrowed, quota.borrowed_keys):
-            quota.borrowed, quota.borrowed_keys = size, keys
+            quota.borrowed = size
+            quota.borrowed_keys = keys
             value = b"%d %d" % (size, keys) if keys else b"%d" % size if size else None
             self._store.backend.set(META_TABLE, QUOTA_BORROWED_KEY + quota.prefix, value)
 

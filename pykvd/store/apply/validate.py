@@ -52,7 +52,8 @@ def checked_in_steps(message: TxnRequest, max_ops: int, budget: Budget) -> Work[
 
 def _check_counts(request: TxnRequest, max_ops: int, budget: Budget) -> Work[None]:
     """Refuse too many operations as `check_txn` does, but before they are decoded."""
-    left, waiting = TOGETHER * max_ops, [(request, max_ops)]
+    left = TOGETHER * max_ops
+    waiting = [(request, max_ops)]
     while waiting:
         each, most = waiting.pop()
         count = max(len(each.compare), len(each.success), len(each.failure))

@@ -41,7 +41,8 @@ class Writer:
 
     def put(self, request: PutOp) -> bytes:
         """Put; returns the framed `PutResponse.prev_kv` if it was requested and exists."""
-        store, key = self._store, request.key
+        store = self._store
+        key = request.key
         if request.prev_kv or request.ignore_value or request.ignore_lease:
             return self._put_with_previous(request)
         if request.lease or key in store.lease_of:
@@ -52,8 +53,10 @@ class Writer:
 
     def _put_with_previous(self, request: PutOp) -> bytes:
         """A put that returns the key's previous version, or keeps a part of it."""
-        store, key = self._store, request.key
-        value, lease = request.value, request.lease
+        store = self._store
+        key = request.key
+        value = request.value
+        lease = request.lease
         previous = b""
         if request.prev_kv or request.ignore_value:
             previous = store.get(key) or b""
@@ -79,7 +82,8 @@ class Writer:
 
     def delete_key(self, request: DeleteOp) -> bytes:
         """Delete without a range; returns the fields of DeleteRangeResponse after its header."""
-        store, key = self._store, request.key
+        store = self._store
+        key = request.key
         if key not in store.index.live:
             return b""
         previous = store.get(key) if request.prev_kv else None
@@ -88,7 +92,8 @@ class Writer:
 
     def delete_range(self, request: DeleteOp, budget: Budget) -> Work[list[bytes]]:
         """As `delete_key` for a range, in steps; returns the fields in pieces."""
-        pieces, count = [b""], 0
+        pieces = [b""]
+        count = 0
         rest: Resume | None = request.key, request.range_end
         while rest is not None:
             keys, rest = self._store.index.first_keys(rest[0], rest[1], budget.step)

@@ -71,12 +71,14 @@ class Catalog:
 
     def with_end(self, timeline_id: Timeline, revision: int, end: "Catalog") -> "Catalog":
         """A copy that has a later listing of one timeline, from a revision on."""
-        old, new = self.timeline(timeline_id), end.timeline(timeline_id)
+        old = self.timeline(timeline_id)
+        new = end.timeline(timeline_id)
         objects = [each for each in old.objects if each.name.last < revision] if old else []
         objects += new.objects if new else []
         others = [each for each in self.timelines if each is not old]
         later = copy(self)
-        later.links, later.now_ns = self.links | end.links, end.now_ns
+        later.links = self.links | end.links
+        later.now_ns = end.now_ns
         return later._whole([*others, _timeline(objects)] if objects else others)
 
     def _whole(self, timelines: Iterable[RestorableTimeline]) -> "Catalog":
@@ -207,7 +209,8 @@ class Catalog:
 
     def describe(self, timeline: RestorableTimeline, remark: str = "") -> str:
         """A timeline's number, last revision, time span and origin."""
-        since, until = show_time(timeline.oldest.until), show_time(timeline.newest.until)
+        since = show_time(timeline.oldest.until)
+        until = show_time(timeline.newest.until)
         origin = self.succession.origin(timeline)
         if self.succession.was_shared(timeline):
             origin += ", its last writes may be a clone's"
@@ -277,7 +280,8 @@ def stretches_of(timelines: Lineage, periods: dict[Name, Period]) -> Iterator[St
     for timeline in timelines:
         own = list(_of_timeline(timeline, periods))
         if not timeline.plan_newest():
-            oldest, newest = timeline.oldest, timeline.newest
+            oldest = timeline.oldest
+            newest = timeline.newest
             first, since = (own[-1].last, own[-1].until) if own else (0, periods[oldest].until)
             own.append(
                 Stretch(
@@ -321,16 +325,19 @@ def _of_timeline(timeline: RestorableTimeline, periods: dict[Name, Period]) -> I
     for run in timeline.runs:
         base = run[0].name
         if base.first < base.last or (before and base.first <= before.last):
-            first, since = base.first, base.since or base.until
+            first = base.first
+            since = base.since or base.until
             if before and first <= before.last:
-                first, since = before.last, before.until
+                first = before.last
+                since = before.until
             until = min(base.until, periods[base].since)
             yield Stretch(
                 timeline.id, first, base.last, min(since, until), until, gap=True, keys_only=True
             )
         for dated, group in groupby(run, lambda each: periods[each.name].dated):
             names, sizes = zip(*group, strict=True)
-            start, end = periods[names[0]], names[-1]
+            start = periods[names[0]]
+            end = names[-1]
             snapshots = sum(map(timeline.is_base, names))
             before = Stretch(
                 timeline.id,

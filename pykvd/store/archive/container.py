@@ -199,7 +199,8 @@ def _check_head(content: bytes, name: str) -> bytes:
     """The salt in a head; empty if the object is not encrypted."""
     try:
         head = json.loads(content)
-        salt, written = bytes.fromhex(head["salt"]), head["name"]
+        salt = bytes.fromhex(head["salt"])
+        written = head["name"]
     except (ValueError, KeyError, TypeError):
         raise damaged(name) from None
     if written != name:
@@ -213,7 +214,8 @@ def _blocks(
     number = 0
     while True:
         (marked,) = _LENGTH.unpack(reader.take(_LENGTH.size))
-        length, marks = marked & (_PLAIN - 1), marked & (_LAST | _PLAIN)
+        length = marked & (_PLAIN - 1)
+        marks = marked & (_LAST | _PLAIN)
         if length > _BLOCK_MAX:
             raise damaged(name)
         content = reader.take(length)
@@ -300,7 +302,8 @@ class _Reader:
                 raise damaged(self._name)
             parts.append(piece)
             size += len(piece)
-        self._buffer, self._at = b"".join(parts), 0
+        self._buffer = b"".join(parts)
+        self._at = 0
 
     def line(self) -> bytes:
         """The next bytes up to the end of a short line."""

@@ -104,7 +104,8 @@ class TimelineOfFormat1(RestorableTimeline):
     def plan_time(self, run: Run, count: int, point: Name, time_ns: int, read: Read) -> RestorePlan:
         """Only a log's `since` says that nothing changed until then."""
         base, logs = self.chain(run, count)
-        before, later = run[count - 1].name, {each.name for each in run[count:]}
+        before = run[count - 1].name
+        later = {each.name for each in run[count:]}
         whole = [each for each in logs if each not in later]
         log = next((each for each in logs if each in later), None)
         if before == point:
@@ -118,7 +119,8 @@ class TimelineOfFormat1(RestorableTimeline):
             return RestorePlan(base, whole, before.last, keys_only=unknown)
         steps = self.steps(log, changes)
         # A change dated outside its log means a wrong clock; before 0.4.0 the name does not say so.
-        low, high = log.since - TOLERANCE_NS, log.until + TOLERANCE_NS + RESOLUTION_NS
+        low = log.since - TOLERANCE_NS
+        high = log.until + TOLERANCE_NS + RESOLUTION_NS
         if any(not low <= each.time_ns <= high for each in steps):
             raise UncertainTimeError
         step = first_after(steps, time_ns)
@@ -168,7 +170,8 @@ def is_upgrade(child: RestorableTimeline, parent: RestorableTimeline) -> bool:
 
 def follows(later: RestorableTimeline, timeline: RestorableTimeline) -> bool:
     """Whether `later` continued or raised the revisions of a timeline, which has no identity."""
-    ahead, is_old = later.oldest.last - timeline.newest.last, later.id.format == 1
+    ahead = later.oldest.last - timeline.newest.last
+    is_old = later.id.format == 1
     if timeline.id.format > 1 or ahead < 0:
         return False
     if (is_old or not later.snapshots) and later.newest.last == timeline.newest.last:
@@ -227,7 +230,8 @@ class ReplayOfFormat1(Replay):
         """A log's table changes without what it repeats, and whether they replace all entries."""
         before, self._previous = self._previous, changes
         if changes.complete:
-            self._takeover, previous = name, before.tables if before.complete else []
+            self._takeover = name
+            previous = before.tables if before.complete else []
         else:
             previous = [each for each in before.tables if each.revision >= name.first]
         rest = changes.tables[len(previous) :]
@@ -250,7 +254,8 @@ class ReplayOfFormat1(Replay):
         """Whether a deposed leader wrote this log: its successor's logs have all that is in it."""
         if name.last > at:
             return False
-        key, takeover = (AUTH_TABLE, b"revision"), self._takeover
+        key = (AUTH_TABLE, b"revision")
+        takeover = self._takeover
         present = self._tables.get(key) or b"0"
         if int(entries_upto(changes.tables, at).get(key) or present) < int(present):
             return True

@@ -114,7 +114,8 @@ class Name(NamedTuple):
     def parse(cls, text: str) -> "Name | None":
         """Parse a path in the archive; None if it is not an object of a known format."""
         directory, _, rest = text.rpartition("/")
-        timeline, found = Timeline.parse(directory), _OBJECT.fullmatch(rest)
+        timeline = Timeline.parse(directory)
+        found = _OBJECT.fullmatch(rest)
         if timeline is None or found is None:
             return None
         last, kind, first, since, until, crc, writer, start, term, end, parent, identity = (

@@ -215,7 +215,8 @@ class ObjectStore:
 
     def _delete_each(self, store: Any, paths: Sequence[str]) -> Sequence[str]:
         """The error of a batch does not say which of its objects are left."""
-        locked, in_a_row = [], 0
+        locked = []
+        in_a_row = 0
         for number, path in enumerate(paths, 1):
             is_gone = self._delete(store, path)
             in_a_row = 0 if is_gone else in_a_row + 1

@@ -34,7 +34,8 @@ class Replay:
     def take(self, name: Name, changes: Changes, at: int) -> Part:
         """The part of the next log, when the store is at revision `at`."""
         revision = max(at, min(self._plan.revision or name.last, name.last))
-        first, last = self._entry, min(self._plan.entry or name.end, name.end)
+        first = self._entry
+        last = min(self._plan.entry or name.end, name.end)
         self._entry = last
         wanted = (each for each in changes.tables if first < each.entry <= last)
         times = (each for each in changes.tables if each.table == TIME_TABLE)

@@ -105,7 +105,8 @@ def _ages(
     doubted = False
     lowest = now_ns
     for position in reversed(range(len(snapshots))):
-        name, before = snapshots[position], max(position - 1, 0)
+        name = snapshots[position]
+        before = max(position - 1, 0)
         yield name, min(age, now_ns - name.until)
         interval = name.until - labels[before]
         in_order = labels[before] == highest[before] and name.until <= lowest
@@ -133,7 +134,8 @@ def _last_of_periods(
     offset = _MONDAY_NS if length > _DAY_NS else 0
     today = (now_ns + offset) // length
     passed: set[int] = set()
-    longest, newest = 2 * usual, today
+    longest = 2 * usual
+    newest = today
     for name, later in reversed([*zip_longest(snapshots, snapshots[1:])]):
         period = (name.until + offset) // length
         # A snapshot from the future is as old as the first one after it that is not.

@@ -78,7 +78,8 @@ class RestorableTimeline:
         self.snapshots = [each for each in self.objects if each.name.kind is ObjectKind.SNAPSHOT]
         self.logs = [each for each in self.objects if each.name.kind is ObjectKind.LOG]
         #: The objects that end first and last, whether they can be restored or not.
-        self.oldest, self.newest = self.objects[0].name, self.objects[-1].name
+        self.oldest = self.objects[0].name
+        self.newest = self.objects[-1].name
         self.id = self.newest.timeline
 
     def _ordered(self, objects: Iterable[Archived]) -> list[Archived]:
@@ -161,7 +162,8 @@ class RestorableTimeline:
     def chain(self, run: Run, count: int) -> tuple[Name, list[Name]]:
         """The last snapshot among a run's first objects, and the logs from there to the end."""
         position = max(each for each in range(count) if self.is_base(run[each].name))
-        at, logs = run[position].name.span[1], []
+        at = run[position].name.span[1]
+        logs = []
         for name, _ in run[position + 1 :]:
             if self._leads_on(name, at):
                 at = name.span[1]
@@ -178,7 +180,8 @@ Lineage = Sequence[RestorableTimeline]
 
 def connected(objects: Sequence[Archived]) -> Iterator[list[Archived]]:
     """Split objects, which are in the order of their ends, wherever none spans the boundary."""
-    cuts, start = [len(objects)], None
+    cuts = [len(objects)]
+    start = None
     for position in reversed(range(len(objects))):
         first, end = objects[position].name.span
         if start is not None and end < start:

@@ -32,7 +32,8 @@ class IntervalSet:
     def _add(self, begin: bytes, end: bytes | None) -> None:
         """Join an interval to the last one if they touch, else append it."""
         if not self._begins:
-            self._begins, self._ends = [begin], [end]
+            self._begins = [begin]
+            self._ends = [end]
             return
         last = self._ends[-1]
         if last is None:

@@ -104,7 +104,8 @@ class JwtTokens:
             # Log only the kind of error: its message may quote the token.
             _log.warn("failed to parse a JWT token", error=type(error).__name__)
             return None
-        name, revision = claims.get("username"), _revision(claims.get("revision"))
+        name = claims.get("username")
+        revision = _revision(claims.get("revision"))
         if not isinstance(name, str) or not _is_text(name) or revision is None:
             _log.warn("failed to obtain user claims from jwt token")
             return None

@@ -23,7 +23,8 @@ if TYPE_CHECKING:
 
 ROOT = "root"
 #: Keys of AUTH_TABLE.
-ENABLED, REVISION = b"enabled", b"revision"
+ENABLED = b"enabled"
+REVISION = b"revision"
 #: The longest key that the store's tables take (LMDB's limit).
 MAX_KEY_BYTES = 511
 
@@ -284,7 +285,8 @@ class AuthStore:
             raise Failure.INVALID_AUTH_MANAGEMENT.error()
         role = self.role(name)
         budget = Budget(STEP)
-        before, after = self.users, {}
+        before = self.users
+        after = {}
         for holder, user in before.items():
             after[holder] = user
             if name in user.roles:
@@ -308,7 +310,8 @@ class AuthStore:
         """Grant a role a permission for a range, or change the one that it has for that range."""
         if permission is None:
             raise Failure.PERMISSION_NOT_GIVEN.error()
-        key, range_end = permission.key, permission.range_end
+        key = permission.key
+        range_end = permission.range_end
         if not is_valid(key, range_end):
             raise Failure.INVALID_AUTH_MANAGEMENT.error()
         role = self.role(name)

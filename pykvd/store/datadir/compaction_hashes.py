@@ -96,7 +96,8 @@ class CompactionHashes:
         index = self._store.index
         tombstones: set[int] = set()
         superseded: set[int] = set()
-        compacted, end = _end(previous), _end(revision)
+        compacted = _end(previous)
+        end = _end(revision)
         for position, key in enumerate(list(index.past), 1):
             # A compaction leaves one record of a key at most.
             ids = index.past[key]

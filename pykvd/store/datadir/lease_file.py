@@ -142,7 +142,8 @@ class LeaseFile:
             expected = formats.DAEMON_LEASES, self._store, self._term - 1
             if (head["format"], head["store"], head["term"]) != expected:
                 return {}
-            then, now = Time(*head["time"]), self._now()
+            then = Time(*head["time"])
+            now = self._now()
             uptime = then.uptime + now.since(then)
             doubtful = 0 if now.is_same_boot(then) else int(head["renewed"])
         except (OSError, ValueError, LookupError, TypeError):
@@ -186,7 +187,8 @@ class LeaseFile:
 
     def _started(self, lease: Lease) -> None:
         self._wall_ends.pop(lease.id, None)
-        before, self._known[lease.id] = self._known.get(lease.id), lease
+        before = self._known.get(lease.id)
+        self._known[lease.id] = lease
         end = self._ends[lease.id] = self._now().uptime + lease.ttl
         if before is not lease or not self._thread:
             # A grant follows a sync of the log, so the disk has just answered.

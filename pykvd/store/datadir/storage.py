@@ -156,7 +156,8 @@ def open_storage(
                 fill(directory, bootstrap, segment_bytes=segment_bytes, sync=sync)
         directory.complete()
         directory.clear()
-        file, loaded = _store_file(directory), Loaded()
+        file = _store_file(directory)
+        loaded = Loaded()
         with reading(file):
             # This checks all of it, before LMDB reads it and before the log may be cut.
             loaded.read(file, progress=Progress("reading the store", "records"))
@@ -224,7 +225,8 @@ def reading(file: Path) -> Iterator[None]:
 
 def _facts(meta: dict[bytes, bytes]) -> StoreFacts:
     """The content of a store's table `meta`."""
-    cluster, installed = meta.get(CLUSTER_KEY), meta.get(INSTALLED_KEY)
+    cluster = meta.get(CLUSTER_KEY)
+    installed = meta.get(INSTALLED_KEY)
     return StoreFacts(
         applied=APPLIED.unpack(meta[APPLIED_KEY]),
         bootstrap_entry=BOOTSTRAP_ENTRY,

@@ -46,7 +46,8 @@ class Sweeper:
         self.hashes = hashes
         # Invariant: while `_complete`, the file has no record that the compaction at `_compacted`
         # removes.
-        self._compacted, self._complete = -1, False
+        self._compacted = -1
+        self._complete = False
         #: The revision of the last pass over all keys.
         self._removed = -1
         #: The number of callers waiting in `swept`, such as a physical compaction.
@@ -73,13 +74,15 @@ class Sweeper:
         """Sweep for the store's latest compaction."""
         previous = self._compacted if self._complete else None
         self.stop()
-        self._compacted, self._complete = self._store.compact_revision, False
+        self._compacted = self._store.compact_revision
+        self._complete = False
         self._task = memory.vital(asyncio.create_task(self._sweep(previous)))
 
     def resume(self) -> None:
         """Continue a sweep that was unfinished in an earlier process, or on another member."""
         self.stop()
-        self._compacted, self._removed = self._store.compact_revision, -1
+        self._compacted = self._store.compact_revision
+        self._removed = -1
         has_history = self._store.index.past or self._store.unindexed
         self._complete = self._compacted < 0 or not has_history
         if not self._complete:
@@ -119,7 +122,8 @@ class Sweeper:
 
     async def _remove(self, revision: int) -> None:
         """Remove the records that only revisions before `revision` need."""
-        backend, resumed = self._store.backend, clocks.monotonic()
+        backend = self._store.backend
+        resumed = clocks.monotonic()
         slices = Slices(PENDING_REMOVALS_MIN, PENDING_REMOVALS_MAX, COMMIT_S)
 
         def limit() -> int:

@@ -84,7 +84,8 @@ def fill_store(database: EtcdDatabase, directory: Path, progress: Progress) -> N
                 environment.write(batch, [], {})
                 copied += size
                 progress(copied)
-                batch, size = [], 0
+                batch = []
+                size = 0
         environment.write(batch, [], {})
     finally:
         environment.close()

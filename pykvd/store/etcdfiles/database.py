@@ -54,7 +54,8 @@ Entry = tuple[bytes, bytes]
 _RECORD_KEY = Struct(">QxQ")
 _MARKED_BYTES = _RECORD_KEY.size + 1
 _U64 = Struct(">Q")
-_MAIN_MAX, _SUB_MAX = (1 << 63) - 1, (1 << MAIN_SHIFT - SUB_SHIFT) - 1
+_MAIN_MAX = (1 << 63) - 1
+_SUB_MAX = (1 << MAIN_SHIFT - SUB_SHIFT) - 1
 
 
 class EtcdDatabase:
@@ -80,7 +81,8 @@ class EtcdDatabase:
 
     def scan(self, first: int, last: int) -> Iterator[tuple[int, bytes]]:
         """Records with `first <= id <= last`, ascending, in pykvd's encoding."""
-        unpack, parse = _RECORD_KEY.unpack_from, KeyValue.FromString
+        unpack = _RECORD_KEY.unpack_from
+        parse = KeyValue.FromString
         start = record_key(first & ~FLAGS)
         for key, value in self._buckets[b"key"].items(start):
             try:

@@ -24,7 +24,11 @@ from pykvd.pb.etcd_files_pb2 import Entry, HardState, Record, Snapshot
 from pykvd.store.etcdfiles.bolt.reader import open_map
 
 #: Kinds of records.
-_METADATA, _ENTRY, _STATE, _CRC, _SNAPSHOT = 1, 2, 3, 4, 5
+_METADATA = 1
+_ENTRY = 2
+_STATE = 3
+_CRC = 4
+_SNAPSHOT = 5
 
 _FRAME = Struct("<Q")
 _LENGTH_MASK = (1 << 56) - 1

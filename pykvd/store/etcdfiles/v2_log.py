@@ -17,7 +17,8 @@ from pykvd.store.etcdfiles.log import LogError, LogTail, read_tail
 
 _NAME = re.compile(r"[0-9a-f]{16}-([0-9a-f]{16})\.snap")
 _METHODS = frozenset({b"PUT", b"POST", b"DELETE", b"QGET", b"SYNC"})
-_NORMAL, _CONF_CHANGE = 0, 1
+_NORMAL = 0
+_CONF_CHANGE = 1
 
 
 def read_v2(

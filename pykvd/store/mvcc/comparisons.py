@@ -98,7 +98,8 @@ def _attribute(target: int, record_id: int, create: int, version: int) -> int:
 
 
 def _value_fits(compare: Comparison, framed: bytes) -> bool:
-    value, operand = parse(framed).value, compare.value
+    value = parse(framed).value
+    operand = compare.value
     return _relates(compare.result, int(value > operand), int(value < operand))
 
 

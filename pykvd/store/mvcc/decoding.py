@@ -152,7 +152,8 @@ def _range(data: bytes, at: int, end: int) -> RangeOp | None:
     revision = 0
     serializable = False
     while at < end:
-        tag, number = data[at], data[at + 1]
+        tag = data[at]
+        number = data[at + 1]
         at += 2
         if number > 127:
             number, at = _long_varint(data, at)
@@ -173,7 +174,8 @@ def _put(data: bytes, at: int, end: int) -> PutOp | None:
     lease = 0
     prev_kv = ignore_value = ignore_lease = False
     while at < end:
-        tag, number = data[at], data[at + 1]
+        tag = data[at]
+        number = data[at + 1]
         at += 2
         if number > 127:
             if 0 < (second := data[at]) < 128:
@@ -200,9 +202,11 @@ def _put(data: bytes, at: int, end: int) -> PutOp | None:
 
 
 def _delete(data: bytes, at: int, end: int) -> DeleteOp | None:
-    key, prev_kv = b"", False
+    key = b""
+    prev_kv = False
     while at < end:
-        tag, number = data[at], data[at + 1]
+        tag = data[at]
+        number = data[at + 1]
         at += 2
         if number > 127:
             number, at = _long_varint(data, at)
@@ -220,7 +224,8 @@ def _comparison(data: bytes, at: int, end: int) -> Comparison | None:
     key = value = b""
     target = result = operand = operand_tag = 0
     while at < end:
-        tag, number = data[at], data[at + 1]
+        tag = data[at]
+        number = data[at + 1]
         at += 2
         if number > 127:
             number, at = _long_varint(data, at)
@@ -234,10 +239,12 @@ def _comparison(data: bytes, at: int, end: int) -> Comparison | None:
         elif operand_tag or not tag:
             return None
         elif tag == COMPARE_VALUE:
-            operand_tag, value = tag, data[at : at + number]
+            operand_tag = tag
+            value = data[at : at + number]
             at += number
         else:
-            operand_tag, operand = tag, number
+            operand_tag = tag
+            operand = number
     # Any other field was taken for the operand, and the target may have come after it.
     if at != end or _OPERAND_TAGS.get(target, -1) != operand_tag:
         return None
@@ -248,9 +255,11 @@ def _txn(data: bytes) -> TxnOp | None:
     compare: list[Comparison] = []
     success: list[Op] = []
     failure: list[Op] = []
-    at, end = 0, len(data)
+    at = 0
+    end = len(data)
     while at < end:
-        tag, size = data[at], data[at + 1]
+        tag = data[at]
+        size = data[at + 1]
         at += 2
         if size > 127:
             if 0 < (second := data[at]) < 128:
@@ -276,7 +285,8 @@ def _txn(data: bytes) -> TxnOp | None:
 
 def _op(data: bytes, at: int, end: int) -> Op:
     """Read a RequestOp that consists of one field."""
-    tag, size = data[at], data[at + 1]
+    tag = data[at]
+    size = data[at + 1]
     at += 2
     if size > 127:
         if 0 < (second := data[at]) < 128:

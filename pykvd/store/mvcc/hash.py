@@ -92,7 +92,8 @@ def _kept(environment: StoreFile, revision: int, *, recreated: bool) -> set[int]
 
 def hash_all(environment: Environment) -> int:
     """CRC-32C over every table, key and value; it is only valid for one member's file."""
-    crc, current = 0, ""
+    crc = 0
+    current = ""
     for table, key, value in environment.everything():
         if table != current:
             crc, current = google_crc32c.extend(crc, table.encode()), table

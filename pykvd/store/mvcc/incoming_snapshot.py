@@ -29,7 +29,8 @@ class IncomingSnapshot:
     def close(self) -> None:
         """Stop reading, and drop the index."""
         with self._changed:
-            self._closed, self._loaded = True, None
+            self._closed = True
+            self._loaded = None
             self._changed.notify()
 
     def result(self) -> Loaded | None:

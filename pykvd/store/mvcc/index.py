@@ -56,7 +56,8 @@ class Index:
 
     def load(self, slices: Iterable[Slice]) -> None:
         """Fill an empty index from the records of a store, in the order of their ids."""
-        live, past = self.live, self.past
+        live = self.live
+        past = self.past
         record_id = 0
         for ids, keys, entries in slices:
             record_id = ids[-1]
@@ -107,7 +108,8 @@ class Index:
 
         `sub` is the sub-revision of the first deletion.
         """
-        live, past = self.live, self.past
+        live = self.live
+        past = self.past
         first = main << MAIN_SHIFT | sub << SUB_SHIFT | TOMBSTONE
         ids = list(range(first, first + (len(keys) << SUB_SHIFT), 1 << SUB_SHIFT))
         ended = zip(map(live.pop, keys), ids, strict=True)
@@ -246,7 +248,8 @@ class Index:
         self, key: bytes, end: bytes, revision: int, limit: int, *, reverse: bool = False
     ) -> tuple[Page, Resume | None]:
         """As `page`, for an old revision. Keys that it lacked may count against `limit`."""
-        names, rest = [key], None
+        names = [key]
+        rest = None
         if end:
             names = _first(self._sorted, key, end, limit + 1, reverse=reverse)
             if deleted := self._first_deleted(key, end, revision, limit + 1, reverse=reverse):

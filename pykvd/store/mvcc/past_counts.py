@@ -112,8 +112,10 @@ def _from_present(
     index: Index, key: bytes, end: bytes, revision: int, step: int
 ) -> Generator[list[bytes], None, int]:
     # Both are taken in one step, so later writes change neither.
-    total, (ids, keys) = index.count(key, end), index.turns(revision)
-    size, is_open = step * TURNS_PER_KEY, end == FROM_KEY
+    total = index.count(key, end)
+    (ids, keys) = index.turns(revision)
+    size = step * TURNS_PER_KEY
+    is_open = end == FROM_KEY
     for start in range(0, len(ids), size):
         if start:
             yield []

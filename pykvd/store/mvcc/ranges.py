@@ -165,8 +165,10 @@ class RangeReader:
 
     def _work_in_past(self) -> Steps:
         """As `_work`, for a range whose count the index does not have."""
-        index, counts = self._store.index, self._store.past_counts
-        key, end = self._request.key, self._request.range_end
+        index = self._store.index
+        counts = self._store.past_counts
+        key = self._request.key
+        end = self._request.range_end
         if index.count_with_deleted(key, end) <= self._step // 16:
             return (yield from self._work())  # too short to be worth deriving or remembering
         self._total = yield from counts.derive(index, key, end, self._revision, self._step)

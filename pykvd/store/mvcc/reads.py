@@ -193,7 +193,8 @@ def _read_in_steps(
     answer = [[TXN_SUCCEEDED]] if succeeded else []
     left = ANSWER_BYTES_MAX
     for op in ranges_of(request.success if succeeded else request.failure):
-        body, size = [[header]], len(header)
+        body = [[header]]
+        size = len(header)
         steps = store.steps(op.message, op.revision if op.revision > 0 else revision)
         while True:
             try:

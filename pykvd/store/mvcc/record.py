@@ -44,7 +44,8 @@ def encode_key_value(
     """Serialize a KeyValue with fields in number order, framed as field 2."""
     mod_text = varint(mod)
     create_text = mod_text if create == mod else varint(create)
-    key_size, size = len(key), len(value)
+    key_size = len(key)
+    size = len(value)
     tail = b"0" + varint(lease) if lease else b""
     if size and key_size + size < _SHORT and version < _SHORT:
         # Fast path for most puts: looking the varints up in the table saves four calls.

@@ -44,7 +44,8 @@ class RecordRun:
 
     def only(self, chosen: list[bool]) -> "RecordRun":
         """The records whose place in `chosen` is true."""
-        keys, values = list(compress(self.keys, chosen)), list(compress(self._values, chosen))
+        keys = list(compress(self.keys, chosen))
+        values = list(compress(self._values, chosen))
         return RecordRun(keys, values, checksums=self._checksums)
 
     def hashed(self, crc: int) -> int:

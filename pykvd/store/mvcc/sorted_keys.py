@@ -21,7 +21,8 @@ class SortedKeys(SortedList):  # type: ignore[misc]  # the library has no types
             super().add(value)
             return
         if value > maxes[-1]:
-            position, maxes[-1] = len(maxes) - 1, value
+            position = len(maxes) - 1
+            maxes[-1] = value
             sublist = self._lists[position]
             sublist.append(value)
         else:

@@ -87,7 +87,8 @@ class StoredEvents:
 
     def runs(self) -> Iterator[Records]:
         """Their ids and records, a quarter of a step at a time."""
-        (first, end), limit = self._ids, -(-self._step // 4)
+        (first, end) = self._ids
+        limit = -(-self._step // 4)
         while True:
             ids, records = self._backend.slice_since(first, limit, limit * ITEM_BYTES)
             del ids[bisect_left(ids, end) :]
@@ -193,7 +194,8 @@ class Store:
 
     def adopt(self, loaded: Loaded) -> None:
         """Use what was read from the backend's file."""
-        self.index, self.lease_of = loaded.index, loaded.lease_of
+        self.index = loaded.index
+        self.lease_of = loaded.lease_of
         self.backend.written_ids = loaded.ids
         self.unindexed = []
         self.key_runs = KeyRuns()
@@ -474,7 +476,8 @@ class Store:
 
     def _compact_index(self, batch: int, revision: int) -> Iterator[None]:
         """Move the compacted records to `unindexed`; yields after each step."""
-        past, moved = self.index.past, 0
+        past = self.index.past
+        moved = 0
         for position, key in enumerate(list(past), 1):
             # A sweep may stop at any yield, so each part is a complete compaction at an earlier
             # revision.

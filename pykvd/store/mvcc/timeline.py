@@ -108,7 +108,8 @@ class RevisionTimes:
 
     def _disputed(self, position: int) -> tuple[int, int]:
         """The range (from, to) of samples that contradict each other at a break."""
-        times, at = self._times, self._breaks.index(position)
+        times = self._times
+        at = self._breaks.index(position)
         start = self._breaks[at - 1] if at else 0
         end = self._breaks[at + 1] if at + 1 < len(self._breaks) else len(times)
         return (
@@ -120,7 +121,8 @@ class RevisionTimes:
         """The samples on the weaker side of the last break, None while that is undecided."""
         position = self._breaks[-1]
         first, last = self._disputed(position)
-        before, since = position - first, last - position
+        before = position - first
+        since = last - position
         if since > max(before, FEW):
             return first, position
         if before > since and last < len(self._times):

@@ -84,7 +84,8 @@ def kind_of_file_system(path: Path) -> str:
         mounted = Path(os.fsdecode(left.split(b" ")[4].decode("unicode_escape").encode("latin-1")))
         # Of several mounts on one path the last one is visible.
         if resolved.is_relative_to(mounted) and len(mounted.parts) >= found:
-            found, kind = len(mounted.parts), os.fsdecode(right.split()[0])
+            found = len(mounted.parts)
+            kind = os.fsdecode(right.split()[0])
     return kind
 
 

@@ -481,7 +481,8 @@ class Wal:
                 raise WalDamaged(path, 0, "it does not continue the segment before it")
         before = self._segments[-1].last_index if self._segments else 0
         self._segments.append(_Segment(path, head.sequence, before))
-        self._salt, self._format = head.salt, head.format
+        self._salt = head.salt
+        self._format = head.format
 
     def _load_end(
         self, path: Path, reader: SegmentReader, replay: Replay, size: int, *, is_last: bool

@@ -36,7 +36,8 @@ class Cancellations:
         """Count watches of one stream; `key` is that of the first."""
         self.counts[reason] += count
         if (now := clocks.monotonic()) >= self._period_end:
-            self._lines, self._period_end = {}, now + PERIOD_S
+            self._lines = {}
+            self._period_end = now + PERIOD_S
         lines = self._lines[reason] = self._lines.get(reason, 0) + 1
         if lines <= LINES:
             is_usual = reason in {Reason.CLIENT, Reason.STREAM_CLOSED}

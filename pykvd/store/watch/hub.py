@@ -238,7 +238,8 @@ class Hub:
         if self._applied and self._sending is None:
             # A compaction may have been applied since, but its sweep runs in a later loop
             # iteration.
-            needed, work = self._first_applied - 1, self._send_applied()
+            needed = self._first_applied - 1
+            work = self._send_applied()
             if self._send_step(work):
                 self._sending = self._holding(needed, work)
                 next(self._sending)
@@ -282,7 +283,8 @@ class Hub:
             applied, self._applied = self._applied, []
             touched = self._touched
             yield from self._collect(self._synced, chain.from_iterable(applied), touched, 0, budget)
-            started, count = perf_counter(), 0
+            started = perf_counter()
+            count = 0
             for group in touched:
                 count += len(group.pending)
                 yield from self._deliver(group, 0, budget)
@@ -322,8 +324,10 @@ class Hub:
 
     def _deliver(self, group: Group, last: int, budget: Budget) -> Work[None]:
         """Send a group its pending events: live ones, or history up to the revision `last`."""
-        events, revisions = group.pending, group.revisions
-        group.pending, group.revisions = [], []
+        events = group.pending
+        revisions = group.revisions
+        group.pending = []
+        group.revisions = []
         if last or revisions[0] == revisions[-1]:
             return self._deliver_portion(group, events, revisions, last, budget)
         return self._deliver_revisions(group, events, revisions, budget)
@@ -464,7 +468,8 @@ class Hub:
     def _send_history(self, ready: list[Watcher], first: int) -> Work[None]:
         budget = Budget(-(-self._store.step // 2))
         runs, last = yield from self._history(first, budget)
-        lookup, served = WatcherSet(), [each for each in ready if first <= each.next <= last + 1]
+        lookup = WatcherSet()
+        served = [each for each in ready if first <= each.next <= last + 1]
         # Previous values are readable for the events after this revision.
         since = self._store.compact_revision
         for watcher in served:
@@ -477,7 +482,8 @@ class Hub:
             yield from self._collect_run(lookup, run, since, budget)
         for group in lookup.groups.values():
             if group.pending:
-                started, count = perf_counter(), len(group.pending)
+                started = perf_counter()
+                count = len(group.pending)
                 yield from self._deliver(group, last, budget)
                 seconds = perf_counter() - started
                 self.response_seconds.observe_many(seconds, len(group.watchers))
@@ -491,7 +497,8 @@ class Hub:
     ) -> Work[None]:
         """As `_collect` for history; a few groups each select their events from all of them."""
         ids, records = run
-        keys, groups = keys_of(records), list(watchers.groups.values())
+        keys = keys_of(records)
+        groups = list(watchers.groups.values())
         if len(groups) > SELECTING_GROUPS:
             events = map(Event, keys, ids, records)
             yield from self._collect(watchers, events, {}, since, budget)
@@ -513,10 +520,12 @@ class Hub:
 
     def _history(self, first: int, budget: Budget) -> Work[tuple[Iterable[Records], int]]:
         """Records from revision `first` on, whole revisions, and the last revision covered."""
-        store, newest = self._store, self._store.revision
+        store = self._store
+        newest = self._store.revision
         runs: list[Records] = []
         # The slice is read without a pause, so its size follows that of a step.
-        left, bytes_left = min(CATCH_UP_RECORDS, 4 * store.step), CATCH_UP_BYTES
+        left = min(CATCH_UP_RECORDS, 4 * store.step)
+        bytes_left = CATCH_UP_BYTES
         stored = StoredEvents(store.backend, first << MAIN_SHIFT, newest, store.step)
         for ids, records in stored.runs():
             runs.append((ids[:left], records[:left]))

@@ -67,7 +67,8 @@ class Intervals(Generic[T]):
 
     def holding(self, key: bytes) -> Iterator[T]:
         """The items whose range contains the key."""
-        bound, waiting = (False, key), [self._root]
+        bound = (False, key)
+        waiting = [self._root]
         while waiting:
             node = waiting.pop()
             if node is None or node.last_end <= bound:

@@ -51,7 +51,8 @@ def encode_events(
         return _as_events(bodies)
     start = bisect_left(ids, (previous_from + 1) << MAIN_SHIFT)
     replaced = [store.index.replaced_by(keys[at], ids[at]) for at in range(start, len(ids))]
-    positions, wanted = list(compress(count(start), replaced)), list(filter(None, replaced))
+    positions = list(compress(count(start), replaced))
+    wanted = list(filter(None, replaced))
     events: list[bytes] = []
     while wanted:
         some = store.backend.get_some(wanted, budget.step * ITEM_BYTES // 2)
@@ -92,7 +93,8 @@ class Responses:
             self._parts.append((header(revisions[start]), b"".join(events[start:end])))
             start = end
         self._parts.append((header(last or revisions[-1]), b"".join(events[start:])))
-        self.count, self.events = len(self._parts), len(events)
+        self.count = len(self._parts)
+        self.events = len(events)
         #: The results of `frame`, by watch id.
         self.framed: dict[int, bytes] = {}
         #: What lies around the watch ids, by their length.
@@ -110,7 +112,8 @@ class Responses:
         return framed
 
     def _cut(self, id_bytes: int) -> list[bytes]:
-        around, before = [], b""
+        around = []
+        before = b""
         for header, body in self._parts:
             size = len(header) + id_bytes + len(body)
             around.append(before + size.to_bytes(PREFIX_BYTES, "big") + header)
@@ -134,7 +137,8 @@ def responses(
         if budget.spend(min(together, len(events) - start) // _JOINED):
             yield
     empty = len(response_head(header, watch_id, 0)) - PREFIX_BYTES
-    built, first = [], 0
+    built = []
+    first = 0
     if 0 < limit <= empty + sum(sizes):
         size = empty = empty + len(WATCH_FRAGMENT)
         for position, length in enumerate(sizes):
@@ -143,7 +147,8 @@ def responses(
                 built.append(response_head(header, watch_id, len(piece)) + piece)
                 if budget.spend((position - first) // 4, 2 * size):
                     yield
-                first, size = position, empty
+                first = position
+                size = empty
             size += length
     pieces = [response_head(header, watch_id, sum(sizes[first:]))]
     for start in range(first, len(events), _JOINED):

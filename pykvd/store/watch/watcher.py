@@ -120,7 +120,8 @@ class Group:
 
     def select(self, ids: list[int], keys: list[bytes]) -> list[int]:
         """The positions of the events that are in its range and pass its filters."""
-        first, end = self.key, self.end or self.key + b"\0"
+        first = self.key
+        end = self.end or self.key + b"\0"
         endless = self.end == FROM_KEY
         found = [at for at, key in enumerate(keys) if first <= key and (endless or key < end)]
         return [at for at in found if self.wants(ids[at])] if self.filters else found

@@ -142,3 +142,12 @@ def test_lint_refuses_a_bare_open_in_code_for_windows(tmp_path):
         for folder in ("pykvctl/commands", "pykvd/common/files")
         for line in (2, 3)
     }
+
+
+def test_lint_refuses_packed_assignments_but_not_swaps_or_unpacking(tmp_path):
+    lines = ["a, b = 1, 2", "c.a, c.b = f(), c", "a, b = b, a", "old, c.a = c.a, 0", "a, b = f()"]
+    (tmp_path / "code.py").write_text("\n".join(lines))
+    done = subprocess.run(
+        [sys.executable, LINT, "."], cwd=tmp_path, capture_output=True, text=True, check=False
+    )
+    assert [each.split(": ")[0] for each in done.stderr.splitlines()] == ["code.py:1", "code.py:2"]

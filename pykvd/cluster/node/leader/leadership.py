@@ -88,12 +88,14 @@ class Leadership:
         unfit = self.disks.stalled or self.stopping
         self._raft.set_priority(None if unfit else self._local.config.leader_priority)
         if not self._local.is_leader:
-            self._succession, self._voters = None, {}
+            self._succession = None
+            self._voters = {}
             self._led[self._local.leader] = now
         elif self.disks.stalled or now - self._looked >= self._timeout:
             idle = self._looking is None or self._looking.done()
             if idle and len(self._local.membership.members) > 1:
-                self._looked, self._looking = now, self._loop.create_task(self._look())
+                self._looked = now
+                self._looking = self._loop.create_task(self._look())
 
     def stop(self) -> None:
         """Stop collecting reports."""
@@ -131,7 +133,8 @@ class Leadership:
         }
         if status.transferee:
             return
-        answered, now = list(self._voters.values()), self._loop.time()
+        answered = list(self._voters.values())
+        now = self._loop.time()
         if self._succession is None:
             failed = {each for each, at in self._led.items() if now - at < PAUSE * self._timeout}
             self._succession = Succession(self._local.member_id, self._timeout, failed)

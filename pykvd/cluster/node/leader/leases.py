@@ -93,7 +93,8 @@ class LeaseKeeper:
         now = self._lessor.awake_at = self._now()
         self._lessor.promote(now, grace)
         # The log has whole seconds, so an earlier record would show no progress.
-        self._inherited, self._record_at = list(self._lessor.leases.values()), now + grace + 1
+        self._inherited = list(self._lessor.leases.values())
+        self._record_at = now + grace + 1
 
     def tick(self) -> None:
         """Do the work of one EXPIRY_INTERVAL."""
@@ -121,7 +122,8 @@ class LeaseKeeper:
 
         This is one step; more follow in later loop iterations, and when revokes are applied.
         """
-        lessor, now = self._lessor, self._lessor.time(self._now())
+        lessor = self._lessor
+        now = self._lessor.time(self._now())
         if lessor.start_clocks():
             self._continue_soon()
         if self._stopped or not self._keeps():
@@ -153,7 +155,8 @@ class LeaseKeeper:
 
     def _revoke(self, lease_id: int) -> None:
         request = rpc.LeaseRevokeRequest(ID=lease_id)
-        payload, expiry = request.SerializeToString(), _Expiry(self, lease_id)
+        payload = request.SerializeToString()
+        expiry = _Expiry(self, lease_id)
         self._propose(Command.LEASE_REVOKE, payload, request, expiry, as_leader=True, caller=ITSELF)
         self.expired += 1
         self._revoking += 1

@@ -52,7 +52,8 @@ def when_logged(callback: Callable[[], None]) -> None:
     if not outputs:
         callback()
         return
-    loop, left = asyncio.get_running_loop(), len(outputs)
+    loop = asyncio.get_running_loop()
+    left = len(outputs)
 
     def written() -> None:
         nonlocal left
@@ -108,7 +109,8 @@ class Audit:
         second = int(self._clock())
         if second != self._second:
             self._sum_up()
-            self._second, self._written = second, 0
+            self._second = second
+            self._written = 0
         self._written += 1
         if self._written <= DENIALS_PER_SECOND:
             _log.warn(

@@ -158,9 +158,11 @@ class RequestTimings:
         `flight` is given where this member made the batch.
         """
         others, self._others = self._others, []
-        together, left = count - len(others), max(0.0, seconds - self._others_seconds)
+        together = count - len(others)
+        left = max(0.0, seconds - self._others_seconds)
         self._others_seconds = 0.0
-        txns, txns_failed = self._direct, self._direct_failed
+        txns = self._direct
+        txns_failed = self._direct_failed
         self._direct = self._direct_failed = 0
         shares = (
             ("Put", True, together - txns - failed),

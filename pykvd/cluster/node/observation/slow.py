@@ -29,7 +29,8 @@ class LineBudget:
         """Whether one more line about this client may be written."""
         now = perf_counter()
         if now >= self._until:
-            self._until, self._total = now + 1.0, 0
+            self._until = now + 1.0
+            self._total = 0
             self._written.clear()
         if self._total >= LINES_PER_SECOND or self._written[peer] >= LINES_PER_CLIENT:
             self._missed += 1

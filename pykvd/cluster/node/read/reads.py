@@ -178,7 +178,8 @@ class ReadQueue:
         self._failure = failure
         reads = [read for waiting in self._waiting.values() for read in waiting.reads]
         reads += self._gathering
-        self._waiting, self._gathering = {}, []
+        self._waiting = {}
+        self._gathering = []
         for read in reads:
             refuse(read.responder, failure.code, failure.text)
 

@@ -33,7 +33,8 @@ class ApplyQueue:
         process: Callable[[], None],
         not_applied: Callable[[Entry, Exception], None],
     ) -> None:
-        self._apply, self._applied = apply, applied
+        self._apply = apply
+        self._applied = applied
         self._batches = batches
         self._committer = committer
         self._hub = hub

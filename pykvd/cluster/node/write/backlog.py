@@ -68,7 +68,8 @@ class Backlog:
 
     def add(self, proposal: Proposal) -> bool:
         """Queue a command; returns False if it is refused."""
-        client, urgent = sender(proposal), _is_urgent(proposal)
+        client = sender(proposal)
+        urgent = _is_urgent(proposal)
         self._count(client, proposal.cost)
         if self.cost > REFUSE_ABOVE and not urgent and self._is_too_far_ahead(client):
             self._count(client, -proposal.cost)
@@ -129,7 +130,8 @@ class Backlog:
 
     def charge(self, proposal: Proposal, seconds: float, count: int) -> None:
         """Charge a client for the time that `count` of its commands, like this one, have taken."""
-        client, cost = sender(proposal), int(seconds * SECOND_COST)
+        client = sender(proposal)
+        cost = int(seconds * SECOND_COST)
         queue = self._urgent if _is_urgent(proposal) else self._ordinary
         queue.surcharge(client, cost, DEBT_MAX)
         self.estimates[client, proposal.command] = cost // count

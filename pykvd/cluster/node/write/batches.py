@@ -127,7 +127,8 @@ class Batches:
         """Apply the batch of the entry at `index`."""
         for listener in self.listeners:
             listener.batch_begins(index)
-        applier, before = self._applier, self._store.revision
+        applier = self._applier
+        before = self._store.revision
         applier.auth_commands.index = index
         batch, time_ns = decode_batch_head(data)
         flight = self._proposals.take(batch, len(data))

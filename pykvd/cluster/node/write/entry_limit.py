@@ -91,7 +91,8 @@ class EntryLimit:
         usual = sorted(self._recent)[RECENT // 2]
         self._recent.append(seconds)
         if usual >= max(ERRATIC_S, ERRATIC_FACTOR * seconds):
-            self._erratic, self._erratic_for = usual, 2 * RECENT
+            self._erratic = usual
+            self._erratic_for = 2 * RECENT
         self._erratic_for = max(0, self._erratic_for - 1)
         return self._erratic if self._erratic_for else 0.0
 

@@ -217,7 +217,8 @@ class Proposals:
         self._send_next(limit)
 
     def _send_next(self, limit: int) -> None:
-        waited, cost = bool(self.backlog.cost or self._again), self._batch_cost
+        waited = bool(self.backlog.cost or self._again)
+        cost = self._batch_cost
         batch = _drop_abandoned(self._next_batch(limit))
         if not batch:
             self.arm()
@@ -277,7 +278,8 @@ class Proposals:
         in_flight = self._waiting.pop(batch.sequence, None)
         if in_flight is not None:
             self._committed_at = now = self._now()
-            seconds, cost = now - in_flight.sent, size + COMMAND_COST * len(in_flight.proposals)
+            seconds = now - in_flight.sent
+            cost = size + COMMAND_COST * len(in_flight.proposals)
             if in_flight.others >= 0 and cost <= SMALL_COST:
                 self._limit.sample(now, seconds, self._others - in_flight.others)
             else:
@@ -371,7 +373,8 @@ class Proposals:
         self._stopped = self._stopped or why
         waiting = [each for in_flight in self._waiting.values() for each in in_flight.proposals]
         waiting += self._remove(lambda _: True)
-        self._waiting, self._again = {}, []
+        self._waiting = {}
+        self._again = []
         self._fail(waiting, why)
 
     def _fail(self, proposals: Sequence[Proposal], failure: Failure) -> None:

@@ -44,7 +44,8 @@ class Writes:
         on_applied: Callable[[Entry], None] | None,
         not_applied: Callable[[Entry, Exception], None],
     ) -> None:
-        config, backend = local.config, applier.store.backend
+        config = local.config
+        backend = applier.store.backend
         self._local = local
         self._raft = driver.raft
         self._peers = peers

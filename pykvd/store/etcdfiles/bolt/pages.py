@@ -18,7 +18,10 @@ LEAF_ELEMENT = Struct("<IIII")
 BRANCH_ELEMENT = Struct("<IIQ")
 BUCKET = Struct("<QQ")
 
-BRANCH, LEAF, META, FREELIST = 0x01, 0x02, 0x04, 0x10
+BRANCH = 0x01
+LEAF = 0x02
+META = 0x04
+FREELIST = 0x10
 #: Flag of a leaf's element that is a bucket.
 IS_BUCKET = 0x01
 
@@ -28,7 +31,8 @@ assert BRANCH_ELEMENT.size == ELEMENT_BYTES
 
 #: A file's pages have one of these sizes; the second meta is found by trying them.
 PAGE_SIZES = tuple(1024 << shift for shift in range(7))
-MAGIC, VERSION = 0xED0CDAED, 2
+MAGIC = 0xED0CDAED
+VERSION = 2
 
 _META = Struct("<IIIIQQQQQ")
 _CHECKSUM = Struct("<Q")

@@ -128,9 +128,11 @@ class Bucket:
 
     def _elements(self, wanted: int, start: bytes = b"") -> Iterator[tuple[bytes, bytes]]:
         """Elements with these flags from `start` on, in a single loop, as files have millions."""
-        data, previous = self._data, b""
+        data = self._data
+        previous = b""
         for page in self._leaves(start):
-            offset, end = page.start + HEADER.size, page.end
+            offset = page.start + HEADER.size
+            end = page.end
             heads = data[offset : offset + page.elements * ELEMENT_BYTES]
             for flags, position, key_size, value_size in LEAF_ELEMENT.iter_unpack(heads):
                 key_start = offset + position
@@ -188,13 +190,15 @@ class Bucket:
         """Find a page and check its head."""
         size = self._meta.page_size
         if not number:
-            start, end = self._inline, len(self._data)
+            start = self._inline
+            end = len(self._data)
             if end - start < HEADER.size:
                 raise BoltError(-1, "an inline bucket is cut short")
         elif not 2 <= number < self._meta.pages:
             raise BoltError(number, f"it does not exist: the file has {self._meta.pages} pages")
         else:
-            start, end = number * size, self._meta.pages * size
+            start = number * size
+            end = self._meta.pages * size
         found, flags, count, overflow = HEADER.unpack_from(self._data, start)
         if found != number or flags not in (BRANCH, LEAF):
             raise BoltError(number, f"it holds something else (page {found}, type {flags:#x})")

@@ -111,13 +111,15 @@ class TreeWriter:
         heads: list[bytes] = []
         parts: list[bytes] = []
         for flags, key, value in elements:
-            key_size, value_size = len(key), len(value)
+            key_size = len(key)
+            value_size = len(value)
             heads.append(pack(flags, position, key_size, value_size))
             parts += (key, value)
             position += key_size + value_size - ELEMENT_BYTES
         page = self._out.write_page(LEAF, len(elements), b"".join(heads + parts))
         first = elements[0][1] if elements else b""
-        self._elements, self._size = [], 0
+        self._elements = []
+        self._size = 0
         self._attach(0, first, page)
 
     def _attach(self, level: int, key: bytes, page: int) -> None:

@@ -197,7 +197,8 @@ class Backend:
 
     def remove(self, record_ids: list[int]) -> None:
         """Delete records: recent ones at once, those in the file with the next commit."""
-        pending, oldest = self._pending, self._oldest_recent()
+        pending = self._pending
+        oldest = self._oldest_recent()
         pending.deleted += record_ids
         for record_id in filter(oldest.__le__, record_ids):
             self._recent.pop(record_id, None)
@@ -216,7 +217,8 @@ class Backend:
 
     def get_some(self, record_ids: list[int], size: int) -> list[bytes]:
         """Read a prefix of these indexed records: at least one, and more up to `size` bytes."""
-        oldest, recent = self._oldest_recent(), self._recent
+        oldest = self._oldest_recent()
+        recent = self._recent
         if record_ids and max(record_ids) < oldest:
             return self.environment.get_some(record_ids, size)
         if not record_ids or min(record_ids) >= oldest:
@@ -272,7 +274,8 @@ class Backend:
         oldest = self._oldest_recent()
         if first < oldest:
             run = self.environment.run(first, oldest - 1, limit, size)
-            stored_ids, stored = run.ids(), run.records()
+            stored_ids = run.ids()
+            stored = run.records()
             last = stored_ids[-1] if stored else oldest - 1
             if missing := self.written_ids.missing(first, last, stored_ids):
                 raise self.environment.contents.damaged(f"{record_name(missing)} is missing")
@@ -449,7 +452,8 @@ class Backend:
         try:
             await self._replace(adopt, forget, meta)
         finally:
-            self._installing, self._incoming_bytes = False, 0
+            self._installing = False
+            self._incoming_bytes = 0
 
     async def _replace(
         self,

@@ -202,7 +202,8 @@ class Contents:
             and all(map(lt, keys, keys[1:]))
             and are_intact(keys, stored, size)
         ):
-            highest, end = keys[-1], bisect_right(keys, last, key=int.from_bytes)
+            highest = keys[-1]
+            end = bisect_right(keys, last, key=int.from_bytes)
             del keys[end:], stored[end:]
             return RecordRun(keys, stored, checksums=True), int.from_bytes(highest)
         records = list(self._each(zip(keys, stored, strict=True), first, last))
@@ -225,7 +226,8 @@ class Contents:
             record_id = int.from_bytes(key)
             if record_id <= previous:
                 raise self.damaged(f"{record_name(record_id)} is out of order")
-            previous, record = record_id, self._opened(record_id, key, stored)
+            previous = record_id
+            record = self._opened(record_id, key, stored)
             if record_id > last:
                 return
             if record_id >= first:
@@ -338,7 +340,8 @@ class Contents:
         meta |= {
             key: value or b"" for (table, key), value in entries.items() if table == META_TABLE
         }
-        checksum, checksums = self.store_checksum(txn), self._checksums(txn)
+        checksum = self.store_checksum(txn)
+        checksums = self._checksums(txn)
         if checksum is None:
             checksum = StoreChecksum()
             for found in self._sums(txn):
@@ -385,7 +388,8 @@ class Contents:
     def _remove(self, txn: Transaction, ids: list[int]) -> tuple[list[int], list[int]]:
         keys = list(map(int.to_bytes, ids, repeat(ID_BYTES)))
         old = bisect_left(ids, self.checked_from)
-        removed, parts = [], []
+        removed = []
+        parts = []
         for record_id, key in zip(ids[:old], keys[:old], strict=True):
             if (stored := txn.pop(key, db=self._kv)) is not None:
                 removed.append(record_id)

@@ -54,7 +54,8 @@ def copy_of(file: Path, descriptor: int, size: int, meta: Meta) -> Iterator[byte
 
 def _placed(trees: dict[str, Tree]) -> dict[str, Tree]:
     """The trees with their roots in the copy, in the order in which they are checked."""
-    placed, last = {}, META_PAGES
+    placed = {}
+    last = META_PAGES
     for name in filter(trees.__contains__, (*SMALL_TABLES, RECORD_TABLE)):
         tree = trees[name]
         last += pages_of(tree)

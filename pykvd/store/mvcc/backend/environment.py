@@ -379,14 +379,16 @@ class Environment:
                 (name, key): value for name in SMALL_TABLES for key, value in self.table(name)
             }
             copy.write([], [], tables)
-            waiting, size = Records([], []), 0
+            waiting = Records([], [])
+            size = 0
             for ids, records in self.slices(CHECKED_TOGETHER):
                 waiting.ids.extend(ids)
                 waiting.values.extend(records)
                 if (size := size + sum(map(len, records))) >= PIPE_BYTES:
                     self._before_copying(size)
                     copy.write(waiting, [], {})
-                    waiting, size = Records([], []), 0
+                    waiting = Records([], [])
+                    size = 0
             copy.write(waiting, [], {})
 
     def adopt(self, file: Path, path: Path) -> None:

@@ -94,7 +94,8 @@ class Pipe(io.BufferedIOBase):
         """Continue with the pieces that `source` has from a position on; blocks during a `read`."""
         with self._reading:
             if not self.closed:
-                self._pieces, self._rest = source(self.position), memoryview(b"")
+                self._pieces = source(self.position)
+                self._rest = memoryview(b"")
 
     def read(self, size: int | None = -1, /) -> bytes:
         """The next `size` bytes, or all that are left. Raises OSError."""
@@ -117,7 +118,8 @@ class Pipe(io.BufferedIOBase):
     def close(self) -> None:
         """Drop the source, whose errors no longer count."""
         super().close()
-        self._pieces, self._failed = iter(()), _ended
+        self._pieces = iter(())
+        self._failed = _ended
         self._error = None  # its traceback refers to this pipe
 
     def _check(self) -> None:

@@ -79,7 +79,8 @@ class ExportSpill:
                 if position - self._position < READ_SHARE * export.size:
                     self.start()
                 else:
-                    self._growth, self._position = growth, position
+                    self._growth = growth
+                    self._position = position
         elif not self._is_spilling and growth > room:
             self._end("the store would grow beyond its quota")
 
@@ -96,7 +97,8 @@ class ExportSpill:
         self._chunks.clear()
 
     async def _spill(self) -> None:
-        export, backend = self.export, self._backend
+        export = self.export
+        backend = self._backend
         try:
             with export.open_beside() as source:
                 while source.position < export.size:
@@ -119,7 +121,8 @@ class ExportSpill:
             position = source.position
             if position == export.size:
                 return
-            chunk, reader = Chunk(source.read(PIPE_BYTES)), export.reader
+            chunk = Chunk(source.read(PIPE_BYTES))
+            reader = export.reader
             if self._receiver.reopens or (reader and reader.position < source.position):
                 following = export.size - source.position
                 self._receiver.spool.take(chunk, following, is_first=not self._chunks)

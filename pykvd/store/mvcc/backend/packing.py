@@ -90,7 +90,8 @@ class _Output:
 
     def add_page(self, kind: int, offsets: list[int], parts: list[bytes]) -> int:
         """Add a page that `parts` fill from its end, with entries at `offsets`; its number."""
-        lower, upper = HEAD_BYTES + _POINTER_BYTES * len(offsets), offsets[-1]
+        lower = HEAD_BYTES + _POINTER_BYTES * len(offsets)
+        upper = offsets[-1]
         head = _page_head(len(offsets)).pack(self.pages, 0, kind, lower, upper, *offsets)
         self._pieces.append(head.ljust(upper, b"\0"))
         self._pieces += reversed(parts)
@@ -127,12 +128,16 @@ class _TreeWriter:
 
     def add(self, entries: list[bytes], key_size: int) -> None:
         """Add ascending entries, each a key of `key_size` bytes and its value."""
-        offsets, parts, node_head = self._offsets, self._parts, NODE.pack
-        inline_max, node_bytes = self._inline_max, NODE.size
+        offsets = self._offsets
+        parts = self._parts
+        node_head = NODE.pack
+        inline_max = self._inline_max
+        node_bytes = NODE.size
         offset = offsets[-1] if offsets else 0
         for entry in entries:
             if (size := len(entry)) <= inline_max:
-                head, body = node_head(size - key_size, 0, key_size), entry
+                head = node_head(size - key_size, 0, key_size)
+                body = entry
             else:
                 head = node_head(size - key_size, BIG_VALUE, key_size)
                 body = entry[:key_size] + NUMBER.pack(self._output.pages)
@@ -142,7 +147,8 @@ class _TreeWriter:
             size += node_bytes + padding
             if offset - size < HEAD_BYTES + _POINTER_BYTES * (len(offsets) + 1):
                 self._end_leaf()
-                offset, self._first_key = self._output.page_size, entry[:key_size]
+                offset = self._output.page_size
+                self._first_key = entry[:key_size]
             offset -= size
             offsets.append(offset)
             parts += (b"\0", body, head) if padding else (body, head)

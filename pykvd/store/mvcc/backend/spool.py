@@ -55,10 +55,12 @@ class _File:
     def __init__(self, directory: Path, *, is_for_clients: bool) -> None:
         file = tempfile.TemporaryFile(dir=directory, buffering=0)  # noqa: SIM115 - as above
         weakref.finalize(self, _close, file).atexit = False
-        self.descriptor, self.size = file.fileno(), 0
+        self.descriptor = file.fileno()
+        self.size = 0
         self._pacer = Pacer(self.descriptor)
         self.device = os.fstat(self.descriptor).st_dev
-        self.is_for_clients, self.is_evicted = is_for_clients, False
+        self.is_for_clients = is_for_clients
+        self.is_evicted = False
         _open_files.add(weakref.ref(self, _open_files.discard))
 
     def append(self, data: bytes) -> None:
@@ -164,7 +166,9 @@ class Spool:
     """
 
     def __init__(self, directory: Path, backend: Backend, quota: int, limit: int = 0) -> None:
-        self.directory, self._backend, self.quota = directory, backend, quota
+        self.directory = directory
+        self._backend = backend
+        self.quota = quota
         self._limit = limit
         self._file_bytes = limit // LIMITED_FILES if limit else FILE_BYTES
         self._files: list[weakref.ref[_File]] = []

@@ -22,10 +22,15 @@ NUMBER: Final = Struct("<Q")
 
 _MAGIC: Final = 0xBEEFC0DE
 _VERSION: Final = 1
-BRANCH, LEAF, OVERFLOW, _META_PAGE = 1, 2, 4, 8
-BIG_VALUE, TABLE_VALUE = 1, 2
+BRANCH = 1
+LEAF = 2
+OVERFLOW = 4
+_META_PAGE = 8
+BIG_VALUE = 1
+TABLE_VALUE = 2
 #: Flags of the free list: its keys are integers, and it may note that the file has no directory.
-INTEGER_KEYS, NO_SUBDIR = 8, 0x4000
+INTEGER_KEYS = 8
+NO_SUBDIR = 0x4000
 NO_PAGE: Final = (1 << 64) - 1
 HEAD_BYTES: Final = PAGE.size
 _META_BYTES: Final = HEAD_BYTES + _META.size + 2 * TREE.size + _END.size
@@ -118,7 +123,8 @@ def overflow_head(number: int, pages: int) -> bytes:
 
 def first_pages(page_size: int, trees: dict[str, Tree]) -> bytes:
     """The meta pages and the list of tables, for a file with these trees and no free pages."""
-    offsets, nodes = b"", b""
+    offsets = b""
+    nodes = b""
     for name in sorted(trees):
         node = (
             NODE.pack(TREE.size, TABLE_VALUE, len(name)) + name.encode() + TREE.pack(*trees[name])

@@ -160,7 +160,8 @@ class Pages:
         A batch has `together` records and at most a page more, or fewer if they fill `_PART_BYTES`.
         """
         # Most of a check's time is spent here, so a record costs no call of our own.
-        unpack, page_size = _RECORD.unpack_from, self._page_size
+        unpack = _RECORD.unpack_from
+        page_size = self._page_size
         keys: list[bytes] = []
         values: list[bytes] = []
         size = 0
@@ -170,7 +171,9 @@ class Pages:
                 raise self._out_of_order(number)
             # LMDB fills a page from its end: until it moves entries, each ends where the one before
             # it begins, but for a byte of padding. Otherwise `_nodes` sorts them to look for gaps.
-            previous, limit, is_stacked = b"", page_size, True
+            previous = b""
+            limit = page_size
+            is_stacked = True
             for node in nodes:
                 try:
                     length, kind, key = unpack(page, node)
@@ -216,7 +219,8 @@ class Pages:
         lost = self._seen.find(0)
         if lost >= 0:
             raise self._corruption(lost, f"page {lost} is neither in use nor free")
-        found, pages = len(self._seen) + len(self._unwritten), self._meta.last_page + 1
+        found = len(self._seen) + len(self._unwritten)
+        pages = self._meta.last_page + 1
         if found != pages:
             raise StoreDamagedError(self._file, 0, f"it has {found} pages instead of {pages}")
 
@@ -248,7 +252,8 @@ class Pages:
             yield number, page, low, high
             if self.copy:
                 self.copy.leaf(page)
-        padding, overflows = self._page_size if flags else 0, self._overflow_pages
+        padding = self._page_size if flags else 0
+        overflows = self._overflow_pages
         self._compare(
             Tree(padding, flags, depth, branches, leaves, overflows, self._entries, tree.root), tree
         )
@@ -305,7 +310,8 @@ class Pages:
         self, number: int, page: bytes, flags: int, low: bytes, high: bytes
     ) -> tuple[list[int], list[bytes]]:
         """The pages below a branch, and the bounds before, between and after their keys."""
-        children, bounds = [], []
+        children = []
+        bounds = []
         for node in self._nodes(number, page):
             low_bits, high_bits, key_size = NODE.unpack_from(page, node)
             children.append(high_bits << 32 | low_bits)
@@ -401,11 +407,13 @@ class Pages:
 
     def _read(self, number: int, size: int) -> memoryview:
         """The first `size` bytes from a page on; checks its number."""
-        content, at = self._window, number * self._page_size - self._window_offset
+        content = self._window
+        at = number * self._page_size - self._window_offset
         if 0 <= at <= len(content) - size:
             self._window_used += size
         else:
-            content, at = self._read_file(number, size), 0
+            content = self._read_file(number, size)
+            at = 0
         stored: int = NUMBER.unpack_from(content, at)[0]
         if stored != number:
             raise self._misplaced(number, stored)
@@ -417,7 +425,8 @@ class Pages:
         Each call gives up the interpreter lock, and getting it back can take longer than reading.
         """
         self._check_exists(number)
-        offset, end = number * self._page_size, len(self._seen) * self._page_size
+        offset = number * self._page_size
+        end = len(self._seen) * self._page_size
         is_near = 0 <= offset - self._window_offset <= len(self._window) + _NEAR_BYTES
         ahead = min(2 * self._window_used, _PART_BYTES) if is_near else 0
         if self.wait:
@@ -430,7 +439,9 @@ class Pages:
             )
         # A branch or a large value may lie elsewhere, so one miss does not move the window.
         if is_near or self._window_used == self._used_at_miss:
-            self._window, self._window_offset, self._window_used = content, offset, size
+            self._window = content
+            self._window_offset = offset
+            self._window_used = size
         self._used_at_miss = 0 if is_near else self._window_used
         return content
 

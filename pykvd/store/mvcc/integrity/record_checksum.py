@@ -36,7 +36,8 @@ def is_intact(key: bytes, stored: bytes) -> bool:
 def are_intact(keys: list[bytes], stored: list[bytes], size: int) -> bool:
     """Whether all of them do; `size` is about the sum of their lengths."""
     parts = keys + stored
-    parts[::2], parts[1::2] = keys, stored
+    parts[::2] = keys
+    parts[1::2] = stored
     if size < _UNJOINED_BYTES * len(stored):
         return not crc32c(b"".join(parts))
     return not reduce(extend, parts, 0)

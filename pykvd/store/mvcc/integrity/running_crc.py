@@ -63,9 +63,11 @@ class Digest:
 
     def extend(self, ids: Sequence[int], records: Sequence[bytes]) -> None:
         """Add the records of a commit: at least one, ids ascending, complete revisions."""
-        first, last = ids[0] >> MAIN_SHIFT, ids[-1] >> MAIN_SHIFT
+        first = ids[0] >> MAIN_SHIFT
+        last = ids[-1] >> MAIN_SHIFT
         self.origin = self.origin or first
-        crc, start = self.newest.crc, 0
+        crc = self.newest.crc
+        start = 0
         for boundary in range(first - first % STEP + STEP - 1, last + 1, STEP):
             end = bisect_right(ids, ((boundary + 1) << MAIN_SHIFT) - 1, start)
             crc, start = _extend(crc, records[start:end]), end
@@ -110,7 +112,8 @@ class Recount:
     @property
     def difference(self) -> str:
         """What is wrong with the records; empty if nothing is, or if that is unknown."""
-        found, recorded = self._found, self._recorded
+        found = self._found
+        recorded = self._recorded
         if not self._possible or found == recorded.newest:
             return ""
         return (

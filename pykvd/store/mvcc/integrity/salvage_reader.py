@@ -183,7 +183,8 @@ def _inferred_metas(descriptor: int, size: int) -> list[Meta]:
     """One with the page size at which most pages begin with their own number, or none."""
 
     def pages_found(page_size: int) -> int:
-        found, count = 0, size // page_size
+        found = 0
+        count = size // page_size
         for number in range(META_PAGES, count, count // _SAMPLES + 1):
             stored, _, kind, _, _ = PAGE.unpack(os.pread(descriptor, PAGE.size, number * page_size))
             found += stored == number and kind in (BRANCH, LEAF, OVERFLOW)

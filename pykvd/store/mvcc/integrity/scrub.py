@@ -25,7 +25,8 @@ class Scrub:
         self._contents = contents
         #: How many slices the tables were worth.
         self.table_slices = sum(2 for _ in contents.check_tables(txn))
-        self._next, self._last = 0, contents.newest(txn)
+        self._next = 0
+        self._last = contents.newest(txn)
         #: Invariant: the checksum of the records from `_next` to `_last`, as they were written.
         self._left = contents.store_checksum(txn)
 

@@ -103,7 +103,8 @@ def read_records(
         meta = check_tables(file, pages, trees, on_table)
         tree = trees[RECORD_TABLE]
         try:
-            batches, done = pages.records(tree, together), 0
+            batches = pages.records(tree, together)
+            done = 0
             for batch in checked(file, batches, meta, tree.entries, opened=opened):
                 yield batch
                 if progress:
@@ -151,7 +152,8 @@ def _occurrences(file: Path, wanted: bytes) -> Iterator[int]:
     # Not `mmap.find`: before Python 3.11.5 it reads past the end of the map (gh-105235).
     with file.open("rb") as source:
         for start in range(0, file.stat().st_size, SEARCH_BYTES):
-            piece, at = os.pread(source.fileno(), SEARCH_BYTES + len(wanted) - 1, start), -1
+            piece = os.pread(source.fileno(), SEARCH_BYTES + len(wanted) - 1, start)
+            at = -1
             while (at := piece.find(wanted, at + 1)) >= 0:
                 yield start + at
 
@@ -197,7 +199,8 @@ def checked(
     """
     checksums = Checksums.decode(meta.get(CHECKSUMS_KEY, b""))
     checked_from = checksums.checked_from if checksums else NEVER
-    written, found = stored_checksum(meta, count), StoreChecksum()
+    written = stored_checksum(meta, count)
+    found = StoreChecksum()
     # 0.1.0 and 0.2.0 write no checksum; their digest will do until a compaction.
     recount = _recount(file, meta) if written is None else None
     for ids, stored in batches:
