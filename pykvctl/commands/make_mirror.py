@@ -5,10 +5,11 @@ import sys
 import threading
 from typing import TYPE_CHECKING
 
-from pykvctl.errors import BadArgumentsError
+from pykvctl.errors import BadArgumentsError, CommandError, ReportedError, RequestError
 from pykvctl.options.command import command, flag
 from pykvctl.options.global_flags import GlobalFlags
 from pykvctl.session import Session
+from pykvctl.terminal.hints import hint
 from pykvctl.terminal.streams import NO_READER
 from pykvd.common.flags.values import BOOL, INT, PATH, STRING, UINT
 
@@ -53,6 +54,8 @@ def make_mirror(session: Session, /, args: list[str], **flags: object) -> None:
     )
     source = session.client
     from pykvctl.tasks.mirror import Mirror  # noqa: PLC0415  # slow to import
+    from pykvctl.tasks.mirror_bookmark import Bookmark  # noqa: PLC0415
+    from pykvctl.tasks.mirror_route import Route  # noqa: PLC0415
 
     prefix = str(flags["prefix"])
     new_prefix = str(flags["dest_prefix"])
@@ -62,14 +65,24 @@ def make_mirror(session: Session, /, args: list[str], **flags: object) -> None:
     revision = flags["rev"]
     assert isinstance(ops_max, int)
     assert isinstance(revision, int)
-    old = os.fsencode(prefix)
-    new = os.fsencode(new_prefix)
-    bookmark = os.fsencode(str(flags["bookmark"]))
-    mirror = Mirror(source, destination, old, new, ops_max or sys.maxsize, bookmark)
+    revision = revision if revision > 1 else 0
+    route = Route(source, destination, os.fsencode(prefix), os.fsencode(new_prefix))
+    key = os.fsencode(str(flags["bookmark"]))
+    bookmark = Bookmark(destination, key) if key else None
+    mirror = Mirror(route, ops_max or sys.maxsize, bookmark, session.warn)
     ended = threading.Event()
     threading.Thread(target=_report, args=(session, mirror, ended), daemon=True).start()
     try:
-        mirror.run(revision if revision > 1 else 0)
+        mirror.run(revision)
+    except RequestError as error:
+        if error.code != "OutOfRange":
+            raise
+        if bookmark and bookmark.origin:
+            raise CommandError(str(error), hint=mirror.way_out(revision)) from None
+        # Scripts for etcdctl, or for bookmarks without an origin, expect only the error.
+        session.streams.error_line(f"Error: {error}")
+        hint(session.streams, mirror.way_out(revision))
+        raise ReportedError from None
     finally:
         ended.set()
 

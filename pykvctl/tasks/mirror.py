@@ -2,23 +2,22 @@
 
 A transaction of the source stays one transaction. All writes put or delete given
 keys, in the order of the source, so any of them may be sent again when its outcome is unknown: the
-mirror outlives failures of both clusters.
-
-With a bookmark, a key of the destination, each transaction also writes the mirror's position, and
-only succeeds if that has not changed. So every change is made exactly once, also after a restart of
-the mirror, and even if a cancelled request arrives late.
+mirror outlives failures of both clusters. With a bookmark it also outlives its own process.
 """
 
-from collections.abc import Iterable, Iterator
-from dataclasses import dataclass
+import os
+from collections.abc import Callable, Iterable, Iterator
+from dataclasses import dataclass, replace
 from itertools import groupby
 
-from pykvctl.connection.client import Client
 from pykvctl.connection.paging import Pages
 from pykvctl.connection.ranges import key_range
 from pykvctl.connection.watcher import Watch
 from pykvctl.errors import CommandError, RequestError
-from pykvd.common.etcd.methods import RANGE, TXN
+from pykvctl.tasks.mirror_bookmark import REPEATABLE_TXN, Bookmark, Mark, Origin
+from pykvctl.tasks.mirror_leftovers import deletions
+from pykvctl.tasks.mirror_route import Route
+from pykvd.client.errors import Compacted
 from pykvd.common.gotext.quoting import quote
 from pykvd.pb import kv_pb2 as kvpb
 from pykvd.pb import rpc_pb2 as rpc
@@ -26,38 +25,20 @@ from pykvd.pb import rpc_pb2 as rpc
 # Bytes in one request of the initial copy; servers accept 1.5 MiB unless set otherwise.
 BATCH_BYTES = 512 * 1024
 
-_REPEATABLE_TXN = TXN.repeated()
-
-
-@dataclass(frozen=True)
-class Mark:
-    """A mirror's position: the next revision, and how many of its changes are applied."""
-
-    revision: int = 0
-    made: int = 0
-
-    def encode(self) -> bytes:
-        """The value of a bookmark."""
-        return f"{self.revision} {self.made}".encode()
-
 
 @dataclass
 class Mirror:
-    """A mirror of the keys with `prefix`, which is replaced by `new_prefix`.
+    """A mirror along a route; a transaction of the destination has `ops_max` operations at most.
 
-    A transaction of the destination has `ops_max` operations at most. `bookmark` is a key of the
-    destination, or empty. `written` counts keys. Methods raise RequestError, the compaction of what
-    was not copied yet among others, and CommandError for a bookmark that is not this mirror's.
+    `written` counts keys. Methods raise RequestError, the compaction of what was not copied yet
+    among others, and CommandError for a write that the mirror must not make.
     """
 
-    source: Client
-    destination: Client
-    prefix: bytes
-    new_prefix: bytes
+    route: Route
     ops_max: int
-    bookmark: bytes = b""
+    bookmark: Bookmark | None
+    warn: Callable[[str], None]
     written: int = 0
-    _mark: Mark = Mark()
 
     def __post_init__(self) -> None:
         if self.bookmark:
@@ -66,110 +47,174 @@ class Mirror:
 
     def run(self, revision: int) -> None:
         """Continue from the bookmark or from `revision`; copy all keys first if both are 0."""
+        self.route.check_outside_source(self.route.new_prefix)
         if self.bookmark:
-            self._read_bookmark()
-        if self._mark.revision:
-            revision = self._mark.revision
-        self._follow(revision or self._copy())
+            self.route.check_outside_source(self.bookmark.origin_key)
+            self._follow(self._resume(self.bookmark, revision))
+        else:
+            self._follow(Mark(revision) if revision else self._copy(self._pages()))
 
-    def _read_bookmark(self) -> None:
-        found = self.destination.unary(RANGE, rpc.RangeRequest(key=self.bookmark), None).kvs
-        try:
-            self._mark = Mark(*map(int, found[0].value.split())) if found else Mark()
-        except (TypeError, ValueError):
-            raise CommandError(f"{quote(self.bookmark)} is not a bookmark of make-mirror") from None
+    def way_out(self, revision: int) -> str:
+        """What the user can do if `run(revision)` has met a compaction of the source."""
+        bookmark = self.bookmark
+        advice = "run the command again" + (" without --rev" if revision else "")
+        if bookmark and bookmark.mark.revision:
+            advice = f"delete the key {quote(bookmark.key)} in the destination and {advice}"
+        if not (bookmark and bookmark.origin):
+            advice += "; keys that the source has deleted meanwhile stay until you delete them"
+        return f"to copy all keys anew, {advice}"
 
-    def _copy(self) -> int:
-        """Copy all keys as of one revision; returns the next one."""
-        pages = Pages(self.source, key_range(self.prefix, prefix=True), None)
-        for batch in self._batches(pages):
-            self._write(batch, self._mark)
-        self._write([], Mark(pages.revision + 1))
-        return pages.revision + 1
+    # The start with a bookmark
 
-    def _batches(self, pairs: Iterable[kvpb.KeyValue]) -> Iterator[list[rpc.RequestOp]]:
-        """Writes of the pairs, as many at once as a request may hold."""
-        batch: list[rpc.RequestOp] = []
-        size = 0
-        for op in map(self._put, pairs):
-            if batch and (len(batch) == self.ops_max or size + op.ByteSize() > BATCH_BYTES):
-                yield batch
-                batch = []
-                size = 0
-            batch.append(op)
-            size += op.ByteSize()
-        if batch:
-            yield batch
+    def _resume(self, bookmark: Bookmark, revision: int) -> Mark:
+        """Returns the position from which to follow, after a copy if one is needed."""
+        dest_revision = bookmark.read()
+        sample = self.route.sample()
+        own = Origin(
+            cluster_id=f"{sample.header.cluster_id:x}",
+            prefix=os.fsdecode(self.route.prefix),
+            dest_prefix=os.fsdecode(self.route.new_prefix),
+            dest_revision=dest_revision,
+        )
+        name = quote(bookmark.key)
+        earlier = bookmark.origin
+        if mismatch := _mismatch(bookmark, own, sample.header.revision):
+            action = f"starting at revision {revision}" if revision else "copying all keys anew"
+            self.warn(f"the bookmark {name} {mismatch}; {action}, and leaving the other keys")
+            earlier = None
+        elif bookmark.mark.revision:
+            if not revision and self.route.lacks(sample, bookmark.mark.revision):
+                self.warn(
+                    f"the destination lacks keys that are older than the bookmark {name}; if that "
+                    "bookmark is another mirror's, delete it to copy all keys anew"
+                )
+            return bookmark.mark
+        if not bookmark.keeps_origin:
+            self.warn(
+                f"without permission to read and write {quote(bookmark.origin_key)}, the mirror "
+                "cannot recognize its bookmark, or resume its first copy"
+            )
+        origin = replace(earlier or own, copy_revision=0)
+        if revision:
+            bookmark.record(origin, Mark())
+            return Mark(revision)
+        pages = self._pages_after(bookmark, earlier) if earlier else self._pages()
+        bookmark.record(replace(origin, copy_revision=pages.revision), Mark())
+        mark = self._copy(pages)
+        bookmark.record(origin, mark)
+        return mark
 
-    def _follow(self, revision: int) -> None:
-        """Repeat all changes from `revision` on, without end."""
-        key, range_end = key_range(self.prefix, prefix=True)
+    def _pages_after(self, bookmark: Bookmark, earlier: Origin) -> Pages:
+        """What to copy over the keys that an earlier run of this mirror has written."""
+        if earlier.copy_revision:
+            # Following from that run's revision deletes the keys that have gone since.
+            try:
+                return self._pages(earlier.copy_revision)
+            except RequestError as error:
+                if not error.is_a(Compacted):
+                    raise
+            self.warn("the source has compacted the revision of the unfinished copy; copying anew")
+        pages = self._pages()
+        ops = deletions(self.route, bookmark, pages.revision, self.warn)
+        # Each deletion is a nested transaction, for which the server wants one operation left.
+        for batch in _batches(ops, max(1, self.ops_max - 1)):
+            bookmark.write(batch, Mark())
+        return pages
+
+    # Copying and following
+
+    def _pages(self, revision: int = 0) -> Pages:
+        bounds = key_range(self.route.prefix, prefix=True)
+        return Pages(self.route.source, bounds, None, revision=revision)
+
+    def _copy(self, pages: Pages) -> Mark:
+        """Copy all keys as of one revision; returns the position after it."""
+        for batch in _batches(map(self._put, pages), self.ops_max):
+            self._write(batch, Mark())
+        return Mark(pages.revision + 1)
+
+    def _follow(self, start: Mark) -> None:
+        """Repeat all changes from a position on, without end."""
+        key, range_end = key_range(self.route.prefix, prefix=True)
         request = rpc.WatchCreateRequest(
             key=key,
             range_end=range_end,
-            start_revision=revision,
+            start_revision=start.revision,
             progress_notify=bool(self.bookmark),
         )
-        with Watch(self.source, request) as watch:
+        with Watch(self.route.source, request) as watch:
             for update in watch:
                 if update.response.canceled:
                     code = "OutOfRange" if update.response.compact_revision else "Canceled"
                     raise RequestError(code, update.reason)
-                self._repeat(update.response.events)
+                self._repeat(update.response.events, start)
                 if update.is_progress:
                     # While only other keys change, the bookmark must advance too, or a compaction
                     # could pass it.
                     self._write([], Mark(update.response.header.revision + 1))
 
-    def _repeat(self, events: Iterable[kvpb.Event]) -> None:
+    def _repeat(self, events: Iterable[kvpb.Event], start: Mark) -> None:
         for revision, group in groupby(events, key=lambda event: event.kv.mod_revision):
             ops = [self._op(event) for event in group]
-            made = self._mark.made if self._mark.revision == revision else 0
+            made = start.made if start.revision == revision else 0
             while made < len(ops):
                 batch = ops[made : made + self.ops_max]
                 made += len(batch)
                 self._write(batch, Mark(revision, made) if made < len(ops) else Mark(revision + 1))
 
     def _write(self, ops: list[rpc.RequestOp], mark: Mark) -> None:
-        """Apply operations in one transaction, which advances the mirror to `mark`."""
+        """Apply operations in one transaction, which advances the bookmark to `mark`."""
         if self.bookmark:
-            self._write_marked(ops, mark)
+            self.bookmark.write(ops, mark)
         elif ops:
-            self.destination.unary(_REPEATABLE_TXN, rpc.TxnRequest(success=ops), None)
-        self._mark = mark
+            self.route.destination.unary(REPEATABLE_TXN, rpc.TxnRequest(success=ops), None)
         self.written += len(ops)
-
-    def _write_marked(self, ops: list[rpc.RequestOp], mark: Mark) -> None:
-        value = mark.encode()
-        moved = rpc.RequestOp(request_put=rpc.PutRequest(key=self.bookmark, value=value))
-        request = rpc.TxnRequest(
-            compare=[self._unmoved()],
-            success=[*ops, moved] if mark != self._mark else ops,
-            failure=[rpc.RequestOp(request_range=rpc.RangeRequest(key=self.bookmark))],
-        )
-        answer = self.destination.unary(_REPEATABLE_TXN, request, None)
-        # If the bookmark is already there, an attempt whose answer was lost has succeeded.
-        if not answer.succeeded and [
-            pair.value for pair in answer.responses[0].response_range.kvs
-        ] != [value]:
-            raise CommandError(f"the bookmark {quote(self.bookmark)} was moved by another writer")
-
-    def _unmoved(self) -> rpc.Compare:
-        """The condition that no other writer has changed the bookmark."""
-        if not self._mark.revision:
-            return rpc.Compare(key=self.bookmark, target=rpc.Compare.VERSION, version=0)
-        value = self._mark.encode()
-        return rpc.Compare(key=self.bookmark, target=rpc.Compare.VALUE, value=value)
 
     def _op(self, event: kvpb.Event) -> rpc.RequestOp:
         if event.type == kvpb.Event.PUT:
             return self._put(event.kv)
-        delete = rpc.DeleteRangeRequest(key=self._new_key(event.kv.key))
+        delete = rpc.DeleteRangeRequest(key=self._target(event.kv.key))
         return rpc.RequestOp(request_delete_range=delete)
 
     def _put(self, pair: kvpb.KeyValue) -> rpc.RequestOp:
-        put = rpc.PutRequest(key=self._new_key(pair.key), value=pair.value)
+        put = rpc.PutRequest(key=self._target(pair.key), value=pair.value)
         return rpc.RequestOp(request_put=put)
 
-    def _new_key(self, key: bytes) -> bytes:
-        return self.new_prefix + key[len(self.prefix) :]
+    def _target(self, key: bytes) -> bytes:
+        """The destination's key for one of the source, if the mirror may write it."""
+        target = self.route.new_key(key)
+        self.route.check_outside_source(target)
+        if self.bookmark and target in (self.bookmark.key, self.bookmark.origin_key):
+            raise CommandError(
+                f"the source's key {quote(key)} would replace this mirror's own {quote(target)}",
+                hint="choose another --bookmark",
+            )
+        return target
+
+
+def _batches(ops: Iterable[rpc.RequestOp], ops_max: int) -> Iterator[list[rpc.RequestOp]]:
+    """As many operations at once as a request may hold."""
+    batch: list[rpc.RequestOp] = []
+    size = 0
+    for op in ops:
+        if batch and (len(batch) == ops_max or size + op.ByteSize() > BATCH_BYTES):
+            yield batch
+            batch = []
+            size = 0
+        batch.append(op)
+        size += op.ByteSize()
+    if batch:
+        yield batch
+
+
+def _mismatch(bookmark: Bookmark, own: Origin, source_revision: int) -> str:
+    """Why a bookmark is not that of the mirror `own`; empty if nothing shows that."""
+    found = bookmark.origin or own
+    if found.cluster_id != own.cluster_id:
+        return f"is of another source, the cluster {quote(found.cluster_id)}"
+    if (found.prefix, found.dest_prefix) != (own.prefix, own.dest_prefix):
+        return f"is of a mirror from {quote(found.prefix)} to {quote(found.dest_prefix)}"
+    reached = max(bookmark.mark.revision - 1, found.copy_revision)
+    if reached > source_revision:
+        return f"is at revision {reached}, but the source only at {source_revision}"
+    return ""

@@ -1,0 +1,190 @@
+"""What a mirror records in its destination, so that it can resume.
+
+The bookmark has the mirror's position, and exists only once the first copy is whole. A second key,
+the origin, says what is mirrored. Releases up to 0.11 wrote no origin, and read only the position.
+
+Each transaction of the mirror succeeds only if neither key has changed, and writes one of them. So
+every change is made exactly once, also after a restart of the mirror, and even if a cancelled
+request arrives late. And the history of the two keys shows which revisions are the mirror's.
+"""
+
+import json
+from contextlib import suppress
+from dataclasses import asdict, dataclass
+
+from pykvctl.connection.client import Client
+from pykvctl.errors import CommandError, RequestError
+from pykvd.client.errors import PermissionDenied
+from pykvd.common.etcd.methods import RANGE, TXN
+from pykvd.common.gotext.quoting import quote
+from pykvd.pb import kv_pb2 as kvpb
+from pykvd.pb import rpc_pb2 as rpc
+
+#: The origin's key is the bookmark's with this ending.
+ORIGIN_SUFFIX = b".origin"
+ORIGIN_FORMAT = 1
+REPEATABLE_TXN = TXN.repeated()
+
+
+@dataclass(frozen=True)
+class Mark:
+    """A mirror's position: the next revision, and how many of its changes are applied."""
+
+    revision: int = 0
+    made: int = 0
+
+    def encode(self) -> bytes:
+        """The value of a bookmark."""
+        return f"{self.revision} {self.made}".encode()
+
+
+@dataclass(frozen=True)
+class Origin:
+    """The source and the prefixes of the mirror that uses a bookmark."""
+
+    cluster_id: str
+    prefix: str
+    dest_prefix: str
+    dest_revision: int
+    """The destination's revision before this mirror first wrote to it."""
+    copy_revision: int = 0
+    """The source's revision that is being copied; 0 once the copy is whole."""
+
+    def encode(self) -> bytes:
+        """The value of the origin's key."""
+        return json.dumps({"format": ORIGIN_FORMAT, **asdict(self)}).encode()
+
+    @classmethod
+    def decode(cls, value: bytes) -> "Origin":
+        """Read back what `encode` wrote. Raises ValueError."""
+        match json.loads(value):
+            case {
+                "format": version,
+                "cluster_id": str(cluster_id),
+                "prefix": str(prefix),
+                "dest_prefix": str(dest_prefix),
+                "dest_revision": int(dest_revision),
+                "copy_revision": int(copy_revision),
+            } if version == ORIGIN_FORMAT:
+                return cls(cluster_id, prefix, dest_prefix, dest_revision, copy_revision)
+        raise ValueError("not an origin")
+
+
+class Bookmark:
+    """The two keys in a destination; `read` them first. Methods raise RequestError."""
+
+    def __init__(self, destination: Client, key: bytes) -> None:
+        self._destination = destination
+        self.key = key
+        self.origin_key = key + ORIGIN_SUFFIX
+        self.mark = Mark()
+        self.origin: Origin | None = None
+        #: False if the user may use the bookmark, but not the origin's key.
+        self.keeps_origin = True
+        #: Both keys as they were last read or written; None for a missing one.
+        self._values: dict[bytes, bytes | None] = {}
+
+    def read(self) -> int:
+        """Returns the destination's revision. Raises CommandError for a key of another program."""
+        answer = self._destination.unary(RANGE, rpc.RangeRequest(key=self.key), None)
+        position = self._values[self.key] = _value(answer)
+        with suppress(TypeError, ValueError):
+            self.mark = Mark(*map(int, (position or b"").split()))
+        if position is not None and not self.mark.revision:
+            raise self._foreign()
+        self._read_origin()
+        return answer.header.revision
+
+    def _foreign(self) -> CommandError:
+        return CommandError(f"{quote(self.key)} is not a bookmark of make-mirror")
+
+    def _read_origin(self) -> None:
+        # The branch that is never taken makes the server check the permission to write.
+        request = rpc.TxnRequest(
+            success=[_get(self.origin_key)], failure=[_set(self.origin_key, b"")]
+        )
+        try:
+            answer = self._destination.unary(REPEATABLE_TXN, request, None, may_refuse=True)
+        except RequestError as error:
+            if not error.is_a(PermissionDenied):
+                raise
+            self.keeps_origin = False
+            return
+        value = self._values[self.origin_key] = _value(answer.responses[0].response_range)
+        try:
+            self.origin = None if value is None else Origin.decode(value)
+        except ValueError:
+            raise CommandError(
+                f"{quote(self.origin_key)} is not the origin of a bookmark that this release knows",
+                hint="choose another --bookmark",
+            ) from None
+
+    def record(self, origin: Origin, mark: Mark) -> None:
+        """Write the origin and the position; an empty `mark` removes the bookmark."""
+        # A lone number serves as a position, but it may be another program's value.
+        if self._values[self.key] not in (None, self.mark.encode()):
+            raise self._foreign()
+        values = {self.key: mark.encode() if mark.revision else None}
+        if self.keeps_origin:
+            values[self.origin_key] = origin.encode()
+            self.origin = origin
+        self._commit([], values)
+        self.mark = mark
+
+    def write(self, ops: list[rpc.RequestOp], mark: Mark) -> None:
+        """Apply operations in one transaction, which advances the mirror to `mark`."""
+        values: dict[bytes, bytes | None] = {}
+        if mark != self.mark:
+            values[self.key] = mark.encode()
+        elif self.origin and ops:
+            values[self.origin_key] = self.origin.encode()  # for `has_written`
+        self._commit(ops, values)
+        self.mark = mark
+
+    def _commit(self, ops: list[rpc.RequestOp], values: dict[bytes, bytes | None]) -> None:
+        """Raises CommandError if another writer has changed one of the keys."""
+        wanted = self._values | values
+        request = rpc.TxnRequest(
+            compare=[_is(*each) for each in self._values.items()],
+            success=[*ops, *(_set(*each) for each in values.items())],
+            failure=map(_get, wanted),
+        )
+        answer = self._destination.unary(REPEATABLE_TXN, request, None)
+        if not answer.succeeded:
+            found = [_value(each.response_range) for each in answer.responses]
+            # If the values are already there, an attempt whose answer was lost has succeeded.
+            if found != list(wanted.values()):
+                raise CommandError(f"the bookmark {quote(self.key)} was moved by another writer")
+        self._values = wanted
+
+    def has_written(self, revision: int) -> bool:
+        """Whether the origin's mirror made a revision of the destination, if not compacted."""
+        if self.origin is None or revision <= self.origin.dest_revision:
+            return False
+        request = rpc.TxnRequest(success=[_get(key, revision) for key in self._values])
+        answer = self._destination.unary(REPEATABLE_TXN, request, None, may_refuse=True)
+        pairs: list[kvpb.KeyValue] = [
+            pair for each in answer.responses for pair in each.response_range.kvs
+        ]
+        # An import or an undo may have created these keys together with those of other programs.
+        return any(pair.mod_revision == revision and pair.version > 1 for pair in pairs)
+
+
+def _value(answer: rpc.RangeResponse) -> bytes | None:
+    return answer.kvs[0].value if answer.kvs else None
+
+
+def _get(key: bytes, revision: int = 0) -> rpc.RequestOp:
+    return rpc.RequestOp(request_range=rpc.RangeRequest(key=key, revision=revision))
+
+
+def _set(key: bytes, value: bytes | None) -> rpc.RequestOp:
+    if value is None:
+        return rpc.RequestOp(request_delete_range=rpc.DeleteRangeRequest(key=key))
+    return rpc.RequestOp(request_put=rpc.PutRequest(key=key, value=value))
+
+
+def _is(key: bytes, value: bytes | None) -> rpc.Compare:
+    if value is None:
+        return rpc.Compare(key=key, target=rpc.Compare.VERSION, version=0)
+    return rpc.Compare(key=key, target=rpc.Compare.VALUE, value=value)

@@ -1,0 +1,113 @@
+"""Where a mirror reads and writes, and whether it would read its own writes."""
+
+import secrets
+from contextlib import suppress
+from dataclasses import dataclass
+from functools import cached_property
+
+from pykvctl.connection.client import Client
+from pykvctl.connection.ranges import key_range
+from pykvctl.errors import CommandError, RequestError
+from pykvd.client.errors import Compacted, FutureRevision, LeaseExists, PermissionDenied
+from pykvd.common.etcd.methods import LEASE_GRANT, LEASE_REVOKE, LEASE_TIME_TO_LIVE, RANGE
+from pykvd.common.gotext.quoting import quote
+from pykvd.pb import kv_pb2 as kvpb
+from pykvd.pb import rpc_pb2 as rpc
+
+#: The TTL of the lease that tells two clusters apart, in case it cannot be revoked.
+PROBE_TTL_S = 600
+#: Keys of the source by which a destination is judged.
+SAMPLE_KEYS = 16
+
+
+@dataclass
+class Route:
+    """The keys with `prefix` in the source get `new_prefix` in the destination.
+
+    Methods raise RequestError.
+    """
+
+    source: Client
+    destination: Client
+    prefix: bytes
+    new_prefix: bytes
+
+    def new_key(self, key: bytes) -> bytes:
+        """The destination's key for one of the source."""
+        return self.new_prefix + key[len(self.prefix) :]
+
+    def sample(self) -> rpc.RangeResponse:
+        """The source's first pairs, with its ID and revision."""
+        return self.source.unary(RANGE, self._first(SAMPLE_KEYS), None)
+
+    def lacks(self, sample: rpc.RangeResponse, revision: int) -> bool:
+        """Whether the destination shows no sign of a copy of the source before a revision."""
+        if all(pair.mod_revision >= revision for pair in sample.kvs):
+            return False
+        for pair in sample.kvs:
+            answer = self._ask_destination(rpc.RangeRequest(key=self.new_key(pair.key)))
+            if answer is None:
+                return False
+            if answer.kvs and (pair.mod_revision >= revision or answer.kvs[0].value == pair.value):
+                return False
+        return True
+
+    def check_outside_source(self, key: bytes) -> None:
+        """Raise CommandError if a key, or a prefix, of the destination is among the mirrored keys.
+
+        Writing it would change the source, and the mirror would copy that change again.
+        """
+        if key.startswith(self.prefix) and self._is_one_store:
+            raise CommandError(
+                f"source and destination are the same cluster, and the mirror of "
+                f"{quote(self.prefix)} would write to {quote(key)}",
+                hint="within one cluster, --dest-prefix and --bookmark must lie outside --prefix",
+            )
+
+    @cached_property
+    def _is_one_store(self) -> bool:
+        """Two clusters may have the same ID and keys, and two namespaces the same leases."""
+        theirs = self.source.unary(RANGE, self._first(1), None)
+        try:
+            ours = self._ask_destination(self._first(1, theirs.header.revision))
+        except RequestError as error:
+            if error.is_a(FutureRevision):
+                return False
+            if not error.is_a(Compacted):
+                raise
+            ours = None
+        if ours is not None and _view(ours) != _view(theirs):
+            return False
+        return self._share_leases()
+
+    def _share_leases(self) -> bool:
+        """Unlike the comparison in `clusters`, a lease needs no permission of an administrator."""
+        lease_id = secrets.randbits(62) + 1
+        grant = rpc.LeaseGrantRequest(ID=lease_id, TTL=PROBE_TTL_S)
+        try:
+            self.destination.unary(LEASE_GRANT.repeated(), grant, None, may_refuse=True)
+        except RequestError as error:
+            if not error.is_a(LeaseExists):  # by an attempt whose answer was lost
+                raise
+        found = self.source.unary(LEASE_TIME_TO_LIVE, rpc.LeaseTimeToLiveRequest(ID=lease_id), None)
+        with suppress(RequestError):  # it expires
+            revoke = rpc.LeaseRevokeRequest(ID=lease_id)
+            self.destination.unary(LEASE_REVOKE, revoke, None, may_refuse=True)
+        return found.grantedTTL > 0
+
+    def _first(self, limit: int, revision: int = 0) -> rpc.RangeRequest:
+        key, range_end = key_range(self.prefix, prefix=True)
+        return rpc.RangeRequest(key=key, range_end=range_end, limit=limit, revision=revision)
+
+    def _ask_destination(self, request: rpc.RangeRequest) -> rpc.RangeResponse | None:
+        """None if the user may not read there: a mirror needs only to write."""
+        try:
+            return self.destination.unary(RANGE, request, None, may_refuse=True)
+        except RequestError as error:
+            if error.is_a(PermissionDenied):
+                return None
+            raise
+
+
+def _view(answer: rpc.RangeResponse) -> tuple[int, list[kvpb.KeyValue]]:
+    return answer.header.cluster_id, list(answer.kvs)

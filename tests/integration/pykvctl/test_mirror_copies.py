@@ -1,0 +1,439 @@
+"""make-mirror never passes for whole when it is not, and deletes no key of another program."""
+
+import io
+import json
+import signal
+import subprocess
+from contextlib import contextmanager
+
+import pytest
+
+from pykvctl.connection import paging
+from pykvctl.dispatch import run
+from pykvctl.tasks import mirror as mirror_task
+from pykvctl.terminal.streams import Streams
+from pykvd.client import Client, put
+from pykvd.client.services.paging import FIRST_PAGE
+from tests.harness import PYKVD, Forked, free_port, kind_from_environment, running, wait_until
+from tests.integration.pykvctl.conftest import GOLDEN_IDS, environment
+from tests.integration.pykvctl.runner import run_cli
+
+KIND = kind_from_environment("PYKVCTL_TEST_SERVER", PYKVD)
+BOOKMARK, ORIGIN = "/mirror", "/mirror.origin"
+APP = ["--prefix=/app/", f"--bookmark={BOOKMARK}"]
+COMPACTED = "Error: etcdserver: mvcc: required revision has been compacted"
+
+
+class Side:
+    """A source or a destination."""
+
+    def __init__(self, server):
+        self.server = server
+        self.endpoint = server.endpoint
+        self.client = Client(server.endpoint)
+
+    def pairs(self, prefix=""):
+        found = self.client.range(prefix, prefix=True).kvs
+        return {each.key.decode(): each.value.decode() for each in found}
+
+    def put(self, *keys, value="v"):
+        """One revision for each hundred keys."""
+        for first in range(0, len(keys), 100):
+            self.client.txn().then(*(put(key, value) for key in keys[first : first + 100])).commit()
+
+    @property
+    def revision(self):
+        return self.client.range("\0").revision
+
+    def compact(self):
+        self.put("/other")
+        self.put("/other")
+        self.client.compact(self.revision)
+
+    def ctl(self, line):
+        _, error, status = run_cli(line.split(), environment(self.server))
+        assert status == 0, error
+
+
+@contextmanager
+def side(flags=()):
+    with running(KIND, flags) as server:
+        started = Side(server)
+        with started.client:
+            yield started
+
+
+@pytest.fixture(scope="module")
+def sides():
+    with side() as source, side() as destination:
+        yield source, destination
+
+
+@pytest.fixture
+def source(sides):
+    sides[0].client.delete("", prefix=True)
+    return sides[0]
+
+
+@pytest.fixture
+def destination(sides):
+    sides[1].client.delete("", prefix=True)
+    return sides[1]
+
+
+def mirror_until(condition, source, endpoint, words):
+    """Run a mirror until a condition holds; returns its warnings."""
+    words = ["make-mirror", *words, endpoint]
+    process = Forked("pykvctl", words, stderr=subprocess.PIPE, env=environment(source.server))
+    try:
+        wait_until(lambda: process.poll() is not None or condition(), "the mirror's work")
+    finally:
+        process.send_signal(signal.SIGINT)
+        error = process.communicate()[1].decode()
+    assert process.returncode == -signal.SIGINT, error
+    return [line for line in error.splitlines() if line.startswith("Warning: ")]
+
+
+def catch_up(source, destination, words=APP, prefix="/app/"):
+    """Run a mirror until its bookmark has passed a last change; returns its warnings."""
+    source.put(f"{prefix}last", value=str(source.revision))
+    position = f"{source.revision + 1} 0"
+
+    def is_level():
+        return destination.pairs().get(BOOKMARK) == position
+
+    return mirror_until(is_level, source, destination.endpoint, words)
+
+
+def failure(source, endpoint, words=APP):
+    """The lines with which a mirror fails, without those of its log."""
+    _, error, status = run_cli(["make-mirror", *words, endpoint], environment(source.server))
+    assert status == 1
+    return [line for line in error.decode().splitlines() if not line.startswith("{")]
+
+
+def stop_in_the_first_copy(source, destination, words=APP):
+    """Only /app/a and /app/b arrive, because the next value is too large."""
+    source.put("/app/a", "/app/b", "/app/d")
+    source.put("/app/c", value="x" * 3000)
+    small = [*words, "--max-txn-ops=2", "--max-request-bytes=2000"]
+    assert "larger than max" in failure(source, destination.endpoint, small)[0]
+    assert {"/app/a", "/app/b"} <= destination.pairs().keys()
+    assert not {"/app/d", BOOKMARK} & destination.pairs().keys()
+
+
+# Another mirror's bookmark
+
+
+@pytest.mark.parametrize(
+    ("words", "prefix", "copy"),
+    [(["--prefix=/cfg/"], "/cfg/", "/cfg/1"), (["--dest-prefix=/new/"], "/app/", "/new/1")],
+)
+def test_the_bookmark_of_another_prefix_starts_a_new_copy(source, destination, words, prefix, copy):
+    source.put("/app/1", "/cfg/1")
+    assert catch_up(source, destination) == []
+    (warning,) = catch_up(source, destination, [*APP, *words], prefix)
+    assert 'is of a mirror from "/app/" to "/app/"; copying all keys anew' in warning
+    assert {"/app/1", copy} <= destination.pairs().keys()
+    assert catch_up(source, destination, [*APP, *words], prefix) == []
+
+
+def test_the_bookmark_of_another_source_starts_a_copy_that_deletes_nothing(source, destination):
+    source.put("/app/first")
+    catch_up(source, destination)
+    with side() as other:
+        other.put("/app/second")
+        (warning,) = catch_up(other, destination)
+        assert "is of another source" in warning
+        destination.client.delete(BOOKMARK)
+        assert catch_up(other, destination) == []
+    assert destination.pairs("/app/").keys() == {"/app/first", "/app/second", "/app/last"}
+
+
+def test_a_source_that_was_emptied_under_its_old_id_leaves_the_copy(destination):
+    with side(GOLDEN_IDS) as source:
+        for number in range(3):
+            source.put(f"/app/{number}")
+        catch_up(source, destination)
+    copy = destination.pairs("/app/")
+    with side(GOLDEN_IDS) as empty:
+
+        def is_level():
+            return destination.pairs().get(BOOKMARK) == "2 0"
+
+        (warning,) = mirror_until(is_level, empty, destination.endpoint, APP)
+    assert "is at revision 5, but the source only at 1" in warning
+    assert destination.pairs("/app/") == copy
+
+
+def test_an_origin_of_format_1_resumes_at_its_bookmark(source, destination):
+    source.put("/app/1", "/app/2")
+    cluster_id = source.client.maintenance.status().cluster_id
+    origin = (
+        f'{{"format": 1, "cluster_id": "{cluster_id:x}", "prefix": "/app/", '
+        '"dest_prefix": "/app/", "dest_revision": 1, "copy_revision": 0}'
+    )
+    destination.put(ORIGIN, value=origin)
+    destination.put(BOOKMARK, value=f"{source.revision + 1} 0")
+    destination.put("/app/2")
+    assert catch_up(source, destination) == []
+    assert destination.pairs("/app/").keys() == {"/app/2", "/app/last"}
+
+
+@pytest.mark.parametrize("is_its_own", [True, False])
+def test_a_bookmark_of_0_11_resumes_and_warns_if_no_copy_fits(source, destination, is_its_own):
+    source.put("/app/1", "/app/2")
+    destination.put(BOOKMARK, value=f"{source.revision + 1} 0")
+    destination.put("/app/2" if is_its_own else "/cfg/2")
+    warnings = catch_up(source, destination)
+    assert ["lacks keys that are older" in each for each in warnings] == (
+        [] if is_its_own else [True]
+    )
+    assert not {"/app/1", ORIGIN} & destination.pairs().keys()
+
+
+@pytest.mark.parametrize(
+    ("key", "value"),
+    [(BOOKMARK, ""), (BOOKMARK, "99999"), (ORIGIN, "Rome"), (ORIGIN, json.dumps({"format": 2}))],
+)
+def test_a_key_of_another_program_is_not_taken_for_a_bookmark(source, destination, key, value):
+    source.put("/app/1")
+    destination.put(key, value=value)
+    assert any(f'Error: "{key}" is not' in each for each in failure(source, destination.endpoint))
+    assert destination.pairs() == {key: value}
+
+
+def test_a_key_of_the_source_does_not_replace_the_origin(source, destination):
+    source.put(ORIGIN)
+    lines = failure(source, destination.endpoint, [f"--bookmark={BOOKMARK}"])
+    assert "would replace this mirror's own" in lines[0]
+
+
+def test_a_user_who_may_write_only_the_bookmark_and_the_prefix_can_mirror(source):
+    source.put("/app/1")
+    with side() as destination:
+        for line in (
+            *("user add root:root", "user grant-role root root", "user add copier:copier"),
+            *("role add copier", "user grant-role copier copier"),
+            "role grant-permission copier write /app/ --prefix",
+            f"role grant-permission copier readwrite {BOOKMARK}",
+            "auth enable",
+        ):
+            destination.ctl(line)
+        with Client(destination.endpoint, user="root", password="root") as destination.client:
+            words = [*APP, "--dest-user=copier:copier"]
+            (warning,) = catch_up(source, destination, words)
+            assert f'without permission to read and write "{ORIGIN}"' in warning
+            assert catch_up(source, destination, words) == []
+            assert destination.pairs("/app/") == source.pairs("/app/")
+
+
+# Keys that the source has deleted meanwhile
+
+
+@pytest.mark.parametrize("compacted", ["neither", "source", "destination"])
+def test_a_resumed_first_copy_deletes_only_its_own_deleted_keys(source, destination, compacted):
+    destination.put("/app/before")
+    stop_in_the_first_copy(source, destination)
+    destination.put("/app/after")
+    source.client.delete("/app/a")
+    if compacted != "neither":
+        (source if compacted == "source" else destination).compact()
+    catch_up(source, destination)
+    others = {"/app/before": "v", "/app/after": "v"}
+    assert destination.pairs("/app/") == source.pairs("/app/") | others
+
+
+def test_keys_whose_writer_is_forgotten_stay_with_a_warning(source, destination):
+    destination.put("/app/before")
+    stop_in_the_first_copy(source, destination)
+    source.client.delete("/app/a")
+    source.compact()
+    destination.compact()
+    warning = catch_up(source, destination)[-1]
+    assert 'stay in the destination (1, such as "/app/a"): the destination has compacted' in warning
+    assert {"/app/a", "/app/before"} <= destination.pairs().keys()
+
+
+def test_keys_that_were_put_back_together_with_the_origin_are_not_the_mirrors(source, destination):
+    catch_up(source, destination)
+    origin = destination.pairs()[ORIGIN]
+    destination.client.delete("", prefix=True)
+    destination.client.txn().then(put(ORIGIN, origin), put("/app/theirs", "v")).commit()
+    catch_up(source, destination)
+    assert "/app/theirs" in destination.pairs()
+
+
+def test_the_way_out_of_a_compaction_leads_to_an_exact_copy(source, destination):
+    many = [f"/app/many/{number}" for number in range(300)]
+    source.put("/app/kept", "/app/edited", *many)
+    catch_up(source, destination)
+    source.put("/app/followed")
+    catch_up(source, destination)
+    destination.put("/app/edited", "/app/theirs", value="theirs")
+    for prefix in ("/app/edited", "/app/many/", "/app/followed"):
+        source.client.delete(prefix, prefix=True)
+    source.compact()
+    way_out = f'delete the key "{BOOKMARK}" in the destination and run the command again'
+    lines = failure(source, destination.endpoint)
+    assert lines == [COMPACTED, f"hint: to copy all keys anew, {way_out}"]
+    destination.client.delete(BOOKMARK)
+    (warning,) = catch_up(source, destination)
+    assert warning.endswith("that the source no longer has (301)")
+    others = {"/app/edited": "theirs", "/app/theirs": "theirs"}
+    assert destination.pairs("/app/") == source.pairs("/app/") | others
+
+
+class Terminal(io.BytesIO):
+    def isatty(self):
+        return True
+
+
+@pytest.mark.parametrize(
+    ("word", "advice"),
+    [("--rev=2", "again without --rev; keys that"), (APP[1], f'delete the key "{BOOKMARK}"')],
+)
+def test_a_mirror_without_an_origin_names_the_way_out_on_a_terminal(
+    source, destination, word, advice
+):
+    source.compact()
+    destination.put(BOOKMARK, value="2 0")
+    streams = Streams(io.BytesIO(), io.BytesIO(), Terminal())
+    assert (
+        run(["make-mirror", word, destination.endpoint], streams, environment(source.server)) == 1
+    )
+    error, hint = streams.stderr.getvalue().decode().splitlines()
+    assert error == COMPACTED
+    assert advice in hint
+
+
+# A source that fails, or is empty
+
+
+def fail_before(monkeypatch, module, name, fail):
+    """Have the source fail before the first call of a function."""
+    original = getattr(module, name)
+
+    def failing(*arguments):
+        monkeypatch.setattr(module, name, original)
+        fail()
+        return original(*arguments)
+
+    monkeypatch.setattr(module, name, failing)
+
+
+@pytest.mark.parametrize("moment", ["start", "middle", "end"])
+def test_a_source_that_fails_leaves_the_last_copy_and_a_true_bookmark(
+    destination, monkeypatch, moment
+):
+    keys = [f"/app/{number:04}" for number in range(FIRST_PAGE + 300)]
+    with side() as source:
+        source.put(*keys, value="old")
+        catch_up(source, destination)
+        source.put(*keys, value="new")
+        source.ctl("user add root:root")
+        source.ctl("user grant-role root root")
+        destination.client.delete(BOOKMARK)
+
+        def refuse_everything():
+            source.ctl("auth enable")
+
+        if moment == "start":
+            refuse_everything()
+        elif moment == "middle":
+            fail_before(monkeypatch, paging, "advance_page", refuse_everything)
+        else:
+            fail_before(monkeypatch, mirror_task, "Watch", refuse_everything)
+        lines = failure(source, destination.endpoint, [*APP, "--max-txn-ops=8"])
+    assert "user name is empty" in lines[0]
+    copy = destination.pairs()
+    values = {"start": {"old"}, "middle": {"old", "new"}, "end": {"new"}}
+    assert {copy[key] for key in keys} == values[moment]
+    assert (BOOKMARK in copy) == (moment == "end")
+
+
+def test_a_compaction_during_the_first_copy_leaves_no_bookmark(source, destination, monkeypatch):
+    source.put(*(f"/app/{number:04}" for number in range(FIRST_PAGE + 1)))
+    fail_before(monkeypatch, paging, "advance_page", source.compact)
+    lines = failure(source, destination.endpoint)
+    assert lines == [COMPACTED, "hint: to copy all keys anew, run the command again"]
+    assert BOOKMARK not in destination.pairs()
+    catch_up(source, destination)
+    assert destination.pairs("/app/") == source.pairs("/app/")
+
+
+def test_an_empty_source_does_not_empty_the_last_copy(source, destination):
+    source.put("/app/1")
+    catch_up(source, destination)
+    copy = destination.pairs("/app/")
+    source.client.delete("/app/", prefix=True)
+    destination.client.delete(BOOKMARK)
+    (warning,) = mirror_until(
+        lambda: BOOKMARK in destination.pairs(), source, destination.endpoint, APP
+    )
+    assert '(2, such as "/app/1"): the source has no keys at all' in warning
+    assert destination.pairs("/app/") == copy
+
+
+# One cluster as source and destination
+
+
+@pytest.mark.parametrize("keys", [[], ["/app/1"]], ids=["empty", "filled"])
+@pytest.mark.parametrize(
+    "words",
+    [
+        "",
+        "--prefix=/app/",
+        "--dest-prefix=/copy/",
+        "--prefix=/app/ --dest-prefix=/app/copy/",
+        "--prefix=/app/ --dest-prefix=/copy/ --bookmark=/app/mirror",
+    ],
+)
+def test_a_mirror_into_its_own_source_is_refused_and_changes_nothing(source, words, keys):
+    source.put(*keys)
+    revision = source.revision
+    other_name = source.endpoint.replace("127.0.0.1", "localhost")
+    assert "are the same cluster" in failure(source, other_name, words.split())[0]
+    assert source.revision == revision
+    assert not source.client.leases()
+
+
+def test_a_stripped_prefix_stops_at_a_key_that_would_land_in_the_source(source):
+    words = ["--prefix=app/", "--no-dest-prefix"]
+    source.put("app/1", value="precious")
+    mirror_until(lambda: "1" in source.pairs(), source, source.endpoint, words)
+    source.put("app/app/1")
+    assert 'would write to "app/1"' in failure(source, source.endpoint, words)[0]
+    assert source.pairs()["app/1"] == "precious"
+
+
+def test_a_new_copy_around_its_source_deletes_none_of_the_sources_keys(source):
+    words = ["--prefix=/app/in/", "--dest-prefix=/app/", f"--bookmark={BOOKMARK}"]
+    source.put("/app/in/1", "/app/in/2")
+    mirror_until(lambda: BOOKMARK in source.pairs(), source, source.endpoint, words)
+    source.put("/app/in/3")
+    source.client.delete("/app/in/1")
+    source.client.delete(BOOKMARK)
+    mirror_until(lambda: BOOKMARK in source.pairs(), source, source.endpoint, words)
+    assert source.pairs("/app/").keys() == {"/app/in/2", "/app/in/3", "/app/2", "/app/3"}
+
+
+def test_two_clusters_with_the_same_id_and_keys_are_not_taken_for_one():
+    with side(GOLDEN_IDS) as source, side(GOLDEN_IDS) as destination:
+        source.put("/app/1")
+        destination.put("/app/1")
+        mirror_until(lambda: BOOKMARK in destination.pairs(), source, destination.endpoint, APP)
+        assert not destination.client.leases()
+
+
+def test_a_namespace_of_the_same_cluster_is_another_destination(source):
+    source.put("/app/1")
+    address = f"127.0.0.1:{free_port()}"
+    flags = [f"--listen-addr={address}", f"--endpoints={source.endpoint}", "--namespace=/copy"]
+    proxy = Forked("pykvd", ["grpc-proxy", "start", *flags], stderr=subprocess.DEVNULL)
+    try:
+        mirror_until(lambda: "/copy/mirror" in source.pairs(), source, address, APP)
+    finally:
+        proxy.kill()
+        proxy.wait()
+    assert source.pairs("/copy/app/") == {"/copy/app/1": "v"}
