@@ -1,6 +1,7 @@
-"""The faults to plant: a dropped condition, a moved edge, a dropped `+ 1`, an opposite function.
+"""The faults that `make mutants` plants in the source.
 
-A module is compiled once with all of its mutants, each behind a switch.
+A fault is a disabled guard, a dropped condition, a moved edge, a dropped `+ 1` or an opposite
+function. A module is compiled once with all of its mutants, each behind a switch.
 """
 
 import ast
@@ -54,23 +55,43 @@ def _has_effects(node: ast.AST) -> bool:
     return any(map(_has_effects, ast.iter_child_nodes(node)))
 
 
+def _is_guard(node: ast.AST) -> bool:
+    return isinstance(node, ast.If) and isinstance(node.body[-1], ast.Raise)
+
+
 class _Planter(ast.NodeTransformer):
     def __init__(self, path: Path, mutants: list[Mutant]) -> None:
         self._path, self._mutants = path, mutants
 
     def visit(self, node: ast.AST) -> ast.AST:
+        if _is_guard(node):
+            return self._disable(node)
         if not any(variants(node)):
             return self.generic_visit(node)
         original = copy.deepcopy(node)
         node = self.generic_visit(node)
         for variant in variants(original):
-            number, old, new = len(self._mutants), ast.unparse(original), ast.unparse(variant)
-            self._mutants.append(Mutant(self._path, original.lineno, f"{old}  ->  {new}"))
+            old, new = ast.unparse(original), ast.unparse(variant)
             differs = "True" if _has_effects(original) else f"({old}) != ({new})"
-            text = f"{number} in {SWITCH}.watched and {SWITCH}.reach({number}, lambda: {differs})"
-            is_on = ast.increment_lineno(ast.parse(text, mode="eval").body, original.lineno - 1)
+            is_on = self._switch(original.lineno, f"{old}  ->  {new}", differs)
             node = ast.copy_location(ast.IfExp(is_on, variant, node), original)
         return node
+
+    def _disable(self, guard: ast.If) -> ast.If:
+        """Add a mutant that goes on where the guard would raise."""
+        change = f"if {ast.unparse(guard.test)}  ->  if False"
+        self.generic_visit(guard)
+        # The switch comes second, so that only tests in which the guard refuses reach it.
+        is_off = ast.UnaryOp(ast.Not(), self._switch(guard.lineno, change, "True"))
+        guard.test = ast.copy_location(ast.BoolOp(ast.And(), [guard.test, is_off]), guard.test)
+        return guard
+
+    def _switch(self, line: int, change: str, differs: str) -> ast.expr:
+        """Number a new mutant; returns the condition that holds while it is switched on."""
+        number = len(self._mutants)
+        self._mutants.append(Mutant(self._path, line, change))
+        text = f"{number} in {SWITCH}.watched and {SWITCH}.reach({number}, lambda: {differs})"
+        return ast.increment_lineno(ast.parse(text, mode="eval").body, line - 1)
 
 
 def _functions(node: ast.AST) -> Iterator[ast.FunctionDef | ast.AsyncFunctionDef]:

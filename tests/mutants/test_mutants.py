@@ -85,3 +85,18 @@ def test_a_run_without_mutants_is_no_success(tmp_path, capfd):
     with pytest.raises(subprocess.CalledProcessError):
         mutants(tmp_path, f"--again={os.devnull}")
     assert "names no survivor" in capfd.readouterr().err
+
+
+def test_a_guard_survives_unless_a_test_makes_it_refuse(tmp_path):
+    guards = (f"    if {name}:\n        raise ValueError\n" for name in ("is_late", "is_learner"))
+    (tmp_path / "voting.py").write_text("def vote(is_late, is_learner):\n" + "".join(guards))
+    (tmp_path / "test_it.py").write_text(
+        "import pytest, voting\n"
+        "def test_accepted(): voting.vote(False, False)\n"
+        "def test_late(): pytest.raises(ValueError, voting.vote, True, False)\n"
+    )
+    assert mutants(tmp_path).splitlines() == [
+        "caught voting.py:2  if is_late  ->  if False  # test_it.py::test_late",
+        "SURVIVES voting.py:4  if is_learner  ->  if False  # ran 0 of 0 tests",
+        "1 of 2 mutants survive",
+    ]

@@ -30,3 +30,10 @@ def test_a_simple_token_is_made_unless_the_member_has_another_kind(machine, toke
     header = HeaderEncoder(1, 2)
     applier = Applier(machine.disk.store, header, min_lease_ttl=1, clock=lambda: 0.0, tokens=tokens)
     assert log_in(applier, "root") == token
+
+
+def test_a_login_that_is_applied_after_auth_was_disabled_gets_no_token(machine):
+    machine.applier.auth.add_user("root", "", no_password=False)
+    request = rpc.InternalAuthenticateRequest(name="root", simple_token="prefix")
+    with pytest.raises(RpcError, match="authentication is not enabled"):
+        machine.applier.apply(Command.AUTHENTICATE, request)

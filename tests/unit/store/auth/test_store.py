@@ -112,3 +112,8 @@ def test_names_of_up_to_479_bytes_are_stored_under_themselves() -> None:
     """Under another key, a deletion would leave the row that an earlier release has written."""
     assert entry_key(b"n" * 479) == b"n" * 479
     assert len(entry_key(b"n" * 480)) == 511
+
+
+def test_a_grant_without_a_permission_is_refused(store: AuthStore) -> None:
+    with pytest.raises(RpcError, match=Failure.PERMISSION_NOT_GIVEN.text):
+        store.grant_permission("r", None)

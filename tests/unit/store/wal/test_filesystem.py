@@ -1,5 +1,6 @@
 """A durable write relies on RWF_DSYNC only where that flag is known to work."""
 
+import errno
 import os
 from pathlib import Path
 
@@ -40,3 +41,21 @@ def test_the_system_calls_of_a_write(tmp_path, mounts, flag, durable, expected):
         files.pwritev(fd, [b"record"], 0, durable=durable)
         files.close(fd)
     assert calls == expected
+
+
+def test_a_failed_durable_write_is_not_repeated_without_the_flag(tmp_path):
+    """After a failed sync Linux drops the dirty pages, so a later sync would report success."""
+
+    def pwritev(_fd, _buffers, _offset, flags=0):
+        if flags:
+            raise OSError(errno.EIO, "the disk has failed")
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(Path, "read_bytes", lambda _: b"1 1 0:1 / / rw - ext4 none rw\n")
+        patch.setattr(os, "pwritev", pwritev)
+        patch.setattr(filesystem, "_RWF_DSYNC", FLAG)
+        files = filesystem.OsFileSystem()
+        fd = files.open(tmp_path / "segment", create=True)
+        with pytest.raises(OSError, match="the disk has failed"):
+            files.pwritev(fd, [b"record"], 0, durable=True)
+        files.close(fd)

@@ -23,6 +23,7 @@ from pykvd.store.wal.record import (
     decode_head,
     decode_record,
 )
+from pykvd.store.wal.segment import SegmentReader
 from tests.unit.store.wal.support import records
 
 
@@ -123,3 +124,25 @@ def test_numbers_out_of_range_add_nothing() -> None:
     with pytest.raises(struct.error):
         encoder.encode(EntryRecord(1, 2**64, 0, b""), 0, buffers)
     assert (buffers, encoder.chain) == ([], 0)
+
+
+def test_a_frame_with_a_right_checksum_but_another_magic_is_refused() -> None:
+    header = struct.pack("<IB3sII", 0, RecordKind.ENTRY, b"XYZ", 0, 0)
+    with pytest.raises(FrameError, match="no record begins here"):
+        decode_frame(header + struct.pack("<I", extend(0, header)), 0, 0)
+
+
+@pytest.mark.parametrize("change", [lambda head: head[:-1], lambda head: head + b"\0"])
+def test_a_head_of_this_version_with_another_size_is_refused(change) -> None:
+    data, _ = encode([])
+    with pytest.raises(FrameError, match="no head"):
+        decode_head(change(data[HEADER_BYTES:]))
+
+
+def test_a_segment_whose_first_frame_only_looks_like_a_head_is_refused() -> None:
+    data, _ = encode([])
+    head = data[HEADER_BYTES:]
+    header = struct.pack("<IB3sII", len(head), RecordKind.ENTRY, b"\xd7WL", 0, 0)
+    segment = header + struct.pack("<I", extend(0, header + head)) + head
+    with pytest.raises(FrameError, match="no head"):
+        SegmentReader(segment).read_head()
