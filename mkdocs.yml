@@ -121,6 +121,7 @@ nav:
       - Transports: reference/transports.md
   - How it works:
       - Architecture: architecture.md
+      - Where do I change X?: changing.md
       - Performance: performance.md
       - Benchmark results: reference/benchmarks.md
       - Decisions:
@@ -146,3 +147,4 @@ nav:
           - Writes with an identity: adr/0020-writes-with-an-identity.md
           - Reads from memory: adr/0021-reads-from-memory.md
           - Succession of timelines: adr/0022-succession-of-timelines.md
+          - Tricks that stay: adr/0023-tricks-that-stay.md

@@ -7,7 +7,7 @@ from typing import Any
 CHANGELOG = Path(__file__).resolve().parent.parent / "CHANGELOG.md"
 #: The search counts a word in a heading as so many in the text.
 HEADING_WEIGHT = 1000
-BELOW_THE_GUIDES = ("reference/", "adr/", "architecture.md", "changelog.md")
+BELOW_THE_GUIDES = ("reference/", "adr/", "architecture.md", "changing.md", "changelog.md")
 #: Code blocks and tags match first, so that flags in them are left alone.
 FLAG = re.compile(r"<pre\b.*?</pre>|<[^>]*>|(?<![\w-])(--[a-z][\w-]*)", re.DOTALL)
 

@@ -77,3 +77,17 @@ def test_no_command_installs_our_names_from_an_index() -> None:
     by_name = re.compile(r"""\b(?:(?:pip[x3]?|uv tool) install|uv add|uvx)(?: -\S+)* ['"]?pykv""")
     files = {*PAGES, *SOURCES, *ROOT.glob("*.md"), ROOT / "packaging/client/README.md"}
     assert [file for file in files if by_name.search(file.read_text())] == []
+
+
+def test_the_maps_of_the_source_name_only_files_that_exist() -> None:
+    files = [
+        str(each)
+        for top in ("pykvd", "pykvctl", "scripts", "tests")
+        for each in (ROOT / top).rglob("*.py")
+    ]
+    files.append(str(ROOT / "setup.py"))
+    pages = "architecture.md", "changing.md", "adr/0023-tricks-that-stay.md"
+    text = "".join((ROOT / "docs" / page).read_text() for page in pages)
+    named = set(re.findall(r"`([\w/]+\.py)`", text))
+    assert len(named) > 100
+    assert [name for name in named if not any(x.endswith(f"/{name}") for x in files)] == []
