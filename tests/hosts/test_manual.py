@@ -339,7 +339,7 @@ def test_a_cluster_of_0_4_0_is_upgraded_and_rolled_back(site: Site) -> None:
         assert float(metric(site, "pykvd_feature_level_held").split()[1]) == 1
         site.run("! systemctl cat pykvd | grep -e RequiresMountsFor -e RestrictSUIDSGID", N1)
         assert "knows only 2" in site.run("pykvctl hosts install pykvd-0.3.0", status=1)
-        site.run(sample("upgrading.md", "0.9.0").replace("0.9.0", "0.4.0"))
+        site.run(sample("upgrading.md", "pykvd-VERSION").replace("VERSION", "0.4.0"))
         assert "0.4.0" in metric(site, "pykvd_build_info")
         site.run(f"pykvctl hosts install ./pykvd {N3}")
         assert "different releases: 0.4.0" in site.run(f"{APPLY} --dry-run")

@@ -15,9 +15,6 @@ from pykvd.client.errors import ResourceExhausted
 from tests.harness import wait_until
 from tests.integration.client.test_cluster import endpoints, shared, three  # noqa: F401 - fixtures
 
-#: These wait for elections and for leases to end, so they are left to `make long`.
-slow = pytest.mark.interop
-
 
 @contextlib.contextmanager
 def restored_afterwards(server):
@@ -188,7 +185,7 @@ def test_a_registration_comes_back(make, server, name):
 
 
 @pytest.mark.in_ci("pykvd-*")
-@slow
+@pytest.mark.interop
 def test_service_discovery_through_a_killed_leader_and_an_outage(make, three, name):  # noqa: F811
     service, user = (make(endpoints(three), timeout=30) for _ in range(2))
     with service.register(f"{name}a", "1", ttl=3) as registration, user.mirror(name) as found:
@@ -287,7 +284,7 @@ def test_the_work_starts_again_after_a_compaction_and_a_restore(make, own_server
 
 
 @pytest.mark.in_ci("pykvd-*")
-@slow
+@pytest.mark.interop
 def test_the_work_stops_before_another_can_lead(make, three, name):  # noqa: F811
     """The first loses its only member, which also led the cluster."""
     leader = three.leader()

@@ -11,11 +11,15 @@ from tests.harness.releases import RELEASES, released
 from tests.integration.docs.samples import ROOT, sample
 
 PACKAGES = Path(pytest.__file__).parents[1]
-#: The release that the manual uses as its example.
+#: The release that stands for the manual's VERSION and COMMIT.
 PINNED = "0.9.0"
 PIP = """#!/bin/sh
 exec "${0%/*}/python" -I -m pip "$@" --no-index --no-deps --no-build-isolation --no-cache-dir
 """
+
+
+def filled_in(page: str, part: str) -> str:
+    return sample(page, part).replace("VERSION", PINNED).replace("COMMIT", RELEASES[PINNED])
 
 
 def offline_environment(home: Path) -> None:
@@ -49,7 +53,7 @@ def test_the_changelog_names_the_commit_of_each_release() -> None:
 
 
 def test_the_requirement_installs_its_release(tmp_path: Path, version_file: str) -> None:
-    line = sample("installing.md", "pykvd @").replace("/srv/pykvd", str(ROOT))
+    line = filled_in("installing.md", "pykvd @").replace("/srv/pykvd", str(ROOT))
     (tmp_path / "requirements.txt").write_text(line)
     offline_environment(tmp_path / "venv")
     install = ["venv/bin/pip", "install", "--no-compile", "-r", "requirements.txt"]
@@ -62,7 +66,7 @@ def test_the_release_is_unpacked_where_the_rollback_looks(
     tmp_path: Path, version_file: str
 ) -> None:
     clone = f"git clone --quiet --shared --no-checkout {ROOT} pykvd; cd pykvd"
-    script = f"{clone}\n{sample('installing.md', 'git archive')}"
+    script = f"{clone}\n{filled_in('installing.md', 'git archive')}"
     subprocess.run(["bash", "-ec", script], cwd=tmp_path, check=True)
-    folder = tmp_path / sample("upgrading.md", PINNED).split()[-1]
+    folder = tmp_path / filled_in("upgrading.md", "pykvd-VERSION").split()[-1]
     assert (folder / "pykvd/common/version.py").read_text() == version_file
