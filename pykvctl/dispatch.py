@@ -10,10 +10,7 @@ from pykvctl.errors import CommandError, ExitCode, ReportedError, RequestError, 
 from pykvctl.options.command import Group
 from pykvctl.options.global_flags import given_globally
 from pykvctl.session import Session
-from pykvctl.terminal.hints import hint_after_failure
 from pykvctl.terminal.streams import Streams, encode
-from pykvd.common.files.oserrors import opening
-from pykvd.common.files.shortages import advice_for
 from pykvd.common.flags.commands import FlagError, Line
 from pykvd.common.terminals import is_fancy
 
@@ -59,7 +56,7 @@ def _dispatch(words: Sequence[str], streams: Streams, environ: Mapping[str, str]
         similar = f"\n\nDid you mean this?\n\t--{error.similar}\n" if error.similar else ""
         streams.error_line(f"Error: {error}{similar}")
         streams.error_line(f"Run '{path} --help' for usage.")
-        hint_after_failure(streams)
+        _hint_after_failure(streams)
         return ExitCode.ERROR
     if line.params["help"] or isinstance(line.command, Group):
         show_usage(streams, environ, line)
@@ -103,6 +100,8 @@ def _run_and_explain(line: Line, session: Session) -> int:
     except BrokenPipeError:
         raise
     except (OSError, MemoryError) as error:
+        from pykvd.common.files.oserrors import opening  # noqa: PLC0415  # for failures only
+
         text = opening(error) if isinstance(error, OSError) else "out of memory"
         session.streams.error_line(f"Error: {text}")
         # A full disk without a file's name is that of standard output, which the user has chosen.
@@ -121,12 +120,20 @@ def _run_and_explain(line: Line, session: Session) -> int:
     found = session.why_unanswered()
     if found:
         session.streams.error_line(found.text)
-    hint_after_failure(session.streams)
+    _hint_after_failure(session.streams)
     return status
+
+
+def _hint_after_failure(streams: Streams) -> None:
+    from pykvctl.terminal.failure_hints import hint_after_failure  # noqa: PLC0415  # slow to import
+
+    hint_after_failure(streams)
 
 
 def _advise(session: Session, error: Exception, hint: str = "") -> None:
     """Print the command's hint, or else what helps against a lack of rights or resources."""
+    from pykvd.common.files.shortages import advice_for  # noqa: PLC0415  # for failures only
+
     if text := hint or advice_for(error, is_server=False):
         session.streams.error_line(f"hint: {text}")
 

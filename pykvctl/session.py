@@ -30,8 +30,6 @@ from pykvctl.options.global_flags import (
 )
 from pykvctl.output import Printer, make_printer
 from pykvctl.terminal.hints import hint, hint_about
-from pykvctl.terminal.logline import log_line
-from pykvctl.terminal.prompt import read_password
 from pykvctl.terminal.streams import Streams
 from pykvd.common.gotext.durations import SECOND
 from pykvd.common.gotext.quoting import visible
@@ -220,6 +218,8 @@ class Session:
             name = flags.user
             password = flags.password
         elif not has_password:
+            from pykvctl.terminal.prompt import read_password  # noqa: PLC0415  # slow to import
+
             password = read_password(self.streams, prompt)
         return (name, password) if name and password else None
 
@@ -228,6 +228,8 @@ class Session:
     ) -> None:
         """Write a log line to standard error; on a terminal only problems, in plain words."""
         if not self._is_for_people:
+            from pykvctl.terminal.logline import log_line  # noqa: PLC0415  # most runs log nothing
+
             line = log_line(level, message, logger=logger, caller=caller, **fields)
             self.streams.error_line(line)
         elif level in {"warn", "fatal"}:

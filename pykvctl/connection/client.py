@@ -153,7 +153,7 @@ class Client:
 
     def close(self) -> None:
         """Close all connections."""
-        self.runner.close(self.engine.watches.shut)
+        self.runner.close(self.engine.shut_watches)
 
     def skip_silent(self, timeout_s: float) -> None:
         """Rotate `endpoints`, so that all calls begin with one that answers."""

@@ -1,7 +1,6 @@
 """What declares pykvctl's commands: click's decorators, with a synopsis and a session."""
 
 import re
-import unicodedata
 from collections.abc import Callable, Mapping
 from typing import Any, cast
 
@@ -91,6 +90,8 @@ def refuse_pasted_flags(line: Line) -> None:
 
 
 def _is_dash(letter: str) -> bool:
+    import unicodedata  # noqa: PLC0415 - for words that are not ASCII
+
     return letter in _LIKE_DASHES or unicodedata.category(letter) == "Pd"
 
 

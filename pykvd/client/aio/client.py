@@ -6,6 +6,10 @@ import asyncio
 from functools import partial
 from typing import TYPE_CHECKING, Any, Literal, Self, TypeVar, Unpack, overload
 
+# The engine imports these two late, for pykvctl's sake. In a program that could be too late: when
+# it has no descriptors left, while it exits, or beside a fork.
+import pykvd.client.core.watch_multiplexer
+import pykvd.common.etcd.errors  # noqa: F401
 from pykvd.client.aio import dialling, queues, recipes, stm
 from pykvd.client.aio.admin import Auth, Cluster, Maintenance, Quotas
 from pykvd.client.aio.lease import Lease

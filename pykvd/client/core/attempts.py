@@ -10,7 +10,6 @@ from pykvd.client.core.failures import kind_of
 from pykvd.client.core.login import Refusals
 from pykvd.client.core.steps import REQUIRE_LEADER, Pause, Send
 from pykvd.client.transport import CallError, decode
-from pykvd.common.etcd.errors import FINAL_REFUSALS
 from pykvd.common.etcd.methods import IDENTIFIED
 from pykvd.common.hints import WAIT_FOR_SERVER
 from pykvd.common.platforms import TIMER_SLACK_S
@@ -140,6 +139,9 @@ class Attempts:
 
     def _give_up(self, error: BaseException) -> None:
         """Report that an identified write may have been applied, unless `error` rules that out."""
+        # pykvctl starts without this module; for a `Client` it is loaded already.
+        from pykvd.common.etcd.errors import FINAL_REFUSALS  # noqa: PLC0415
+
         in_doubt = self.in_doubt
         if isinstance(error, errors.EtcdError):
             in_doubt &= error.message not in FINAL_REFUSALS

@@ -21,7 +21,6 @@ from pykvd.client.core.login import Login, as_metadata
 from pykvd.client.core.own_writes import OwnWrites, recorded
 from pykvd.client.core.recent import Recent
 from pykvd.client.core.steps import Detach, Open, Pause, Receive, mapped
-from pykvd.client.core.watch_multiplexer import Watches
 from pykvd.client.inputs import arguments
 from pykvd.client.runtime.forking import PerProcess
 from pykvd.client.runtime.log import logger
@@ -39,6 +38,7 @@ if TYPE_CHECKING:
     from pykvd.client.core.namespace import Namespace
     from pykvd.client.core.pool import Pool
     from pykvd.client.core.steps import Plan, Signal
+    from pykvd.client.core.watch_multiplexer import Watches
     from pykvd.client.transport import AsyncStream, Metadata, Stream
     from pykvd.common.clocks import Duration
 
@@ -99,6 +99,7 @@ class Engine(PerProcess):
     def _begin(self) -> None:
         #: By `in_greenlet`.
         self._watches: dict[bool, Watches] = {}
+        self._are_watches_shut = False
         self._logging_in: set[str | None] = set()
         """The `issuer` of each login that is under way."""
         self._writers = identity.Writers()
@@ -116,9 +117,23 @@ class Engine(PerProcess):
         """The watches of this process."""
         self._check_process()
         side = in_greenlet()
-        return self._watches.get(side) or self._watches.setdefault(
-            side, Watches(self, self._signal)
-        )
+        return self._watches.get(side) or self._make_watches(side)
+
+    def _make_watches(self, side: bool) -> Watches:
+        # Most commands of pykvctl do without this module; for a `Client` it is loaded already.
+        from pykvd.client.core.watch_multiplexer import Watches  # noqa: PLC0415
+
+        watches = self._watches.setdefault(side, Watches(self, self._signal))
+        if self._are_watches_shut:
+            watches.shut()
+        return watches
+
+    def shut_watches(self) -> None:
+        """As `watches.shut`, but without making the watches if there are none yet."""
+        self._check_process()
+        self._are_watches_shut = True
+        if watches := self._watches.get(in_greenlet()):
+            watches.shut()
 
     def deadline(self, timeout: Duration | None) -> float:
         """The deadline of a call with this timeout; None means the client's timeout."""

@@ -8,6 +8,10 @@ import threading
 from functools import partial
 from typing import TYPE_CHECKING, Any, Literal, Self, TypeVar, Unpack, overload
 
+# The engine imports these two late, for pykvctl's sake. In a program that could be too late: when
+# it has no descriptors left, while it exits, or beside a fork.
+import pykvd.client.core.watch_multiplexer
+import pykvd.common.etcd.errors  # noqa: F401
 from pykvd.client.core.engine import DEFAULT_TIMEOUT
 from pykvd.client.core.watching import ProgramWatcher
 from pykvd.client.errors import LeaseNotFound

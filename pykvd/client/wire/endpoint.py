@@ -24,7 +24,8 @@ class EndpointError(ValueError):
 
 def clean(text: str) -> str:
     """An endpoint without blanks, the quotes of CSV, and a login, which etcdctl ignores too."""
-    return re.sub(r"(?i)^(https?://)[^/?#]*@", r"\1", text.strip().strip('"'))
+    text = text.strip().strip('"')
+    return re.sub(r"(?i)^(https?://)[^/?#]*@", r"\1", text) if "@" in text else text
 
 
 def split_scheme(text: str) -> tuple[str, str]:
@@ -86,8 +87,12 @@ class Endpoint(NamedTuple):
 
 
 def _is_host(host: str) -> bool:
+    if any(sign in host for sign in "/?#@"):
+        return False
+    if host.isascii():  # the codec's rule for such names, as it takes a millisecond to load
+        return all(0 < len(label) < 64 for label in host.removesuffix(".").split("."))
     try:
         # The resolver encodes a name in this way, and would raise no OSError.
-        return bool(host.encode("idna")) and not any(sign in host for sign in "/?#@")
+        return bool(host.encode("idna"))
     except UnicodeError:
         return False

@@ -31,8 +31,8 @@ _UNITS = {
     "w": WEEK,
 }
 _MAX_CHARS = 1000  # Python reads no integers of several thousand digits
-_ITEM = re.compile(r"([0-9]*)(?:\.([0-9]*))?([^0-9.]*)")
-_WHOLE_DAYS = re.compile(r"(\d{1,18})([dw])")
+_ITEM = r"([0-9]*)(?:\.([0-9]*))?([^0-9.]*)"
+_WHOLE_DAYS = r"(\d{1,18})([dw])"
 
 
 def parse_duration(text: str) -> int:
@@ -45,7 +45,7 @@ def parse_duration(text: str) -> int:
         raise ValueError(f"time: invalid duration {quoted}")
     total = 0
     while rest:
-        item = _ITEM.match(rest)
+        item = re.match(_ITEM, rest)
         if item is None or not (item[1] or item[2]):
             raise ValueError(f"time: invalid duration {quoted}")
         unit = item[3]
@@ -66,7 +66,7 @@ def parse_span(text: str) -> int:
     """As `parse_duration`, but leading days and weeks may exceed Go's limit of 292 years."""
     total = 0
     rest = text
-    while found := _WHOLE_DAYS.match(rest):
+    while found := re.match(_WHOLE_DAYS, rest):
         total += int(found[1]) * _UNITS[found[2]]
         rest = rest[found.end() :] or "0"
     return total + parse_duration(rest)

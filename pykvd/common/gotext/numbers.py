@@ -5,11 +5,10 @@ import re
 from pykvd.common.gotext.quoting import quote
 
 _PREFIXED = {"0x": 16, "0o": 8, "0b": 2}
-_DIGITS = re.compile(r"[0-9a-z]+", re.ASCII)
+_DIGITS = "[0-9a-z]+"
 #: An unsigned integer literal of Go: `10`, `0x0a`, `0o12`, `012`, `1_000`.
-_LITERAL = re.compile(
-    r"0x_?[0-9a-f]+(_[0-9a-f]+)*|0b_?[01]+(_[01]+)*|0o?_?[0-7]+(_[0-7]+)*|[1-9][0-9]*(_[0-9]+)*|0",
-    re.ASCII,
+_LITERAL = (
+    r"0x_?[0-9a-f]+(_[0-9a-f]+)*|0b_?[01]+(_[01]+)*|0o?_?[0-7]+(_[0-7]+)*|[1-9][0-9]*(_[0-9]+)*|0"
 )
 #: More digits than 64 bits need in any base; Python refuses integers of several thousand digits.
 _MAX_DIGITS = 70
@@ -36,7 +35,7 @@ class NumberSyntaxError(NumberError):
 def _magnitude(function: str, text: str, digits: str, base: int) -> int:
     """Value of unsigned `digits`; base 0 takes the base from the prefix and allows `_`."""
     digits = digits.lower()
-    if not (_DIGITS if base else _LITERAL).fullmatch(digits):
+    if not re.fullmatch(_DIGITS if base else _LITERAL, digits):
         raise NumberSyntaxError(function, text)
     if base == 0:
         digits = digits.replace("_", "")

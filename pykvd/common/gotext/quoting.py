@@ -14,10 +14,7 @@ _SHORT = {
     "\\": "\\\\",
 }
 _ESCAPES = {short[1]: char.encode() for char, short in _SHORT.items()}
-_ESCAPE = re.compile(
-    rb"\\(?:x([0-9a-fA-F]{2})|u([0-9a-fA-F]{4})|U([0-9a-fA-F]{8})|([0-7]{3})|(.))",
-    re.DOTALL,
-)
+_ESCAPE = rb"(?s)\\(?:x([0-9a-fA-F]{2})|u([0-9a-fA-F]{4})|U([0-9a-fA-F]{8})|([0-7]{3})|(.))"
 #: Changes exactly the bytes that are not plain.
 _KEEP_PLAIN = bytes(
     byte if 0x20 <= byte < 0x7F and byte not in b'"\\' else 0x20 for byte in range(256)
@@ -76,7 +73,7 @@ _ESCAPED = _EscapeTable()
 
 def unquote(body: bytes) -> bytes:
     """The bytes that the text between two double quotes stands for; ValueError if malformed."""
-    return _ESCAPE.sub(_unescape, body)
+    return re.sub(_ESCAPE, _unescape, body)
 
 
 def _unescape(match: re.Match[bytes]) -> bytes:

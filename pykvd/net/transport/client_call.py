@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
+import re
 from collections import deque
 from typing import TYPE_CHECKING, Final
-from urllib.parse import unquote
 
 from pykvd.common.status import Code
 from pykvd.net.transport.frames import ErrorCode
@@ -89,10 +89,21 @@ class Call:
         return self.stream_id > 0
 
 
+def _unquote(text: str) -> str:
+    """As `urllib.parse.unquote`, whose import takes two milliseconds of each command."""
+    if "%" not in text:
+        return text
+    return re.sub(
+        "(?:%[0-9A-Fa-f]{2})+",
+        lambda escapes: bytes.fromhex(escapes[0].replace("%", "")).decode(errors="replace"),
+        text,
+    )
+
+
 def status_of_trailers(headers: Mapping[str, str]) -> tuple[int, str]:
     """The code and text with which a server ended a call, or else those for the HTTP status."""
     try:
-        return int(headers["grpc-status"]), unquote(headers.get("grpc-message", ""))
+        return int(headers["grpc-status"]), _unquote(headers.get("grpc-message", ""))
     except (KeyError, ValueError):
         if (status := headers.get(":status")) is None:
             return Code.UNAVAILABLE, NO_STATUS

@@ -7,7 +7,6 @@ for every connection.
 
 import binascii
 import zlib
-from base64 import b64decode
 from collections.abc import Iterable, Mapping
 from functools import lru_cache
 from struct import Struct
@@ -125,7 +124,7 @@ def decode_binary(value: str) -> bytes:
     """
     first = value.split(",", 1)[0].strip()
     try:
-        return b64decode(first + "=" * (-len(first) % 4), validate=True)
+        return binascii.a2b_base64(first + "=" * (-len(first) % 4), strict_mode=True)
     except binascii.Error as error:
         raise ValueError(str(error)) from None
 

@@ -9,7 +9,7 @@ bounded (256 x 256 entries).
 
 from __future__ import annotations
 
-from functools import lru_cache
+from functools import cache, lru_cache
 from typing import Final
 
 _END_OF_STRING = 256
@@ -52,7 +52,7 @@ class _State(dict[int, tuple[str, "_State"]]):
                 if step == _END_OF_STRING:
                     raise HuffmanError("EOS in a Huffman-coded string")
                 text += chr(step)
-                node = _ROOT
+                node = _start().node
             else:
                 assert step is not None
                 node = step
@@ -78,7 +78,9 @@ class _Node:
         return self._state
 
 
-def _build_tree() -> _Node:
+@cache
+def _start() -> _State:
+    """Build the code tree, at the first use: only some peers compress their headers."""
     root = _Node(0)
     code = previous = 0
     for length, symbol in sorted((length, symbol) for symbol, length in enumerate(_CODE_LENGTHS)):
@@ -95,11 +97,7 @@ def _build_tree() -> _Node:
             node = child
         node.children[code & 1] = symbol
         code += 1
-    return root
-
-
-_ROOT = _build_tree()
-_START = _ROOT.state()
+    return root.state()
 
 
 def decode(data: bytes) -> str:
@@ -113,7 +111,7 @@ def decode(data: bytes) -> str:
 
 
 def _decode(data: bytes) -> str:
-    state = _START
+    state = _start()
     text = ""
     for byte in data:
         piece, state = state[byte]
