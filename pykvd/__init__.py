@@ -24,9 +24,9 @@ if TYPE_CHECKING:
     from pykvd.client import AsyncClient, Client, EtcdError
     from pykvd.config import URL, Config
     from pykvd.daemon.aio import AsyncDatabase, open_async
+    from pykvd.daemon.opening import open as open  # noqa: A004
     from pykvd.daemon.protocol import OpenError
     from pykvd.daemon.sync import Database
-    from pykvd.daemon.sync import open as open  # noqa: A004
     from pykvd.embedded.background import BackgroundServer, serve
     from pykvd.embedded.cluster import BackgroundCluster, serve_cluster
     from pykvd.embedded.door import ForkedError
@@ -70,7 +70,7 @@ _HOMES = {
     "ForkedError": "pykvd.embedded.door",
     "OpenError": "pykvd.daemon.protocol",
     "Server": "pykvd.server.member",
-    "open": "pykvd.daemon.sync",
+    "open": "pykvd.daemon.opening",
     "open_async": "pykvd.daemon.aio",
     "serve": "pykvd.embedded.background",
     "serve_cluster": "pykvd.embedded.cluster",

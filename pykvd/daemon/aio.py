@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, Unpack
 from pykvd.client import AsyncClient
 from pykvd.client.aio.starting import AwaitableContext
 from pykvd.client.inputs import arguments
-from pykvd.client.services.read_cache import TOTAL_BYTES
+from pykvd.client.services.read_cache import ReadCache
 from pykvd.client.wire.asynchronous import AsyncioTransport
 from pykvd.client.wire.endpoint import Endpoint
 from pykvd.common import clocks
@@ -31,11 +31,10 @@ if TYPE_CHECKING:
 class AsyncDatabase(AsyncClient):
     """An `AsyncClient` that keeps its directory's server running; made by `pykvd.open_async`."""
 
-    def __init__(self, attachment: Attachment, **options: Any) -> None:
+    def __init__(self, attachment: Attachment, cache_bytes: int, **options: Any) -> None:
         super().__init__([attachment.endpoint], **options)
         self._attachment = attachment
-        self._read_cache = attachment.cache
-        attachment.cache.is_async = True
+        self._read_cache = attachment.cache = ReadCache(cache_bytes, is_async=True)
         self._engine.on_owned = attachment.owned_locks.add
         self._runner.dial = lambda _: _Transport(attachment)
 
@@ -77,13 +76,13 @@ def open_async(
     config: Config | None = None,
     *,
     start_timeout: Duration = START_TIMEOUT_S,
-    cache_bytes: int = TOTAL_BYTES,
+    cache_bytes: int = arguments.CACHE_BYTES,
     **options: Unpack[ClientOptions],
 ) -> AwaitableContext[AsyncDatabase]:
     """`pykvd.open` for asyncio: await the result, or enter it with `async with`."""
     attachment = Attachment.of(path, config)
-    attachment.cache.limit = arguments.integer("cache_bytes", cache_bytes)
-    database = AsyncDatabase(attachment, **client_options(options))
+    cache_bytes = arguments.integer("cache_bytes", cache_bytes)
+    database = AsyncDatabase(attachment, cache_bytes, **client_options(options))
     timeout = arguments.seconds("start_timeout", start_timeout)
 
     async def start() -> AsyncDatabase:

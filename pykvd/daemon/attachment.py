@@ -15,8 +15,6 @@ from typing import TYPE_CHECKING, NamedTuple, TypeAlias
 from pykvd.client.inputs import arguments
 from pykvd.client.runtime.log import logger
 from pykvd.client.runtime.threads import make_thread
-from pykvd.client.services.read_cache import ReadCache
-from pykvd.client.wire.reasons import PermanentDialError
 from pykvd.common import clocks
 from pykvd.common.caller_warnings import warn_caller, warn_of_unarchived
 from pykvd.common.files.pinned_paths import Pins
@@ -50,8 +48,9 @@ from pykvd.store import change_table
 
 if TYPE_CHECKING:
     import threading
-    from collections.abc import Iterator
+    from collections.abc import Callable, Iterator
 
+    from pykvd.client.services.read_cache import ReadCache
     from pykvd.common.clocks import Duration
     from pykvd.config import Config
 
@@ -110,7 +109,9 @@ class Attachment:
         )
         self._finalizer.atexit = False
         self.owned_locks = OwnedLocks(self._pins.path(self.files.home))
-        self.cache = ReadCache()
+        #: Set by a client that answers reads from memory; it gets the change table of each daemon.
+        self.cache: ReadCache | None = None
+        self._prepare: Callable[[], object] | None = None
 
     @classmethod
     def of(cls, path: str | os.PathLike[str], config: Config | None) -> Attachment:
@@ -123,9 +124,14 @@ class Attachment:
             settings = settings_of(config)
         return cls(directory, Hello("application", VERSION, settings))
 
-    def open(self, timeout: float) -> None:
-        """Create the directory if need be, and attach; raises OpenError or TimeoutError."""
+    def open(self, timeout: float, prepare: Callable[[], object] | None = None) -> None:
+        """Create the directory if need be, and attach; raises OpenError or TimeoutError.
+
+        `prepare` may set `cache`. It is called once: while a new daemon starts, or else when a
+        running one has answered.
+        """
         deadline = clocks.monotonic() + timeout
+        self._prepare = prepare
         try:
             make_home(self.files)
             self._attach(self._hello._replace(step="open"), deadline)
@@ -134,6 +140,20 @@ class Attachment:
             kind = TimeoutError if isinstance(error, TimeoutError) else OpenError
             reason = "it is no directory" if isinstance(error, FileExistsError) else error
             raise kind(with_hint(f"cannot open {self.files.directory}: {reason}")) from None
+        finally:
+            self._prepare = None
+
+    def _run_preparation(self) -> None:
+        prepare = self._prepare
+        self._prepare = None
+        if prepare:
+            prepare()
+
+    def _follow(self, table: change_table.ChangeTable | None) -> None:
+        if self.cache:
+            self.cache.follow(table)
+        elif table:
+            table.close()
 
     def _pin_store(self) -> None:
         self._pins.pin(self.files.directory)
@@ -170,6 +190,9 @@ class Attachment:
         if reason := self._backoff[1]:
             # One loss may pass: to join a cluster, a daemon drops its store, then records why.
             if self._losses > 1:
+                # The transport has loaded it by now; at the top it would delay the daemon's launch.
+                from pykvd.client.wire.reasons import PermanentDialError  # noqa: PLC0415
+
                 raise PermanentDialError(reason)
             raise OpenError(reason)
 
@@ -211,7 +234,7 @@ class Attachment:
         """Detach; forks of this process stay attached."""
         self._closed = True
         self.owned_locks.close()
-        self.cache.follow(None)
+        self._follow(None)
         _release(self._connections, self._pins, self._store)
         self._finalizer.detach()
 
@@ -253,7 +276,8 @@ class Attachment:
             match outcome:
                 case Ready(has_port, table, warning):
                     self._check_store()
-                    self.cache.follow(None if self._closed else table)
+                    self._run_preparation()
+                    self._follow(None if self._closed else table)
                     if has_port or self._hello.role == "tool":
                         self._supervise()
                     if warning and (hello.role, hello.step) == ("application", "open"):
@@ -341,6 +365,7 @@ class Attachment:
                     case Launched(pid):
                         spawning.reap(child, exiting=True)
                         child = pid  # as a container's first process, we have to reap the daemon
+                        self._run_preparation()
                     case Ready(table=table):
                         if table:
                             table.close()

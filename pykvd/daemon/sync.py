@@ -1,24 +1,22 @@
-"""`pykvd.open` and its client."""
+"""The client of `pykvd.open`."""
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, TypedDict, Unpack
+from typing import TYPE_CHECKING, Any, TypedDict
 
 from pykvd.client import Client
 from pykvd.client.inputs import arguments
-from pykvd.client.services.read_cache import TOTAL_BYTES
+from pykvd.client.services.read_cache import ReadCache
 from pykvd.client.wire.blocking import BlockingTransport
 from pykvd.client.wire.endpoint import Endpoint
 from pykvd.daemon.attachment import START_TIMEOUT_S, Attachment
+from pykvd.daemon.opening import open as open  # noqa: A004, PLC0414 - a released name
 from pykvd.daemon.protocol import stored_settings
 
 if TYPE_CHECKING:
-    import os
-
     from pykvd.client.core.engine import Engine
     from pykvd.client.wire.shared import Connection
     from pykvd.common.clocks import Duration
-    from pykvd.config import Config
 
 
 class ClientOptions(TypedDict, total=False):
@@ -48,10 +46,10 @@ def adopt_limit(engine: Engine, attachment: Attachment, options: ClientOptions) 
 class Database(Client):
     """A `Client` that keeps its directory's server running; made by `pykvd.open`."""
 
-    def __init__(self, attachment: Attachment, **options: Any) -> None:
+    def __init__(self, attachment: Attachment, cache_bytes: int, **options: Any) -> None:
         super().__init__([attachment.endpoint], proxy="never", **options)
         self._attachment = attachment
-        self._read_cache = attachment.cache
+        self._read_cache = attachment.cache = ReadCache(cache_bytes)
         self._engine.on_owned = attachment.owned_locks.add
         self._runner.dial = lambda _: _Transport(attachment)
 
@@ -98,38 +96,3 @@ class _Transport(BlockingTransport):
     def _connect(self, deadline: float) -> Connection:
         self._attachment.ensure(deadline)
         return super()._connect(deadline)
-
-
-def open(  # noqa: A001 - as in shelve and dbm
-    path: str | os.PathLike[str],
-    config: Config | None = None,
-    *,
-    start_timeout: Duration = START_TIMEOUT_S,
-    cache_bytes: int = TOTAL_BYTES,
-    **options: Unpack[ClientOptions],
-) -> Database:
-    """A client of the store in a directory, which any number of processes may open at once.
-
-    The first caller starts the server as a process of its own. When this returns, calls work.
-
-    Args:
-        path: The data directory; it is created if it is missing. `~` is expanded.
-        config: The server's options; by default those that the directory was last opened with.
-            Other options, or a newer release, restart the server for all its users.
-        start_timeout: Seconds to wait until the server is ready.
-        cache_bytes: The most memory for answers that `get` uses again; 0 for none.
-        **options: `user`, `password`, `timeout`, `max_request_bytes` and `tracing`, as for
-            `Client`.
-
-    Raises:
-        OpenError: the server cannot start, or its other users prevent a change of `config`.
-        TimeoutError: it is not ready in time; the text says what it waits for.
-        TypeError, ValueError: an argument cannot be used; the text names it.
-
-    """
-    attachment = Attachment.of(path, config)
-    attachment.cache.limit = arguments.integer("cache_bytes", cache_bytes)
-    database = Database(attachment, **client_options(options))
-    attachment.open(arguments.seconds("start_timeout", start_timeout))
-    adopt_limit(database._engine, attachment, options)
-    return database

@@ -30,6 +30,8 @@ MAX_REQUEST_BYTES: Final = 2 << 20
 
 MAX_SECONDS: Final = 1e9
 """The longest timeout: the system's clocks do not support infinite ones."""
+CACHE_BYTES: Final = 32 << 20
+"""The default limit of the answers that a client of `pykvd.open` keeps."""
 MAX_TTL: Final = 9_000_000_000
 
 

@@ -23,7 +23,7 @@ T = TypeVar("T")
 #: Modules that call a program's functions and overridden methods, and hold nothing meanwhile.
 _INTERFACES: Final = frozenset(
     [f"pykvd.client.sync.{name}" for name in ("client", "leading", "live", "recipes", "stm")]
-    + ["pykvd.client.runtime.statements", "pykvd.daemon.sync"]
+    + ["pykvd.client.runtime.statements", "pykvd.daemon.opening", "pykvd.daemon.sync"]
 )
 #: Functions of `threading` and `logging` that hold a lock which an ending may need too.
 _LOCKING: Final = frozenset({"Event.wait", "Handler.handle"})
