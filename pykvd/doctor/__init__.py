@@ -1,6 +1,7 @@
-"""One verdict on a cluster's health, for `pykvctl doctor` and the console (pure).
+"""Judges a cluster's health for `pykvctl doctor` and the console, without any I/O.
 
-`samples` parses /metrics, `windows` says what was counted lately, `facts` holds what was collected,
-`checks` turns facts into `findings`, and `verdict` sums them up. Members (`api/http/doctor.py`)
-and pykvctl (`tasks/examination.py`) collect the facts, each in its own way.
+`samples` parses /metrics, and `windows` computes how much the counters have risen lately. `facts`
+holds what was collected, `checks` turns those facts into `findings`, and `verdict` sums the
+findings up. A member collects the facts in `api/http/doctor.py`, and pykvctl in
+`tasks/examination.py`.
 """

@@ -1,4 +1,4 @@
-"""What is known of a cluster and its members. Any part may be missing."""
+"""What the doctor has collected about a cluster and its members. Any part may be missing."""
 
 import re
 from collections.abc import Mapping, Sequence
@@ -14,12 +14,12 @@ _ALARM = re.compile(r"(?:alarm:|^ALARM )([A-Z]+)")
 
 @dataclass(frozen=True)
 class MemberFacts:
-    """One member: its entry in the member list, and its answers.
+    """What the doctor knows of one member: its entry in the member list, and its responses.
 
-    `health` is the answer of `/health?verbose`. `error` says why the member gave no answer at all;
-    it is empty for a member that was not asked. `frozen` says that its port accepted a connection
-    all the same. `windows` ascend in length. `scraped` has the times, by the clock of `Facts.now`,
-    between which it rendered `metrics`.
+    `health` is the response of `/health?verbose`. `error` says why the member did not respond at
+    all, and is empty for a member that was not asked. `frozen` says that the member's port accepted
+    a connection all the same. `windows` ascend in length. `scraped` has the two times, by the clock
+    of `Facts.now`, between which the member rendered `metrics`.
     """
 
     member: rpc.Member
@@ -33,24 +33,25 @@ class MemberFacts:
 
     @property
     def id(self) -> str:
-        """The ID as in the labels of metrics."""
+        """The member's ID in hexadecimal, as the labels of metrics have it."""
         return f"{self.member.ID:x}"
 
     @property
     def name(self) -> str:
-        """The name, or the ID if that is unknown."""
+        """The member's name, or its ID if the name is unknown."""
         return self.member.name or self.id
 
     @property
     def answers(self) -> bool:
-        """Whether it gave any answer."""
+        """Whether the member responded to any of the doctor's requests."""
         return self.status is not None or bool(self.metrics) or bool(self.health)
 
     @property
     def has_leader(self) -> bool:
-        """Whether it knows a leader."""
+        """Whether the member knows a leader."""
         if self.status is not None:
-            # The metrics are newer: /health, which is asked between them, may wait for seconds.
+            # The metrics can overrule the status, because they are newer: the doctor asks /health
+            # between the two, and that may wait for seconds.
             return bool(self.status.leader) and self.metrics.value("etcd_server_has_leader") != 0
         if self.metrics:
             return bool(self.metrics.value("etcd_server_has_leader"))
@@ -58,44 +59,44 @@ class MemberFacts:
 
     @property
     def leader(self) -> int:
-        """The ID of its leader; 0 if there is none, or if the answers do not name it."""
+        """The ID of this member's leader; 0 if there is none, or no response names it."""
         if self.status is not None:
             return self.status.leader if self.has_leader else 0
         return self.member.ID if self.metrics.value("etcd_server_is_leader") else 0
 
     @property
     def committed(self) -> int:
-        """The index of the last committed entry."""
+        """The index of the last log entry that the member knows to be committed."""
         known = self.status.raftIndex if self.status is not None else 0
         return known or self._count("etcd_server_proposals_committed_total")
 
     @property
     def applied(self) -> int:
-        """The index of the last applied entry; 0 if unknown."""
+        """The index of the last log entry that the member has applied; 0 if unknown."""
         known = self.status.raftAppliedIndex if self.status is not None else 0
         return known or self._count("etcd_server_proposals_applied_total")
 
     @property
     def size(self) -> int:
-        """Bytes of the store's file."""
+        """The size of the member's store file in bytes."""
         known = self.status.dbSize if self.status is not None else 0
         return known or self._count("etcd_mvcc_db_total_size_in_bytes")
 
     @property
     def size_in_use(self) -> int:
-        """Bytes of it that a defragmentation would keep."""
+        """The bytes of the store's file that a defragmentation would keep."""
         known = self.status.dbSizeInUse if self.status is not None else 0
         return known or self._count("etcd_mvcc_db_total_size_in_use_in_bytes") or self.size
 
     @property
     def quota(self) -> int:
-        """The quota in bytes; 0 if there is none or it is unknown."""
+        """The store's quota in bytes; 0 if there is none or it is unknown."""
         known = self.status.dbSizeQuota if self.status is not None else 0
         return max(0, known or self._count("etcd_server_quota_backend_bytes"))
 
     @property
     def release(self) -> str:
-        """The program and its version; empty if unknown."""
+        """The member's program and version, such as "etcd 3.7.5"; empty if unknown."""
         if version := self.metrics.label("pykvd_version", "version"):
             return f"pykvd {version}"
         version = self.metrics.label("etcd_server_version", "server_version")
@@ -112,7 +113,7 @@ class MemberFacts:
 
     @property
     def cluster(self) -> tuple[str, str]:
-        """The ID and the identity of its cluster; each is empty if unknown."""
+        """The ID and the random identity of the member's cluster; each is empty if unknown."""
         number = self.status.header.cluster_id if self.status is not None else 0
         told = self.metrics.label("pykvd_cluster_info", "cluster_id")
         return f"{number:x}" if number else told, self.metrics.label(
@@ -120,25 +121,25 @@ class MemberFacts:
         )
 
     def is_stranger_to(self, other: "MemberFacts") -> bool:
-        """Whether the two are known to belong to different clusters."""
+        """Whether this member and `other` are known to belong to different clusters."""
         return any(a and b and a != b for a, b in zip(self.cluster, other.cluster, strict=True))
 
     @property
     def clock_offset(self) -> float | None:
-        """The seconds by which its clock is ahead, at the least; None if unknown."""
+        """The least seconds by which the member's clock is ahead of ours; None if unknown."""
         clock = self.metrics.value("pykvd_clock_seconds")
         if clock is None or self.scraped is None:
             return None
         return clock - min(max(clock, self.scraped[0]), self.scraped[1])
 
     def recent(self, seconds: float) -> list[Window]:
-        """Its windows up to the first that covers `seconds`, the longest first."""
+        """The member's windows of metrics up to the first that covers `seconds`, longest first."""
         shorter = sum(each.seconds < seconds for each in self.windows)
         return list(reversed(self.windows[: shorter + 1]))
 
     @property
     def moment(self) -> Window:
-        """Its shortest window; an empty one if it has none."""
+        """The member's shortest window of metrics, which shows what goes on now; may be empty."""
         return self.windows[0] if self.windows else Window(NOW_S, Samples())
 
     def _count(self, metric: str) -> int:
@@ -147,15 +148,17 @@ class MemberFacts:
 
 @dataclass(frozen=True)
 class Facts:
-    """A cluster at the time `now`, in seconds since the epoch.
+    """All that the doctor has collected about a cluster at `now`, in seconds since the epoch.
 
-    `listed` says whether `members` comes from the member list; otherwise it has those that were
-    asked and the peers in their metrics. `protected` says whether clients need a login or a
-    certificate, None if unknown. `urls` are client URLs in use beside the advertised ones, and
-    `obstacle` says why there is no member list. `asked` has the given endpoints that answered,
-    and `silent` those that did not and belong to no known member; both are named by the endpoint.
-    `usage` has a second of `Overview.Top` by "client" and by "user", if that was sampled.
-    `proxies` has the given endpoints that are gRPC proxies; they appear in no other field.
+    `listed` says whether `members` comes from the member list. Otherwise `members` has those that
+    were asked, and the peers in their metrics, and `obstacle` says why there is no list.
+    `protected` says whether clients need a login or a certificate, and is None if that is unknown.
+    `urls` are client URLs in use beside the advertised ones.
+
+    `asked` has the given endpoints that responded. `silent` has those that did not and belong to no
+    known member. Both are named by their endpoint. `proxies` has the given endpoints that are gRPC
+    proxies, which appear in no other field. `usage` has one second of `Overview.Top` by "client"
+    and by "user", if that was sampled.
     """
 
     members: Sequence[MemberFacts]
@@ -172,17 +175,21 @@ class Facts:
 
     @property
     def answering(self) -> list[MemberFacts]:
-        """The members that answered."""
+        """The members that responded to the doctor."""
         return [each for each in self.members if each.answers]
 
     def is_up(self, member: MemberFacts) -> bool:
-        """Whether a member answered, or one that answered is connected to it."""
+        """Whether a member responded to the doctor, or a responding member is connected to it."""
         if member.frozen:
-            return False  # its peers take some seconds to notice
+            # A frozen member's peers still count it as connected for some seconds.
+            return False
         return member.answers or any(self.seen(member, "etcd_network_active_peers", "Remote"))
 
     def seen(self, member: MemberFacts, metric: str, label: str) -> list[float]:
-        """The values that other members report for a member, whose ID is in `label`."""
+        """The values of a metric that the other members report about `member`.
+
+        The metric's `label` has the ID of the member that a sample is about.
+        """
         return [
             value
             for other in self.members
@@ -192,7 +199,7 @@ class Facts:
 
 
 def with_peers(asked: Sequence[MemberFacts]) -> list[MemberFacts]:
-    """Stand in for the member list: these members, and the peers that their metrics name."""
+    """A substitute for the member list: the asked members, and the peers in their metrics."""
     asked = [each for each in asked if not each.is_stranger_to(asked[0])]
     found = {each.id: each for each in asked}
     for each in asked:
@@ -203,5 +210,5 @@ def with_peers(asked: Sequence[MemberFacts]) -> list[MemberFacts]:
 
 
 def member_id(label: str) -> int:
-    """The ID in a label; 0 if it is malformed."""
+    """Parse the hexadecimal member ID in a metric's label; 0 if it is malformed."""
     return int(label, 16) if re.fullmatch("[0-9a-f]{1,16}", label) else 0

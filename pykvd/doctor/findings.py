@@ -1,4 +1,4 @@
-"""The result of a check, and helpers for its text."""
+"""The result of one of the doctor's checks, and helpers for wording it."""
 
 from collections.abc import Iterable
 from enum import IntEnum
@@ -21,7 +21,7 @@ class Severity(IntEnum):
 
 
 class Finding(NamedTuple):
-    """The result of a check; commands in `advice` are in backticks."""
+    """What one check has found, and what to do about it. Commands in `advice` are in backticks."""
 
     severity: Severity
     text: str
@@ -29,7 +29,7 @@ class Finding(NamedTuple):
 
 
 def span(seconds: float) -> str:
-    """A time span in its two largest units."""
+    """Spell a number of seconds in its two largest units, such as "3d4h"."""
     if seconds < 1:
         return f"{max(seconds, 0) * 1000:.0f}ms"
     whole = int(seconds)
@@ -42,7 +42,7 @@ def span(seconds: float) -> str:
 
 
 def lately(window: Window) -> str:
-    """The words for a window."""
+    """Spell the period that a window of metrics covers, such as "in the last 5m"."""
     return f"in the last {span(window.seconds)}"
 
 

@@ -8,7 +8,7 @@ _LABEL = re.compile(r'(\w+)="((?:[^"\\]|\\.)*)"')
 
 
 class Samples:
-    """The samples of one scrape; lines that are not samples are ignored."""
+    """The samples of one scrape of /metrics; lines that are not samples are ignored."""
 
     def __init__(self, text: str = "") -> None:
         self._samples: dict[str, list[tuple[str, float]]] = {}
@@ -24,7 +24,7 @@ class Samples:
         return bool(self._samples)
 
     def since(self, earlier: "Samples") -> "Samples":
-        """The increase of each series; one that is new, or was reset, counts from 0."""
+        """The increase of each series since an earlier scrape; new or reset ones count from 0."""
         found = Samples()
         for name, samples in self._samples.items():
             before = dict(earlier._samples.get(name, ()))

@@ -1,4 +1,4 @@
-"""Runs all checks and sums them up."""
+"""Runs all of the doctor's checks, and sums their findings up in one verdict."""
 
 from dataclasses import dataclass
 
@@ -9,15 +9,15 @@ from pykvd.doctor.findings import Finding, Severity
 
 @dataclass(frozen=True)
 class Verdict:
-    """The findings with the names of their checks, worst first.
+    """The doctor's result: a summary, and each finding with its check's name, worst first.
 
-    `tolerates` is how many more voters may fail, None if unknown. `complete` says whether all
-    members that are up were examined.
+    `tolerates` is how many more voters may fail, or None if that is unknown. `complete` says
+    whether all members that are up were examined.
     """
 
-    #: For scripts, so its wording is fixed.
+    #: One line on the leader and the members. Scripts read it, so its wording must not change.
     summary: str
-    #: The same facts for a terminal and the console.
+    #: A shorter form of `summary` for a terminal and the console, whose wording may change.
     headline: str
     leader: str
     tolerates: int | None
@@ -26,7 +26,7 @@ class Verdict:
 
     @property
     def status(self) -> Severity:
-        """The worst severity; notes do not count."""
+        """The worst severity among the findings; a note counts as OK."""
         worst = max((finding.severity for _, finding in self.findings), default=Severity.OK)
         return Severity.OK if worst == Severity.NOTE else worst
 
@@ -47,7 +47,7 @@ class Verdict:
 
 
 def judge(facts: Facts) -> Verdict:
-    """The verdict on a cluster."""
+    """Run all checks on what was collected about a cluster, and sum up their findings."""
     if facts.proxies and not facts.members:
         return _behind_proxies(facts)
     findings = [(check.__name__, finding) for check in CHECKS for finding in check(facts)]
@@ -68,7 +68,7 @@ def judge(facts: Facts) -> Verdict:
 
 
 def _behind_proxies(facts: Facts) -> Verdict:
-    """The verdict if only proxies answer, which leaves the checks nothing to judge."""
+    """The verdict if only gRPC proxies respond, which hide the members from all checks."""
     findings = _proxy_findings(facts, Severity.WARNING)
     findings += [("members", finding) for finding in consensus.members(facts)]
     if not any(each.has_leader for each in facts.proxies):
@@ -121,9 +121,13 @@ def _leader(members: list[MemberFacts]) -> str:
 
 def _tolerates(facts: Facts, ours: list[MemberFacts]) -> int | None:
     if not facts.listed:
-        return None  # metrics do not say which peers are learners
+        # Without the member list the voters are unknown: metrics do not say which peers are
+        # learners.
+        return None
     voters = [each for each in facts.members if not each.member.isLearner]
     if any(facts.is_up(each) and not each.answers for each in voters):
-        return None  # a hung member stays connected for a while
+        # A voter that only its peers see may be hung, because a hung member stays connected for a
+        # while.
+        return None
     working = [each for each in ours if each.has_leader and not each.member.isLearner]
     return max(0, len(working) - (len(voters) // 2 + 1))

@@ -1,17 +1,18 @@
-"""What a member has counted lately: the difference between two snapshots of its metrics."""
+"""Windows of metrics: how much a member's counters have risen between two snapshots of them."""
 
 from collections.abc import Sequence
 from typing import NamedTuple
 
 from pykvd.doctor.samples import Samples
 
-#: Seconds that are judged unless another window is asked for: the range of most alert rules.
+#: The doctor judges this many past seconds by default, as most alert rules do.
 WINDOW_S = 300.0
 #: Elections are rare, so they are counted over this many windows.
 ELECTION_WINDOWS = 3
-#: The shortest window; it says what goes on now.
+#: The seconds of the shortest window of metrics, which shows what goes on now.
 NOW_S = 3.0
-#: The counters and histograms of which members keep snapshots.
+#: The counters and histograms of which members keep snapshots, so that the doctor can see their
+#: increase.
 COUNTED = frozenset(
     {
         "etcd_disk_backend_commit_duration_seconds",
@@ -31,7 +32,7 @@ COUNTED = frozenset(
 )
 
 Snapshots = Sequence[tuple[float, str]]
-"""Texts of metrics, each with its age in seconds; one is of now."""
+"""The texts of a member's metrics, each with its age in seconds; one has the age 0."""
 
 
 class Window(NamedTuple):
@@ -45,12 +46,12 @@ class Window(NamedTuple):
         return sum(value for _, value in self.counted.each(metric))
 
     def rate(self, metric: str) -> float:
-        """The same per second."""
+        """The increase of a counter per second, over all its labels."""
         return self.total(metric) / max(self.seconds, NOW_S)
 
 
 def lengths(window_s: float) -> list[float]:
-    """The windows that the checks need, ascending.
+    """The lengths in seconds of the windows that the checks need, ascending.
 
     Trouble that has just begun is lost in the average of a long window, so there are shorter ones.
     """

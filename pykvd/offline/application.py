@@ -1,4 +1,4 @@
-"""What the offline tools must know of a directory of `pykvd.open`."""
+"""Lets the offline tools work on a directory of `pykvd.open`, whose server starts on demand."""
 
 import fcntl
 import os
@@ -19,7 +19,7 @@ from pykvd.daemon.settings import remembered
 from pykvd.offline.snapshot_file import RestoreError
 from pykvd.store.datadir.directory import Directory
 
-#: Seconds that a server without users may take to stop.
+#: Seconds to wait for the server of `pykvd.open` to stop once no program uses it.
 STOP_S = 10.0
 
 
@@ -29,7 +29,7 @@ def is_applications(data_dir: Path) -> bool:
 
 
 def is_restored_alone(data_dir: Path) -> bool:
-    """Whether it was restored without a cluster's flags, and no server has run on it since."""
+    """Whether a directory was restored without a cluster's flags, and never started since."""
     from pykvd.server.advice import stored_members  # noqa: PLC0415 - imports the archive
 
     urls = tuple(map(str, DEFAULT_PEER_URLS))
@@ -39,9 +39,10 @@ def is_restored_alone(data_dir: Path) -> bool:
 
 @contextmanager
 def application_stopped(data_dir: Path) -> Iterator[Path | None]:
-    """Keep `pykvd.open` waiting while the store is replaced; yields its `wal_dir`.
+    """Keep `pykvd.open` waiting while the store is replaced; yields the store's `wal_dir`.
 
-    Does nothing for other directories. Raises RestoreError if the directory is open.
+    Does nothing for a directory that `pykvd.open` has never used. Raises RestoreError if a program
+    has the directory open.
     """
     if not is_applications(data_dir):
         yield None
@@ -65,19 +66,26 @@ def application_stopped(data_dir: Path) -> Iterator[Path | None]:
             raise RestoreError(f"{data_dir} is open: stop its application first") from None
         except (OpenError, NewerFormatError) as error:
             raise RestoreError(f"cannot restore into {data_dir}: {error}") from None
-        # The user's settings can point anywhere, as a link can.
+        # The directory's user controls the stored wal_dir and could point it anywhere, like a link.
+        # root must not write to a place that this user does not own.
         if owner and wal_dir and owners.user_of(Path(wal_dir)) != owner.user:
             raise RestoreError(
                 f"cannot restore into {data_dir}: its wal_dir {wal_dir} does not belong to user "
                 f"{owner.user}: use sudo -u '#{owner.user}'"
             )
         yield Path(wal_dir) if wal_dir else None
-        for name in (files.stopped, files.leases):  # they count for the old store's leases
+        # These files record the remaining time of the old store's leases, and must not apply to the
+        # new store.
+        for name in (files.stopped, files.leases):
             Path(name).unlink(missing_ok=True)
 
 
 def _lock(descriptor: int, deadline: float) -> None:
-    """A daemon that ends has its lock a moment longer than its socket. Raises TimeoutError."""
+    """Take the daemon's lock, or raise TimeoutError at the deadline.
+
+    A daemon that is ending holds its lock a moment longer than its socket, so one attempt is not
+    enough.
+    """
     while clocks.monotonic() < deadline:
         with suppress(BlockingIOError):
             return fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)

@@ -6,30 +6,33 @@ from hashlib import sha256
 from queue import SimpleQueue
 from threading import Thread
 
-#: Large, because the thread waits for the interpreter lock twice for each piece.
+#: Bytes that are read and hashed at once. A piece is large because the hashing thread must wait for
+#: the interpreter lock twice for each.
 PIECE_BYTES = 2 << 20
 
 
 class BackgroundDigest:
-    """Hashes as much of a file as `grown` allows. Close it before the file."""
+    """Hashes a growing file on a thread, as far as `grown` allows. Close it before the file."""
 
     def __init__(self, descriptor: int) -> None:
         self._descriptor = descriptor
         self._digest = sha256()
-        #: The sizes that the file has reached, and None at the end.
+        #: The queue to the hashing thread: each size that the file has reached, and None at the
+        #: end.
         self._sizes: SimpleQueue[int | None] = SimpleQueue()
         self._error: Exception | None = None
         self._is_closed = False
         self._reader = Thread(target=self._hash, name="pykvd-digest", daemon=True)
-        with suppress(RuntimeError):  # without a further thread, `result` does the work
+        # If no further thread can start, `result` hashes the file in the caller's thread.
+        with suppress(RuntimeError):
             self._reader.start()
 
     def grown(self, size: int) -> None:
-        """Note that the first `size` bytes are written, and will not change."""
+        """Let the thread hash the file's first `size` bytes, which will not change any more."""
         self._sizes.put(size)
 
     def result(self) -> bytes:
-        """Wait for the digest of those bytes. Raises OSError."""
+        """Wait for the SHA-256 of the bytes that `grown` has announced. Raises OSError."""
         self._sizes.put(None)
         if self._reader.ident is None:
             self._hash()
@@ -40,7 +43,7 @@ class BackgroundDigest:
         return self._digest.digest()
 
     def close(self) -> None:
-        """Stop reading."""
+        """Stop hashing, and wait until the thread no longer reads the file."""
         self._is_closed = True
         self._sizes.put(None)
         if self._reader.is_alive():

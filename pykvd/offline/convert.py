@@ -40,10 +40,10 @@ def convert_snapshot(
     replace: bool = False,
     warn: Callable[[str], object] = lambda _: None,
 ) -> str:
-    """Write `source` to the file `target` in the other format, and return its name.
+    """Convert a snapshot of pykvd to etcd's format, or the reverse; returns the new format.
 
-    Without `replace` the target must not exist. It is written atomically. Raises RestoreError.
-    `warn` gets a text about what the other format cannot hold.
+    Without `replace` the file `target` must not exist. It is written atomically. `warn` gets a text
+    about what the other format cannot hold. Raises RestoreError.
     """
     size = check_digest(source)
     if not replace and os.path.lexists(target):
@@ -56,7 +56,8 @@ def convert_snapshot(
             with opened_etcd(source) as database:
                 fill_store(database, part.parent, lambda done: progress(done, size))
         else:
-            # This checks that it is a complete store; the conversion opens it again.
+            # Opening the source checks that it is a complete store. The conversion then opens it
+            # again.
             with opened(source, size, readonly=True) as environment:
                 if any(key.startswith(QUOTA_KEY) for key, _ in environment.table(META_TABLE)):
                     warn(QUOTAS_LEFT_OUT)

@@ -17,7 +17,7 @@ def restore_copy(
     progress: Progress,
     warn: Warn = lambda _: None,
 ) -> None:
-    """As `restore`, for a member whose leases are frozen from its first start on."""
+    """Restore a snapshot for a live migration: the member's leases do not expire until it ends."""
 
     def fill(store: Path) -> int:
         fill_from_snapshot(snapshot, store, progress, skip_hash_check=False)

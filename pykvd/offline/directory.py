@@ -21,7 +21,7 @@ DATA_FILE = "data.mdb"
 
 
 class OfflineError(Exception):
-    """The directory cannot be worked on; the text says why, in one line."""
+    """An offline tool cannot work on a member's directory; the text says why, in one line."""
 
 
 class MissingError(OfflineError):
@@ -43,7 +43,10 @@ class MemberDirectory:
 
 @dataclass(frozen=True, slots=True)
 class Defragmented:
-    """Sizes in bytes of the data file and of its used part; `took` in nanoseconds."""
+    """The result of an offline defragmentation.
+
+    The sizes of the data file and of its used part are in bytes, and `took` is in nanoseconds.
+    """
 
     path: Path
     size_before: int
@@ -59,7 +62,9 @@ def stopped_member(data_dir: Path, wal_dir: Path | None = None) -> Iterator[Memb
     member = data_dir / "member"
     try:
         with suppress(FileNotFoundError, NotADirectoryError):
-            member.stat()  # `is_dir` may hide a lack of rights
+            # Let a missing permission raise here, because `is_dir` may report it as a missing
+            # directory.
+            member.stat()
         if not member.is_dir():
             raise MissingError(f"stat {member}: no such file or directory")
         if wal_dir and holds_log(wal_dir):
@@ -79,7 +84,10 @@ def stopped_member(data_dir: Path, wal_dir: Path | None = None) -> Iterator[Memb
 
 
 def check_links_in(member: Path, owner: owners.Owner | None) -> None:
-    """Raise OSError if a link would lead root out of the files of a member's user."""
+    """Raise OSError if a link in a member's directory leads out of the files of its user.
+
+    Otherwise that user could make a tool that runs as root write anywhere.
+    """
     paths = (member, *member.glob("*"), *member.glob("*/*"), *member.glob("db/*/*"))
     owners.check_links(paths, member.parent, owner)
 
@@ -133,7 +141,8 @@ def defragment(
             size_before, used_before = environment.sizes()
             started(file, size_before, used_before)
             began = time.monotonic_ns()
-            # The member's owner, because an earlier release may have left a store of root's.
+            # Give the new file to the owner of the member, not of the old file: an earlier release
+            # may have left a store that belongs to root.
             owner = owners.owner_for(member.path)
             give = partial(owners.give_directory, owner=owner)
             successor = environment.successor(environment.copy_to, finish=give)

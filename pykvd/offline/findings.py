@@ -1,4 +1,4 @@
-"""The findings of a check of a directory."""
+"""What `verify` can find wrong in a member's directory or a snapshot."""
 
 from dataclasses import dataclass
 from enum import StrEnum
@@ -17,7 +17,7 @@ class Severity(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Finding:
-    """One problem; `offset` is in bytes, or -1 if it is unknown."""
+    """One problem in a file, with its remedy; `offset` is in bytes, or -1 if it is unknown."""
 
     severity: Severity
     file: str
@@ -27,5 +27,5 @@ class Finding:
 
     @property
     def place(self) -> str:
-        """File and offset as text."""
+        """The file and the byte offset of the problem, as a message shows them."""
         return f"{self.file} at byte {self.offset}" if self.offset >= 0 else self.file

@@ -12,15 +12,16 @@ from pykvd.store.datadir.storage import APPLIED, BOOTSTRAP_ENTRY
 from pykvd.store.mvcc.tables import APPLIED_KEY, META_TABLE
 from pykvd.store.wal import Wal
 
-#: Each of these takes at most one revision.
+#: The commands that can change keys. Each raises the revision by at most one.
 _WRITES = {Command.PUT, Command.DELETE_RANGE, Command.TXN, Command.LEASE_REVOKE}
 
 
 def last_revision(data_dir: Path, wal_dir: Path | None) -> int | None:
-    """The store's revision, plus the writes that only the log has, as after a crash.
+    """The highest revision that a stopped member may have given to a client.
 
-    Returns 0 without a member or for one that has never served, and None if its store cannot
-    be read; never raises.
+    This is the store's revision plus the writes that only the log has, as after a crash. Returns 0
+    without a member or for a member that has never served, and None if the store cannot be read.
+    Never raises.
     """
     revision = None if (data_dir / "member").exists() else 0
     with suppress(Exception), stopped_member(data_dir, wal_dir) as member:

@@ -26,10 +26,13 @@ def record_replaced(store: Environment, old_data_dir: Path | None) -> None:
 
 
 def _describe(data_dir: Path) -> bytes:
-    # No damage of the old store may stop its restore; its timeline is then kept and reported.
+    # Damage in the old store must not stop the restore that replaces it. The old store's timeline
+    # then stays in the archive, and is reported.
     with suppress(Exception), _store_of(data_dir, readonly=True) as store:
         meta = dict(store.table(META_TABLE))
-        if IDENTITY_KEY not in meta:  # it was restored too, and has never run
+        # The old store was itself restored and has never run, so the new store replaces what that
+        # one replaced.
+        if IDENTITY_KEY not in meta:
             return meta.get(REPLACED_KEY, _NONE)
         crc = Digest.decode(meta[DIGEST_KEY]).newest.crc if DIGEST_KEY in meta else 0
         return b"%s %d" % (meta[IDENTITY_KEY].split()[0], crc)

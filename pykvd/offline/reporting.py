@@ -1,11 +1,11 @@
-"""The callbacks by which a restore tells what it does."""
+"""The types of the callbacks through which a restore reports its steps and its progress."""
 
 from collections.abc import Callable
 from typing import Protocol
 
 
 class RestoreReport(Protocol):
-    """Called with progress messages."""
+    """A callback that gets each step of a restore as a log message with fields."""
 
     def __call__(self, message: str, **fields: object) -> object:
         """Report one message."""

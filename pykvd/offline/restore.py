@@ -76,7 +76,7 @@ Warn = Callable[[str], object]
 
 
 class UsageError(RestoreError):
-    """Options that contradict each other."""
+    """The options of a restore contradict each other."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -115,7 +115,7 @@ def has_store(target: Target) -> bool:
 
 
 def _silent(message: str, **fields: object) -> None:
-    """Ignore progress."""
+    """The default callback for reports and warnings, which ignores them."""
 
 
 def restore(
@@ -160,7 +160,8 @@ def restore(
         else:
             fill_from_snapshot(snapshot, store, progress, skip_hash_check=skip_hash_check)
             with opened_after_check(store) as environment:
-                # It tells of the restore that the saved store came from.
+                # This key names the archive from which the saved store was once restored. The new
+                # store does not come from that archive.
                 environment.write([], [], {(META_TABLE, PARENT_KEY): None})
         return bump_revision
 
@@ -186,12 +187,13 @@ def make_member(
     fill_checks: bool = False,
     if_missing: bool = False,
 ) -> Bootstrap:
-    """Make the data directory of a member; `fill` makes the store in a given directory.
+    """Make the data directory of a new member, around the store that `fill` writes.
 
-    It returns the `bump_revision` of `restore`. `source` names the data's origin for `report`.
-    `how_to_bump` is how the caller's user asks for a bump, with `{}` for the amount.
-    `fill_checks` says that `fill` ends with `check_store`, which is then not repeated.
-    With `if_missing` the directory may hold other files than a store, as it may for a start.
+    `fill` gets the directory for the store, and returns the amount by which to raise the revision.
+    `source` names the data's origin for `report`. `how_to_bump` is how the caller's user asks for a
+    higher revision, with `{}` for the amount. `fill_checks` says that `fill` ends with
+    `check_store`, which is then not repeated. With `if_missing` the directory may hold other files
+    than a store, as it may for a start.
     """
 
     def fill_and_check(store: Path) -> int:
@@ -210,7 +212,9 @@ def make_member(
             return _make(
                 target, fill_and_check, source, report, warn, how_to_bump, if_missing=if_missing
             )
-        except WalFailed as error:  # the system's error says what is lacking
+        # Raise the underlying system error, which says what is lacking, such as space or a
+        # permission.
+        except WalFailed as error:
             with naming(target.wal):
                 raise error.__cause__ or error from None
 
@@ -254,7 +258,7 @@ def _make(
             number = restored_cluster_id(bootstrap, environment, revision_of(environment))
             trim(environment, report)
         bootstrap = bootstrap._replace(identity=bootstrap.identity._replace(cluster_id=number))
-        # Its commit syncs the whole data file, so `fill` need not.
+        # The commit in `bootstrap_again` syncs the whole data file, so `fill` need not sync.
         bootstrap_again(Directory(member_dir, wal_dir), bootstrap, sync=True)
         durable.sync(store)
         for member in bootstrap.members:
@@ -266,7 +270,8 @@ def _make(
                 added_peer_peer_urls=list(member.peer_urls),
                 added_peer_is_learner=member.is_learner,
             )
-        # With their temporary parents, so that a link in the place of those is not followed.
+        # Change the owner from the temporary parent directories down, so that a link in the place
+        # of a parent is not followed.
         if not wal_dir.is_relative_to(member_dir):
             owners.give_directory(wal_dir.parent, owner)
         owners.give_directory(member_dir.parent, owner)
@@ -275,7 +280,8 @@ def _make(
             warning = _nothing_replaced(target) or _reuse(
                 target, revision, bump_revision, how_to_bump
             )
-            _move_old_data(target, report)  # last, so that a bad backup changes nothing
+            # The old data is set aside last, so that a bad backup changes nothing.
+            _move_old_data(target, report)
     report("restored snapshot", **fields)
     for text in filter(None, (warning, owners.not_given([member_path], owner, *made))):
         warn(text)
@@ -288,7 +294,10 @@ def _first_missing(path: Path) -> Path:
 
 
 def _owner_of(data_dir: Path) -> owners.Owner | None:
-    """Whose member it will be. The directory itself comes last: a volume may be root's."""
+    """The user who should own the restored member: the owner of the files that it replaces.
+
+    The data directory's own owner counts last, because a mounted volume may belong to root.
+    """
     earlier = sorted(data_dir.glob(f"member.{ASIDE}*"), key=os.path.getctime, reverse=True)
     parts = (data_dir / "member", data_dir / "daemon", *earlier)
     return owners.owner_for(next((each for each in parts if each.exists()), data_dir))
@@ -305,7 +314,7 @@ def _nothing_replaced(target: Target) -> str:
 
 
 def _reuse(target: Target, revision: int, bump: int, how_to_bump: str) -> str:
-    """A warning if the member in the target has given out revisions that the new one will."""
+    """A warning if the restored store will give out revisions that the replaced one has used."""
     from pykvd.offline.last_revision import last_revision  # noqa: PLC0415 - slow to import
 
     old = last_revision(target.data_dir, target.wal_dir)
@@ -331,7 +340,8 @@ def restored_cluster_id(bootstrap: Bootstrap, source: Environment, revision: int
     """
     tables = (MEMBER_TABLE, REMOVED_TABLE)
     old = {int.from_bytes(key, "big") for table in tables for key, _ in source.table(table)}
-    # A salvaged store has no members to compare with.
+    # A salvaged store lists no members, so the new members may have the old IDs. It gets a new
+    # cluster ID too.
     if old and old.isdisjoint(member.id for member in bootstrap.members):
         return bootstrap.identity.cluster_id
     former = int.from_bytes(dict(source.table(META_TABLE)).get(CLUSTER_KEY, b""), "big")
@@ -357,7 +367,8 @@ def _check_vacant(target: Target) -> None:
     wal_dir = target.wal_dir
     if target.replaces and (reason := foreign_folder(data_dir, "member")):
         raise RestoreError(f"data-dir {quote(str(data_dir))}: {reason}")
-    durable.sweep(data_dir)  # a killed restore must not block the next
+    # Remove the temporary files of a killed restore, which would make the directory look taken.
+    durable.sweep(data_dir)
     directory = Directory.of(data_dir, wal_dir)
     free = directory.examine().state is State.EMPTY
     if target.replaces and directory.member.is_dir():
@@ -415,7 +426,8 @@ def _appearing(target: Target, owner: owners.Owner | None) -> Iterator[tuple[Pat
         else:
             new_wal = new_member / target.wal.relative_to(member_dir)
         yield new_member, new_wal
-        # Moving the log would replace that of a restore which has finished first.
+        # A concurrent restore may have finished first. Moving our log into place would replace its
+        # log.
         if has_store(target):
             raise RestoreError(f"{target.data_dir} or its log got other data during the restore")
         durable.make_directory(target.data_dir, 0o700, owner=owner)
@@ -446,7 +458,7 @@ def _log_moves(source: Path, target: Path) -> dict[Path, Path]:
 
 
 def _lift_corrupt(environment: Environment, report: RestoreReport) -> None:
-    """Remove the alarms CORRUPT: they would stop all writes, and the new members are equal."""
+    """Remove the alarms CORRUPT, which would stop all writes although the new members are equal."""
     for key, _ in environment.table(ALARM_TABLE):
         member, kind = ALARM.unpack(key)
         if kind == CORRUPT:

@@ -1,7 +1,7 @@
 """Saves what is intact in a corrupt store as a snapshot, and lists what is not.
 
-The snapshot has the newest value of each key, the leases, users, roles and quotas. It has no past:
-a history with holes could not be told from a whole one.
+The snapshot has the newest value of each key, the leases, users, roles and quotas. It has no
+earlier revisions, because a client could not tell a history with holes from a whole one.
 """
 
 import os
@@ -59,7 +59,7 @@ _OLDER = "a key that was changed there may be missing, have an earlier value, or
 
 @dataclass
 class Salvaged:
-    """What the snapshot has, and in `losses` a line for each thing that it lacks."""
+    """The result of a salvage: what the snapshot has, and in `losses` a line for each loss."""
 
     revision: int = 1
     keys: int = 0
@@ -93,7 +93,10 @@ def salvage(source: Path, target: Path) -> Salvaged:
 
 
 class _Salvage:
-    """Finds the newest record of each key in `pairs`, on disk, and writes those to `store`."""
+    """Copies the newest intact record of each key from a corrupt store to a new store.
+
+    The records are sorted out in the SQLite database `pairs`, because they may not fit in memory.
+    """
 
     def __init__(
         self, remains: SalvageReader, pairs: sqlite3.Connection, store: Environment
@@ -144,13 +147,14 @@ class _Salvage:
         if all(name in tables for name in _AUTH_TABLES):
             kept |= {name: tables[name] for name in _AUTH_TABLES}
         else:
-            # A part of them could lock everyone out, or let the wrong user in.
+            # Keep all users and roles or none: a part of them could lock everyone out, or let the
+            # wrong user in.
             self._lose("users and roles are lost: AUTHENTICATION IS OFF in the snapshot")
         entries = {(name, key): value for name in kept for key, value in kept[name].items()}
         self._store.write([], [], entries)
 
     def _rows(self) -> Iterator[tuple[bytes, bytes, bytes | None]]:
-        """Key, id and bytes of each record; a damaged one has no bytes."""
+        """Yield the key, ID and bytes of each record; the bytes are None if it is damaged."""
         unchecked = 0
         for record in self._remains.records():
             key, is_sound = _examined(record)
@@ -194,14 +198,14 @@ class _Salvage:
         self._store.write(batch, [], {})
 
     def _keep_lease(self, lease: int, leases: set[bytes]) -> None:
-        """Give a key whose lease is gone a short one: without any it would stay for ever."""
+        """Give a key whose lease is lost a short lease; without one the key would stay for ever."""
         if lease and (key := LEASE_ID.pack(lease)) not in leases:
             leases.add(key)
             self._store.write([], [], {(LEASE_TABLE, key): LeaseRow(SHORT_TTL).encode()})
 
 
 def _examined(record: Remnant) -> tuple[bytes, bool]:
-    """The key of a record, empty if none can be read, and whether nothing speaks against it."""
+    """A record's key, empty if it is unreadable, and whether the record looks intact."""
     key = b""
     try:
         key = key_of(record.framed)

@@ -36,7 +36,8 @@ if TYPE_CHECKING:
     from pykvd.store.etcdfiles.database import EtcdDatabase
 
 DIGEST_BYTES = sha256().digest_size
-#: The size of a data file is a multiple of this; the remainder is the digest.
+#: The size of a data file is a multiple of this many bytes, so any remainder is the appended
+#: SHA-256.
 _SECTOR = 512
 _CHUNK = 1 << 20
 _INVALID = "invalid database"
@@ -46,7 +47,7 @@ _SALVAGE = "; `pykvctl snapshot salvage` saves what is intact"
 
 
 class RestoreError(Exception):
-    """The file cannot be used, or does not have what was requested."""
+    """A snapshot or data file cannot be used, or does not have what was requested."""
 
 
 @dataclass(frozen=True)
@@ -71,7 +72,7 @@ class SnapshotHash:
     hash: int
     revision: int
     compact_revision: int
-    """-1 before the first compaction."""
+    """The revision of the last compaction; -1 before the first."""
 
 
 def snapshot_status(
@@ -89,7 +90,7 @@ def snapshot_status(
 
 
 def ends_with_cut_digest(size: int) -> bool:
-    """Whether a size from `check_digest` includes bytes that are neither data nor a digest."""
+    """Whether a snapshot's size shows that the file was cut inside its trailing SHA-256."""
     return size % _SECTOR != 0
 
 
@@ -119,7 +120,7 @@ def check_digest(path: Path) -> int:
 
 @contextmanager
 def _digest_checked(path: Path) -> Iterator[int]:
-    """As `check_digest`, while the block runs."""
+    """Yield the size of a snapshot's data, and check its SHA-256 while the block runs."""
     try:
         file = path.open("rb")
     except OSError as error:
@@ -135,9 +136,10 @@ def _digest_checked(path: Path) -> Iterator[int]:
 def comparing_digest(
     file: BinaryIO, expected: bytes, *, heading: str = ""
 ) -> Iterator[Callable[[int], None]]:
-    """Hash a file beside the block, unless `expected` is empty; yields `BackgroundDigest.grown`.
+    """Hash a file on a thread while the block runs; yields `BackgroundDigest.grown`.
 
-    Another digest raises RestoreError, also in place of the block's error about the content.
+    Does nothing if `expected` is empty. A wrong digest raises RestoreError. That error also
+    replaces an error of the block about the file's content, because it names the cause.
     """
     if not expected:
         yield lambda _: None
@@ -150,7 +152,8 @@ def comparing_digest(
     with closing(BackgroundDigest(file.fileno())) as digest:
         try:
             yield digest.grown
-        except (OSError, MemoryError):  # a copy may be incomplete
+        # The system has failed, so a copy may be incomplete, and its digest would mean nothing.
+        except (OSError, MemoryError):
             raise
         except Exception:
             compare()
@@ -180,7 +183,7 @@ def readable_revision(store: StoreFile, revision: int) -> int:
 
 
 def parts_of(file: BinaryIO) -> tuple[int, bytes]:
-    """The size of the data, and the digest after it, which is empty for a bare data file."""
+    """Split a snapshot into the size of its data and its SHA-256, which a bare data file lacks."""
     size = os.fstat(file.fileno()).st_size
     if size % _SECTOR != DIGEST_BYTES:
         return size, b""
@@ -220,7 +223,7 @@ def opened(path: Path, size: int, *, readonly: bool = False) -> Iterator[Environ
 
 
 def check_store(path: Path, progress: Callable[[int, int], object] | None = None) -> None:
-    """As `check_file`, for a bare data file or its directory. Raises RestoreError, OSError."""
+    """Check the pages of a bare data file, or its directory. Raises RestoreError, OSError."""
     with _refusing_damage():
         check_file(data_file(path), progress=progress)
 
@@ -233,7 +236,8 @@ def _refusing_damage() -> Iterator[None]:
     except lmdb.Error:
         raise RestoreError(_INVALID) from None
     except StoreDamagedError as error:
-        if not error.offset:  # it does not even begin as a store
+        # The file does not even begin like a store, so the advice to salvage it would not help.
+        if not error.offset:
             raise RestoreError(_INVALID) from None
         raise RestoreError(f"{_INVALID}: {error.reason}\n{_WAY_OUT}{_SALVAGE}") from None
     except NewerFormatError as error:
@@ -242,7 +246,7 @@ def _refusing_damage() -> Iterator[None]:
 
 @contextmanager
 def opened_after_check(path: Path, *, readonly: bool = False) -> Iterator[Environment]:
-    """As `opened`, for a file whose pages were just checked: corrupt ones can crash LMDB."""
+    """Open a store whose pages were just checked; unchecked corrupt pages can crash LMDB."""
     with _refusing_damage(), system_errors(data_file(path)):
         environment = Environment(path, readonly=readonly)
     try:
@@ -283,9 +287,9 @@ def opened_file(path: Path, size: int) -> Iterator["Environment | EtcdDatabase"]
 
 @contextmanager
 def opened_etcd(path: Path) -> Iterator["EtcdDatabase"]:
-    """Open a file of etcd; corruption found while it is open raises RestoreError.
+    """Open a snapshot or database of etcd; corruption found while it is open raises RestoreError.
 
-    So does a database in use, because etcd overwrites free pages.
+    A database that a running etcd uses is refused too, because etcd overwrites its free pages.
     """
     from pykvd.store.etcdfiles.database import EtcdDatabase  # noqa: PLC0415 - imports much of the server
 

@@ -18,7 +18,8 @@ from pykvd.offline.snapshot_file import (
 )
 from pykvd.store.etcdfiles.bolt.reader import is_etcd
 
-#: Bytes of one read and write: few enough to stay in the CPU's cache between the two.
+#: Bytes that are copied at once: few enough to stay in the CPU's cache between the read and the
+#: write.
 _COPIED_BYTES = PIECE_BYTES // 8
 
 
@@ -49,7 +50,11 @@ def fill_from_snapshot(
 
 
 def _copy(source: BinaryIO, size: int, digest: bytes, file: Path, progress: Progress) -> None:
-    """Copy and check, each as half of the progress; the copy is hashed and written meanwhile."""
+    """Copy a snapshot's data to `file`, and check its SHA-256 and its pages.
+
+    The copy and the check of the pages each count as half of the progress. The copy is hashed and
+    written back to the disk while it grows.
+    """
     source.seek(0)
     with file.open("x+b") as copy, comparing_digest(copy, digest) as grown:
         for offset in range(0, size, PIECE_BYTES):

@@ -1,4 +1,4 @@
-"""The snapshot that a tool reads: plain or packed, a file or a stream."""
+"""Gives a tool its snapshot as a plain file, whether it came compressed or as a stream."""
 
 import tempfile
 from collections.abc import Iterator
@@ -15,10 +15,11 @@ from pykvd.offline.unpacking import missing_end, unpacked
 def plain_snapshot(
     source: Path | IO[bytes], name: str, limit: int, *, near: Path | None = None
 ) -> Iterator[Path]:
-    """A plain file with the snapshot, which no server is using. Raises RestoreError, OSError.
+    """Yield a plain file with the snapshot that no server is using. Raises RestoreError, OSError.
 
-    Errors, also those of the block, call it `name`. A temporary copy of up to `limit` bytes is made
-    on the disk of `near`, or else in the system's temporary directory.
+    Errors, also those of the block, call the file `name`. If unpacking needs a temporary copy, that
+    has up to `limit` bytes, and is on the disk of `near` or else in the system's temporary
+    directory.
     """
     directories = (near.absolute(), *near.absolute().parents) if near else ()
     scratch = next((each for each in directories if each.is_dir()), Path(tempfile.gettempdir()))

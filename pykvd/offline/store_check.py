@@ -56,7 +56,7 @@ from pykvd.store.mvcc.tables import (
     LeaseRow,
 )
 
-#: Most findings to report.
+#: A check of a store reports at most this many problems.
 FINDINGS_MAX = 20
 
 _TIME = Struct(">Q")
@@ -64,7 +64,7 @@ _TIME = Struct(">Q")
 
 @dataclass
 class StoreReport:
-    """The content and the problems of a store. Revisions are those of the records."""
+    """What a check has counted in a store, and the problems that it has found there."""
 
     revision: int = 1
     compact_revision: int = -1
@@ -75,11 +75,11 @@ class StoreReport:
     applied_index: int = 0
     applied_term: int = 0
     problems: list[tuple[int, str]] = field(default_factory=list)
-    """The offset in bytes, or -1 if it is unknown, and the problem there."""
+    """Each problem's offset in the file in bytes, or -1 if that is unknown, and its text."""
 
 
 class Problem(NamedTuple):
-    """A problem, and the affected record's bytes if there is one."""
+    """One problem in a store, with the affected record's bytes by which its offset is found."""
 
     text: str
     stored: bytes = b""
@@ -171,7 +171,7 @@ def _check_meta(environment: StoreFile, report: StoreReport) -> Iterator[str]:
 
 
 def _check_tables(environment: StoreFile, report: StoreReport, leases: set[int]) -> Iterator[str]:
-    """The small tables; ids of leases are added to `leases`."""
+    """Check the rows of all tables but the keys, and add the ID of each lease to `leases`."""
 
     def read_lease(key: bytes, value: bytes) -> None:
         LeaseRow.decode(value)
@@ -193,7 +193,9 @@ def _check_tables(environment: StoreFile, report: StoreReport, leases: set[int])
         ROLE_TABLE: lambda key, value: read_named(Role, key, value),
         TIME_TABLE: lambda key, value: (_TIME.unpack(key), _TIME.unpack(value)),
     }
-    for table in SMALL_TABLES:  # all, as a restore reads them: in etcd's files that checks pages
+    # Read every table, also those without a reader, as a restore does. In etcd's files, reading a
+    # table is what checks its pages.
+    for table in SMALL_TABLES:
         for key, value in environment.table(table):
             try:
                 if table in readers:
@@ -205,7 +207,7 @@ def _check_tables(environment: StoreFile, report: StoreReport, leases: set[int])
 
 
 class _Version(NamedTuple):
-    """The last version of a key, with which the next is compared."""
+    """The last version of a key that the check has seen; the key's next record must follow it."""
 
     number: int
     create: int
@@ -213,10 +215,11 @@ class _Version(NamedTuple):
 
 
 class _Chains:
-    """Checks the versions of every key; `live` has the newest version of existing keys.
+    """Checks that the versions of each key follow each other without a gap.
 
     A store keeps the newest version of each key at or below the compacted revision, and all later
-    ones. So above that revision no version may be missing.
+    ones. So above that revision no version may be missing. `live` has the newest version of each
+    existing key.
     """
 
     def __init__(self, compact_revision: int) -> None:
@@ -224,7 +227,7 @@ class _Chains:
         self._compacted = compact_revision
 
     def check(self, record_id: int, framed: bytes) -> Iterator[str]:
-        """Find the problem of the next record, if any."""
+        """Check the store's next record against the key's previous one; yields any problem."""
         try:
             kv = parse_strictly(framed)
         except (ValueError, IndexError, DecodeError) as error:

@@ -56,7 +56,8 @@ def fill_from_member(
         if is_followed:
             _copy(database, file.stat().st_size, directory, progress)
     if not is_followed:
-        # A crash came before a received snapshot replaced the database.
+        # etcd crashed after it had received a snapshot from the leader, but before that snapshot
+        # replaced its database. So the log continues the snapshot's file.
         start = tail.start
         file = snap / f"{tail.start:016x}.snap.db"
         if not file.is_file():
@@ -93,7 +94,7 @@ def _add_v2(
 
 
 def index_of(database: EtcdDatabase) -> int:
-    """The last log entry in a database."""
+    """The index of the last log entry that etcd has applied to a database."""
     index: int = APPLIED.unpack(dict(database.table(META_TABLE))[APPLIED_KEY])[0]
     return index
 

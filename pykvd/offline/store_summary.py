@@ -14,7 +14,10 @@ from pykvd.store.mvcc.tables import RECORD_TABLE, SMALL_TABLES
 
 
 class StoreSummary:
-    """Computes what `hash_all` does, which takes the tables in the order of their names."""
+    """Computes a store's hash and live keys in the same pass that checks its file.
+
+    The hash equals that of `hash_all`, which takes the tables in the order of their names.
+    """
 
     def __init__(self) -> None:
         self.live: set[bytes] = set()
@@ -22,7 +25,7 @@ class StoreSummary:
         self._table = ""
 
     def read(self, file: Path, size: int, progress: Callable[[int, int], object]) -> None:
-        """Check a file, and take all up to its last record; see `read_records`."""
+        """Check a data file, and hash its records and the tables that sort before them."""
         batches = read_records(
             file, CHECKED_TOGETHER, size, free_list=False, progress=progress, on_table=self._note
         )
@@ -30,14 +33,15 @@ class StoreSummary:
             try:
                 keys = keys_of(records)
             except IndexError:
-                # Formats 1 and 2 compare their checksum at the end, and that names the cause.
+                # Formats 1 and 2 have one checksum, which is compared at the end. Read on, because
+                # that error names the cause better.
                 for _ in batches:
                     pass
                 raise StoreDamagedError(file, -1, "a record has no key") from None
             self._add_records(ids, keys, records)
 
     def finish(self, store: StoreFile) -> int:
-        """Take the remaining tables from the same file; returns the hash."""
+        """Hash the tables that sort after the records; returns the hash of the whole store."""
         for table in sorted(SMALL_TABLES):
             if table > RECORD_TABLE:
                 self._add_table(table, store.table(table))

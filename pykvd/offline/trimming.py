@@ -20,7 +20,10 @@ _REMOVED_AT_ONCE = 10_000
 
 
 def trim(environment: Environment, report: RestoreReport) -> None:
-    """Remove what is compacted, and replace the file by a smaller one; close `environment` next."""
+    """Remove compacted records from a restored store, and shrink its file.
+
+    The file is replaced, so the caller must close `environment` next.
+    """
     ids = sorted(_compacted(environment))
     if not ids:
         return
@@ -37,7 +40,10 @@ def trim(environment: Environment, report: RestoreReport) -> None:
 
 
 def _compacted(environment: Environment) -> Iterator[int]:
-    """The ids of the records that no revision needs any more; the rule of `compact_key`."""
+    """Yield the IDs of the records that the store's compaction has made unreachable.
+
+    The rule is that of `compact_key`.
+    """
     revision = int(dict(environment.table(META_TABLE)).get(COMPACT_KEY, b"0"))
     if not revision:
         return

@@ -43,7 +43,7 @@ with suppress(ImportError):
 
 
 class _ArchiveError(Exception):
-    """An archive is intact, but does not hold exactly one snapshot."""
+    """A tar or zip file is intact, but does not hold exactly one snapshot."""
 
 
 @contextmanager
@@ -131,7 +131,8 @@ def _naming_errors(name: str, kind: str) -> Iterator[None]:
         advice = f"{remedy(error) or error}, or unpack the file first"
         raise RestoreError(f"{name} has {kind} data, and {advice}") from None
     except _UNPACKING_ERRORS as error:
-        # gzip and bz2 raise OSError without a number; a corrupt zip leads to an invalid seek.
+        # Only a real system error passes. For corrupt data, gzip and bz2 raise an OSError without a
+        # number, and zipfile raises that of an invalid seek.
         if isinstance(error, OSError) and error.errno not in {None, errno.EINVAL}:
             raise
         raise RestoreError(f"{name} has {kind} data that cannot be unpacked: {error}") from None
@@ -176,7 +177,8 @@ def _choose(members: Mapping[str, Callable[[], IO[bytes]]]) -> IO[bytes]:
             return _is_snapshot(reader.read(_HEAD_BYTES))
 
     if any(name.endswith(".wal") for name in members):
-        # Its database alone would lack the newest changes.
+        # The archive holds a data directory. Its database alone would lack the newest changes,
+        # which are only in the log.
         raise _ArchiveError("of a data directory: unpack it, and use the directory")
     found = list(members) if len(members) == 1 else list(filter(is_snapshot, members))
     if not found:
@@ -187,12 +189,14 @@ def _choose(members: Mapping[str, Callable[[], IO[bytes]]]) -> IO[bytes]:
     return members[found[0]]()
 
 
-#: How the files of each format start, and how they are opened.
+#: For each packed format, the pattern of a file's first bytes, and the function that opens the
+#: file.
 _FORMATS: dict[str, tuple[bytes, Callable[[Path], AbstractContextManager[Reader]]]] = {
     "tar": (rb"(?s).{257}ustar", _open_tar),
     "gzip": (rb"\x1f\x8b", gzip.GzipFile),
     "zip": (rb"PK(\x03\x04|\x05\x06)", _open_zip),
-    # `pzstd` starts with a skippable frame.
+    # The parallel compressor `pzstd` begins its files with a skippable frame instead of zstd's
+    # magic number.
     "zstd": (rb"\x28\xb5\x2f\xfd|[\x50-\x5f]\x2a\x4d\x18", _open_zstd),
     "xz": (rb"\xfd7zXZ\x00", lambda file: import_module("lzma").open(file)),
     "bzip2": (rb"BZh[1-9]", lambda file: import_module("bz2").open(file)),
@@ -200,7 +204,7 @@ _FORMATS: dict[str, tuple[bytes, Callable[[Path], AbstractContextManager[Reader]
 
 
 def missing_end(file: Path) -> str:
-    """What is missing at the end of a snapshot; empty if it is not cut short."""
+    """Describe where a snapshot file is cut short; empty if it is not."""
     try:
         size = file.stat().st_size
         if is_etcd(file):

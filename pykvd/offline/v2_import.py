@@ -26,7 +26,7 @@ class V2ImportError(Exception):
 
 
 class V2Counts(NamedTuple):
-    """What was converted."""
+    """How many keys, users and roles of etcd's v2 store were converted."""
 
     keys: int
     users_and_roles: int
@@ -69,7 +69,8 @@ def _write(directory: Path, nodes: list[Node], others: dict[bytes, bytes], now: 
         for old in nodes:
             node = replace(old, path=old.path.removeprefix(KEYS))
             if node.expiry:
-                # A node that is overdue expires after the start, so that its watchers see it.
+                # An overdue v2 node gets one more second, so that it expires after the start and
+                # its watchers see that.
                 ttl = max(1, math.ceil(node.expiry.deadline - now))
                 node.lease, node.expiry = _lease_for(node), Expiry(now + ttl, node.expiry.stamp)
                 store.backend.set(LEASE_TABLE, LEASE_ID.pack(node.lease), LeaseRow(ttl).encode())
@@ -82,12 +83,15 @@ def _write(directory: Path, nodes: list[Node], others: dict[bytes, bytes], now: 
 
 
 def _lease_for(node: Node) -> int:
-    """A lease id that is the same on every member."""
+    """The ID of the lease for a v2 node with a TTL; every restored member derives the same ID."""
     return (int.from_bytes(sha256(records.node_key(node.path)).digest()[:8]) >> 2) + 1
 
 
 def _auth(replay: V2Replay) -> Iterator[tuple[bytes, bytes]]:
-    """Users, roles, and `enabled` if authentication is on; both sides store the same JSON."""
+    """Yield the records of v2 users and roles, and `enabled` if v2 authentication is on.
+
+    etcd and pykvd store the same JSON for them.
+    """
     root = replay.tree.get(AUTH)
     for node in root.below() if root else ():
         if not node.is_dir and (value := json.loads(node.value)):
@@ -95,13 +99,14 @@ def _auth(replay: V2Replay) -> Iterator[tuple[bytes, bytes]]:
 
 
 def _events(replay: V2Replay) -> Iterator[tuple[bytes, bytes]]:
-    """The history for watchers, whose last event also gives the store its index."""
+    """Yield the records of the v2 event history; the last event gives the v2 store its index."""
     for old in replay.history:
         if old.key.startswith(f"{KEYS}/"):
             previous = old.previous and _as_clients_see(old.previous)
             event = replace(old, node=_as_clients_see(old.node), previous=previous)
         else:
-            # A change of members or users only reserves its index: watchers never get refreshes.
+            # etcd's changes of members or users use up a v2 index too. Record each as a refresh,
+            # which keeps the index but reaches no watcher.
             event = Event("set", {"key": "/", "modifiedIndex": old.index}, refresh=True)
         yield records.event_key(event.index), records.encode_event(event)
 

@@ -30,15 +30,17 @@ _FRACTION = re.compile(r"\.(\d+)")
 
 
 class V2Replay:
-    """The v2 store of etcd. `now` is the time of day, in seconds, from which TTLs are counted.
+    """A copy of etcd's v2 store in memory, to which the entries of etcd's log are applied.
 
-    The `lease` of a node with a TTL is a serial number, and its deadline is a time of day.
+    `now` is the time of day, in seconds, from which TTLs are counted. The `lease` of a node with a
+    TTL is a serial number, and its deadline is a time of day.
     """
 
     def __init__(self, saved: dict[str, Any] | None, now: float) -> None:
         self.tree = Tree()
         self.history: deque[Event] = deque(maxlen=CAPACITY)
-        #: Whether the log has given the time of day since the first node with a TTL appeared.
+        #: Whether an entry of the log has given the time of day since the first node with a TTL
+        #: appeared. Only then do all members agree on the remaining TTLs.
         self.has_time = False
         self._now = now
         self._serials = count(1)
@@ -84,11 +86,12 @@ class V2Replay:
         self.history.extend(sorted(events, key=lambda event: event.index))
 
     def _is_refused(self, request: KeyRequest) -> bool:
-        """Whether etcd refuses a request that the planner would take."""
+        """Whether etcd refuses a v2 request that pykvd's v2 planner would accept."""
         if request.path in (CLUSTER, KEYS):
             return not request.in_order
         if request.path.startswith(f"{_MEMBERS}/"):
-            # A member that was removed may still publish its attributes.
+            # A member that was removed may still publish its attributes. etcd refuses that write,
+            # so it uses up no index.
             return self.tree.get(posixpath.dirname(request.path)) is None
         node = self.tree.get(request.path)
         version = self.tree.get(_VERSION)
@@ -108,7 +111,7 @@ class V2Replay:
         self.history.append(change.event)
 
     def _expiring(self, expiration: int) -> tuple[int, Expiry | None]:
-        """Serial number and expiry for a node that expires at a time in nanoseconds, if any."""
+        """Register a v2 node's expiry time in nanoseconds; returns its serial number and expiry."""
         if expiration <= 0:
             return 0, None
         serial = next(self._serials)
@@ -146,7 +149,7 @@ class V2Replay:
             self._change(KeyRequest("create", path, json.dumps(wanted)))
 
     def _members(self) -> dict[str, Any]:
-        """The raft attributes of each member by their path."""
+        """The Raft attributes of each member in etcd's v2 store, by their path."""
         members = self.tree.get(_MEMBERS)
         return {
             node.path: json.loads(node.value)

@@ -29,14 +29,15 @@ from pykvd.store.wal.filesystem import OsFileSystem
 from pykvd.store.wal.log import segment_paths
 from pykvd.store.wal.segment import SegmentReader
 
-#: The size of a bare data file of pykvd or etcd is a multiple of this.
+#: The size of a bare data file of pykvd or etcd is a multiple of this many bytes; a snapshot's is
+#: not.
 _PAGE_BYTES = 4096
 _ANOTHER = "take another snapshot; `pykvctl snapshot salvage` saves what is intact in this one"
 
 
 @dataclass
 class Verification:
-    """The checked parts and the findings; None means that a part cannot be read."""
+    """The result of `verify`: the log, the store and the findings. An unreadable part is None."""
 
     segments: int = 0
     replay: Replay | None = None
@@ -50,10 +51,10 @@ class Verification:
 
 
 class ReadOnlyFileSystem(OsFileSystem):
-    """The real disk, without any changes."""
+    """Lets the log be opened as at a start, while all of its repairs are ignored."""
 
     def open(self, path: Path, *, create: bool) -> int:
-        """Open for reading."""
+        """Open a segment of the log for reading only; refuses to create one."""
         if create:
             raise PermissionError(f"{path} would be created")
         return os.open(path, os.O_RDONLY | os.O_CLOEXEC)
@@ -66,20 +67,20 @@ class ReadOnlyFileSystem(OsFileSystem):
         *,
         durable: bool = False,  # noqa: ARG002
     ) -> int:
-        """Ignore the write."""
+        """Report a write to the log as done without writing anything."""
         return sum(map(len, buffers))
 
     def truncate(self, fd: int, size: int) -> None:
-        """Do nothing."""
+        """Leave the log's file at its size, although a start would cut an unfinished write."""
 
     def fdatasync(self, fd: int) -> None:
-        """Do nothing: nothing was written."""
+        """Skip the sync of a file, since nothing was written."""
 
     def unlink(self, path: Path) -> None:
-        """Do nothing."""
+        """Keep a file of the log that a start would remove."""
 
     def fsync_dir(self, path: Path) -> None:
-        """Do nothing: nothing was changed."""
+        """Skip the sync of a directory, since nothing in it was changed."""
 
 
 def verify(member: MemberDirectory) -> Verification:
@@ -110,7 +111,8 @@ def verify_snapshot(file: Path) -> Verification:
     """
     size = check_digest(file)
     report, findings = check_store(file)
-    if file.stat().st_size % _PAGE_BYTES:  # a snapshot, so no member needs mending
+    # The file is a snapshot, so advise taking another instead of repairing a member.
+    if file.stat().st_size % _PAGE_BYTES:
         findings = [replace(each, way_out=each.way_out and _ANOTHER) for each in findings]
     if not findings and size == file.stat().st_size:
         if size % _PAGE_BYTES:
@@ -132,7 +134,9 @@ def _check_log(directory: Path, result: Verification) -> None:
     except WalNewer as error:
         result.findings.append(Finding(Severity.NEWER, str(directory), -1, str(error)))
         return
-    except WalFailed as error:  # the system has refused something
+    # A system error says nothing about the log's content, so it is raised instead of being a
+    # finding.
+    except WalFailed as error:
         raise error.__cause__ or error from None
     except WalError as error:
         finding = Finding(Severity.DAMAGE, str(directory), -1, str(error), ANY_WAY_OUT)
@@ -165,7 +169,7 @@ def _check_identity(directory: Path, replay: Replay) -> Iterator[Finding]:
 
 
 def _check_entries(path: Path) -> Iterator[Finding]:
-    """Parse the entries of a segment, whose checksums are correct."""
+    """Report the entries of a log segment that have a right checksum but cannot be parsed."""
     reader = SegmentReader(path.read_bytes())
     reader.read_head()
     for offset, record in reader.records():

@@ -22,7 +22,8 @@ from pykvd.doctor.checks.settings import (
 from pykvd.doctor.facts import Facts
 from pykvd.doctor.findings import Finding
 
-#: Causes come before their symptoms. A function's name is its name in machine-readable output.
+#: All checks, with causes before their symptoms. Each function's name is the name of its check in
+#: the JSON output, so it must not change.
 CHECKS: tuple[Callable[[Facts], Iterator[Finding]], ...] = (
     *(leader, members, clusters, alarms, integrity),
     *(load, cpu, disks, links, logs, descriptors, clocks, elections, lag, voters),

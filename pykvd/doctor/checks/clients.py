@@ -10,26 +10,31 @@ from pykvd.doctor.findings import Finding, Severity, lately, names
 from pykvd.doctor.windows import Window
 from pykvd.pb import pykvd_pb2 as pb
 
-#: Shares of the time in which an event loop has work: its clients are sampled; it is overloaded.
+#: A member is busy if its event loop has work for this share of the time. The doctor then samples
+#: which clients cause the load.
 BUSY = 0.3
+#: A member is overloaded if its event loop has work for this share of the time.
 OVERLOADED = 0.7
-#: Bytes of writes that may wait for their turn.
+#: A member is overloaded if this many bytes of writes wait to be proposed.
 WAITING = 1 << 20
-#: A greedy client causes over half of the load, and at least this share of what a member can do.
+#: A client is named as the cause of the load only if it uses at least this share of a member's
+#: capacity, and causes over half of the load.
 GREEDY = 0.1
-#: The share of a method's calls that may fail, and the fewest failures that count.
+#: A gRPC method is reported if at least this share of its calls fails.
 FAILING = 0.05
+#: Fewer failed or slow calls than this are never reported.
 FAILURES = 20
-#: The codes that speak of the server rather than of the request.
+#: The gRPC status codes that point to a fault of the server rather than of the request.
 SERVER_CODES = (
     *("Unknown", "FailedPrecondition", "ResourceExhausted", "Internal", "Unavailable"),
     *("DataLoss", "DeadlineExceeded"),
 )
-#: Failed proposals and slow applies a second that are too many.
+#: Failed proposals are reported from this rate on, per second.
 FAILED_PROPOSALS = 5
+#: Slow applies are reported from this rate on, per second.
 SLOW_APPLIES = 0.1
 
-#: The samples of `Facts.usage`.
+#: The `Overview.Top` requests that sample the load by client and by user, for `Facts.usage`.
 USAGE_REQUESTS = {
     "client": pb.TopRequest(by=pb.TopRequest.CLIENT, milliseconds=1000, limit=1000),
     "user": pb.TopRequest(by=pb.TopRequest.USER, milliseconds=1000, limit=1000),
@@ -37,18 +42,19 @@ USAGE_REQUESTS = {
 
 
 def is_busy(member: MemberFacts, share: float = BUSY) -> bool:
-    """Whether writes wait there now, or its event loop has work for this share of the time."""
+    """Whether writes queue up at a member, or its event loop has work for `share` of the time."""
     ran = member.moment.rate("pykvd_loop_cpu_seconds_total")
     waited = member.moment.rate("pykvd_loop_cpu_wait_seconds_total")
     return (
-        # A member that is idle but starved waits much, and hardly runs.
+        # A member that is idle but starved of CPU waits much and hardly runs. Its clients are not
+        # to blame, so some time must have been spent running.
         (ran + waited >= share and ran >= share / 10)
         or (member.metrics.value("pykvd_proposals_waiting_bytes") or 0) >= WAITING
     )
 
 
 def load(facts: Facts) -> Iterator[Finding]:
-    """Members that have more work than they can do, and the client that causes most of it."""
+    """Report members that are busy or overloaded, and the client that causes most of the load."""
     overloaded = [each for each in facts.members if is_busy(each, OVERLOADED)]
     busy = overloaded or list(filter(is_busy, facts.members))
     if not busy:
@@ -69,7 +75,8 @@ def _greedy(kind: str, rows: Sequence[pb.Usage]) -> str:
     """Describe the connection, else the host, or the user that causes most of the load."""
     groups: dict[str, list[pb.Usage]] = {}
     for row in rows:
-        if not row.name.startswith("("):  # such as "(no user)"
+        # Rows in parentheses, such as "(no user)", stand for no single client.
+        if not row.name.startswith("("):
             groups.setdefault(row.name, []).append(row)
             if kind == "client" and (host := client_of(row.name).tenant) != row.name:
                 groups.setdefault(host, []).append(row)
@@ -87,12 +94,12 @@ def _greedy(kind: str, rows: Sequence[pb.Usage]) -> str:
 
 
 def _cost(rows: Sequence[pb.Usage]) -> float:
-    """Seconds of work; bytes are weighted as in the clients' fair queue."""
+    """The load of some clients in seconds of work, with bytes weighted as in fair scheduling."""
     return sum(row.time_us / 1e6 + row.bytes / SECOND_COST for row in rows)
 
 
 def requests(facts: Facts) -> Iterator[Finding]:
-    """Calls and proposals that fail, and requests that take long to apply."""
+    """Report calls and proposals that fail, and requests that take long to apply."""
     for each in facts.members:
         found = (list(_failures(each, window)) for window in each.recent(facts.window_s))
         yield from next(filter(None, found), ())

@@ -1,4 +1,4 @@
-"""Checks of the members as a group: who leads, who is there, and whether they are one cluster."""
+"""Checks of the members as a group: who leads, who is up, and whether they are one cluster."""
 
 from collections.abc import Iterator
 
@@ -8,16 +8,16 @@ from pykvd.doctor.facts import Facts, MemberFacts
 from pykvd.doctor.findings import CHECK_DNS, Finding, Severity, lately, names, span
 from pykvd.doctor.windows import ELECTION_WINDOWS
 
-#: Changes of the leader that are too many, not counting handovers.
+#: This many changes of the leader within the window are reported. Planned handovers do not count.
 ELECTIONS = 4
-#: Entries of the log that a member may be behind.
+#: A member is reported as lagging if it is this many log entries behind.
 LAG = 1000
 
 SEVERAL_CLUSTERS = (
     "clusters are never merged. Correct `--endpoints`, or choose one cluster, stop the members of "
     "the others, move their data directories away and let them join it"
 )
-#: How the reason ends if a member has accepted the connection and closed it.
+#: The endings of a connection error which show that a member accepted the connection and closed it.
 HUNG_UP = ("EOF", "reset by peer")
 OUT_OF_DESCRIPTORS = (
     "A member that accepts a connection and closes it may also have run out of file descriptors; "
@@ -31,7 +31,7 @@ THAW = (
 
 
 def leader(facts: Facts) -> Iterator[Finding]:
-    """Whether there is a leader, and every member serves with it."""
+    """Report a cluster without a leader, and members that have no leader or fail reads."""
     asked = facts.answering
     if not asked:
         advice = "check that the servers run, and `--endpoints` and the TLS flags"
@@ -68,7 +68,7 @@ def leader(facts: Facts) -> Iterator[Finding]:
 
 
 def members(facts: Facts) -> Iterator[Finding]:
-    """Members that are down or frozen, and since when."""
+    """Report members that are down or frozen, and for how long."""
     for each in facts.members:
         why = f": {each.error}" if each.error else ""
         if facts.is_up(each):
@@ -98,21 +98,22 @@ def members(facts: Facts) -> Iterator[Finding]:
 
 
 def _gaps(facts: Facts) -> Iterator[Finding]:
-    """Notes on what could not be judged, so that no ok promises too much."""
+    """Say which members or checks were left out, so that an "ok" does not promise too much."""
     if not facts.listed and facts.answering:
         text = f"only {names(facts.answering)} could be examined: {facts.obstacle}"
         yield Finding(Severity.NOTE, text)
     if unread := [each for each in facts.answering if each.scraped and not each.metrics]:
         text = f"no /metrics at the client URL of {names(unread)}: most checks were left out there"
         yield Finding(Severity.NOTE, text)
-    # That metric came with the history.
+    # The metric pykvd_clock_seconds came in the same release as the history of metrics, so a member
+    # without it keeps no history.
     if old := [m for m in facts.members if m.windows and not m.metrics.each("pykvd_clock_seconds")]:
         text = f"no history of metrics on {names(old)}: latencies and elections are of one second"
         yield Finding(Severity.NOTE, text)
 
 
 def clusters(facts: Facts) -> Iterator[Finding]:
-    """Endpoints and members of different clusters, and a --join that reaches another one."""
+    """Report members of different clusters, and a --join that reaches another cluster."""
     groups: list[list[MemberFacts]] = []
     for each in (*facts.asked, *facts.answering):
         group = next((g for g in groups if not any(map(each.is_stranger_to, g))), None)
@@ -137,11 +138,11 @@ def _cluster_name(member: MemberFacts) -> str:
 
 
 def voters(facts: Facts) -> Iterator[Finding]:
-    """An even number of voters, which survives no more failures than one voter less."""
+    """Report an even number of voters, which survives no more failures than one voter less."""
     voting = [each for each in facts.members if not each.member.isLearner]
     told = (each.metrics.value("pykvd_cluster_voters") or 0 for each in facts.members)
     count = len(voting) if facts.listed else int(max(told, default=0))
-    # Without a leader the members cannot be changed.
+    # Without a leader nobody can add or remove a member, so the advice would not work.
     if not count or count % 2 or not any(each.has_leader for each in facts.answering):
         return
     advice = "add a member"
@@ -155,7 +156,7 @@ def voters(facts: Facts) -> Iterator[Finding]:
 
 
 def elections(facts: Facts) -> Iterator[Finding]:
-    """Frequent unplanned changes of the leader, by the voter that has seen the most."""
+    """Report frequent unplanned elections, as counted by the voter that has seen the most."""
     changes = "etcd_server_leader_changes_seen_total"
     planned = "pykvd_leader_handovers_seen_total"
     seen = [
@@ -174,7 +175,7 @@ def elections(facts: Facts) -> Iterator[Finding]:
 
 
 def lag(facts: Facts) -> Iterator[Finding]:
-    """Members that are behind."""
+    """Report members that have applied far fewer log entries than the cluster has committed."""
     newest = max((each.committed for each in facts.members), default=0)
     for each in facts.members:
         if each.applied and newest - each.applied >= LAG:

@@ -1,4 +1,4 @@
-"""Checks of the keys: whether there is room for them, they are intact, and can be restored."""
+"""Checks of the stored data: whether there is room, it is intact, and it can be restored."""
 
 from collections import defaultdict
 from collections.abc import Iterator
@@ -11,21 +11,26 @@ from pykvd.doctor.checks.machines import CLOCK_S
 from pykvd.doctor.facts import Facts, MemberFacts
 from pykvd.doctor.findings import DAY_S, Finding, Severity, lately, names, span
 
-#: The fraction of a quota at which use is a warning.
+#: The doctor warns once this fraction of a quota is used.
 FILLING = 0.8
-#: Revisions of history that call for a compaction, if there was none for `UNCOMPACTED_S`.
+#: A history of this many revisions is reported if no compaction ran for `UNCOMPACTED_S` seconds.
 HISTORY = 100_000
 UNCOMPACTED_S = 7 * DAY_S
-#: A pass over all records may take this long, and a second for each `PASS_BYTES` of the store.
+#: The scrub and the comparison of members each read all records. Such a pass is overdue after this
+#: many seconds, plus one second for each `PASS_BYTES` of the store.
 PASS_S = 3600
 PASS_BYTES = 25_000
-#: Seconds for which a member may be left out of the comparisons; a large compaction takes minutes.
+#: A member that the leader could not compare with itself for this many seconds gets a note.
 UNCOMPARED_NOTE_S = 10
+#: The note becomes a warning only after this many seconds, because a large compaction prevents
+#: comparisons for minutes.
 UNCOMPARED_WARNING_S = 600
-#: Seconds that the newest backup, and the newest snapshot, may be older than the options ask for.
+#: Seconds by which the newest backup may be older than the backup options allow.
 BACKUP_GRACE_S = 300
+#: Seconds by which the newest archived snapshot may be older than two backup intervals.
 SNAPSHOT_GRACE_S = 600
-#: A member without a backup reports the time since 1970 as its age.
+#: A backup age above this many seconds means that there is no backup: a member without one reports
+#: the time since 1970.
 NEVER_S = 30 * 365 * DAY_S
 
 PREFIX_METRICS = (
@@ -40,7 +45,8 @@ LIVE_KEYS = (
     "with a higher `--quota-backend-bytes`"
 )
 RETENTION = "`--auto-compaction-retention` keeps history from filling the store"
-#: Bytes of free pages that a file has again a few commits after its defragmentation.
+#: A store's file has this many bytes of free pages again a few commits after a defragmentation, so
+#: defragmenting cannot win them.
 ALWAYS_FREE = 64 << 10
 REPLACE = "replace the member that `pykvctl alarm list` names (its log has the commands)"
 CHOOSE = (
@@ -50,13 +56,14 @@ CHOOSE = (
 
 
 def alarms(facts: Facts) -> Iterator[Finding]:
-    """Active alarms."""
+    """Report each active alarm, with the steps that end it."""
     for name in sorted({name for each in facts.members for name in each.alarms}):
         advice = "see `pykvctl alarm list`"
         if name == "NOSPACE":
             worst = _fullest(facts) or facts.answering[0]
             left = worst.quota - worst.size
-            # No member reports the size of the refused write, but no stored one exceeds the file.
+            # No member reports the size of the write that was refused. But no stored write is
+            # larger than the file, so that much room is enough for the writes seen so far.
             if left > min(ROOM, worst.size):
                 way = f"there is room now for writes below {human_bytes(left)}"
             else:
@@ -70,7 +77,7 @@ def alarms(facts: Facts) -> Iterator[Finding]:
 
 
 def _blames_no_member(facts: Facts) -> bool:
-    """Whether an alarm CORRUPT is for member 0: then a majority may hold the wrong data."""
+    """Whether the alarm CORRUPT names no member, which means that a majority may be wrong."""
     return any(
         labels.get("alarm_type") == "CORRUPT" and labels.get("server_id") == "0"
         for each in facts.members
@@ -80,9 +87,10 @@ def _blames_no_member(facts: Facts) -> bool:
 
 
 def _disarm(facts: Facts) -> str:
-    """The last step against an alarm. etcd never ends one by itself.
+    """The advice on how to end an alarm once its cause is gone.
 
-    Whether pykvd does depends on its flags and on what raised the alarm, which no member reports.
+    etcd never ends an alarm by itself. Whether pykvd does depends on its flags and on what raised
+    the alarm, and no member reports those.
     """
     if any(each.release.startswith("etcd") for each in facts.members):
         return "to end the alarm, run `pykvctl alarm disarm`"
@@ -90,7 +98,7 @@ def _disarm(facts: Facts) -> str:
 
 
 def quota(facts: Facts) -> Iterator[Finding]:
-    """Free space below the quota, on the member that has the least."""
+    """Report the room below the store's quota, on the member that has the least."""
     if not (worst := _fullest(facts)):
         return
     share = worst.size / worst.quota
@@ -135,7 +143,7 @@ def _way_to_room(member: MemberFacts) -> str:
     revision = revision or (member.status.header.revision if member.status else 0)
     compacted = member.metrics.value("etcd_debugging_mvcc_compact_revision")
     if compacted == revision or member.metrics.value("pykvd_store_keys_with_history") == 0:
-        # The holes that a compaction leaves in pages count as in use.
+        # A compaction leaves holes in pages, which count as in use until a defragmentation.
         first = "defragment first, unless you have since the last compaction; only then "
         advice = first + LIVE_KEYS if (compacted or 0) > 0 else LIVE_KEYS
         return f"live keys fill the store, so a compaction frees nothing: {advice}"
@@ -147,8 +155,8 @@ def _way_to_room(member: MemberFacts) -> str:
 
 
 def prefixes(facts: Facts) -> Iterator[Finding]:
-    """Prefixes that are nearly at their enforced quota, or whose quota has refused writes."""
-    # The members count alike, but for their lag.
+    """Report prefixes that are nearly at their enforced quota, or whose quota refused writes."""
+    # All members count the same usage, but one may lag, so take the highest value of each.
     quotas: dict[str, dict[str, float]] = defaultdict(lambda: defaultdict(float))
     for member, metric in product(facts.members, PREFIX_METRICS):
         name = metric.removeprefix("pykvd_prefix_quota_")
@@ -176,7 +184,7 @@ def prefixes(facts: Facts) -> Iterator[Finding]:
 
 
 def compaction(facts: Facts) -> Iterator[Finding]:
-    """A long history that is not being compacted."""
+    """Report a long history of revisions that nothing compacts."""
 
     def highest(metric: str) -> int:
         return int(max((each.metrics.value(metric) or 0 for each in facts.members), default=0))
@@ -185,7 +193,7 @@ def compaction(facts: Facts) -> Iterator[Finding]:
     compacted = highest("etcd_debugging_mvcc_compact_revision")
     if revision - compacted < max(HISTORY, 2 * highest("etcd_debugging_mvcc_keys_total")):
         return
-    # The time of the last compaction is lost in a restart.
+    # A restart loses the time of the last compaction, so then count from the process's start.
     starts = (each.metrics.value("process_start_time_seconds") for each in facts.members)
     started = min(filter(None, starts), default=facts.now)
     last = highest("etcd_debugging_mvcc_db_compaction_last") or started
@@ -201,7 +209,7 @@ def compaction(facts: Facts) -> Iterator[Finding]:
 
 
 def integrity(facts: Facts) -> Iterator[Finding]:
-    """Members with corrupt data or data that cannot be compared, and overdue passes."""
+    """Report corrupt members, members that cannot be compared, and overdue full checks."""
     for each in facts.members:
         if each.metrics.value("pykvd_store_corrupt"):
             advice = "check its disk; its log has the commands that replace or restore it"
@@ -211,7 +219,8 @@ def integrity(facts: Facts) -> Iterator[Finding]:
             yield Finding(Severity.WARNING, text, "check its disk, and read its log")
         yield from _uncompared(facts, each)
     metric = "pykvd_consistency_last_pass_timestamp_seconds"
-    # Any member that was not examined may have led, and compared.
+    # Only a leader compares the members. A member that was not examined may have led and done so,
+    # so the comparison counts as overdue only if all members were examined.
     if len(facts.answering) == len(facts.members) > 1 and (
         age := _overdue(facts, facts.answering, metric)
     ):
@@ -233,7 +242,7 @@ def _uncompared(facts: Facts, member: MemberFacts) -> Iterator[Finding]:
 
 
 def _overdue(facts: Facts, members: list[MemberFacts], metric: str) -> float:
-    """The seconds since the last pass of any of these members if that is too long ago; else 0."""
+    """Seconds since any of the members last checked all records, if that is overdue; else 0."""
     if any(abs(each.clock_offset or 0) > CLOCK_S for each in facts.members):
         return 0.0
     age = facts.now - max(each.metrics.value(metric) or facts.now for each in members)
@@ -241,7 +250,7 @@ def _overdue(facts: Facts, members: list[MemberFacts], metric: str) -> float:
 
 
 def backups(facts: Facts) -> Iterator[Finding]:
-    """Whether backups are recent, and would go on under any other leader."""
+    """Report whether backups are recent, and whether they would go on under any other leader."""
     scraped = [each for each in facts.members if each.metrics.value("etcd_server_id")]
     ours = [each for each in scraped if each.release.startswith("pykvd")]
     able = [each for each in ours if each.metrics.value("pykvd_backup_failures_total") is not None]
@@ -255,7 +264,8 @@ def backups(facts: Facts) -> Iterator[Finding]:
         text = f"there are no backups while {names(unable).replace(', ', ' or ')} leads"
         yield Finding(Severity.WARNING, text, shared)
     ages = [(age, each) for each in able if (age := _backup_age(each)) is not None]
-    # Followers cannot find what the leader has not written.
+    # If the leader has written no backup yet, followers find none either. Their errors would only
+    # repeat that fault.
     for each in able if all(age < NEVER_S for age, _ in ages) else ():
         if _backup_age(each) is None and (error := _backup_error(each)):
             text = f"{each.name} could not continue the backups: {error}"
@@ -320,4 +330,5 @@ def _backup_error(member: MemberFacts) -> str:
 
 def _backup_age(member: MemberFacts) -> float | None:
     age = member.metrics.value("pykvd_backup_restorable_age_seconds")
-    return member.metrics.value("pykvd_backup_lag_seconds") if age is None else age  # 0.2.0
+    # Release 0.2.0 has only the older metric.
+    return member.metrics.value("pykvd_backup_lag_seconds") if age is None else age

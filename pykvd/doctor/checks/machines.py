@@ -9,13 +9,14 @@ from pykvd.doctor.facts import Facts, MemberFacts
 from pykvd.doctor.findings import CHECK_DNS, Finding, Severity, lately, names, span
 from pykvd.doctor.windows import Window
 
-#: Fewer slow observations are no finding: anything may stall once.
+#: A latency is reported only with at least this many slow observations: anything may stall once.
 FEW = 3
-#: The share of the time that an event loop may wait for a CPU.
+#: A member lacks CPU if its event loop waits for one during this share of the time.
 CPU_WAIT = 0.25
-#: The p99 of the event loop's lag that is too late, in seconds.
+#: An event loop is reported as late if the p99 of its timers' lag reaches this many seconds.
 LATE_S = 0.1
-#: A sync or a round trip waits for an event loop, or for its CPU, up to about this many times.
+#: A disk sync or a round trip waits for the event loop up to about this many times. A late loop
+#: thus explains that multiple of its lag, and the disk or network is not blamed for it.
 WAITS = 5
 #: A write that is outstanding for this many seconds counts as hung.
 HUNG_S = 5.0
@@ -25,27 +26,31 @@ SLOW_DISK = (
     ("etcd_disk_wal_fsync_duration_seconds", "log syncs", 0.99, 0.5),
     ("etcd_disk_backend_commit_duration_seconds", "store commits", 0.99, 1.0),
 )
-#: Bytes that may wait for the store's file; above them writes are slowed down.
+#: Changes that are not yet committed to the store's file are reported from this many bytes on, at
+#: which the member slows down writes.
 UNCOMMITTED = 128 << 20
 #: The median round-trip time at which a link counts as slow: the default heartbeat interval.
 SLOW_LINK_S = 0.1
-#: The share of its budget of descriptors that a member may use; beyond all it refuses clients.
+#: The doctor warns once a member uses this share of its budget of file descriptors. With the whole
+#: budget used, the member refuses clients.
 DESCRIPTORS = 0.7
-#: Seconds by which clocks may differ, as in `ClusterClock`.
+#: Clocks that differ by more than this many seconds are reported; `ClusterClock` has the same
+#: limit.
 CLOCK_S = 10
-#: Free bytes that a disk needs beside room for a copy of the store, and those at which it is full:
-#: four segments of the log, and one.
+#: Free bytes that a disk needs beside the room for a copy of the store: four segments of the log.
 SPACE_LOW = 256 << 20
+#: With fewer free bytes, which is one segment of the log, a disk counts as full.
 SPACE_FULL = 64 << 20
-#: The shares of its usable memory at which a member has little left, and is about to be killed.
+#: The doctor warns once a member uses this share of the memory that it can get.
 MEMORY_LOW = 0.8
+#: From this share of its memory on, a member is about to be killed, which is critical.
 MEMORY_FULL = 0.95
 
 MORE_CPU = "raise its CPU limit or priority, or move other work off its machine"
 
 
 def cpu(facts: Facts) -> Iterator[Finding]:
-    """Members that wait for a CPU, or whose event loop is late for another reason."""
+    """Report members that wait for a CPU, or whose event loop is late for another reason."""
     for each in facts.members:
         found = (_lateness(each, window) for window in each.recent(facts.window_s))
         if finding := next(filter(None, found), None):
@@ -71,7 +76,7 @@ def _lateness(member: MemberFacts, window: Window) -> Finding | None:
 
 
 def _own_delay(member: MemberFacts, seconds: float) -> float:
-    """How much of a latency a member's late event loop explains; `cpu` reports that loop."""
+    """The seconds of a disk or network latency that a member's late event loop explains."""
     means = (
         each.total("pykvd_loop_lag_seconds_sum") / (each.total("pykvd_loop_lag_seconds_count") or 1)
         for each in member.recent(seconds)
@@ -81,7 +86,7 @@ def _own_delay(member: MemberFacts, seconds: float) -> float:
 
 
 def disks(facts: Facts) -> Iterator[Finding]:
-    """Writes that hang now, and recent latencies."""
+    """Report disk writes that hang now, and disks that were slow lately."""
     advice = "give it a faster disk, or one of its own"
     for each in facts.members:
         waiting = each.metrics.value("pykvd_disk_outstanding_write_seconds") or 0
@@ -104,7 +109,7 @@ def _slow_writes(member: MemberFacts, seconds: float) -> Iterator[str]:
 
 
 def space(facts: Facts) -> Iterator[Finding]:
-    """Disks that are nearly full; a defragmentation or a received snapshot copies the store."""
+    """Report disks that lack the room for a copy of the store, which a defragmentation needs."""
     advice = (
         "delete other files there, never any below member/ or of the log, or enlarge the disk; "
         "a member stops when it is full"
@@ -123,7 +128,7 @@ def space(facts: Facts) -> Iterator[Finding]:
 
 
 def memory(facts: Facts) -> Iterator[Finding]:
-    """Members that have nearly all the memory that they can get."""
+    """Report members that use nearly all the memory that they can get."""
     advice = (
         "raise its limit or add memory before it is killed; or delete keys and compact, "
         "since each key and revision takes memory"
@@ -138,7 +143,7 @@ def memory(facts: Facts) -> Iterator[Finding]:
 
 
 def links(facts: Facts) -> Iterator[Finding]:
-    """Broken links between running members, and slow round trips that no late member explains."""
+    """Report broken links between running members, and round trips that the network slows."""
     for each in facts.members:
         active = each.metrics.each("etcd_network_active_peers")
         cut = {labels.get("Remote") for labels, connected in active if not connected}
@@ -169,7 +174,7 @@ def _slow_trips(member: MemberFacts, other: MemberFacts, seconds: float) -> Iter
 
 
 def logs(facts: Facts) -> Iterator[Finding]:
-    """Outputs of log lines that take none now, or have lost some."""
+    """Report members whose log output is blocked now, or has dropped lines lately."""
     advice = "see that its stderr is read, and that the disk of `--log-outputs` works and has room"
     for each in facts.members:
         if (delay := each.metrics.value("pykvd_log_delay_seconds") or 0) >= HUNG_S:
@@ -183,11 +188,11 @@ def logs(facts: Facts) -> Iterator[Finding]:
 
 
 def descriptors(facts: Facts) -> Iterator[Finding]:
-    """Members that are about to refuse clients for lack of file descriptors."""
+    """Report members that are about to refuse clients for lack of file descriptors."""
     for each in facts.members:
         value = each.metrics.value
         limit = value("process_max_fds")
-        # etcd and releases up to 0.8 report no budget.
+        # etcd and pykvd up to 0.8 report no budget of descriptors, so use the process's limit.
         used = value("pykvd_descriptors_used") or value("process_open_fds")
         budget = value("pykvd_descriptors_budget") or limit
         if used and limit and budget and 0 < DESCRIPTORS * budget <= used:
@@ -201,7 +206,7 @@ def descriptors(facts: Facts) -> Iterator[Finding]:
 
 
 def clocks(facts: Facts) -> Iterator[Finding]:
-    """Clocks that differ from those of most members, or else from that of the examining machine."""
+    """Report clocks that differ from most members' clocks, or else from the doctor's own."""
     known = [(each, ahead) for each in facts.members if (ahead := each.clock_offset) is not None]
     middle = median_high([ahead for _, ahead in known] or [0.0])
     has_majority = 2 * sum(abs(ahead - middle) <= CLOCK_S for _, ahead in known) > len(known)

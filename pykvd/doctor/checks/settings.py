@@ -10,12 +10,12 @@ from pykvd.doctor.facts import Facts, MemberFacts
 from pykvd.doctor.findings import DAY_S, Finding, Severity, names, span
 
 CERTIFICATE_WARNING_S = 14 * DAY_S
-#: The folders of generated certificates in the data directory, by flag.
+#: The folders in the data directory that hold the certificates which these flags generate.
 _GENERATED = {"auto-tls": "fixtures/client", "peer-auto-tls": "fixtures/peer"}
 
 
 class _End(NamedTuple):
-    """When a certificate expires, in seconds since the epoch, and the words of its finding."""
+    """A certificate's end in seconds since the epoch, with the words for a finding about it."""
 
     expires: float
     certificate: str
@@ -24,14 +24,14 @@ class _End(NamedTuple):
 
 
 def durability(facts: Facts) -> Iterator[Finding]:
-    """Members that acknowledge writes which are not on their disk."""
+    """Report members that acknowledge writes before those are on their disk."""
     if unsafe := [each for each in facts.members if each.metrics.value("pykvd_unsafe_no_fsync")]:
         text = f"no syncs on {names(unsafe)}: a power failure loses acknowledged writes"
         yield Finding(Severity.WARNING, text, "restart without `--unsafe-no-fsync`")
 
 
 def certificates(facts: Facts) -> Iterator[Finding]:
-    """Files that cannot be loaded, and certificates in use that expire soon."""
+    """Report TLS files that cannot be loaded, and certificates in use that expire soon."""
     for member in facts.members:
         yield from _failed_reloads(member)
     ends = sorted(end for member in facts.members for end in _ends(member))
@@ -64,7 +64,7 @@ def _failed_reloads(member: MemberFacts) -> Iterator[Finding]:
 
 
 def _ends(member: MemberFacts) -> Iterator[_End]:
-    """For each flag, the first certificate whose expiry makes connections fail."""
+    """For each TLS flag of a member, the first expiry that will make its connections fail."""
     files = defaultdict(list)
     for labels, expires in member.metrics.each("pykvd_certificate_expiry_timestamp_seconds"):
         files[labels.get("flag", "").removeprefix("--")].append(expires)
@@ -93,7 +93,7 @@ def _advice(flag: str, member: MemberFacts) -> str:
 
 
 def _client_certificates(facts: Facts) -> dict[str, float]:
-    """The seconds that each client has left, by its name."""
+    """The seconds until each client's certificate expires, by the client's Common Name."""
     found: dict[str, float] = {}
     for each in facts.members:
         for labels, end in each.metrics.each("pykvd_client_certificate_expiry_timestamp_seconds"):
@@ -108,7 +108,7 @@ def _expiry(seconds: float) -> str:
 
 
 def drift(facts: Facts) -> Iterator[Finding]:
-    """Flags, files and keys that all members should share, but do not."""
+    """Report flags, files and keys that all members should share, but do not."""
     flags: dict[str, dict[str, list[MemberFacts]]] = defaultdict(lambda: defaultdict(list))
     for each in facts.members:
         for labels, _ in each.metrics.each("pykvd_setting_info"):
@@ -124,7 +124,7 @@ def drift(facts: Facts) -> Iterator[Finding]:
 
 
 def _differing_keys(facts: Facts) -> Iterator[Finding]:
-    """One finding for each member that is the odd one out, until all differences are named."""
+    """Name the members whose JWT or backup key differs, beginning with the odd one out."""
     by_id = {each.id: each for each in facts.members}
     flags: dict[str, set[frozenset[str]]] = defaultdict(set)
     for each in facts.members:
@@ -143,7 +143,7 @@ def _differing_keys(facts: Facts) -> Iterator[Finding]:
 
 
 def setup(facts: Facts) -> Iterator[Finding]:
-    """A cluster of `pykvctl init` whose last step is missing."""
+    """Report a cluster of `pykvctl init` on which nobody has run `auth init` yet."""
     if any(each.metrics.value("pykvd_setup_unfinished") for each in facts.members):
         text = "the set-up is not finished: auth is off, so applications get no access or root's"
         advice = "restore the backup if these hosts replace others; otherwise `pykvctl auth init`"
@@ -151,7 +151,7 @@ def setup(facts: Facts) -> Iterator[Finding]:
 
 
 def releases(facts: Facts) -> Iterator[Finding]:
-    """Members of different releases."""
+    """Report members that run different releases."""
     running = defaultdict(list)
     for each in facts.members:
         if each.release:
@@ -163,7 +163,7 @@ def releases(facts: Facts) -> Iterator[Finding]:
 
 
 def level(facts: Facts) -> Iterator[Finding]:
-    """Members that hold the feature level, which is usual only for a while after an upgrade."""
+    """Report members with --hold-level, which is usual only for a while after an upgrade."""
     if held := [each for each in facts.members if each.metrics.value("pykvd_feature_level_held")]:
         now = max(each.metrics.value("pykvd_feature_level") or 1 for each in held)
         text = f"the feature level is held at {now:.0f} by {names(held)}"
@@ -175,7 +175,7 @@ def level(facts: Facts) -> Iterator[Finding]:
 
 
 def exposure(facts: Facts) -> Iterator[Finding]:
-    """Auth or TLS off on an address that other machines can reach."""
+    """Report that auth or TLS is off on an address that other machines can reach."""
     advertised = [url for each in facts.members for url in each.member.clientURLs]
     clients = [url for url in (*advertised, *facts.urls) if _is_public(url)]
     peers = [url for each in facts.members for url in each.member.peerURLs if _is_public(url)]
