@@ -159,7 +159,8 @@ class _Salvage:
         for record in self._remains.records():
             key, is_sound = _examined(record)
             if is_sound:
-                unchecked += record.intact is None
+                if record.intact is None:
+                    unchecked += 1
                 self._result.revision = max(self._result.revision, record.id >> MAIN_SHIFT)
             else:
                 name = f"reads as key {quote(os.fsdecode(key))}" if key else "has no readable key"
