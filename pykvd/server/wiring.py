@@ -22,7 +22,7 @@ def make_space(
     node: Node, limit: int, *, auto_disarm: bool = False, defragments: bool = False
 ) -> Space:
     """The owner of the quota and of the alarm NOSPACE."""
-    return Space(
+    space = Space(
         node.local,
         node.applier,
         node.writes.proposals,
@@ -33,6 +33,8 @@ def make_space(
         auto_disarm=auto_disarm,
         defragments=defragments,
     )
+    node.apply_events.space = space
+    return space
 
 
 def make_monitor(

@@ -31,10 +31,10 @@ class WrittenEverySecond:
     def __init__(self, earlier: int = 0, down: int = 0) -> None:
         self._scheduler = Scheduler()
         self.compactions: list[tuple[int, int]] = []
-        self.machine, self.timeline, self.clock_error = self, RevisionTimes(), 0
+        self.machine, self.revision_times, self.clock_error = self, RevisionTimes(), 0
         self._first = 1 + earlier // 60
         for minute in range(1, self._first):
-            self.timeline.note((START - down - earlier + 60 * minute) * 10**9, minute)
+            self.revision_times.note((START - down - earlier + 60 * minute) * 10**9, minute)
 
     @property
     def store(self) -> SimpleNamespace:
@@ -129,8 +129,8 @@ def test_a_retention_beyond_the_stored_times_survives_restarts(minutes, tmp_path
         with node.running(retention) as run:
             for second in range(start + 60, start + minutes * 60 + 1, 60):
                 run(second)
-                node.timeline.note(node.time_ns(), node.store.revision - 1)
-                node.timeline.forget(node.store.compact_revision)
+                node.revision_times.note(node.time_ns(), node.store.revision - 1)
+                node.revision_times.forget(node.store.compact_revision)
     assert all(second - revision >= retention for second, revision in node.compactions)
     assert node.store.compact_revision > 30 * HOUR - retention - 2.5 * HOUR
     assert len((tmp_path / "old-times").read_text().splitlines()) <= 12

@@ -206,7 +206,7 @@ def a_large_write_waits_for_the_other_members(level):
             machine.put(b"k%d" % number)
         applier, asked = machine.applier, []
         applier.store.step = applier.large_changes = 1
-        applier.may_show = lambda: asked.append(1) or True
+        applier.hooks.may_show = lambda: asked.append(1) or True
         assert machine.delete(b"k", b"l").deleted == 5
         return bool(asked)
 

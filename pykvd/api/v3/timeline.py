@@ -42,7 +42,7 @@ class TimelineService:
         self._reads = reads
         self._access = access
         self._store = applier.store
-        self._timeline = applier.timeline
+        self._revision_times = applier.revision_times
         self._time_ns = machine.time_ns
         self._tasks = CallTasks()
         self._read_scheduler = ReadScheduler(machine.stopwatch)
@@ -66,14 +66,14 @@ class TimelineService:
         asked = max(0, request.time_ns)
         now = self._time_ns()
         try:
-            revision = self._timeline.revision_at(asked, self._store.revision, now)
+            revision = self._revision_times.revision_at(asked, self._store.revision, now)
         except UncertainTimeError:
             raise RpcError(Code.FAILED_PRECONDITION, UNCERTAIN) from None
         if revision is None:
             raise Failure.COMPACTED.error()
         response = pb.RevisionAtResponse(
             revision=revision,
-            time_ns=self._timeline.time_of(revision, now) or 0,
+            time_ns=self._revision_times.time_of(revision, now) or 0,
             compact_revision=self._store.compact_revision,
         )
         return self._applier.present_header() + response.SerializeToString()
@@ -108,7 +108,7 @@ class TimelineService:
 
     def _times(self, revisions: list[int], newest: int) -> Generator[list[int], None, None]:
         now = self._time_ns()
-        time_of = self._timeline.time_of
+        time_of = self._revision_times.time_of
         for start in range(0, len(revisions), STEP):
             some = revisions[start : start + STEP]
             yield [(time_of(each, now) or 0) if each <= newest else 0 for each in some]
@@ -126,7 +126,7 @@ class TimelineService:
         limit = _limit(request.limit)
         ids = self._store.history(request.key, before, limit + 1)
         now = self._time_ns()
-        time_of = self._timeline.time_of
+        time_of = self._revision_times.time_of
         response = pb.HistoryResponse(
             changes=[
                 pb.Change(
@@ -155,7 +155,7 @@ class TimelineService:
         limit = min(limit, fitting([key for key, _ in found], PAGE_BYTES))
         response = pb.DeletedResponse(next=found[limit][0] if len(found) > limit else b"")
         now = self._time_ns()
-        time_of = self._timeline.time_of
+        time_of = self._revision_times.time_of
         for key, revision in found[:limit]:
             if revision:
                 response.keys.add(key=key, revision=revision, time_ns=time_of(revision, now) or 0)

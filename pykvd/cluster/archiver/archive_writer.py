@@ -365,7 +365,7 @@ class Writer:
         oldest = first + 1 if first == EMPTY else first
         # Just after a restore with a raised revision, there is no record to take a time from.
         if oldest <= newest:
-            since = min(until, self._source.applier.timeline.time_of(oldest, until) or until)
+            since = min(until, self._source.applier.revision_times.time_of(oldest, until) or until)
         # Without a majority the label is the last write's, by the clock of the member that took it.
         is_off = confirmed is None and not now_ns - TOLERANCE_NS <= until < now_ns
         since = 0 if is_off or self._journal.jumps > self._jumps else since

@@ -85,7 +85,7 @@ class AutoCompactor(PeriodicTask):
         need it, and the clock of a machine that has just booted may be wrong.
         """
         now = self._local.machine.time_ns()
-        written = self._applier.timeline.time_of(self._applier.store.revision, now)
+        written = self._applier.revision_times.time_of(self._applier.store.revision, now)
         self._overdue = self._expired_at(now if self._is_urgent() else min(now, written or 0))
         await self._compact_at_start(self._overdue)
 
@@ -110,7 +110,7 @@ class AutoCompactor(PeriodicTask):
             return newest - int(self._retention)
         with suppress(UncertainTimeError):
             then = max(0, time_ns - int(self._retention * 1e9))
-            revision = self._applier.timeline.revision_at(then, newest, now)
+            revision = self._applier.revision_times.revision_at(then, newest, now)
             if revision is None:
                 revision = self._old_times.revision_at(then)
             if revision > EMPTY:
@@ -119,7 +119,7 @@ class AutoCompactor(PeriodicTask):
 
     async def _keep_old_times(self) -> None:
         """A busy store's timeline may be shorter than the retention."""
-        sample = self._applier.timeline.next_to_go()
+        sample = self._applier.revision_times.next_to_go()
         if sample and self._old_times.is_due(sample[0]):
             compacted = self._applier.store.compact_revision
             try:

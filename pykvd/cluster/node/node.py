@@ -20,6 +20,7 @@ import asyncio
 from collections.abc import Callable
 from contextlib import suppress
 
+from pykvd.cluster.node.apply_events import ApplyEvents
 from pykvd.cluster.node.clock import ClusterClock
 from pykvd.cluster.node.config import NodeConfig
 from pykvd.cluster.node.driver import LogWriter, RaftDriver
@@ -197,10 +198,15 @@ class Node:
         """All ways back, from a part to one that is built on it."""
         applier = self.applier
         self._storage.backend.on_failure = self._post_failure
-        applier.compacted = self.sweeper.start
+        self.apply_events = ApplyEvents(
+            sweeper=self.sweeper,
+            lease_comparison=self.feature_level.comparison,
+            large_writes=self.reads.large_writes,
+            batches=self.writes.batches,
+        )
+        applier.attach(self.apply_events)
         applier.cluster.changed = self.feature_level.changed
         applier.lessor.inherits = lambda: not (self.local.keeps_leases or self.local.alone)
-        applier.marked = self.feature_level.comparison.note
         self.driver.owner = RaftEvents(
             local=self.local,
             raft=self.raft,

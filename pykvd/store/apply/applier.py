@@ -22,6 +22,7 @@ from pykvd.store.apply.auth_commands import AuthCommands
 from pykvd.store.apply.cluster_state import NO_MEMBER, ClusterState
 from pykvd.store.apply.commands import Command, Request
 from pykvd.store.apply.header import HeaderEncoder
+from pykvd.store.apply.hooks import ApplyHooks, NoHooks
 from pykvd.store.apply.migration import MigrationState
 from pykvd.store.apply.permissions import Permissions
 from pykvd.store.apply.picking import Picker
@@ -56,7 +57,7 @@ class Applier:
     """The state machine.
 
     `clock` gives monotonic seconds, for leases. After every change of keys each of `listeners` is
-    called with the revision and its events, after every compaction `compacted()`.
+    called with the revision and its events. All other events go to the hooks that `attach` sets.
     """
 
     def __init__(
@@ -80,21 +81,11 @@ class Applier:
         self.tokens: Tokens = tokens or SimpleTokens(DEFAULT_TTL, clock)
         self.permissions = permissions = Permissions(self.auth, self.lessor)
         self.auth_commands = AuthCommands(self.auth, self.tokens)
-        self.timeline = RevisionTimes()
+        self.revision_times = RevisionTimes()
         self.header = header
         self.listeners: list[Callable[[int, Events], None]] = []
-        self.compacted: Callable[[], None] = lambda: None
-        #: Called before an alarm is raised.
-        self.before_alarm: Callable[[], None] = lambda: None
-        #: Called after an alarm is lifted, or a snapshot has replaced them all.
-        self.after_alarm: Callable[[], None] = lambda: None
-        #: Called with the mark of a LEVEL command (`LeaseComparison`).
-        self.marked: Callable[[int], None] = lambda _: None
+        self.hooks: ApplyHooks = NoHooks()
         self.large_changes = LARGE_CHANGES
-        #: Called after the last change of a large write, which pauses until it returns True.
-        self.may_show: Callable[[], bool] = lambda: True
-        #: Whether to keep a write's answer that has grown to so many bytes; members may differ.
-        self.may_answer: Callable[[int], bool] = lambda _: True
         #: The number of changes that the write in progress will make, if known in advance.
         self._expected = 0
         self._keys_before = 0
@@ -148,6 +139,10 @@ class Applier:
             Command.QUOTA_DELETE: self._check_admin,
         }
 
+    def attach(self, hooks: ApplyHooks) -> None:
+        """Connect the applier to the parts of a member, which are built after the applier."""
+        self.hooks = hooks
+
     def present_header(self) -> bytes:
         """The framed response header with the store's revision."""
         return self.header.at(self.store.revision)
@@ -160,13 +155,13 @@ class Applier:
         for key, _ in backend.table(ALARM_TABLE):
             self.alarms.add(ALARM.unpack(key))
         self._alarms_changed()
-        self.after_alarm()
+        self.hooks.after_alarm()
         meta = dict(backend.table(META_TABLE))
         self.downgrade_target = meta.get(_DOWNGRADE_KEY, b"").decode()
         self.auth.load(backend.table)
         # A snapshot does not say which passwords changed, so drop every token.
         self.tokens.forget_all()
-        self.timeline.load(backend.table(TIME_TABLE))
+        self.revision_times.load(backend.table(TIME_TABLE))
         self.membership.load(backend.table)
         self.cluster.load(meta)
         self.migration.load(meta)
@@ -269,9 +264,9 @@ class Applier:
 
     def changed(self, time_ns: int, before: int) -> None:
         """Sample the timeline if due: the revision was `before` until a batch made at `time_ns`."""
-        if self.timeline.is_due(time_ns):
-            self._save_times(self.timeline.note(time_ns, before))
-            self._save_times(self.timeline.forget(0))
+        if self.revision_times.is_due(time_ns):
+            self._save_times(self.revision_times.note(time_ns, before))
+            self._save_times(self.revision_times.forget(0))
 
     def _save_times(self, entries: list[Entry]) -> None:
         for key, value in entries:
@@ -301,7 +296,7 @@ class Applier:
 
     def _fits(self, size: int) -> bool:
         """An answer that a receipt may hold is replicated state, so all members keep it."""
-        return size <= LARGE_BYTES or self.may_answer(size)
+        return size <= LARGE_BYTES or self.hooks.may_answer(size)
 
     def _written(self, changes: Work[list[bytes]], budget: Budget) -> Work[bytes]:
         """Make changes in one revision; they return the response after its header."""
@@ -322,7 +317,7 @@ class Applier:
 
     def _show(self) -> Work[None]:
         """End a write that was made in steps, so that its revision becomes visible."""
-        while self.in_large_write and not self.may_show():
+        while self.in_large_write and not self.hooks.may_show():
             yield
         self._expected = 0
         emptied, self.lessor.emptied = self.lessor.emptied, []
@@ -381,8 +376,8 @@ class Applier:
             raise Failure.FUTURE_REVISION.error() from None
         except CompactedError:
             raise Failure.COMPACTED.error() from None
-        self._save_times(self.timeline.forget(request.revision))
-        self.compacted()
+        self._save_times(self.revision_times.forget(request.revision))
+        self.hooks.compacted()
         return self.header.at(self.store.revision)
 
     # Leases
@@ -446,7 +441,7 @@ class Applier:
                 wanted = (each for each in self.alarms if request.alarm in (rpc.NONE, each[1]))
                 shown = sorted(wanted)
             case rpc.AlarmRequest.ACTIVATE if request.alarm != rpc.NONE:
-                self.before_alarm()
+                self.hooks.before_alarm()
                 self.alarms.add(alarm)
                 self.store.backend.set(ALARM_TABLE, ALARM.pack(*alarm), b"")
                 self._alarms_changed()
@@ -455,7 +450,7 @@ class Applier:
                 self.alarms.remove(alarm)
                 self.store.backend.set(ALARM_TABLE, ALARM.pack(*alarm), None)
                 self._alarms_changed()
-                self.after_alarm()
+                self.hooks.after_alarm()
                 shown = [alarm]
             case _:
                 shown = []
@@ -480,7 +475,7 @@ class Applier:
 
     def _raise_level(self, request: LevelRequest) -> Outcome:
         if request.mark:
-            self.marked(request.mark)
+            self.hooks.lease_comparison_requested(request.mark)
         disputed = request.disputed_leases if self.cluster.level == Level.V0_6 else ()
         self.cluster.raise_level(request)
         self.migration.follow_level()

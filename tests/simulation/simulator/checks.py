@@ -43,14 +43,14 @@ class Checks:
         self.commands.watch(process)
         node.applier.quotas.count_keys = self._world.plan.page
         node.applier.listeners.insert(0, partial(self.truth.applied, process.id))
-        sweep = node.applier.compacted
+        sweep = node.apply_events.compacted
 
         def compacted() -> None:
             self.truth.compact(node.store.compact_revision, self._world.scheduler.now)
             self._world.count("compacted")
             sweep()
 
-        node.applier.compacted = compacted
+        node.apply_events.compacted = compacted
         proposals = node.writes.proposals
         time_ns = proposals._time_ns
 

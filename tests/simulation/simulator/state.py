@@ -33,7 +33,7 @@ class State(NamedTuple):
     @classmethod
     def of(cls, applier: Applier) -> State:
         """What a member has in memory now."""
-        auth, timeline, membership = applier.auth, applier.timeline, applier.membership
+        auth, timeline, membership = applier.auth, applier.revision_times, applier.membership
         return cls(
             applier.store.revision,
             applier.store.compact_revision,

@@ -34,7 +34,6 @@ class LocalReads:
     ) -> None:
         self.queue = ReadQueue(driver.raft, driver.process_soon, scheduler)
         self.large_writes = LargeWrites(local, driver.raft, peers, applier, self.queue, applying)
-        applier.may_show = self.large_writes.may_show
         self._local = local
         self._raft = driver.raft
         self._applying = applying

@@ -43,15 +43,6 @@ TOO_LARGE: Final = (
 _log = get_logger("node")
 
 
-def _can_hold(size: int) -> bool:
-    """Whether an answer of this size can be sent; joining it takes its size again."""
-    return size <= ANSWER_BYTES_MAX and memory.can_map(size + memory.STACK_BYTES)
-
-
-def _is_never_wanted(_size: int) -> bool:
-    return False
-
-
 class BatchListener(Protocol):
     """Is told where the changes of each batch begin and end; the archiver's journal is one."""
 
@@ -85,6 +76,8 @@ class Batches:
         self._until = 0.0
         #: The command that was started last, and its proposal if that is of this member.
         self._running: tuple[Command, Request] | Proposal | None = None
+        #: Whether the callers of the batch that is being applied wait at this member.
+        self._has_callers = True
         #: Starts one command; the simulation puts its checks around it.
         self.run = applier.start
         self._write_audit = write_audit
@@ -123,6 +116,13 @@ class Batches:
         """Whether the slice is used up."""
         return self._stopwatch() > self._until
 
+    def may_answer(self, size: int) -> bool:
+        """Return whether a caller waits here for a response of `size` bytes that can be sent."""
+        if not self._has_callers:
+            return False
+        # Joining the pieces of the response takes `size` bytes of memory once more.
+        return size <= ANSWER_BYTES_MAX and memory.can_map(size + memory.STACK_BYTES)
+
     def apply(self, index: int, data: bytes) -> Work[None]:
         """Apply the batch of the entry at `index`."""
         for listener in self.listeners:
@@ -132,7 +132,7 @@ class Batches:
         applier.auth_commands.index = index
         batch, time_ns = decode_batch_head(data)
         flight = self._proposals.take(batch, len(data))
-        applier.may_answer = _is_never_wanted if flight is None else _can_hold
+        self._has_callers = flight is not None
         started = perf_counter()
         if flight is None:
             count, failed = yield from self._apply_others(data)

@@ -85,7 +85,7 @@ class Member:
                 key = folder + b"%06d" % number * (folder != b"changed")
                 lease = HELD if folder == b"held/" else 0
                 apply(Command.PUT, rpc.PutRequest(key=key, value=b"v", lease=lease))
-                node.applier.timeline.note(node.store.revision * SECOND, node.store.revision)
+                node.applier.revision_times.note(node.store.revision * SECOND, node.store.revision)
         gone = rpc.DeleteRangeRequest(key=b"deleted/", range_end=b"deleted0")
         apply(Command.DELETE_RANGE, gone)
 

@@ -144,7 +144,7 @@ def test_only_a_large_write_waits_to_be_shown(machine, keys, migrating, waits):
     applier = machine.applier
     if migrating:
         applier.apply(Command.FILL, FillRequest(action="BEGIN", revision=1 + keys))
-    applier.large_changes, applier.may_show = 2, lambda: False
+    applier.large_changes, applier.hooks.may_show = 2, lambda: False
     applier.start(Command.DELETE_RANGE, rpc.DeleteRangeRequest(key=b"k", range_end=b"l"))
     assert applier.key_count == (keys if waits else 0)
 
@@ -245,7 +245,7 @@ def test_compactions(machine: Machine) -> None:
     for _ in range(3):
         machine.put(b"k")
     calls = []
-    machine.applier.compacted = lambda: calls.append(machine.disk.store.compact_revision)
+    machine.applier.hooks.compacted = lambda: calls.append(machine.disk.store.compact_revision)
     with pytest.raises(RpcError, match="has been compacted"):
         compact(machine, -1)
     compact(machine, 0)

@@ -1,0 +1,57 @@
+"""Passes the events and questions of the `Applier` on to the parts of the node that handle them."""
+
+from dataclasses import dataclass
+from typing import Protocol
+
+from pykvd.cluster.node.lease_comparison import LeaseComparison
+from pykvd.cluster.node.read.large_writes import LargeWrites
+from pykvd.cluster.node.write.batches import Batches
+from pykvd.store.datadir.sweeper import Sweeper
+
+
+class AlarmListener(Protocol):
+    """Is told when the cluster's alarms change; `pykvd.cluster.space.owner.Space` implements it."""
+
+    def before_alarm(self) -> None:
+        """Handle an alarm that is about to be raised."""
+
+    def after_alarm(self) -> None:
+        """Handle a lifted alarm, or the replacement of all alarms by those of a snapshot."""
+
+
+@dataclass(kw_only=True)
+class ApplyEvents:
+    """The `ApplyHooks` of a running member: each method calls the part that is responsible."""
+
+    sweeper: Sweeper
+    lease_comparison: LeaseComparison
+    large_writes: LargeWrites
+    batches: Batches
+    #: The member's `Space`. It is built on the finished node, so `server.wiring` adds it later.
+    space: AlarmListener | None = None
+
+    def compacted(self) -> None:
+        """Start removing the records that a compaction has superseded."""
+        self.sweeper.start()
+
+    def before_alarm(self) -> None:
+        """Tell the member's `Space` that an alarm is about to be raised."""
+        if self.space is not None:
+            self.space.before_alarm()
+
+    def after_alarm(self) -> None:
+        """Tell the member's `Space` that an alarm was lifted, or a snapshot was loaded."""
+        if self.space is not None:
+            self.space.after_alarm()
+
+    def lease_comparison_requested(self, comparison_id: int) -> None:
+        """Record this member's leases as of the entry being applied, for the leader to fetch."""
+        self.lease_comparison.note(comparison_id)
+
+    def may_show(self) -> bool:
+        """Return whether a large write may become visible; a follower waits for the leader."""
+        return self.large_writes.may_show()
+
+    def may_answer(self, size: int) -> bool:
+        """Return whether a caller waits here for a write's response, and `size` bytes fit."""
+        return self.batches.may_answer(size)
