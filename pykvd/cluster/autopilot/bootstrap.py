@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 
 
 class BootstrapMember(NamedTuple):
-    """A member without data, and how to reach it."""
+    """The name and peer URLs of a member that has no data yet."""
 
     name: str
     urls: tuple[str, ...]
@@ -29,37 +29,37 @@ class Ballot(NamedTuple):
 
 
 class Vote(NamedTuple):
-    """The initial members that an acceptor accepted last; empty if it has accepted none."""
+    """The ballot and the initial members that a Paxos acceptor accepted last, if any."""
 
     ballot: Ballot = Ballot()
     initial_members: tuple[BootstrapMember, ...] = ()
 
 
 class Acceptor(NamedTuple):
-    """The state of one acceptor; it must be on disk before the answer is sent."""
+    """The state of one Paxos acceptor, which must be on disk before its response is sent."""
 
     promised: Ballot = Ballot()
     vote: Vote = Vote()
 
     def promise(self, ballot: Ballot) -> Acceptor | None:
-        """The state after promising to refuse lower ballots; None if a higher one was promised."""
+        """Return the state after Paxos's promise, or None if the ballot is too low."""
         return self._replace(promised=ballot) if ballot > self.promised else None
 
     def accept(
         self, ballot: Ballot, initial_members: tuple[BootstrapMember, ...]
     ) -> Acceptor | None:
-        """The state after accepting these initial members; None if a higher ballot was promised."""
+        """Return the state after accepting these members, or None if the ballot is too low."""
         if ballot < self.promised:
             return None
         return Acceptor(ballot, Vote(ballot, initial_members))
 
     def encode(self) -> bytes:
-        """Encode for the file."""
+        """Encode the acceptor's state as JSON, for the file that keeps it across a crash."""
         return json.dumps(self).encode()
 
     @classmethod
     def decode(cls, data: bytes) -> Acceptor:
-        """Read back what `encode` wrote. Raises ValueError."""
+        """Decode the acceptor's state that `encode` wrote. Raises ValueError."""
         try:
             promised, (ballot, initial_members) = json.loads(data)
             return cls(
@@ -75,14 +75,14 @@ def as_bootstrap_members(items: list[tuple[str, list[str]]]) -> tuple[BootstrapM
 
 
 def electorate(expected: int) -> int:
-    """The most members that may take part, so that two quorums of `expected` always overlap."""
+    """Return how many acceptors may take part so that two quorums of `expected` overlap."""
     return 2 * expected - 1
 
 
 def to_propose(
     expected: int, promises: Mapping[BootstrapMember, Vote], cluster_id: int = 0
 ) -> tuple[BootstrapMember, ...]:
-    """The value to propose after these promises; empty if they are not a quorum.
+    """Return the Paxos value to propose after these promises; empty without a quorum.
 
     A value that a lower ballot may have chosen has to be proposed again. A new value has the
     initial members and, unless it is 0, the `cluster_id`, encoded as a member without URLs so that
@@ -96,7 +96,7 @@ def to_propose(
 
 
 def split_value(value: tuple[BootstrapMember, ...]) -> tuple[tuple[BootstrapMember, ...], int]:
-    """Split a value of `to_propose` into the initial members and the cluster id (or 0)."""
+    """Split a Paxos value into the initial members and the cluster id (0 if it has none)."""
     if value and not value[-1].urls:
         return value[:-1], int(value[-1].name, 16)
     return value, 0

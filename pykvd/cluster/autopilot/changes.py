@@ -16,36 +16,41 @@ if TYPE_CHECKING:
 
     from pykvd.cluster.autopilot.bootstrap import BootstrapMember
 
-#: A learner that lacks no more entries than this counts as caught up.
+#: A learner that lacks at most this many entries of the leader's log counts as caught up.
 CLOSE = 1000
 
-#: Most stabilization periods that a learner waits to be promoted together with another.
+#: A ready learner waits at most this many stabilization periods for a second learner, so that both
+#: are promoted together.
 PAIRING_WAIT_PERIODS = 6
 
-#: Least seconds that a learner must be gone before it is removed: it may still be starting.
+#: Seconds that a learner must be unreachable, at least, before it is removed to make room for a new
+#: member. Until then the learner may still be starting.
 LEARNER_GRACE = 5.0
 
-#: How `judge` refuses an addition or a removal.
+#: The failures with which `judge` refuses an addition or a removal that would cost the majority.
 NO_MAJORITY = (Failure.UNHEALTHY, Failure.NOT_ENOUGH_STARTED)
 
 
 class MemberHealth(NamedTuple):
-    """One member as the leader sees it now."""
+    """A member's role, connection and replication lag, as the leader sees them now."""
 
     id: int
     name: str
     urls: tuple[str, ...]
     voter: bool
     connected: bool
-    """Whether it answers now; always true for the leader."""
+    """Whether the member is connected to the leader now; always true for the leader."""
     wants_vote: bool = False
-    """Whether it was started with --join and asks to become a voter."""
+    """Whether the member was started with --join and asks to become a voter."""
     behind: int = 0
-    """Entries of the leader's log that it has not confirmed."""
+    """The number of entries in the leader's log that the member has not acknowledged."""
 
 
 class Policy(NamedTuple):
-    """The options, in seconds and members; `remove_dead_after` of 0 means never."""
+    """The settings for automatic promotion and removal of members, in seconds and members.
+
+    A `remove_dead_after` of 0 means never.
+    """
 
     stabilization_time: float = 10.0
     remove_dead_after: float = 0.0
@@ -56,14 +61,14 @@ class Policy(NamedTuple):
 
 
 class ChangeKind(Enum):
-    """What to do with a member."""
+    """The kind of an automatic membership change: promoting a learner or removing a member."""
 
     PROMOTE = "promote"
     REMOVE = "remove"
 
 
 class PlannedChange(NamedTuple):
-    """A change to propose."""
+    """A membership change that the leader should propose: its kind and the member's id."""
 
     kind: ChangeKind
     member: int
@@ -77,16 +82,19 @@ def majority(count: int) -> int:
 def judge(
     action: Action, member: Member, members: Mapping[int, Member], writers: set[int]
 ) -> Failure | None:
-    """Refuse an addition, removal or promotion unless the members that write now are a majority.
+    """Return the failure with which to refuse a membership change, or None if it is safe.
 
-    The present voters need one to commit the change, and the new voters to go on.
+    `writers` are the members that can write to their logs now. They must be a majority of the
+    present voters, to commit the change, and of the new voters, to go on afterwards.
     """
     if action is not Action.ADD and member.id not in members:
-        return None  # it changes nothing, and is refused when it is applied
+        # A change of an unknown member alters no majority, and is refused when it is applied.
+        return None
     before = after = {each.id for each in members.values() if not each.is_learner}
     if action is Action.REMOVE:
         after = before - {member.id}
-    # As in etcd, a single voter may always add a second: no member starts before it is added.
+    # As in etcd, a single voter may always add a second voter, although the new member cannot start
+    # before it is added.
     elif action is Action.PROMOTE or not (member.is_learner or len(before) == 1):
         after = before | {member.id}
     can_commit = _is_majority(writers, before)
@@ -103,14 +111,17 @@ def _is_majority(some: set[int], voters: set[int]) -> bool:
 
 
 def is_feasible(members: Sequence[MemberHealth], action: Action, member: int) -> bool:
-    """Whether `judge` allows a change if all connected members turn out to write."""
+    """Return whether a membership change keeps a majority if all connected members can write."""
     known = {each.id: Member(each.id, each.name, each.urls, (), not each.voter) for each in members}
     connected = {each.id for each in members if each.connected}
     return judge(action, known[member], known, connected) is None
 
 
 class MembershipPlanner:
-    """Plans membership changes from how long members were healthy or gone; new for each leader."""
+    """Plans promotions and removals from how long each member was healthy or unreachable.
+
+    Each leader starts with a new planner.
+    """
 
     def __init__(self, policy: Policy) -> None:
         self._policy = policy
@@ -118,7 +129,10 @@ class MembershipPlanner:
         self._gone_since: dict[int, float] = {}
 
     def next_change(self, members: Sequence[MemberHealth], now: float) -> PlannedChange | None:
-        """The change to propose now, if any. Call it regularly, also while one is in progress."""
+        """Return the promotion or removal to propose now, if any.
+
+        Call it regularly, also while a change is in progress.
+        """
         for member in members:
             close = member.connected and member.behind <= CLOSE
             _note(self._healthy_since, member.id, now, holds=close)
@@ -138,7 +152,8 @@ class MembershipPlanner:
         arriving = any(each.connected for each in learners if each not in ready)
         more = arriving or len(voters) + 1 < self._policy.target
         if len(voters) % 2 and len(ready) == 1 and more and self._may_wait(ready[0], now):
-            # Promote both together: an even number of voters tolerates no more failures.
+            # Wait for the next learner and promote both together: an even number of voters
+            # tolerates no more failures than the odd number below it.
             return None
         return PlannedChange(ChangeKind.PROMOTE, min(ready).id)
 
@@ -162,7 +177,7 @@ class MembershipPlanner:
     def _gone_for(
         self, seconds: float, members: Sequence[MemberHealth], now: float
     ) -> list[MemberHealth]:
-        """The members that have not answered for more than `seconds`, the longest first."""
+        """Return the members that are unreachable for over `seconds`, the longest first."""
         gone = [
             (self._gone_since.get(each.id, now), each) for each in members if not each.connected
         ]
@@ -176,10 +191,11 @@ class MembershipPlanner:
         *,
         was_removed: bool = False,
     ) -> list[int]:
-        """The members to remove, in order, before a new one without data is added as a learner.
+        """Return the members to remove, in order, before a newcomer is added as a learner.
 
-        These are dead learners in its way, then those that it replaces. Raises Refused unless
-        every step is possible, the addition included. One that `was_removed` displaces no other.
+        These are dead learners in its way, then the members that it replaces. Raises Refused unless
+        every step is possible, the addition included. A newcomer that `was_removed` earlier
+        displaces no other member.
         """
         for each in members if was_removed else ():
             if reason := displaces(newcomer, each.id, each.name, each.urls):
@@ -211,13 +227,13 @@ def _note(since: dict[int, float], member: int, now: float, *, holds: bool) -> N
 
 
 class Refused(Exception):  # noqa: N818 - an answer, not a fault
-    """A member cannot join now; the text says why. It may try again."""
+    """Raised when a new member cannot join now; the text says why. The member may try again."""
 
 
 def to_replace(members: Sequence[MemberHealth], newcomer: BootstrapMember) -> list[int]:
-    """The members that a new one without data replaces; they must be removed first.
+    """Return the members that a newcomer replaces, because they have its name or address.
 
-    They have its name or one of its addresses. Their data is lost, including their votes. Raises
+    Those members have lost their data, including their votes, and must be removed first. Raises
     Refused if one of them is running, or if removing it would endanger the majority.
     """
     lost = [
@@ -233,9 +249,10 @@ def to_replace(members: Sequence[MemberHealth], newcomer: BootstrapMember) -> li
 
 
 def displaces(removed: BootstrapMember, member: int, name: str, urls: Sequence[str]) -> str:
-    """Why a removed member must not return beside this one; empty if it may.
+    """Return why a removed member must not rejoin beside this member; empty if it may.
 
-    With both its name and its address it is the same host, which has run on another disk.
+    The removed member would displace a member that has its name or its address. A member with both
+    is the same host, which has run on another disk, and may be replaced.
     """
     has_name = name == removed.name
     has_address = not set(urls).isdisjoint(removed.urls)

@@ -1,4 +1,4 @@
-"""What a member with data has heard from those with its cluster's id, in answers and calls."""
+"""Keeps the reports that a member with data has received, in responses and in calls."""
 
 from __future__ import annotations
 
@@ -16,31 +16,35 @@ from pykvd.config.member import DEFAULT_PEER_URLS
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 
-#: Seconds for which the word of a clone or of another cluster counts: several of its rounds.
+#: Seconds for which the report of a clone or of another cluster stays valid. That covers several
+#: rounds of its calls.
 APART_SECONDS = 10.0
 
 
 class Contacts:
-    """Keeps the members of this cluster apart from their copies, which have the same ids."""
+    """Stores the reports of real peers apart from those of clones, which have the same ids."""
 
     def __init__(self) -> None:
-        #: The answers to the last round of questions, by URL.
+        #: The responses in the last round of calls to other members, by URL.
         self.answers: Mapping[str, Newcomer | MemberState | None] = {}
-        # What each member said last: its going away does not unsay it.
+        # The last report of each real peer, by id. A report stays valid after its member has
+        # stopped.
         self._members: dict[int, MemberState] = {}
-        # The same of the others, with the time, by id and URLs.
+        # The last report of each clone or other cluster and the time of its arrival, by id and
+        # URLs.
         self._apart: dict[str, tuple[float, MemberState]] = {}
-        # The initial members that began with other data, by URLs; their cluster's id may differ.
-        # Such a member counts while it is stopped, until a member at its URLs reports equal data.
+        # The initial members that began with a different store, by URLs; their cluster id may
+        # differ. Such a member counts even while it is stopped, until a member at its URLs reports
+        # equal data.
         self._with_other_data: dict[str, MemberState] = {}
 
     @property
     def has_others(self) -> bool:
-        """Whether a clone or another cluster was heard lately."""
+        """Whether a clone or a member of another cluster has reported lately."""
         return bool(self._apart)
 
     def note(self, own: MemberState, other: MemberState, now: float) -> bool:
-        """Record an answer or a call; returns whether it is from this member's cluster."""
+        """Store a report; return whether it comes from a real member of this cluster."""
         if began_with_other_data(own, other) and not own.has_data:
             self._with_other_data[str(other.urls)] = other
         else:
@@ -54,36 +58,40 @@ class Contacts:
         return not is_another_cluster(own, other)
 
     def expire(self, now: float) -> None:
-        """Forget the clones and other clusters that have fallen silent."""
+        """Forget the clones and other clusters that have not reported for APART_SECONDS."""
         self._apart = {k: v for k, v in self._apart.items() if now - v[0] < APART_SECONDS}
 
     def reports(self, seconds: float = 0.0) -> PeerReports:
-        """All of it, for the rule; `seconds` is for how long the others could call."""
+        """Return all stored reports for `startup_policy`, after `seconds` of listening."""
         members = {f"{each:x}": other for each, other in self._members.items()}
         apart = {key: other for key, (_, other) in self._apart.items()}
         return PeerReports(self.answers, members | apart | self._with_other_data, seconds)
 
     def urls_of(self, member_id: int) -> tuple[str, ...]:
-        """Where a member has said that it is."""
+        """Return the peer URLs at which a member has last reported to run."""
         other = self._members.get(member_id)
         return dict(other.addresses).get(member_id, ()) if other else ()
 
     def twin_urls(self, own: MemberState) -> list[str]:
-        """The other URLs that its cluster has for this member, where a second process may run."""
+        """Return the URLs at which a second process with this member's id may run.
+
+        These are the URLs that the cluster has recorded for this member, except the present ones.
+        """
         states = (
             each for each in PeerReports(self.answers).answering if each.identity == own.identity
         )
         urls = {url for each in (own, *states) for url in each.member(own.member_id).peer_urls}
-        # A member without the flag records localhost, which now may be any server of this machine.
+        # A member without --initial-advertise-peer-urls records the default localhost URLs, at
+        # which any other server of this machine may listen now. So leave those URLs out.
         return sorted(urls.difference(own.urls, map(str, DEFAULT_PEER_URLS)))
 
     def other_clusters(self, own: MemberState, urls: Sequence[str]) -> dict[str, MemberState]:
-        """The members of other clusters that have answered at some of these URLs."""
+        """Return the members of other clusters that have responded at one of these URLs."""
         answers = PeerReports(self.answers).standings
         return {url: e for url, e in answers if url in urls and is_another_cluster(own, e)}
 
     def calling_copies(self, own: MemberState) -> list[MemberState]:
-        """The members of copies of this cluster, or of the original of this copy."""
+        """Return the callers that belong to a copy of this cluster, or to its original."""
         others = (each for _, each in self._apart.values() if each.identity != own.identity)
         related = (each for each in others if has_common_past(own, each))
         return [each for each in related if {own.identity, each.identity} & {*own.copies}]

@@ -15,39 +15,44 @@ if TYPE_CHECKING:
     from collections.abc import Container, Sequence
 
 DEFAULT_PRIORITY = 1
-#: Election timeouts for which a slow disk or a higher priority must last before a move.
+#: Election timeouts for which a slow disk or a higher priority must last before leadership moves.
 PAUSE = 10
-#: The same for a broken link or a very slow log, for which some calls wait meanwhile.
+#: Election timeouts for which a broken link or a very slow log must last before leadership moves.
+#: The wait is short, because some client calls are delayed meanwhile.
 SHORT_PAUSE = 2
-#: A log is much slower than another one if its syncs take this many times as long,
+#: A member's log counts as much slower than another's if its syncs take this many times as long.
 SLOWER = 5
-#: and at least this part of an election timeout.
+#: A log whose syncs take less than this fraction of an election timeout never counts as slow.
 SLOW_SHARE = 0.02
-#: From this part on it is very slow: a renewal that waits for two syncs takes four heartbeats.
+#: A log whose syncs take this fraction of an election timeout counts as very slow: a lease renewal
+#: that waits for two syncs then takes four heartbeats.
 VERY_SLOW_SHARE = 0.2
 
 
 class Report(NamedTuple):
-    """A member's own health, with times in seconds. The defaults stand for releases up to 0.2."""
+    """What a member tells the leader about its disks, links and priority. Times are seconds.
+
+    The defaults stand for releases up to 0.2, which send no report.
+    """
 
     priority: int = DEFAULT_PRIORITY
     log_wait: float = 0.0
     """How long the oldest unfinished write of the log has been waiting."""
     store_wait: float = 0.0
-    """The same for the store."""
+    """How long the oldest unfinished write of the store has been waiting."""
     slowest: float = 0.0
-    """The longest recent wait for either file."""
+    """The longest recent wait for a write of the log or the store."""
     sync: float | None = None
     """The median of recent syncs of the log; None if there were too few."""
     reaches: Sequence[int] | None = None
-    """The voters that it is connected to; None if that is unknown."""
+    """The voters that the member is connected to; None if that is unknown."""
     stopping: bool = False
     corrupt: bool = False
-    """Whether records of its store have changed, so that it sends no snapshots."""
+    """Whether records of the member's store are corrupt, so that it sends no snapshots."""
 
 
 class Voter(NamedTuple):
-    """Another voter that has answered the leader."""
+    """A voter that has sent the leader its report, as a candidate for taking over."""
 
     id: int
     report: Report
@@ -55,12 +60,12 @@ class Voter(NamedTuple):
 
     @property
     def is_fit(self) -> bool:
-        """Whether it could lead, apart from its disk's latency."""
+        """Whether the voter is caught up, intact and not stopping, so that it could lead."""
         return self.caught_up and not (self.report.stopping or self.report.corrupt)
 
 
 class Reason(Enum):
-    """Why a leader hands over, as the log says it."""
+    """The reason for a leadership transfer; the value is the text for the log line."""
 
     STALLED = "a write to its disk does not finish"
     CORRUPT = "its store is corrupt"
@@ -70,28 +75,34 @@ class Reason(Enum):
 
 
 class Move(NamedTuple):
-    """A transfer of leadership to begin."""
+    """A leadership transfer that the leader should begin: its target and its reason."""
 
     to: int
     reason: Reason
 
 
 class Succession:
-    """The decisions of one leader in one term. `timeout` is the election timeout in seconds."""
+    """Decides, for one leader in one term, when to transfer leadership and to which voter.
+
+    `timeout` is the election timeout in seconds.
+    """
 
     def __init__(self, member_id: int, timeout: float, failed: Container[int] = ()) -> None:
-        """`failed` has the members that have led lately, and may be crashing again and again."""
+        """`failed` has the members that have led lately, and may be in a crash loop."""
         self._id = member_id
         self._failed = failed
         self._timeout = timeout
-        #: Since when each move has been advisable without a break.
+        #: Since when each transfer has been advisable without a break, in the caller's seconds.
         self._since: dict[Move, float] = {}
         self._tried = -float("inf")
 
     def next_move(
         self, own: Report, others: Sequence[Voter], voters: int, now: float
     ) -> Move | None:
-        """The transfer to begin now, if any; `voters` counts all. Call it regularly."""
+        """Return the leadership transfer to begin now, if any. The leader calls it regularly.
+
+        `voters` is the number of all voters, including those that have not reported.
+        """
         candidates = sorted(self._electable(own, others, voters), key=_preference, reverse=True)
         fastest = self._fastest([own, *(each.report for each in candidates)])
         reasons = ((each.id, self._reason(own, each, fastest)) for each in candidates)
@@ -104,7 +115,7 @@ class Succession:
         return None
 
     def _is_due(self, own: Report, move: Move, now: float) -> bool:
-        # Writes wait during a transfer, so one that failed is not repeated at once.
+        # Writes wait during a leadership transfer, so a failed transfer is not retried at once.
         if move.reason is Reason.STALLED:
             return now - self._tried >= self._timeout
         delays_calls = move.reason is Reason.CUT_OFF or (
@@ -117,7 +128,10 @@ class Succession:
         return now - begun >= PAUSE * self._timeout
 
     def _electable(self, own: Report, others: Sequence[Voter], voters: int) -> list[Voter]:
-        """The voters that would win an election. A vote has to be synced before it counts."""
+        """Return the voters that would win an election if they campaigned now.
+
+        A vote counts only once it is synced, so a member with a stalled log cannot vote.
+        """
         reports = {self._id: own} | {each.id: each.report for each in others}
         voting = {each for each, report in reports.items() if report.log_wait < self._timeout}
 
@@ -125,7 +139,8 @@ class Succession:
             reaches = candidate.report.reaches
             if reaches is None:
                 return len(voting)
-            # Those that are cut off from this leader cannot report, but may well vote.
+            # Voters that are cut off from this leader send it no report, but can still vote for a
+            # candidate that reaches them.
             ours, theirs = self._reach(own, candidate)
             return len(voting & {candidate.id, *reaches} | theirs - ours - reports.keys())
 
@@ -139,7 +154,8 @@ class Succession:
             return Reason.STALLED if other.slowest <= wait / 2 else None
         if own.corrupt:
             return Reason.CORRUPT if other.slowest < self._timeout else None
-        # Half the limit, so that a disk near it does not move leadership back and forth.
+        # The target's syncs must take under half the limit, so that a disk near the limit does not
+        # move leadership back and forth.
         limit = max(SLOWER * fastest, SLOW_SHARE * self._timeout)
         ours, theirs = self._reach(own, voter)
         if ours < theirs and self._is_wanted(other):
@@ -151,23 +167,26 @@ class Succession:
         return Reason.PRIORITY if other.priority > own.priority else None
 
     def _reach(self, own: Report, voter: Voter) -> tuple[set[int], set[int]]:
-        """The third voters that this leader reaches, and those that `voter` does."""
+        """Return the other voters that this leader reaches, and those that `voter` reaches."""
         if own.reaches is None or voter.report.reaches is None:
             return set(), set()
         both = {self._id, voter.id}
         return set(own.reaches) - both, set(voter.report.reaches) - both
 
     def _is_wanted(self, report: Report) -> bool:
-        """Whether a member may be given leadership when there is no emergency."""
+        """Return whether a member may be given leadership when there is no emergency."""
         return bool(report.priority) and report.slowest <= self._timeout / 2
 
     def _fastest(self, reports: Sequence[Report]) -> float:
-        """Return the best sync latency; comparing all with it keeps leadership from cycling."""
+        """Return the lowest log sync latency among the members that may be given leadership.
+
+        Comparing every member with this one figure keeps leadership from moving in a circle.
+        """
         known = (each.sync for each in reports if self._is_wanted(each))
         return min((each for each in known if each is not None), default=float("inf"))
 
 
 def _preference(voter: Voter) -> tuple[int, float, int]:
     report = voter.report
-    # The median does not show a sync that hangs.
+    # The median sync time does not show a sync that hangs now, so the current wait counts too.
     return report.priority, -max(report.sync or 0.0, report.log_wait), -voter.id

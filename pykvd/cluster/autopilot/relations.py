@@ -1,4 +1,29 @@
-"""Tells a member's own cluster from a successor, a copy and a stranger (ADR 9)."""
+"""Tells a member's own cluster apart from the other clusters and processes that it meets (ADR 9).
+
+Operators clone machines, rehearse recoveries and reuse addresses, so a process that responds at a
+peer URL need not belong to this member's cluster. The cluster id cannot tell: a copied data
+directory has the same id. So a cluster also has a random *identity*. --force-new-cluster draws a
+new identity and keeps the earlier ones in `former`; such a cluster is called *forced*.
+
+| term      | what the operator did              | how the member can tell                         |
+| --------- | ---------------------------------- | ----------------------------------------------- |
+| twin      | ran a second process on a copy of  | the same identity and member id, but another    |
+|           | this member's data directory       | process nonce                                   |
+| clone     | ran a twin, which may since have   | a twin; or a member of the same identity that   |
+|           | added further members              | lists this member's id at other URLs            |
+| successor | forced a surviving member, to      | it is forced from this identity and responds at |
+|           | recover from a lost majority       | its recorded URL; and this cluster has no       |
+|           |                                    | leader, or was expelled on purpose              |
+| copy      | forced or split off a clone, such  | it descends from this identity, while this      |
+|           | as to rehearse a recovery          | cluster has a leader or still has the original  |
+| stranger  | set up an unrelated cluster at an  | both sides were given an                        |
+|           | address that --join reaches        | --initial-cluster-token, and the tokens differ  |
+| apart     | any of the above, if the cluster   | another identity, a twin or a clone; its report |
+|           | id is this member's                | must not replace that of the real member        |
+
+In every function `own` is this member's state, `other` the state that another process has reported,
+and `reports` all that this member has received.
+"""
 
 from __future__ import annotations
 
@@ -13,23 +38,27 @@ if TYPE_CHECKING:
 OTHER_TOKEN = "the --initial-cluster-token differs"  # noqa: S105 - a message
 
 
-# Histories
+# Comparing the membership histories of two members
 
 
 def _stages(standing: MemberState) -> dict[int, int]:
-    """How far each id has come on its one way: learner, voter, removed."""
+    """Map each member id to its stage: 1 learner, 2 voter, 3 removed. An id never goes back."""
     stages = {each.id: 1 if each.is_learner else 2 for each in standing.members}
     return stages | dict.fromkeys(standing.removed, 3)
 
 
 def knows_more(one: MemberState, other: MemberState) -> bool:
-    """Whether `one` has applied a change of the membership that `other` has not."""
+    """Return whether member `one` has applied a membership change that `other` has not."""
     stages = _stages(other)
     return any(stage > stages.get(each, 0) for each, stage in _stages(one).items())
 
 
 def cluster_in_place(own: MemberState, heard: PeerReports) -> MemberState | None:
-    """A member of another cluster with data, if that answers where this one's majority would."""
+    """Find a member of another cluster that runs at the addresses of this member's peers.
+
+    That cluster must have data, and at least half as many members that respond as this member's
+    cluster lists. Returns None if there is no such cluster.
+    """
     others = [each for _, each in heard.standings if each.has_data]
     for other in others:
         ids = {each.member_id for each in others if each.cluster_id == other.cluster_id}
@@ -39,13 +68,13 @@ def cluster_in_place(own: MemberState, heard: PeerReports) -> MemberState | None
 
 
 def would_expel(own: MemberState, other: MemberState) -> bool:
-    """Whether --force-new-cluster here would cut off `other` and its data."""
+    """Return whether --force-new-cluster on this member would cut off `other` and its data."""
     is_ours = other.cluster_id == own.cluster_id and other.identity not in own.former
     return is_ours and other.has_data and other.member_id not in {own.member_id, *own.removed}
 
 
 def is_another_cluster(own: MemberState, other: MemberState) -> bool:
-    """Whether two members have different histories, even if their clusters began as one."""
+    """Return whether two members belong to different clusters, even if those began as one."""
     if own.cluster_id != other.cluster_id:
         return True
     if not (own.identity and other.identity):
@@ -54,44 +83,49 @@ def is_another_cluster(own: MemberState, other: MemberState) -> bool:
 
 
 def began_with_other_data(own: MemberState, other: MemberState) -> bool:
-    """Whether `other` is an initial member of this member's cluster, with a different store."""
+    """Return whether `other` was meant to found this cluster too, but with a different store."""
     if not (own.initial_data and other.initial_data) or own.initial_data == other.initial_data:
         return False
     if other.cluster_id == own.cluster_id:
         return True
     if own.member_at(other.urls) is None:
         return False
-    # The id of a restored cluster depends on its backup and its token, so a member with another id
-    # may have been meant for this cluster. One that has served is left over from an older cluster,
-    # unless this member is empty: then it was restored alone, and this member should join it.
+    # The id of a restored cluster depends on its backup and its token, so a member with another
+    # cluster id may have been meant for this cluster. A member that has already served is instead
+    # left over from an older cluster. The exception is an empty store here: then the other member
+    # was restored alone, and this member should join it.
     return not other.has_data or own.initial_data.is_empty
 
 
-# Copies
+# Successors, copies, twins and clones
 
 
 def descends_from(later: MemberState, earlier: MemberState) -> bool:
-    """Whether the cluster of `later` has split from that of `earlier`, by force or as a clone."""
+    """Return whether the cluster of `later` split from that of `earlier`, forced or cloned."""
     return earlier.identity != later.identity and earlier.identity in later.former
 
 
 def has_common_past(own: MemberState, other: MemberState) -> bool:
-    """Whether two clusters began as one."""
+    """Return whether the clusters of two members share a present or former identity."""
     return any({own.identity, *own.former} & {other.identity, *other.former})
 
 
 def is_in_place(own: MemberState, other: MemberState, heard: PeerReports) -> bool:
-    """Whether `other` answers where this member's cluster has that id, and so is no copy."""
+    """Return whether `other` responds at the URL that this cluster has recorded for its id.
+
+    A copy of that member would run at another address, or beside its original.
+    """
     urls = own.member(other.member_id).peer_urls
     is_there = any(heard.answers.get(url) == other for url in urls)
     return is_there and other.member_id not in running_members(own, heard)
 
 
 def is_successor(own: MemberState, other: MemberState, heard: PeerReports) -> bool:
-    """Whether the forced cluster of `other` has taken over from this member's cluster.
+    """Return whether the forced cluster of `other` has taken over from this member's cluster.
 
-    A cluster that works is replaced only on purpose. If a link between them was down, the operator
-    of `other` took it for lost by mistake, and it may have acknowledged writes since.
+    A cluster that works is replaced only on purpose. If the network between the two was down, the
+    operator of `other` took this cluster for lost by mistake, and this cluster may have
+    acknowledged writes since.
     """
     if not is_in_place(own, other, heard):
         return False
@@ -102,14 +136,16 @@ def is_successor(own: MemberState, other: MemberState, heard: PeerReports) -> bo
 
 
 def running_members(own: MemberState, heard: PeerReports) -> set[int]:
-    """The ids of this member, and of those of its cluster that answer."""
+    """Return the ids of this member and of the members of its cluster that respond."""
     return {each.member_id for each in (own, *heard.answering) if each.identity == own.identity}
 
 
 def copies(own: MemberState, heard: PeerReports) -> set[str]:
-    """The identities of the clusters, of those heard and its own, that are known to be copies.
+    """Return the identities of the reporting clusters that are copies beside their original.
 
-    A cluster that has split from this one is a copy if this one works, or still has that member.
+    A cluster that has split from this member's cluster is a copy if this cluster has a leader, or
+    if the original of the reporting member still runs here. Copies that other members report count
+    too, also if they name this member's own cluster.
     """
     states = [own, *(each for _, each in heard.standings)]
     told = {identity for each in states for identity in each.copies}
@@ -121,51 +157,59 @@ def copies(own: MemberState, heard: PeerReports) -> set[str]:
 
 
 def has_majority_answered(own: MemberState, heard: PeerReports) -> bool:
-    """Whether the other voters that answer are a majority without this member."""
+    """Return whether the other voters that respond form a majority without this member."""
     others = (running_members(own, heard) & own.voters) - {own.member_id}
     return 2 * len(others) > len(own.voters)
 
 
 def is_twin(own: MemberState, other: MemberState) -> bool:
-    """Whether `other` is a second process with this member's id, in a cluster of this identity."""
+    """Return whether `other` is a second process with this member's id and cluster identity."""
     is_same = (other.identity, other.member_id) == (own.identity, own.member_id)
     return is_same and bool(own.identity) and other.nonce != own.nonce
 
 
 def is_clone(own: MemberState, other: MemberState) -> bool:
-    """Whether `other` is a twin, or has a twin for this member: its log proves nothing here."""
+    """Return whether `other` is this member's twin, or belongs to a cluster with such a twin.
+
+    The log of a clone has grown separately, so it does not show that this member lacks entries.
+    """
     if not own.identity or other.identity != own.identity or knows_more(own, other):
         return False
     if (other.member_id, other.nonce) == (own.member_id, own.nonce):
-        return False  # an earlier report of this process, which may list its former URLs
+        # An earlier report of this very process is no clone, although it may list former URLs.
+        return False
     if is_twin(own, other) and not knows_more(other, own):
         return True
-    # A member that boots or has moved may instead be an old disk of the one at those URLs.
+    # If this member is still starting or has moved, it may instead run on an old disk of the member
+    # at the listed URLs. Only a member that has served in place can be sure of a clone.
     there = other.member(own.member_id).peer_urls
     is_elsewhere = bool(there) and set(there).isdisjoint(own.itself.peer_urls)
     return is_elsewhere and own.has_served and not own.has_moved
 
 
 def is_apart(own: MemberState, other: MemberState) -> bool:
-    """Whether `other` does not speak for the member that has its id in this one's cluster."""
+    """Return whether `other` is a clone or of another cluster, rather than a real peer."""
     is_foreign = bool(own.identity and other.identity) and own.identity != other.identity
     return is_foreign or is_twin(own, other) or is_clone(own, other)
 
 
-# Strangers
+# Strangers: clusters with another --initial-cluster-token
 
 
 def has_token(other: MemberState, token: str) -> bool:
-    """Whether a member runs with this token, or its cluster was founded or restored with it."""
+    """Return whether `other` runs with this token, or its cluster was created with the token."""
     is_founded = any(each.id == member_id(each.peer_urls, token) for each in other.members)
     return is_founded or (other.token or DEFAULT_TOKEN) == (token or DEFAULT_TOKEN)
 
 
 def is_stranger(other: MemberState, token: str) -> bool:
-    """Whether the user has given `other` one token, and this member a different one."""
+    """Return whether `other` and this member were given different --initial-cluster-tokens."""
     return {"", DEFAULT_TOKEN}.isdisjoint((token, other.token)) and not has_token(other, token)
 
 
 def is_joinable(own: MemberState, other: MemberState) -> bool:
-    """Whether another cluster is neither a stranger nor from the same data as this one."""
+    """Return whether this member, if empty, would join the other cluster by --join.
+
+    A stranger does not qualify, nor does a cluster that began with the same data as this one.
+    """
     return not (has_common_past(own, other) or is_stranger(other, own.token))

@@ -1,4 +1,4 @@
-"""What members say of themselves when they meet, for `startup_policy`."""
+"""The reports that members exchange about themselves, from which `startup_policy` decides."""
 
 from __future__ import annotations
 
@@ -13,13 +13,13 @@ if TYPE_CHECKING:
 
 
 class Newcomer(NamedTuple):
-    """What a member without data says of itself."""
+    """The report of a member that has no data yet, and wants to join or bootstrap a cluster."""
 
     member: BootstrapMember
     nonce: str
     has_seen_cluster: bool = False
     is_old: bool = False
-    """Whether it runs 0.2.0, which derives the cluster's id from the initial members' URLs."""
+    """Whether the member runs 0.2.0, which derives the cluster id from the initial URLs."""
 
 
 class InitialData(NamedTuple):
@@ -35,7 +35,7 @@ class InitialData(NamedTuple):
 
     @classmethod
     def from_fields(cls, fields: Mapping[str, int]) -> InitialData:
-        """Read back the result of `_asdict`. Raises KeyError, TypeError, ValueError."""
+        """Build the summary from its `_asdict` form. Raises KeyError, TypeError, ValueError."""
         return cls(*(int(fields[name]) for name in cls._fields))
 
     @property
@@ -44,7 +44,7 @@ class InitialData(NamedTuple):
         return self.revision == 1 and not (self.leases or self.users or self.roles or self.quotas)
 
     def describe(self) -> str:
-        """Name the data in a message."""
+        """Return the revision, counts and checksum as text for a log line or an error."""
         if self.is_empty:
             return "no data"
         counts = {
@@ -63,22 +63,25 @@ def _counted(count: int, noun: str) -> str:
 
 
 class MemberState(NamedTuple):
-    """What a member with data says of itself. Releases before 0.4.0 tell the first three only."""
+    """The report of a member that has data: its cluster, its members and its log position.
+
+    Releases before 0.4.0 report only the first three fields.
+    """
 
     cluster_id: int
     members: tuple[Member, ...]
     addresses: tuple[tuple[int, tuple[str, ...]], ...] = ()
-    """The URLs at which members are now, by id."""
+    """The URLs at which members run now, by member id; the recorded URLs may be older."""
     member_id: int = 0
     identity: str = ""
     former: tuple[str, ...] = ()
-    """The identities that its cluster had before --force-new-cluster."""
+    """The identities that the member's cluster had before --force-new-cluster."""
     removed: frozenset[int] = frozenset()
     applied: tuple[int, int] = (0, 0)
-    """Index and term of the last entry that it has applied, which is committed."""
+    """Index and term of the last entry that the member has applied, which is committed."""
     leader: int = 0
     token: str = ""
-    """Its --initial-cluster-token. Releases before 0.11.0 tell neither this nor the rest."""
+    """The member's --initial-cluster-token. From here on, new in release 0.11.0."""
     nonce: int = 0
     """Distinguishes this process from another one with the same id."""
     has_moved: bool = False
@@ -88,66 +91,66 @@ class MemberState(NamedTuple):
     copies: tuple[str, ...] = ()
     """The identities of clusters that began as a copy, and ran beside their original."""
     initial_data: InitialData | None = None
-    """What it began with, if that is known. Releases before 0.12.0 tell none of the rest."""
+    """The store that the member began with, if known. From here on, new in release 0.12.0."""
     had_leader: bool = False
-    """Whether it has known a leader within the last seconds, as it has during an election."""
+    """Whether the member has known a leader in the last seconds, as during an election."""
     expels: bool = False
-    """Whether it was forced moments ago, while a majority of its former cluster answered it."""
+    """Whether the member was forced moments ago, while a majority of its old cluster ran."""
 
     @property
     def has_data(self) -> bool:
-        """Whether its cluster may have acknowledged a write."""
+        """Whether the reporting member's cluster may have acknowledged a write."""
         return bool(self.identity) or any(each.started for each in self.members)
 
     @property
     def itself(self) -> Member:
-        """Its own entry."""
+        """The reporting member's own entry in its cluster's list of members."""
         return self.member(self.member_id)
 
     @property
     def urls(self) -> tuple[str, ...]:
-        """Where it is now."""
+        """The peer URLs at which the reporting member runs now."""
         return dict(self.addresses).get(self.member_id) or self.itself.peer_urls
 
     @property
     def voters(self) -> set[int]:
-        """The ids of its cluster's voters."""
+        """The ids of the voters in the reporting member's cluster."""
         return {each.id for each in self.members if not each.is_learner}
 
     def member(self, member_id: int) -> Member:
-        """The entry for an id; without name and URLs if there is none."""
+        """Return the listed member with this id, or a member without name and URLs."""
         unlisted = Member(member_id, "", ())
         return next((each for each in self.members if each.id == member_id), unlisted)
 
     def member_at(self, urls: Iterable[str]) -> Member | None:
-        """The entry that has one of these peer URLs."""
+        """Return the listed member that has one of these peer URLs, or None."""
         wanted = set(urls)
         return next((each for each in self.members if wanted & set(each.peer_urls)), None)
 
     def describe(self) -> str:
-        """Name the member and its cluster in a message."""
+        """Return the member's name, cluster and URLs as text for a log line or an error."""
         name = self.itself.name or "a member"
         cluster = self.identity[:8] or f"{self.cluster_id:x}"
         return f"{name} of cluster {cluster}" + f" at {', '.join(self.urls)}" * bool(self.urls)
 
 
 class PeerReports(NamedTuple):
-    """What a member knows of the others."""
+    """All reports that this member has received from other processes, as input to a decision."""
 
     answers: Mapping[str, Newcomer | MemberState | None]
-    """The last answers by URL, those of --join in its order; None for silence."""
+    """The last responses by URL, those of --join in its order; None where nobody responded."""
     others: Mapping[str, MemberState] = {}
-    """Members that have called, or have answered before."""
+    """The reports of members that have called this member, or responded in earlier rounds."""
     seconds: float = 0.0
-    """For how long the others could call it."""
+    """For how many seconds this member has been listening, so that others could call it."""
 
     @property
     def answering(self) -> list[MemberState]:
-        """The members with data that have answered the last question."""
+        """The reports of the members with data that have responded in the last round."""
         return [each for each in self.answers.values() if isinstance(each, MemberState)]
 
     @property
     def standings(self) -> list[tuple[str, MemberState]]:
-        """All members with data, by URL."""
+        """The reports of all members with data, responding or calling, each with its URL or key."""
         pairs = (*self.answers.items(), *self.others.items())
         return [(url, each) for url, each in pairs if isinstance(each, MemberState)]

@@ -1,7 +1,9 @@
-"""The one rule for whether a member may start a cluster or lead one.
+"""Decides whether a starting member may bootstrap, join or lead a cluster, or must wait or stop.
 
-`decide` takes what a member has on disk and what it has heard from others. Its table, and what
-cannot be known, are in docs/adr/0009-forming-a-cluster.md.
+`decide` takes what a member has on disk and the reports of other processes. `relations` defines
+twin, clone, copy, successor and stranger. A *blank* member is an initial member whose log has no
+entry yet. The table of decisions, and what cannot be known, are in
+docs/adr/0009-forming-a-cluster.md.
 """
 
 from __future__ import annotations
@@ -33,7 +35,8 @@ from pykvd.store.membership import Member, cluster_id, member_id
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping, Sequence
 
-#: Seconds in which every running member with data calls the addresses of --join at least once.
+#: Seconds that a member listens before it bootstraps or campaigns. In that time every running
+#: member with data calls the addresses of --join at least once.
 LISTEN = 3.0
 
 HAS_SEEN = "it has seen a cluster with data, and bootstraps no other"
@@ -41,91 +44,91 @@ BESIDE_MAJORITY = "another cluster lists this member, and has a majority"
 
 
 class Empty(NamedTuple):
-    """The disk of a member that has --join and no data."""
+    """The input to `decide` for a member that has --join and no data: what its disk records."""
 
     newcomer: Newcomer
     expected: int
     token: str = ""
     accepted: tuple[BootstrapMember, ...] = ()
-    """The value that it has accepted in a bootstrap, or that `is_chosen`."""
+    """The initial members that this member has accepted in a bootstrap, or knows to be chosen."""
     is_chosen: bool = False
     remembered: str = ""
-    """Why it must not bootstrap, from what it has heard at any time."""
+    """Why this member must not bootstrap, such as a cluster that it once met; else empty."""
     removed_from: str | None = None
-    """The identity of the cluster that has removed it, if it has set its data aside for that."""
+    """The identity of the cluster that removed this member, which then set its data aside."""
 
 
 class Data(NamedTuple):
-    """The disk of a member that has an id."""
+    """The input to `decide` for a member that has an id and a log: what its disk records."""
 
     standing: MemberState
     last: tuple[int, int] = (0, 0)
-    """Index and term of the end of its log."""
+    """Index and term of the last entry in the member's log."""
     is_blank: bool = False
-    """Whether it is an initial member without any entry, as one that has lost its disk would be."""
+    """Whether this is an initial member without any entry; so is a member that lost its disk."""
     is_changing: bool = False
-    """Whether its log has a change of the membership that it has not applied."""
+    """Whether the member's log has a membership change that is not applied yet."""
     joins: bool = False
-    """Whether it has --join."""
+    """Whether the member was started with --join."""
     is_fresh: bool = False
-    """Whether it had no data when this process began."""
+    """Whether the member had no data when this process began."""
     remembered: str = ""
-    """Why it must not run, from what it has heard before this start."""
+    """Why an earlier start found that the member must not run; else empty."""
     name: str = ""
     was_restored_alone: bool = False
-    """Whether it began as a restored cluster of one, although its flags named others."""
+    """Whether the member was restored as a cluster of one, although its flags named others."""
 
 
 class Bootstrapped(NamedTuple):
-    """A new cluster that this member is an initial member of."""
+    """The initial members and the id of a newly agreed cluster that includes this member."""
 
     initial_members: tuple[BootstrapMember, ...]
     cluster_id: int
 
 
 class Bootstrap(NamedTuple):
-    """Start as a member of the `chosen` cluster, or else propose one to `voters`, by URL."""
+    """Decision: start as a member of the `chosen` cluster, or else propose one to `voters`."""
 
     chosen: Bootstrapped | None
     voters: Mapping[str, Newcomer] = {}
 
 
 class Join(NamedTuple):
-    """Ask these running members, in turn, to add this one."""
+    """Decision: ask the running members at these URLs, one after another, to add this member."""
 
     urls: Sequence[str]
 
 
 class Added(NamedTuple):
-    """Start as this member of the cluster of `witness`, to which `member add` has added it."""
+    """Decision: start as `member`, which `member add` has added to the cluster of `witness`."""
 
     member: Member
     witness: MemberState
 
 
 class Serve(NamedTuple):
-    """Take part in full, and lead if elected."""
+    """Decision: take part in the cluster in full, and lead if elected."""
 
 
 class Split(NamedTuple):
-    """Serve under a new identity, because `clone` serves under the present one."""
+    """Decision: serve under a new cluster identity, because `clone` uses the present one."""
 
     clone: MemberState
 
 
 class Wait(NamedTuple):
-    """Start no cluster and no election. A member with entries may follow and vote."""
+    """Decision: start no cluster and no election. A member with entries may follow and vote."""
 
     reason: str
-    """Empty while too few members without data have answered."""
+    """Why the member waits; empty while too few members without data have responded."""
     successor: MemberState | None = None
-    """A member of the cluster that may have replaced this one's."""
+    """A member of the cluster that may have replaced this member's cluster."""
     with_other_data: tuple[MemberState, ...] = ()
     """The initial members whose stores differ from this member's."""
 
 
 class Cause(Enum):
-    """Why a member must not run on its disk."""
+    """The reason why a member must stop instead of running on its present data directory."""
 
     REMOVED = "was removed from its cluster"
     FORGOTTEN = (
@@ -140,7 +143,10 @@ class Cause(Enum):
 
 
 class Stop(NamedTuple):
-    """End. `witness` is the member that knows better, and has this one as `member`."""
+    """Decision: end the process, because the report of `witness` shows that it must not run.
+
+    `member` is this member's entry, as the witness or this member lists it.
+    """
 
     cause: Cause
     member: Member
@@ -153,7 +159,7 @@ LISTENING = Wait("listening for members that have data")
 
 
 def decide(disk: Empty | Data, heard: PeerReports) -> Decision:
-    """What a member with this disk does next."""
+    """Return what a member does next, given its disk and the reports of other processes."""
     if isinstance(disk, Empty):
         return _without_data(disk, heard)
     own = disk.standing
@@ -166,17 +172,21 @@ def decide(disk: Empty | Data, heard: PeerReports) -> Decision:
             *_beside_forced(own, heard),
             *_beside_clones(own, heard),
             _with_entries(disk, [each for each in same_id if not is_clone(own, each)]),
-            # It has met an equal member first, but their cluster has not begun yet.
+            # The member may have got its first entry from a peer with equal data before it met a
+            # peer with different data. As long as the cluster has not served, the member still
+            # waits.
             _beside_other_data(own, heard) or Serve(),
         )
     if disk.was_restored_alone and len(own.members) == 1 and not own.removed:
         predecessor = _in_working_cluster(disk, heard)
-        # A cluster that has never seen it run is a new one, without the data.
+        # A cluster that has never seen this member run is a new cluster, and lacks the restored
+        # data. Only the member's old cluster is a reason to stop.
         if predecessor and predecessor[0].started:
             return Stop(Cause.RESTORED, *predecessor)
     if disk.remembered and not isinstance(decision, Stop):
         return Stop(Cause.REMEMBERED, own.itself, own)
-    # Its twins from the same restore may be starting too.
+    # A lone restored member listens too: another directory that was restored from the same backup,
+    # as the same member, may be starting at this moment.
     has_others = disk.joins or (disk.is_blank and disk.was_restored_alone)
     must_listen = has_others and not disk.is_fresh and heard.seconds < LISTEN
     return LISTENING if must_listen and isinstance(decision, Serve | Split) else decision
@@ -186,13 +196,13 @@ def _strictest(*decisions: Decision) -> Decision:
     return min(decisions, key=lambda each: (Stop, Wait, Split, Serve).index(type(each)))
 
 
-# Without data
+# Decisions for a member without data
 
 
 def _without_data(disk: Empty, heard: PeerReports) -> Decision:
     own = disk.newcomer.member
     accepted = cluster_of(disk.accepted, own, disk.token)
-    # If that cluster runs, the "chosen" message was lost.
+    # If the cluster that this member accepted already runs, the "chosen" message was lost.
     cluster_ids = {each.cluster_id for _, each in heard.standings}
     if accepted and (disk.is_chosen or accepted.cluster_id in cluster_ids):
         return Bootstrap(accepted)
@@ -208,13 +218,14 @@ def _may_join(disk: Empty, other: MemberState) -> bool:
         return False
     if not disk.removed_from or other.identity in ("", disk.removed_from):
         return True
-    # A removed member may wait for months, and at some moment hear only another cluster.
+    # A removed member may wait for months, and at some moment reach only an unrelated cluster or a
+    # copy. It joins only a cluster that may be the successor of its own.
     may_be_successor = disk.removed_from in other.former or has_token(other, disk.token)
     return may_be_successor and other.identity not in other.copies
 
 
 def _kept_out(disk: Empty, heard: PeerReports) -> Wait | None:
-    """Say so if only its removal keeps this member from joining a cluster that it hears."""
+    """Return a Wait if only its earlier removal keeps this member out of a cluster."""
     for _, other in heard.standings:
         if not is_stranger(other, disk.token):
             return Wait(
@@ -225,7 +236,8 @@ def _kept_out(disk: Empty, heard: PeerReports) -> Wait | None:
 
 
 def _as_awaited(disk: Empty, running: list[MemberState]) -> Bootstrap | None:
-    # A member without entries cannot tell that its cluster has seen this one run.
+    # Start as an awaited initial member only if no member with data is known. A waiting member
+    # without entries cannot tell whether its cluster has already seen this member run.
     if disk.remembered or any(each.has_data for each in running):
         return None
     for each in running:
@@ -252,7 +264,8 @@ def _joining(disk: Empty, running: list[tuple[str, MemberState]]) -> Decision:
             f"same backup here with the same flags. Without a backup, go to that member, "
             f"{FORCE_ADVICE}"
         )
-    # The leader checks this too, unless it runs a release before 0.11.0.
+    # A removed member must not displace the member that took its name or address. The leader checks
+    # that too, unless the leader runs a release before 0.11.0.
     for each in newest.members if disk.removed_from is not None else ():
         if reason := displaces(own, each.id, each.name, each.peer_urls):
             return Wait(reason)
@@ -260,9 +273,13 @@ def _joining(disk: Empty, running: list[tuple[str, MemberState]]) -> Decision:
 
 
 def _one_cluster(running: list[tuple[str, MemberState]], token: str) -> dict[str, MemberState]:
-    """The members to ask, by URL. A refusal or an election there must not lead to another one."""
+    """Choose one cluster to join among those that respond, and return its members by URL.
+
+    A refusal or an election in the chosen cluster must not make this member join another one.
+    """
     known_copies = {identity for _, each in running for identity in each.copies}
-    # After a cut link has returned, a working cluster takes a moment to note a forced one.
+    # After a network partition has healed, the working cluster takes a moment to report a cluster
+    # that was forced from it as a copy. Draw that conclusion here already.
     working = [each for _, each in running if each.leader]
     for _, each in running:
         if not each.expels and any(descends_from(each, original) for original in working):
@@ -277,9 +294,10 @@ def _one_cluster(running: list[tuple[str, MemberState]], token: str) -> dict[str
 
 
 def _second_voter(lone: MemberState) -> Member | None:
-    """The voter that a lone member has added and waits for. No leader can replace that id.
+    """Return the second voter that a lone member has added and waits for, or None.
 
-    Taking it is safe even after a lost disk: of two voters, each has all that is committed.
+    Without that voter there is no leader that could replace its id. Taking the id is safe even
+    after a lost disk: of two voters, each has all that is committed.
     """
     others = [lone.member(each) for each in lone.voters - {lone.member_id}]
     is_waiting = lone.itself.started and len(lone.voters) == 2 and len(others) == 1
@@ -310,7 +328,7 @@ def _founding(disk: Empty, heard: PeerReports) -> Decision:
 
 def _acceptors(heard: PeerReports, expected: int) -> dict[str, Newcomer]:
     newcomers = {url: each for url, each in heard.answers.items() if isinstance(each, Newcomer)}
-    # A member with several addresses takes one place.
+    # A member that responds at several addresses counts as one acceptor, at its first address.
     first = {each.nonce: url for url, each in reversed(newcomers.items())}
     places = [url for url in heard.answers if url not in newcomers or url in first.values()]
     return {url: newcomers[url] for url in places[: electorate(expected)] if url in newcomers}
@@ -319,7 +337,7 @@ def _acceptors(heard: PeerReports, expected: int) -> dict[str, Newcomer]:
 def cluster_of(
     value: tuple[BootstrapMember, ...], own: BootstrapMember, token: str
 ) -> Bootstrapped | None:
-    """The cluster that a Paxos value stands for, if `own` is an initial member of it."""
+    """Return the cluster that a Paxos value describes; None unless `own` is a member of it."""
     initial_members, number = split_value(value)
     if own not in initial_members:
         return None
@@ -328,10 +346,10 @@ def cluster_of(
 
 
 def _awaited(own: BootstrapMember, running: MemberState, token: str) -> tuple[BootstrapMember, ...]:
-    """The initial members of a new cluster that waits for this member; else empty.
+    """Return the initial members of a new cluster that waits for this member; else empty.
 
-    An initial member that missed both the ballot and the "chosen" message has no other way to
-    learn of the cluster: without it there may be no majority to add it.
+    An initial member that missed both the ballot and the "chosen" message has no other way to learn
+    of the cluster: without that member there may be no majority to add it.
     """
     members = running.members
     if any(each.id != member_id(each.peer_urls, token) for each in members):
@@ -341,11 +359,14 @@ def _awaited(own: BootstrapMember, running: MemberState, token: str) -> tuple[Bo
     return named if own in named else ()
 
 
-# With data
+# Decisions for a member with data
 
 
 def _blank(disk: Data, heard: PeerReports, same_id: list[MemberState]) -> Decision:
-    """A member that lost its disk must not vote again, and only the others can tell that it did."""
+    """Decide for an initial member whose log is empty: it may be new, or have lost its disk.
+
+    A member that lost its disk must not vote again, and only the other members can tell that.
+    """
     own = disk.standing.itself
     if decision := _among_duplicates(disk, same_id):
         return decision
@@ -354,7 +375,9 @@ def _blank(disk: Data, heard: PeerReports, same_id: list[MemberState]) -> Decisi
         return Stop(Cause.RESTORED, *predecessor)
     for other in same_id:
         for each in other.members:
-            # Without --join its successor has its URLs, and would be started with these flags.
+            # A member that has replaced this member under a new id has the same URLs. Without
+            # --join, an empty directory with these flags means that the replacement has lost its
+            # data too.
             replaces = not disk.joins and sorted(each.peer_urls) == sorted(own.peer_urls)
             if each.started and (each.id == own.id or replaces):
                 return Stop(Cause.FORGOTTEN, each, other)
@@ -364,8 +387,9 @@ def _blank(disk: Data, heard: PeerReports, same_id: list[MemberState]) -> Decisi
     if wait := _beside_other_data(disk.standing, heard):
         return wait
     ids = {own.id, *(each.member_id for each in same_id)}
-    # Releases before 0.4.0 do not tell their member's id. A member of another cluster is no
-    # witness: with its answer, two members could both begin without comparing their data.
+    # Releases before 0.4.0 do not report their member id, so count their responses by URL. A member
+    # of another cluster does not count towards the majority: with its response, two members could
+    # both begin without comparing their data.
     urls = {url for url, each in heard.standings if each in same_id}
     members = disk.standing.members
     if predecessor and 2 * len(ids) <= len(members):
@@ -377,7 +401,10 @@ def _blank(disk: Data, heard: PeerReports, same_id: list[MemberState]) -> Decisi
 
 
 def _beside_other_data(own: MemberState, heard: PeerReports) -> Wait | None:
-    """Raft would keep the difference for ever, and a majority without data would win."""
+    """Return a Wait if another initial member began with a different store than this member.
+
+    Raft would keep the difference for ever, and a majority without data would win.
+    """
     differing = {each.urls: each for _, each in heard.standings if began_with_other_data(own, each)}
     if own.has_data or not differing:
         return None
@@ -391,7 +418,10 @@ def _beside_other_data(own: MemberState, heard: PeerReports) -> Wait | None:
 
 
 def _in_working_cluster(disk: Data, heard: PeerReports) -> tuple[Member, MemberState] | None:
-    """The entry for this member in another cluster that has a majority, and a witness."""
+    """Find another cluster that has a majority and lists this member by name or URL.
+
+    Returns that cluster's entry for this member and the report that shows it, or None.
+    """
     own = disk.standing
     here = set(dict(own.addresses).get(own.member_id, ()))
     others = [each for _, each in heard.standings if each.cluster_id != own.cluster_id]
@@ -408,7 +438,10 @@ def _in_working_cluster(disk: Data, heard: PeerReports) -> tuple[Member, MemberS
 
 
 def _among_duplicates(disk: Data, same_id: list[MemberState]) -> Decision | None:
-    """Of directories restored as the same lone member, one runs: the first, or the lowest URL."""
+    """Return a Stop or Wait if another directory was restored as this same lone member.
+
+    Only one of the directories may run: the first to start, or the one with the lowest URL.
+    """
     own = disk.standing
     if len(own.members) > 1:
         return None
@@ -418,7 +451,7 @@ def _among_duplicates(disk: Data, same_id: list[MemberState]) -> Decision | None
         there = dict(other.addresses).get(own.member_id, here)
         is_elsewhere = other.member_id == own.member_id and there != here
         known = other.member(own.member_id)
-        # The others know the twin by its name, also while it is down.
+        # The members that have joined the duplicate know it by its name, also while it is down.
         if known.started and (is_elsewhere or disk.name not in ("", known.name)):
             return Stop(Cause.DUPLICATE, known, other)
         if is_elsewhere and there < here:
@@ -436,7 +469,8 @@ def _with_entries(disk: Data, same_id: list[MemberState]) -> Decision:
             return Stop(Cause.REMOVED, own.itself, other)
         if not other.identity or own.identity not in ("", other.identity):
             continue
-        # In one history, whatever is committed is in the log of every member that can be elected.
+        # Within one cluster, every committed entry is in the log of every member that can be
+        # elected. A lone voter that lacks such an entry therefore runs on an old copy of its disk.
         index, term = other.applied
         lacks_entry = (index > last_index or term > last_term) and not knows_more(own, other)
         lacks_change = knows_more(other, own) and not disk.is_changing
@@ -451,12 +485,17 @@ def _has_removed(other: MemberState, own: MemberState) -> bool:
     if own.member_id not in other.removed:
         return False
     if own.member_id in own.removed and own.leader == own.member_id:
-        return False  # it leads until a majority knows that
+        # A removed leader goes on leading until a majority knows of its removal.
+        return False
     return not (own.identity and other.identity) or own.identity == other.identity
 
 
 def _beside_forced(own: MemberState, heard: PeerReports) -> Iterator[Decision]:
-    """A recovery and its rehearsal on a clone both say that they have removed this member."""
+    """Yield a decision for each forced cluster that reports having removed this member.
+
+    A real recovery and its rehearsal on a clone both report that, but only a recovery ends this
+    member.
+    """
     for _, other in heard.standings:
         if not descends_from(other, own) or own.member_id not in other.removed:
             continue
@@ -477,9 +516,9 @@ def _goes_on_beside(own: MemberState, other: MemberState, heard: PeerReports) ->
 
 
 def _has_names(own: MemberState, other: MemberState, heard: PeerReports) -> bool:
-    """Whether the members that both know have the same names in both clusters.
+    """Return whether the members that two clusters both list have the same names in both.
 
-    Every report of that cluster counts: a clone has its original's name for a moment.
+    Every report of the other cluster counts: a clone has its original's name for a moment.
     """
     reports = (each for _, each in heard.standings if each.identity == other.identity)
     members = (member for report in reports for member in report.members)
@@ -487,13 +526,17 @@ def _has_names(own: MemberState, other: MemberState, heard: PeerReports) -> bool
 
 
 def _beside_clones(own: MemberState, heard: PeerReports) -> Iterator[Decision]:
-    """One id has one process in a cluster. Two lone ones become two clusters."""
+    """Yield a decision for each clone, so that only one process runs under a member id.
+
+    Two lone members become two clusters. In a larger cluster the process without a leader stops.
+    """
     if len(own.members) == 1:
         for _, other in heard.standings:
             is_original = (own.has_moved, own.nonce) < (other.has_moved, other.nonce)
             if is_clone(own, other) and (knows_more(other, own) or not is_original):
                 yield Split(other)
-    # A clone of the only voter elects itself, so its leader proves nothing to the original.
+    # A clone of the only voter elects itself. That the clone has a leader is then no reason for the
+    # original, which has not moved, to stop.
     elif not own.leader and (own.has_moved or len(own.voters) > 1):
         for other in heard.answering:
             if is_twin(own, other) and other.leader and not knows_more(own, other):
