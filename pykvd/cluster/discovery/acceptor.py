@@ -1,6 +1,6 @@
-"""The Paxos acceptor for bootstrap: answers other members without data, stores its promises.
+"""The Paxos acceptor of a bootstrap: responds to other empty members, and stores its promises.
 
-Requests and answers are JSON objects. Every answer has the member's name and URLs; the keys
+Requests and responses are JSON objects. Every response has the member's name and URLs; the keys
 `ballot` and `founders` (the initial members) belong to `autopilot.bootstrap`.
 """
 
@@ -35,22 +35,25 @@ if TYPE_CHECKING:
 
 
 class BootstrapAcceptor:
-    """The acceptor of one member without data. `chosen` has the initial members once agreed."""
+    """Handles the peer calls to a member without data, and acts as its Paxos acceptor.
+
+    `chosen` has the initial members once they are agreed.
+    """
 
     def __init__(
         self, initial_member: BootstrapMember, token: str, file: Path, join: Sequence[str] = ()
     ) -> None:
         """Load earlier promises from `file`, where new ones are stored too."""
         self.initial_member = initial_member
-        #: Distinguishes this process from another one with the same name.
+        #: A random token that distinguishes this process from another process with the same name.
         self.nonce = secrets.token_hex(8)
         self.chosen: tuple[BootstrapMember, ...] = ()
         self.woken = asyncio.Event()
         self.known_cluster = KnownCluster(file.parent)
-        #: Members with data that have called and can be asked to add this one, by URL.
+        #: The members with data that have called this member and can be asked to add it, by URL.
         self.callers: dict[str, MemberState] = {}
         self.token = token
-        #: As `Empty.removed_from`.
+        #: The identity of the cluster that removed this member, if the member set its data aside.
         self.removed_from: str | None = None
         self._join = set(join)
         self._path = file
@@ -63,13 +66,13 @@ class BootstrapAcceptor:
             return Acceptor()
 
     def _remember(self, acceptor: Acceptor) -> None:
-        """Write the promise before it is sent: it must survive a crash."""
+        """Write the acceptor's state to disk before responding: a promise must survive a crash."""
         durable.make_directory(self._path.parent, 0o700)
         durable.write_file(self._path, acceptor.encode())
         self.acceptor = acceptor
 
     def disk(self, expected: int) -> Empty:
-        """What this member has promised and seen, for the rule."""
+        """Return what this member has promised and seen, as input for `startup_policy`."""
         own = Newcomer(self.initial_member, self.nonce)
         value = self.acceptor.vote.initial_members
         refusal = self.known_cluster.refusal()
@@ -84,11 +87,11 @@ class BootstrapAcceptor:
         )
 
     def request(self, kind: str, **fields: object) -> bytes:
-        """Encode a request to another member without data."""
+        """Encode a `Meet` or `Join` request of this kind, with this member's cluster token."""
         return json.dumps({"kind": kind, "token": self.token, **fields}).encode()
 
     def serve(self, call: Call | None, payload: bytes) -> bytes:
-        """Answer another member (`UnaryHandler` of `Meet`)."""
+        """Handle another member's `Meet` call: a hello, or a step of the bootstrap's Paxos."""
         del call
         try:
             request = json.loads(payload)
@@ -103,28 +106,31 @@ class BootstrapAcceptor:
         return json.dumps(answer).encode()
 
     def refuse_stream(self, stream: Stream) -> NoReturn:
-        """Refuse a member that mistakes this one for its peer (`StreamHandler` of `Stream`)."""
+        """Refuse a Raft stream from a member that takes this empty member for its old peer."""
         handshake = wire.Handshake.parse(stream.metadata)
-        # A member with another token says hello too, which tells whether it is a stranger.
+        # Do not remember the cluster of a caller with another token yet. That caller also sends a
+        # hello, whose report shows whether its cluster is unrelated.
         if handshake.announcement.has_data and handshake.token in ("", self.token):
             self.known_cluster.note(f"member {handshake.sender:x} of it has called")
         raise RpcError(Code.UNIMPLEMENTED, "this member has no data")
 
     def refuse_members(self, _call: Call, request: bytes) -> NoReturn:
-        """Refuse `Members`, by which a running member of 0.3.0 searches for those that moved."""
+        """Refuse `Members`, by which a running member of 0.3.0 searches for moved members."""
         if request == wire.PRESENT_URLS:
             self.known_cluster.note("a member of it has called")
         raise RpcError(Code.UNIMPLEMENTED, "this member has no data")
 
     def _called_by(self, caller: Caller) -> None:
         standing = caller.standing
-        # With the default token on one side, only the same --join shows that they belong together.
+        # If one side has the default token, only equal --join addresses show that the caller's
+        # cluster is meant for this member.
         is_related = has_token(standing, self.token) or self._join == set(caller.join)
         if is_stranger(standing, self.token) or not is_related:
             return
         if standing.has_data:
             self.known_cluster.note(f"member {standing.member_id:x} of it has called")
-        # One with another --join has come to an address that a member of its own once had.
+        # Do not ask a caller with an entirely different --join to add this member. That caller came
+        # here only because a member of its own cluster once had this address.
         if not self._join.isdisjoint(caller.join):
             urls = dict(standing.addresses).get(standing.member_id, ())
             self.callers |= dict.fromkeys(urls, standing)

@@ -25,10 +25,10 @@ if TYPE_CHECKING:
 
     from pykvd.config import Config
 
-#: The SRV services for members, and the URL scheme of each.
+#: The SRV services that list the peer URLs of members, each with its URL scheme.
 SERVICES = (("etcd-server-ssl", "https"), ("etcd-server", "http"))
 
-#: What a URL resolves to: its host as written, and that host's IP addresses.
+#: What a URL resolves to: its host as written, and that host's IP addresses, each with the port.
 Places = frozenset[Host]
 
 _log = get_logger("discovery")
@@ -36,7 +36,7 @@ _log = get_logger("discovery")
 
 @dataclass(frozen=True, slots=True)
 class Target:
-    """A peer URL from a record of `service`, and the addresses that it resolves to."""
+    """A peer URL from an SRV record of `service`, and the addresses that the URL resolves to."""
 
     service: str
     url: URL
@@ -45,10 +45,10 @@ class Target:
 
 @dataclass(slots=True)
 class DomainMembers:
-    """Members by name.
+    """The initial members that a domain's SRV records list, with their peer URLs by name.
 
-    advertised: this member's URLs as the records write them, by its own spelling.
-    mismatches: records of this member that were ignored, with the reason.
+    `advertised` maps this member's own URLs to their spelling in the records. `mismatches`
+    describes the records of this member that were ignored, with the reason.
     """
 
     by_name: dict[str, tuple[URL, ...]] = field(default_factory=dict)
@@ -59,7 +59,7 @@ class DomainMembers:
 def members_of(
     name: str, advertised: Mapping[URL, Places], targets: Iterable[Target]
 ) -> DomainMembers:
-    """The members of the targets; the one that advertises this member's URLs is called `name`."""
+    """Make members of SRV targets: the target at this member's URLs gets `name`, others numbers."""
     members = DomainMembers()
     numbers = (str(number) for number in count() if str(number) != name)
     for target in targets:
@@ -78,7 +78,7 @@ def members_of(
 
 
 async def find_members(config: Config) -> DomainMembers:
-    """The members in `--discovery-srv`, this one among them. Raises DiscoveryError."""
+    """Look up the initial members, this one included, in DNS. Raises DiscoveryError."""
     targets: list[Target] = []
     failures: list[str] = []
     for service, scheme in SERVICES:
@@ -107,7 +107,7 @@ async def find_members(config: Config) -> DomainMembers:
 
 
 async def _targets(config: Config, service: str, scheme: str) -> list[Target]:
-    """The targets of one service. Raises LookupFailed, DiscoveryError."""
+    """Look up and resolve the SRV records of one service. Raises LookupFailed, DiscoveryError."""
     hosts: list[Host] = []
     failure = None
     try:
@@ -115,7 +115,8 @@ async def _targets(config: Config, service: str, scheme: str) -> list[Target]:
     except LookupFailed as error:
         failure = error
     try:
-        # All members must get the same text for a name, whatever spelling was looked up.
+        # Lower the case of each host name: all members must get the same URL text, whatever
+        # spelling their resolver returns.
         urls = [URL.parse(f"{scheme}://{host.name.lower()}:{host.port}") for host in hosts]
     except ValueError as error:
         raise DiscoveryError(f"error setting up initial cluster: {error}") from None

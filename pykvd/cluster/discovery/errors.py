@@ -1,10 +1,13 @@
-"""Errors of finding the other members."""
+"""The errors that end a new member's search for the other members of its cluster."""
 
 from __future__ import annotations
 
 
 class DiscoveryError(Exception):
-    """The text is etcd's, if etcd has one; `hint` is advice to the operator, or empty."""
+    """Raised when a new member cannot find its cluster; `hint` is advice to the operator.
+
+    The text is etcd's, if etcd has one. The hint may be empty.
+    """
 
     def __init__(self, text: str, hint: str = "") -> None:
         super().__init__(text)
@@ -12,7 +15,7 @@ class DiscoveryError(Exception):
 
 
 class FullError(DiscoveryError):
-    """The cluster of a token is full; its members have these peer URLs."""
+    """Raised when all members for a discovery token have registered; has their peer URLs."""
 
     def __init__(self, peer_urls: list[str]) -> None:
         super().__init__("discovery: cluster is full")

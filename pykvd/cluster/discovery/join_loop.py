@@ -1,7 +1,7 @@
 """The `--join` loop of a member without data: it joins a cluster or bootstraps one.
 
-Every round calls all addresses behind `--join`, and does what `startup_policy` makes of the
-answers.
+Every round calls all addresses behind `--join`, and does what `startup_policy` decides from the
+responses.
 """
 
 from __future__ import annotations
@@ -34,15 +34,17 @@ if TYPE_CHECKING:
     from pykvd.config import Config
     from pykvd.net.tls import TlsClient
 
-#: Seconds between two rounds.
+#: Seconds between two rounds of calls to the addresses of --join.
 PAUSE = 0.3
-#: Seconds for adding this member, which takes a commit and a check whether it can be reached.
+#: Seconds that a cluster may take to add this member. The leader first checks that it can reach the
+#: member, and then commits the change.
 JOIN_TIMEOUT = 10.0
-#: Rounds that a member waits before proposing a bootstrap, per member whose name sorts earlier.
+#: Rounds that a member waits before it proposes a bootstrap, for each member whose name sorts
+#: earlier. The delay keeps the members from proposing against each other.
 HEAD_START = 5
-#: Longest time, in seconds, between two log lines about waiting.
+#: Longest time, in seconds, between two log lines that say what the member is waiting for.
 QUIET = 600.0
-#: Seconds that a bootstrap may take once all members answer, before the log mentions it.
+#: Seconds that a bootstrap may take once all members respond, before the log mentions the wait.
 USUAL = startup_policy.LISTEN + 5.0
 NOBODY_FOUNDS = "no member behind --join has data; a new cluster needs --bootstrap-expect"
 
@@ -52,7 +54,7 @@ _log = get_logger("join")
 
 
 class Joined(NamedTuple):
-    """A running cluster that has added this member."""
+    """The result of joining a running cluster: the new member's id, the cluster id, the members."""
 
     member_id: int
     cluster_id: int
@@ -60,7 +62,10 @@ class Joined(NamedTuple):
 
 
 class JoinLoop:
-    """Looks for a cluster until there is one; `acceptor` answers the other members."""
+    """Polls the addresses of --join until this member can join or bootstrap a cluster.
+
+    Meanwhile `acceptor` responds to the calls of the other members.
+    """
 
     def __init__(
         self,
@@ -76,10 +81,12 @@ class JoinLoop:
         self._survey = Survey(config, tls, lambda request: acceptor.serve(None, request))
         self._now = asyncio.get_running_loop().time
         self._rounds_ready = 0
-        self._highest_round = 0  # the highest number that any member has promised
+        # The highest Paxos round that any acceptor has promised.
+        self._highest_round = 0
         self._silence = 0.0
         self._begun = self._logged = self._now()
-        # Since when enough members have answered: others may not have reached them before either.
+        # Since when enough members for a bootstrap have responded. Listening starts only then,
+        # because a member with data may not have been able to reach them earlier either.
         self._complete: float | None = None
 
     async def run(self) -> Joined | startup_policy.Bootstrapped:
@@ -146,7 +153,7 @@ class JoinLoop:
     async def _bootstrap(
         self, voters: Mapping[str, Newcomer]
     ) -> startup_policy.Bootstrapped | None:
-        """Propose initial members to the other members without data, if it is our turn."""
+        """Propose the initial members by Paxos, after members with earlier names had a chance."""
         own = self._acceptor.initial_member
         self._rounds_ready += 1
         if self._rounds_ready <= HEAD_START * sum(each.member < own for each in voters.values()):
@@ -154,7 +161,7 @@ class JoinLoop:
         return startup_policy.cluster_of(await self._propose(voters), own, self._acceptor.token)
 
     async def _propose(self, voters: Mapping[str, Newcomer]) -> tuple[BootstrapMember, ...]:
-        """Run one ballot; returns its value if a quorum accepts it."""
+        """Run one Paxos ballot; return its initial members if a quorum accepts, else empty."""
         acceptor = self._acceptor
         seen = max(self._highest_round, acceptor.acceptor.promised.round)
         ballot = Ballot(seen + 1, acceptor.initial_member.name)
@@ -173,7 +180,7 @@ class JoinLoop:
     async def _poll(
         self, voters: Mapping[str, Newcomer], kind: str, **fields: object
     ) -> dict[BootstrapMember, Vote]:
-        """Send a request to the voters; returns the votes of those that agreed."""
+        """Send a Paxos request to all acceptors; return the votes of those that agreed."""
         request = self._acceptor.request(kind, **fields)
 
         def read(data: bytes) -> tuple[str, Vote] | None:

@@ -1,4 +1,4 @@
-"""The keys of a new cluster at a discovery service, which are those of etcd 3.6. Pure.
+"""The keys under which new members register at a discovery service, as in etcd 3.6. No I/O.
 
 `/_etcd/registry/TOKEN/_config/size` has the number of members and is written beforehand;
 `/_etcd/registry/TOKEN/members/ID` has `name=peer-url,name=peer-url` of a member. The members whose
@@ -17,14 +17,15 @@ from pykvd.config.urls import URL, parse_members
 
 _ROOT = "/_etcd/registry"
 _SIZE = re.compile(rb"[+-]?[0-9]+")
-#: More digits than any valid size; Python does not convert texts of several thousand.
+#: A longer cluster size is refused before it is parsed: no valid size has more digits, and Python's
+#: `int` refuses texts of several thousand.
 _MAX_DIGITS = 20
 _MAX_SIZE = 2**63 - 1
 _REUSED = "do not reuse discovery token; generate a new one to bootstrap a cluster"
 
 
 class Registration(NamedTuple):
-    """One registered member: `text` is `name=url,name=url`."""
+    """One member's key at the discovery service; its value `text` is `name=url,name=url`."""
 
     create_revision: int
     key: str
@@ -32,31 +33,31 @@ class Registration(NamedTuple):
 
     @property
     def urls(self) -> list[str]:
-        """Its peer URLs."""
+        """The peer URLs that the member has registered."""
         return [item.partition("=")[2] for item in self.text.split(",")]
 
     def has_name(self, name: str) -> bool:
-        """Whether it uses this name."""
+        """Return whether the member has registered under this name."""
         return any(item.partition("=")[0].strip() == name for item in self.text.split(","))
 
 
 def size_key(token: str) -> str:
-    """The key with the number of members."""
+    """Return the key that holds the number of members for a discovery token."""
     return posixpath.normpath(f"{_ROOT}/{token}/_config/size")
 
 
 def members_prefix(token: str) -> str:
-    """The prefix of the members' keys."""
+    """Return the prefix of the keys under which members register for a discovery token."""
     return posixpath.normpath(f"{_ROOT}/{token}/members") + "/"
 
 
 def member_key(token: str, member_id: int) -> str:
-    """The key of one member."""
+    """Return the key under which one member registers for a discovery token."""
     return f"{members_prefix(token)}{member_id:x}"
 
 
 def parse_size(token: str, value: bytes | None) -> int:
-    """Parse the number of members; None means a missing key. Raises DiscoveryError."""
+    """Parse the cluster size from its key's value, None if missing. Raises DiscoveryError."""
     hint = f"put the number of members under the key {size_key(token)} first"
     if value is None:
         raise DiscoveryError("discovery: size key not found", hint)
@@ -67,31 +68,31 @@ def parse_size(token: str, value: bytes | None) -> int:
 
 
 class Registry:
-    """The known registrations."""
+    """The members that have registered for one discovery token; the first `size` are chosen."""
 
     def __init__(self, size: int) -> None:
         self.size = size
         self._entries: dict[str, Registration] = {}
 
     def put(self, key: str, text: str, create_revision: int) -> bool:
-        """Add or change a key; returns whether it is a valid registration."""
+        """Record a registration; return False and ignore it if its value is malformed."""
         if "=" not in text:
             return False
         self._entries[key] = Registration(create_revision, key, text)
         return True
 
     def delete(self, key: str) -> None:
-        """Remove a member."""
+        """Forget the registration under a key that was deleted."""
         self._entries.pop(key, None)
 
     @property
     def found(self) -> list[Registration]:
-        """The members so far, in the order of registration."""
+        """The registered members that belong to the cluster so far, in order of registration."""
         return sorted(self._entries.values())[: self.size]
 
     @property
     def complete(self) -> bool:
-        """Whether all members have registered."""
+        """Whether as many members have registered as the cluster's size asks for."""
         return len(self._entries) >= self.size
 
     def check_place(self, key: str, name: str, text: str) -> None:
@@ -117,7 +118,7 @@ class Registry:
         )
 
     def members(self) -> dict[str, tuple[URL, ...]]:
-        """Peer URLs by name of the complete cluster. Raises DiscoveryError."""
+        """Return the peer URLs of the complete cluster by member name. Raises DiscoveryError."""
         try:
             members = parse_members(",".join(entry.text for entry in self.found))
         except ValueError:

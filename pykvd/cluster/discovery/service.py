@@ -33,10 +33,10 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
-#: Retries wait 2, 4, 8 ... seconds, and at most this long.
+#: Longest pause, in seconds, between retries of the discovery service; pauses go 2, 4, 8 and so on.
 LONGEST_DELAY = 256.0
-#: Least seconds between pings, whatever the options say, as in etcd's clients: servers close
-#: connections with pings more often than every five seconds.
+#: Shortest interval, in seconds, between keepalive pings, whatever the options say. As in etcd's
+#: clients: servers close connections that ping more often than every five seconds.
 SHORTEST_KEEPALIVE = 10.0
 
 _log = get_logger("discovery")
@@ -66,8 +66,8 @@ async def join(config: Config) -> dict[str, tuple[URL, ...]]:
 
 
 def _client(config: Config) -> AsyncClient:
-    """Make the client. Raises DiscoveryError for invalid options."""
-    # As in etcd, an incomplete login is ignored.
+    """Make the client for the discovery service. Raises DiscoveryError for invalid options."""
+    # As in etcd, a discovery user without a password, or a password without a user, is ignored.
     login = bool(config.discovery_user and config.discovery_password)
     try:
         return AsyncClient(
@@ -87,7 +87,7 @@ def _client(config: Config) -> AsyncClient:
 
 
 def _tls(config: Config) -> TLS | None:
-    """TLS for endpoints without a scheme; None if no option asks for it."""
+    """Return the TLS settings for the discovery service; None if no option asks for TLS."""
     cert = config.discovery_cert
     key = config.discovery_key
     ca = config.discovery_cacert
@@ -99,7 +99,7 @@ def _tls(config: Config) -> TLS | None:
 
 
 class _Joining:
-    """Runs the protocol for one member."""
+    """Registers this member at a v3 discovery service, and waits for the other members."""
 
     def __init__(self, client: AsyncClient, config: Config) -> None:
         urls = sorted(str(url) for url in config.initial_advertise_peer_urls)
@@ -111,7 +111,7 @@ class _Joining:
         self._key = member_key(self._token, member_id(urls, self._token))
 
     async def run(self) -> dict[str, tuple[URL, ...]]:
-        """Register and wait."""
+        """Register this member, wait until the cluster is complete, and return its members."""
         await self._persist("cluster status check", self._look)
         await self._persist("register member itself", self._register)
         while True:
@@ -119,7 +119,9 @@ class _Joining:
             try:
                 await self._wait(registry, revision)
             except (Compacted, Unavailable):
-                continue  # the next listing shows what was missed
+                # The watch has failed. Listing the members again shows the registrations that it
+                # missed.
+                continue
             return registry.members()
 
     async def _look(self) -> tuple[Registry, int]:
@@ -183,7 +185,7 @@ class _Joining:
 
 
 async def _warned(call: Awaitable[T], text: str, **fields: str) -> T:
-    """Return the result of a call; logs a failure and raises it."""
+    """Await a call to the discovery service; if it fails, log `text` and raise the error."""
     try:
         return await call
     except EtcdError as error:
@@ -192,7 +194,7 @@ async def _warned(call: Awaitable[T], text: str, **fields: str) -> T:
 
 
 def _put(registry: Registry, key: bytes, value: bytes, create_revision: int) -> None:
-    """Add a registration, and log it."""
+    """Add a member's key from the discovery service to the registry, and log the member."""
     path, text = (data.decode(errors="replace").strip() for data in (key, value))
     fields = {"memberKey": path, "memberInfo": text}
     if registry.put(path, text, create_revision):

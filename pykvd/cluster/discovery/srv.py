@@ -1,4 +1,4 @@
-"""Hosts and ports of a service in a domain, from its SRV records (RFC 2782)."""
+"""Looks up the hosts and ports of a service in a domain's DNS SRV records (RFC 2782)."""
 
 from __future__ import annotations
 
@@ -6,27 +6,27 @@ from typing import NamedTuple
 
 
 class LookupFailed(Exception):  # noqa: N818 - Python has a LookupError of its own
-    """No records; the text is that of Go's resolver."""
+    """Raised when a DNS lookup finds no SRV records; the text is that of Go's resolver."""
 
 
 class Host(NamedTuple):
-    """The address of a server; the name is absolute, without its final dot."""
+    """The host name and port from one SRV record; the name is absolute, without its final dot."""
 
     name: str
     port: int
 
     def url(self, scheme: str) -> str:
-        """The URL of the server."""
+        """Return the server's URL with the given scheme."""
         return f"{scheme}://{self.name}:{self.port}"
 
 
 def lookup(service: str, domain: str) -> list[Host]:
-    """The servers of a service over TCP, by priority and weight.
+    """Return the servers in a TCP service's SRV records, ordered by priority and weight.
 
-    A domain without a final dot is completed from `search` of resolv.conf, as in Go.
-    Blocks for some seconds at worst. Raises LookupFailed.
+    A domain without a final dot is completed from `search` of resolv.conf, as in Go. Blocks for
+    some seconds at worst. Raises LookupFailed.
     """
-    # Seldom used, and slow to import.
+    # dnspython is imported only here, because it is seldom used and slow to import.
     import dns.exception  # noqa: PLC0415
     import dns.name  # noqa: PLC0415
     import dns.rdatatype  # noqa: PLC0415
@@ -42,7 +42,7 @@ def lookup(service: str, domain: str) -> list[Host]:
         if isinstance(error, dns.resolver.NoNameservers):
             reason = "server misbehaving"
         raise LookupFailed(f"lookup {name}: {reason}") from None
-    # The root as target means that the domain does not have the service (RFC 2782).
+    # An SRV record whose target is "." means that the domain lacks the service (RFC 2782).
     records = [record for record in answer if record.target != dns.name.root]
     if not records:
         raise LookupFailed(f"lookup {name}: no such host")
@@ -51,7 +51,7 @@ def lookup(service: str, domain: str) -> list[Host]:
 
 
 def lookup_clients(domain: str, suffix: str) -> dict[str, list[Host]]:
-    """A cluster's servers for clients by URL scheme, https first.
+    """Return the client endpoints in a domain's SRV records by URL scheme, https first.
 
     Raises LookupFailed if there are no records for either scheme.
     """
@@ -68,5 +68,5 @@ def lookup_clients(domain: str, suffix: str) -> dict[str, list[Host]]:
 
 
 def with_suffix(service: str, suffix: str) -> str:
-    """The name of one of several services of a kind in a domain."""
+    """Append the suffix, if any, that tells several clusters in one domain apart."""
     return f"{service}-{suffix}" if suffix else service

@@ -1,7 +1,8 @@
-"""Asks addresses who is there, for `autopilot.startup_policy`.
+"""Asks the processes at peer addresses for their reports, on which `startup_policy` decides.
 
-The call is `Meet` with the kind `hello`, in JSON. A caller with data sends its standing with it,
-and so every question is heard too. Running members of releases before 0.4.0 answer only `Members`.
+The call is `Meet` with the kind `hello`, in JSON. A caller with data sends its own report along, so
+the member that is called learns of the caller too. Running members of releases before 0.4.0 respond
+only to `Members`.
 """
 
 from __future__ import annotations
@@ -31,18 +32,21 @@ if TYPE_CHECKING:
     from pykvd.config import Config
     from pykvd.net.tls import TlsClient
 
-#: Seconds that an address may take to answer.
+#: Seconds that the process at a peer address may take to respond to a call.
 TIMEOUT = 2.0
 
 T = TypeVar("T")
 
 
 class NotServedError(Exception):
-    """The server at an address does not know the call."""
+    """Raised when the server at an address does not implement the peer call."""
 
 
 class Survey:
-    """The calls of one member. `reasons` says by URL why the last ones failed."""
+    """Calls the addresses of --join and other peer URLs, to learn which members run there.
+
+    `reasons` says by URL why the last calls failed.
+    """
 
     def __init__(
         self,
@@ -51,20 +55,20 @@ class Survey:
         itself: Callable[[bytes], bytes] = bytes,
         timeout: float = TIMEOUT,
     ) -> None:
-        """`config` has --join, if anything; `itself` answers `Meet` at this member's addresses."""
+        """Take --join from `config`; `itself` handles `Meet` at this member's own addresses."""
         self._config = config if config and config.join else None
         self._tls = tls
         self._itself = itself
         self._timeout = timeout
         self._addresses: dict[str, JoinAddress] = {}
         self.reasons: dict[str, str] = {}
-        #: The URLs behind --join.
+        #: The URLs to which the addresses of --join resolved in the last round.
         self.listed: list[str] = []
 
     async def ask_all(
         self, own: MemberState | None = None, further: Iterable[str] = ()
     ) -> dict[str, Newcomer | MemberState | None]:
-        """The answers at the addresses of --join and at `further` URLs, in this order."""
+        """Return the report from each address of --join and each `further` URL, in that order."""
         self.reasons.clear()
         found = await find_addresses(self._config, self.reasons) if self._config else []
         self._addresses = {each.url: each for each in found}
@@ -93,9 +97,10 @@ class Survey:
     async def call(
         self, url: str, path: str, payload: bytes, read: Callable[[bytes], T], limit: float = 0.0
     ) -> T | None:
-        """Call an address and parse the answer with `read`; returns None and notes why if it fails.
+        """Call an address and parse the response with `read`; return None if the call fails.
 
-        Raises NotServedError if the server there does not know the call.
+        The cause of a failure goes to `reasons`. Raises NotServedError if the server there does not
+        implement the call.
         """
         target, server_name, is_own = self._addresses.get(url) or JoinAddress(url, "")
         limit = limit or self._timeout
@@ -118,7 +123,7 @@ class Survey:
 
 
 class Caller(NamedTuple):
-    """A member with data that has said hello."""
+    """The report and the --join addresses of a member with data that has called `Meet`."""
 
     standing: MemberState
     join: Sequence[str]
@@ -127,13 +132,17 @@ class Caller(NamedTuple):
 def _hello(own: MemberState | None, join: Sequence[str]) -> bytes:
     hello: dict[str, object] = {"kind": "hello", "join": join, "standing": None}
     if own:
-        # Releases before 0.11.0 end if they find their identity in a caller's `former`.
+        # Members of releases before 0.11.0 stop if they find their identity in a caller's `former`.
+        # So send that field outside the report, where they ignore it.
         hello |= {"standing": as_json(own._replace(former=())), "former": own.former}
     return json.dumps(hello).encode()
 
 
 def caller_of(hello: dict[str, Any]) -> Caller | None:
-    """The sender of a hello, if it has data. Raises ValueError, KeyError, TypeError."""
+    """Return the sender of a `hello` request, or None if the sender has no data.
+
+    Raises ValueError, KeyError or TypeError for a malformed request.
+    """
     if not hello.get("standing"):
         return None
     standing = _standing(hello["standing"])
@@ -142,7 +151,7 @@ def caller_of(hello: dict[str, Any]) -> Caller | None:
 
 
 def as_json(standing: MemberState) -> dict[str, object]:
-    """Encode for a hello or its answer."""
+    """Return a member's report as a JSON object, for a `hello` request or its response."""
     members = [each.encode().decode() for each in standing.members]
     return standing._asdict() | {
         "members": members,
@@ -203,16 +212,16 @@ def _peer_urls(data: bytes) -> list[str]:
 
 
 class JoinAddress(NamedTuple):
-    """A URL with an IP address, and the name that a certificate there must have."""
+    """One resolved address of --join: a URL with an IP address, and the name for TLS to verify."""
 
     url: str
     server_name: str
     is_own: bool = False
-    """Whether it is this member, which may not reach itself there, or not pass its own checks."""
+    """Whether the address is this member's own. It is then not dialled, as that may fail."""
 
 
 async def find_addresses(config: Config, failures: dict[str, str]) -> list[JoinAddress]:
-    """Resolve --join, without duplicates; missing parts come from the member's first peer URL.
+    """Resolve --join to URLs without duplicates; the member's peer URL supplies missing parts.
 
     A name that does not resolve yet keeps its position. Errors of SRV look-ups are added to
     `failures`, by address.
@@ -245,13 +254,14 @@ def _place(url: URL) -> tuple[str, int | None]:
 
 
 def _listens_at(config: Config, host: str, port: int | None) -> bool:
-    """Whether a peer listener of this member has this IP address and port."""
+    """Return whether a peer listener of this member accepts connections at this IP and port."""
     hosts = {each.host for each in config.listen_peer_urls if each.port == port}
     try:
         address = ip_address(host)
         if host in hosts or hosts.isdisjoint(("0.0.0.0", "::")):  # noqa: S104 - only compared
             return host in hosts
-        # Nothing is sent: the route to an address of this machine begins at that address.
+        # Connecting a UDP socket sends nothing, and shows whether the address is this machine's:
+        # the route to a local address has that same address as its source.
         family = socket.AF_INET6 if ":" in host else socket.AF_INET
         with socket.socket(family, socket.SOCK_DGRAM) as probe:
             probe.connect((host, port))
@@ -261,12 +271,13 @@ def _listens_at(config: Config, host: str, port: int | None) -> bool:
 
 
 def _urls(address: str, own: URL) -> list[URL]:
-    """The URLs of an address. Raises LookupFailed."""
+    """Return the URLs for one --join address, which may be an SRV name. Raises LookupFailed."""
     if not address.startswith("_"):
         return [parse_address(address, own)]
     service, _, domain = address.partition("._tcp.")
     hosts = lookup(service[1:], domain)
-    # By name, without weights and priorities: all members must get the same order.
+    # Sort the SRV targets by name and ignore weights and priorities: all members must get the same
+    # order.
     return [URL.parse(f"{own.tcp_scheme}://{host.name}:{host.port}") for host in sorted(hosts)]
 
 

@@ -29,9 +29,9 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
-#: Seconds for one request; only waiting for other members has no limit.
+#: Seconds for one request to the discovery service; only the wait for other members has no limit.
 REQUEST_TIMEOUT = 5.0
-#: Retries wait 2, 4, 8 ... seconds, and at most this long.
+#: Longest pause, in seconds, between retries of the discovery service; pauses go 2, 4, 8 and so on.
 LONGEST_DELAY = 256.0
 _PLAIN = "quorum=false&recursive=false&sorted=false"
 _KEY_EXISTS = 105
@@ -42,7 +42,7 @@ _log = get_logger("discovery")
 
 
 class _RefusedError(DiscoveryError):
-    """An error of the v2 API, with the text of its clients."""
+    """An error response of a v2 discovery service, worded as etcd's v2 client words it."""
 
     def __init__(self, fields: dict[str, Any]) -> None:
         self.code = fields["errorCode"]
@@ -72,7 +72,7 @@ async def join(config: Config) -> dict[str, tuple[URL, ...]]:
 
 
 class _Joining:
-    """Runs the protocol for one member."""
+    """Registers this member at a v2 discovery service, and waits for the other members."""
 
     def __init__(self, config: Config) -> None:
         urls = sorted(str(url) for url in config.initial_advertise_peer_urls)
@@ -83,7 +83,7 @@ class _Joining:
         self._id = f"{member_id(urls, config.discovery):x}"
 
     async def run(self) -> dict[str, tuple[URL, ...]]:
-        """Register and wait."""
+        """Register this member, wait until the cluster is complete, and return its members."""
         registry, _ = await self._persist(self._look)
         if self._id not in [entry.key for entry in registry.found]:
             await self._persist(self._register)
@@ -97,7 +97,7 @@ class _Joining:
             await self._persist(partial(self._wait, index))
 
     async def _look(self) -> tuple[Registry, int]:
-        """The registered members, and the index of the service. Raises DiscoveryError."""
+        """Fetch the registered members and the service's index. Raises DiscoveryError."""
         size, _ = await self._ask("GET", f"/_config/size?{_PLAIN}")
         registry = Registry(self._size(size))
         found, index = await self._ask("GET", f"?{_PLAIN}")
@@ -120,12 +120,13 @@ class _Joining:
         try:
             await self._ask("PUT", f"/{self._id}?prevExist=false", {"value": self._text})
         except _RefusedError as error:
-            if error.code != _KEY_EXISTS:  # an earlier attempt, whose answer was lost
+            # The key exists if an earlier attempt succeeded and only its response was lost.
+            if error.code != _KEY_EXISTS:
                 raise
         _log.info("registered at the discovery service", member=self._text)
 
     async def _wait(self, index: int) -> None:
-        """Wait until there may be another member."""
+        """Wait for a change after `index` in the token's directory, such as a new member."""
         try:
             await self._ask("GET", f"?recursive=true&wait=true&waitIndex={index + 1}", limit=None)
         except _RefusedError as error:
@@ -139,7 +140,10 @@ class _Joining:
         form: dict[str, str] | None = None,
         limit: float | None = REQUEST_TIMEOUT,
     ) -> tuple[dict[str, Any], int]:
-        """The JSON of an answer, and the index of the service. Raises DiscoveryError, WebError."""
+        """Send a request to the discovery service; return its JSON and the service's index.
+
+        Raises DiscoveryError or WebError.
+        """
         url = self._url + path
         try:
             async with asyncio.timeout(limit):
@@ -149,7 +153,8 @@ class _Joining:
         if page.status >= 500:
             raise WebError(f"{method} {url}: status {page.status}")
         if not page.body and "wait=true" in path:
-            return {}, 0  # a public service gives up waiting after a minute
+            # A public discovery service ends a wait after a minute, with an empty body.
+            return {}, 0
         fields = _parse(page.body)
         if "errorCode" in fields:
             raise _RefusedError(fields)
@@ -179,7 +184,7 @@ def _peers(registry: Registry) -> list[tuple[URL, ...]]:
 
 
 def _parse(body: bytes) -> dict[str, Any]:
-    """Read an answer of a v2 API. Raises DiscoveryError for anything else."""
+    """Parse the JSON response of a v2 API. Raises DiscoveryError for any other body."""
     try:
         fields = json.loads(body)
     except ValueError:

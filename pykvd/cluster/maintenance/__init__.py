@@ -1,1 +1,4 @@
-"""Background work. Read `periodic`, then one task: `autocompaction`, `space`, `consistency`."""
+"""A member's background work: compaction, comparing members, automatic membership changes.
+
+Read `periodic`, then one task, such as `autocompaction` or `consistency`.
+"""

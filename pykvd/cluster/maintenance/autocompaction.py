@@ -20,27 +20,30 @@ from pykvd.store.datadir.old_times import OldTimes
 from pykvd.store.mvcc.errors import UncertainTimeError
 from pykvd.store.mvcc.timeline import EMPTY
 
-#: Seconds between two checks in revision mode (etcd's figure).
+#: Seconds between two automatic compactions in mode `revision` (etcd's figure).
 REVISION_INTERVAL = 300.0
-#: Both modes check ten times as often whether compaction is urgent. Periodic mode also samples the
-#: revision then: ten times an hour, or ten times per retention if that is shorter.
+#: Checks for a shortage of space between two regular compactions. Periodic mode also samples the
+#: revision at each check: ten times an hour, or ten times per retention if that is shorter.
 SAMPLES = 10
 HOUR = 3600.0
-#: Seconds for which a start waits for the archive. Its compaction then follows in the background.
+#: Seconds for which the compaction at a start waits for the archive to save the history. After that
+#: the member serves, and compacts in the background.
 START_WAIT_S = 2.0
-#: Seconds between two checks of the archive, during a start and after it.
+#: Seconds between two checks, during a start, whether the archive still needs the history.
 START_POLL_S = 0.01
+#: Seconds between two checks, after the start, whether the archive still needs the history.
 POLL_S = 0.5
 
 _log = get_logger("compactor")
 
 
 class AutoCompactor(PeriodicTask):
-    """Compacts in the background; a retention of 0 turns it off.
+    """Compacts the store's history in the background, by age or by number of revisions.
 
     `retention` is in seconds in mode `periodic` and a number of revisions in mode `revision`, which
-    checks every `interval` seconds. While `is_urgent()` is true it compacts at every check, but
-    never what the retention keeps. Otherwise it waits while `archive_needs_history()` is true.
+    checks every `interval` seconds; 0 turns compaction off. While `is_urgent()` is true it compacts
+    at every check, but never what the retention keeps. Otherwise it waits while
+    `archive_needs_history()` is true.
     """
 
     def __init__(
@@ -65,7 +68,8 @@ class AutoCompactor(PeriodicTask):
         self._archive_needs_history = archive_needs_history
         self._mode = mode
         self._old_times = OldTimes(local.directory)
-        #: After `resume`: the revision to compact to by the stored times, once this member leads.
+        #: After `resume`, the revision that the stored revision times show to be overdue for
+        #: compaction. It is compacted once this member leads.
         self._overdue: int | None = None
 
     def start(self) -> None:
@@ -75,14 +79,15 @@ class AutoCompactor(PeriodicTask):
             self._spawn(work)
 
     async def catch_up(self) -> None:
-        """Compact at once; the stored times of revisions replace the samples that a start lacks."""
+        """At a start, compact all history beyond the retention, by the stored revision times."""
         await self._compact_at_start(self._expired_at(self._local.machine.time_ns()))
 
     async def resume(self) -> None:
-        """Compact what was due at the last write, and use the stored times for the first retention.
+        """At a start, compact the history that had exceeded the retention at the last write.
 
-        What fell due since then stays for one period unless space is short: watches that resume
-        need it, and the clock of a machine that has just booted may be wrong.
+        The stored revision times also serve for the first retention period. What fell due since the
+        last write stays for one period unless space is short: watches that resume need it, and the
+        clock of a machine that has just booted may be wrong.
         """
         now = self._local.machine.time_ns()
         written = self._applier.revision_times.time_of(self._applier.store.revision, now)
@@ -90,7 +95,7 @@ class AutoCompactor(PeriodicTask):
         await self._compact_at_start(self._overdue)
 
     async def _compact_at_start(self, revision: int) -> None:
-        """Compact before the member serves if possible: it may run only for moments."""
+        """Compact before the member serves if possible, since it may run only for moments."""
         clock = asyncio.get_running_loop().time
         deadline = clock() + START_WAIT_S
         while self._waits_for_archive(revision):
@@ -101,7 +106,7 @@ class AutoCompactor(PeriodicTask):
         await self._compact(revision)
 
     def _expired_at(self, time_ns: int) -> int:
-        """The revision to compact to at that time, by the stored times; at most 0 for none."""
+        """Return the revision that exceeds the retention at `time_ns`; 0 or less if none does."""
         if not self._retention:
             return 0
         newest = self._applier.store.revision
@@ -118,7 +123,10 @@ class AutoCompactor(PeriodicTask):
         return 0
 
     async def _keep_old_times(self) -> None:
-        """A busy store's timeline may be shorter than the retention."""
+        """Save the oldest revision time to a file before the store drops that sample.
+
+        A busy store's revision times may cover less than the retention.
+        """
         sample = self._applier.revision_times.next_to_go()
         if sample and self._old_times.is_due(sample[0]):
             compacted = self._applier.store.compact_revision
@@ -130,7 +138,8 @@ class AutoCompactor(PeriodicTask):
     async def _periodic(self) -> None:
         """Compact every retention period, at most hourly, to the revision of a retention ago."""
         interval = min(self._retention, HOUR) / SAMPLES
-        # Rounded up, so that the oldest sample is never younger than the retention.
+        # Round the number of revision samples up, so that the oldest sample is never younger than
+        # the retention.
         samples: deque[int] = deque(maxlen=ceil(round(self._retention / interval, 6)))
         clock = self._local.machine.time_ns
         started = clock()
@@ -145,7 +154,9 @@ class AutoCompactor(PeriodicTask):
                     await self._compact(samples[0])
             elif self._overdue is not None:
                 if self._is_due(ticks):
-                    # Setting the clock forward ages nothing, and all of this run is too young.
+                    # Go by the elapsed ticks if the wall clock has jumped forward, so that a jump
+                    # ages no history. Never compact what this run has written: it is younger than
+                    # the retention.
                     now = min(clock(), started + int(ticks * interval * 1e9))
                     self._overdue = min(self._expired_at(now), samples[0])
                 await self._compact(self._overdue)
@@ -163,7 +174,8 @@ class AutoCompactor(PeriodicTask):
 
     def _is_wanted(self, revision: int) -> bool:
         if self._applier.migration.active:
-            return False  # migrate-from repeats the source's compactions
+            # Do not compact during a migration: migrate-from replays the compactions of its source.
+            return False
         return self._local.is_leader and revision > max(0, self._applier.store.compact_revision)
 
     def _waits_for_archive(self, revision: int) -> bool:

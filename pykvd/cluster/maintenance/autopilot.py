@@ -43,13 +43,15 @@ if TYPE_CHECKING:
     from pykvd.raft import RawNode
     from pykvd.store.apply.applier import Applier
 
-#: Seconds between two checks of the members.
+#: Seconds between two checks for learners to promote and dead members to remove.
 INTERVAL = 1.0
-#: Seconds for which a learner's request for a vote counts; it is repeated at every check.
+#: Seconds for which a learner's request for promotion stays valid. The learner sends the request
+#: again at every check.
 WISH_S = 5.0
-#: Seconds that a new member may take to answer at its URLs.
+#: Seconds that a joining member may take to respond when the leader calls its peer URLs.
 REACH_TIMEOUT = 2.0
-#: Peer calls: any member answers `join`, only the leader the others.
+#: The peer calls for joining, promotion and leaving. Any member handles JOIN, by passing it to the
+#: leader as ADMIT; only the leader handles the other calls.
 JOIN = "join"
 ADMIT = "admit"
 VOTE = "vote"
@@ -59,7 +61,10 @@ _log = get_logger("autopilot")
 
 
 class Autopilot(PeriodicTask):
-    """Runs on every member; only the leader's changes the membership."""
+    """Adds joining members, promotes learners and removes dead members automatically.
+
+    It runs on every member, but changes the membership only on the leader.
+    """
 
     def __init__(
         self,
@@ -89,7 +94,8 @@ class Autopilot(PeriodicTask):
             stabilization_time=config.stabilization_time,
             remove_dead_after=config.remove_dead_after,
             min_members=config.min_members,
-            # If only one learner is allowed, the next cannot join before this one has its vote.
+            # Do not wait for a second learner to promote together with the first if only one
+            # learner is allowed: the next member cannot join before the first is promoted.
             target=config.expected_members if config.max_learners > 1 else 0,
             max_learners=local.config.max_learners,
         )
@@ -103,7 +109,7 @@ class Autopilot(PeriodicTask):
         peers.serve(LEAVE, self._let_go)
 
     def start(self) -> None:
-        """Start the periodic checks, if there are other members or may be some."""
+        """Start the periodic checks of the members, if this member has a peer network."""
         if self._peers.network:
             self._every(INTERVAL, self._round)
 
@@ -150,11 +156,12 @@ class Autopilot(PeriodicTask):
     async def _change(
         self, action: Action, member: int, reason: str, check: Callable[[], object] = lambda: None
     ) -> None:
-        """Change the membership, unless that costs the majority or `check` raises RpcError."""
+        """As leader, promote or remove a member, unless a majority is lost or `check` raises."""
         known = self._local.membership.members.get(member)
 
         def check_here() -> None:
-            # Another leader sees other members connected, and decides for itself.
+            # Give the change up if leadership is lost: the next leader may see other members
+            # connected, and decides for itself.
             if not self._local.is_leader:
                 raise Failure.NO_LEADER.error()
             check()
@@ -195,7 +202,7 @@ class Autopilot(PeriodicTask):
         return seen
 
     async def _note_wish(self, payload: bytes) -> bytes:
-        """Ask the leader for promotion, as long as this member is a learner."""
+        """Record a learner's request for promotion, which stays valid for WISH_S seconds."""
         now = self._now()
         self._wishes = {each: at for each, at in self._wishes.items() if now - at < WISH_S}
         self._wishes[int.from_bytes(payload, "big")] = now
@@ -216,13 +223,14 @@ class Autopilot(PeriodicTask):
             raise
 
     async def _let_go(self, payload: bytes) -> bytes:
-        """Answer a member that asks to be removed."""
+        """As leader, remove a member that has asked to leave the cluster."""
         if not self._local.is_leader:
             raise Failure.NO_LEADER.error()
         member = int.from_bytes(payload, "big")
 
         def check() -> None:
-            # If all members stop, the last two stay: a cluster can be recovered from either.
+            # Never remove one of the last two voters. If all members stop and leave, the cluster
+            # can then be recovered from either of the two.
             voters = {each.id for each in self._local.membership.voters}
             if member in voters and len(voters) <= 2:
                 raise _not_spare(member)
@@ -231,10 +239,10 @@ class Autopilot(PeriodicTask):
             await self._change(Action.REMOVE, member, "it leaves", check)
         return b""
 
-    # Members without data
+    # Admitting new members that have no data yet
 
     async def _join(self, payload: bytes) -> bytes:
-        """Answer a member without data that wants to join: the leader adds it as a learner."""
+        """Handle the join request of a member without data: the leader adds it as a learner."""
         if self._local.is_leader:
             return await self._admit(payload)
         return await self._peers.ask_leader(ADMIT, payload)
@@ -286,7 +294,7 @@ class Autopilot(PeriodicTask):
         )
 
     async def _check_reachable(self, newcomer: BootstrapMember, nonce: str) -> None:
-        """Check that a new member answers at its URLs. Raises RpcError."""
+        """Check that the joining process itself responds at its peer URLs. Raises RpcError."""
         from pykvd.cluster.peer import ask, wire  # noqa: PLC0415
 
         reason = "it has no URLs"

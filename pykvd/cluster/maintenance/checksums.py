@@ -40,14 +40,18 @@ HASH = "hash"
 COMPACTION = "compaction"
 TABLES = "tables"
 SHARED = "shared"
-#: A slice: about half a millisecond of the store's thread.
+#: The most records in one slice that members compare: about half a millisecond of the store's
+#: thread.
 SLICE_RECORDS = 1000
+#: The most bytes in one slice of records that members compare.
 SLICE_BYTES = 256 << 10
-#: Seconds that a member waits to reach the index for which it is asked.
+#: Seconds that a member waits to apply the log index at which it is asked for a checksum.
 CATCH_UP_TIMEOUT_S = 2.0
-#: Checksum result when the member's file is corrupt; it differs from all others.
+#: The checksum that a member reports when its file is corrupt; it counts as different from all
+#: others.
 UNREADABLE = -1
-#: Checksum result when the member has applied the index but lacks the revision.
+#: The checksum that a member reports when it has applied the requested index but lacks the
+#: revision.
 ABSENT = -2
 
 _DAMAGE = (CorruptStoreError, *WRONG_CONTENT)
@@ -57,12 +61,15 @@ Reading = int | None
 
 
 def _log_refusal(error: lmdb.Error) -> None:
-    """A lack of memory or readers makes a checksum unknown; UNREADABLE would raise an alarm."""
+    """Log that a checksum is unknown because LMDB lacked memory or readers.
+
+    Reporting UNREADABLE instead would raise an alarm.
+    """
     _log.warn("cannot read the store to compare it with other members", error=str(error))
 
 
 class Slice(NamedTuple):
-    """Records of the file: the last one's id, how many, and their checksum."""
+    """A run of stored records that members compare: its last id, its length and its checksum."""
 
     last: int
     records: int
@@ -70,7 +77,7 @@ class Slice(NamedTuple):
 
 
 class Checksums:
-    """Answers calls for this member's checksums, and calls others for theirs."""
+    """Computes the checksums of this member's data, for its own comparisons and the leader's."""
 
     def __init__(
         self,
@@ -82,7 +89,10 @@ class Checksums:
         *,
         replaces_itself: bool,
     ) -> None:
-        """A corrupt member that `replaces_itself` is not compared: an alarm would stop writes."""
+        """With `replaces_itself` a corrupt member reports no checksum, so as to raise no alarm.
+
+        Such a member rejoins by itself, and an alarm would stop the cluster's writes.
+        """
         self._local = local
         self._store = store
         self._committer = committer
@@ -98,10 +108,11 @@ class Checksums:
     # Local checksums
 
     def digest(self, origin: int, revisions: Iterable[int]) -> dict[str, int]:
-        """Map points of the history to the running checksum there; empty if it has another origin.
+        """Return the running checksum of all writes at these revisions and at the last commit.
 
-        The points are the revisions that are still remembered, and the log index of the last
-        commit, whose entry includes the revision reached.
+        The result is empty if this member's checksum began at another `origin`. Revisions that are
+        no longer remembered are left out. The last commit is named by its log index, and its value
+        includes the revision reached.
         """
         digest = self._store.backend.digest
         committer = self._committer
@@ -123,7 +134,7 @@ class Checksums:
         return await self._slice(first, last)
 
     async def _slice(self, first: int, last: int) -> Slice | None:
-        """UNREADABLE if the file is corrupt, there or anywhere; None after a shortage."""
+        """Checksum a slice of records: UNREADABLE if the file is corrupt, None if LMDB refuses."""
         backend = self._store.backend
         corrupt = Slice(first, 1, UNREADABLE)
         try:
@@ -136,24 +147,26 @@ class Checksums:
         return corrupt if backend.altered else found
 
     async def _settled(self, compacted: int) -> bool:
-        """Whether the file has exactly the records that the compaction leaves and all applied ones.
+        """Flush the store; return whether its file is fully compacted to exactly `compacted`.
 
-        Later changes are committed after the next job of the store's thread.
+        The file then has all applied records that the compaction leaves. Later changes are
+        committed after the next job of the store's thread.
         """
         await self._commit()
         unswept = self._sweeper.sweeping or self._store.backend.removing
         return not unswept and self._store.compact_revision == compacted
 
     async def _commit(self) -> None:
-        """Wait until the file has everything that is applied."""
+        """Wait until all applied changes are committed to the store's file."""
         committer = self._committer
         backend = self._store.backend
-        # A flush writes and syncs even if nothing has changed. In a halted member it raises.
+        # Flush only if needed, because a flush syncs even if nothing has changed. A stopping member
+        # flushes anyway, so that the flush raises.
         if committer.settled_index != committer.reached or backend.removing or self._local.stopping:
             await committer.flush()
 
     async def _reach(self, index: int) -> bool:
-        """Wait for a while until everything up to an index of the log is applied."""
+        """Wait briefly until the log is applied up to `index`; return whether it is."""
         loop = asyncio.get_running_loop()
         deadline = loop.time() + CATCH_UP_TIMEOUT_S
         while self._committer.index < index:
@@ -163,15 +176,16 @@ class Checksums:
         return True
 
     async def hash(self, index: int, revision: int, compacted: int) -> Reading:
-        """HashKV at a revision under a compaction, as of an index or later."""
+        """Return HashKV at `revision` once `index` is applied; None if the compaction differs."""
         if not await self._reach(index) or not await self._settled(compacted):
             return None
         return await self._hash(revision, compacted)
 
     async def shared_hash(self, index: int, revision: int, compacted: int) -> Reading:
-        """As `hash`, also if this member has an earlier compaction; None for a corrupt file.
+        """Return HashKV as if this member had compacted to `compacted`; None if it cannot.
 
-        HashKV leaves out the records that the given compaction would remove.
+        It cannot if its own compaction is later or its file is corrupt. HashKV leaves out the
+        records that the given compaction would remove.
         """
         if not await self._reach(index):
             return None
@@ -182,7 +196,7 @@ class Checksums:
         return None if reading == UNREADABLE else reading
 
     async def tables(self, index: int) -> TableChecksums | None:
-        """Summarize the file as of an index or later; None if it cannot be read just now."""
+        """Return checksums of users, roles, leases and quotas once `index` is applied, or None."""
         if not await self._reach(index):
             return None
         await self._commit()
@@ -190,7 +204,9 @@ class Checksums:
         try:
             found = await backend.read(read_table_checksums)
         except _DAMAGE:
-            return None  # the slices report it
+            # Report no checksum for corrupt tables: the comparison of slices reports the
+            # corruption.
+            return None
         except lmdb.Error as error:
             _log_refusal(error)
             return None
@@ -209,7 +225,7 @@ class Checksums:
             return None
 
     def compaction(self, revision: int, compacted: int) -> Reading:
-        """The hash that the compaction at a revision took."""
+        """Return the hash that this member took when it compacted to `revision`, or None."""
         taken = self._sweeper.hashes.get(revision)
         return taken.hash if taken and taken.compact_revision == compacted else None
 
@@ -224,7 +240,7 @@ class Checksums:
         return _encode(await self.slice_reading(**query))
 
     async def slice_reading(self, index: int, first: int, last: int, compacted: int) -> Reading:
-        """Checksum the records with these ids; compaction and index are handled as in `hash`."""
+        """Checksum the records from `first` to `last` for the leader; None if not comparable."""
         if not await self._reach(index) or not await self._settled(compacted):
             return None
         if (found := await self._slice(first, last)) is None:

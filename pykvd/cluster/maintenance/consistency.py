@@ -44,27 +44,30 @@ from pykvd.store.datadir.storage import StorageMismatchError
 from pykvd.store.datadir.sweeper import Sweeper
 from pykvd.store.mvcc.record import MAIN_SHIFT
 
-#: Seconds between two rounds of the cheap comparisons.
+#: Seconds between two comparisons of the members' running checksums and slices of records.
 INTERVAL = 1.0
-#: Rounds to wait for a missing answer before raising an alarm that names no member.
+#: If members differ and no majority agrees, wait this many rounds for a missing response before
+#: raising a CORRUPT alarm that names no member.
 ROUNDS_UNDECIDED = 10
-#: Rounds between two comparisons of the tables, and the same if a member did not take part.
+#: One-second rounds between two comparisons of the members' users, roles, leases and quotas.
 ROUNDS_BETWEEN_TABLES = 60
+#: Rounds until those tables are compared again if a member did not take part.
 ROUNDS_BEFORE_RETRY = 5
-#: Timeout in seconds for the other members' answers; hashing a large store takes long.
+#: Seconds that another member may take to return a cheap checksum.
 CALL_TIMEOUT = 5.0
+#: Seconds that another member may take to hash its whole store, which is slow for a large store.
 HASH_TIMEOUT = 300.0
 #: The member id in an alarm if there is no majority to tell which member is wrong (as in etcd).
 UNKNOWN_MEMBER = 0
 CHECKS = (DIGEST, SLICE, HASH, COMPACTION, TABLES, SHARED)
-#: `skipped` because answers were missing.
+#: The outcomes of a comparison in the metrics; `skipped` means that responses were missing.
 OUTCOMES = ("equal", "different", "skipped")
 
 _log = get_logger("corruption")
 
 
 def divergent_members(readings: Mapping[int, Reading], members: int) -> list[int]:
-    """The members that a majority of all `members` contradicts.
+    """Return the members whose checksum differs from that of a majority of all `members`.
 
     A reading of None counts as unknown; a member with UNREADABLE always differs. The result is
     UNKNOWN_MEMBER if readings differ and no majority agrees.
@@ -81,7 +84,7 @@ def divergent_members(readings: Mapping[int, Reading], members: int) -> list[int
 
 
 class ConsistencyMonitor(PeriodicTask):
-    """The comparisons that a leader makes; other members only answer.
+    """Compares the members' checksums while this member leads, and raises CORRUPT if they differ.
 
     The whole store is compared every `hash_interval` seconds, new compactions every
     `compact_hash_interval`; 0 turns either off.
@@ -112,25 +115,29 @@ class ConsistencyMonitor(PeriodicTask):
         self._interval = interval
         self._hash_interval = hash_interval
         self._compact_hash_interval = compact_hash_interval
-        #: The ids of the next record to compare, and of the last one of this pass.
+        #: The ids of the next record to compare between members, and of the last record of this
+        #: pass.
         self._cursor = self._last = 0
         self._compared = -1
         self._undecided: Counter[str] = Counter()
         self._now = asyncio.get_running_loop().time
         self._rounds_until_tables = 0
-        # Since when each member has answered that it cannot compare a slice, on the loop's clock.
+        # Since when each member has responded that it cannot compare a slice of records, on the
+        # loop's clock.
         self._skipped_since: dict[int, float] = {}
-        # The members with another compaction that the last shared hash has covered instead.
+        # The members whose slices cannot be compared because their compaction differs, but whose
+        # data the last shared hash has covered instead.
         self._hashed_instead: set[int] = set()
-        #: Comparisons by kind and outcome (CHECKS, OUTCOMES).
+        #: The number of comparisons made, by kind (CHECKS) and outcome (OUTCOMES).
         self.outcomes: Counter[tuple[str, str]] = Counter()
-        #: How often all stored records have been compared.
+        #: The number of passes in which all stored records were compared between the members.
         self.passes = 0
-        #: When the last time was, in seconds since the epoch; at first, when this member started.
+        #: When the last full pass of comparisons ended, in seconds since the epoch; at first, when
+        #: this member started.
         self.passed_at = local.machine.time_ns() / 1e9
 
     def start(self) -> None:
-        """Begin to compare whenever this member leads."""
+        """Start the periodic comparisons between members, which run while this member leads."""
         self._while_leading(self._interval, self._compare_digest)
         self._while_leading(self._interval, self._compare_slice)
         self._while_leading(self._interval, self._compare_tables)
@@ -148,7 +155,7 @@ class ConsistencyMonitor(PeriodicTask):
             self._every(seconds, run)
 
     def uncompared_seconds(self) -> dict[int, float]:
-        """At a leader: for how long each other member has answered without being compared."""
+        """As leader, return for how long each member has responded without being comparable."""
         if not self._local.is_leader:
             return {}
         others = self._local.membership.members.keys() - {self._local.member_id}
@@ -168,18 +175,20 @@ class ConsistencyMonitor(PeriodicTask):
         answers = await self._ask(DIGEST, query, CALL_TIMEOUT)
         answers[self._local.member_id] = own
         common = Counter(point for answer in answers.values() for point in answer)
-        # The newest state covers more than a remembered revision.
+        # On a tie, compare at the last committed log index: it covers more writes than a remembered
+        # revision.
         point = max(common, key=lambda each: (common[each], each.startswith("index")), default="")
         readings = {member: answer.get(point) for member, answer in answers.items()}
         self._judge(DIGEST, readings, {"at": point})
 
     async def _compare_slice(self) -> None:
-        """Compare the next records on disk; a difference is checked again before the alarm."""
+        """Compare the next slice of stored records; a difference is rechecked before the alarm."""
         store = self._applier.store
         first = self._cursor
         compacted = store.compact_revision
         if not first:
-            # Or a pass would follow the writes for ever.
+            # Fix the last record of a pass when the pass begins. Otherwise the pass would follow
+            # new writes for ever.
             self._last = (store.revision + 1 << MAIN_SHIFT) - 1
         found = await self._own.read_slice(first, self._last)
         if found is None:
@@ -214,9 +223,10 @@ class ConsistencyMonitor(PeriodicTask):
         }
 
     async def _compare_tables(self) -> None:
-        """Compare the state beside the keys, and find members with another compaction."""
+        """Compare the members' users, roles, leases, quotas and compaction revisions."""
         self._rounds_until_tables -= 1
-        # A second alarm would tell nothing new, and would outlast the repair of a named member.
+        # Skip the comparison while a CORRUPT alarm is active. A second alarm, which names no
+        # member, would tell nothing new and would outlast the repair of a named member.
         has_alarm = any(kind == rpc.CORRUPT for _, kind in self._applier.alarms)
         if self._rounds_until_tables > 0 or has_alarm:
             return
@@ -237,7 +247,8 @@ class ConsistencyMonitor(PeriodicTask):
             return
         if len(others) + 1 == len(self._local.membership.members):
             self._rounds_until_tables = ROUNDS_BETWEEN_TABLES
-        # Large tables are read at the pace of the slices.
+        # Wait longer after large tables, so that on average they are read no faster than the slices
+        # of records.
         self._rounds_until_tables += before.rows // SLICE_RECORDS
         await self._judge_tables(before, others, after)
 
@@ -245,7 +256,8 @@ class ConsistencyMonitor(PeriodicTask):
         self, before: TableChecksums, others: Mapping[int, TableChecksums], after: TableChecksums
     ) -> None:
         parts = {member: differing_parts(before, other, after) for member, other in others.items()}
-        # Members whose compactions differ may still have the same keys.
+        # A different compaction revision alone is no corruption: the members may still have the
+        # same keys.
         differing = sorted({name for names in parts.values() for name in names} - {"compacted"})
         self.outcomes[TABLES, "different" if differing else "equal"] += 1
         summaries = {self._local.member_id: after, **others}
@@ -279,7 +291,7 @@ class ConsistencyMonitor(PeriodicTask):
             self._end_pass()
 
     async def _compare_compaction(self) -> None:
-        """Compare the hashes of the newest compaction that all members have, once for each."""
+        """Compare the hashes that the members took at their newest common compaction, once."""
         for taken in self._sweeper.hashes.newest_first():
             if taken.revision <= self._compared:
                 return
@@ -292,12 +304,12 @@ class ConsistencyMonitor(PeriodicTask):
                 return
 
     def _answered(self, readings: Mapping[int, Reading]) -> bool:
-        """Whether every member could be compared."""
+        """Return whether every member has sent a checksum that could be compared."""
         known = sum(reading is not None for reading in readings.values())
         return known == len(self._local.membership.members)
 
     async def _compare_hash(self) -> None:
-        """Compare HashKV of everything."""
+        """Compare the members' HashKV of the whole store at the present revision."""
         store = self._applier.store
         index = self._committer.reached
         revision = store.revision
@@ -309,7 +321,7 @@ class ConsistencyMonitor(PeriodicTask):
         self._judge(HASH, readings, where)
 
     async def _ask(self, kind: str, query: object, limit: float) -> dict[int, Any]:
-        """Collect the other members' checksums, leaving out members that do not answer."""
+        """Collect the other members' checksums, leaving out members that do not respond."""
         payload = json.dumps(query).encode()
         others = [each for each in self._local.membership.members if each != self._local.member_id]
         calls = (self._peers.call(member, kind, payload, limit) for member in others)
@@ -337,14 +349,15 @@ class ConsistencyMonitor(PeriodicTask):
             self._accuse(member, kind, readings, where)
 
     def _may_tell_later(self, kind: str) -> bool:
-        """Whether to wait for a missing answer that could make a majority."""
+        """Return whether to delay an alarm, as a missing response could still make a majority."""
         self._undecided[kind] += 1
         return self._undecided[kind] < ROUNDS_UNDECIDED
 
     def _accuse(
         self, member: int, kind: str, readings: Mapping[int, object], where: Mapping[str, object]
     ) -> None:
-        self._rounds_until_tables = 0  # compare them again as soon as the alarm is disarmed
+        # Compare the tables again as soon as the CORRUPT alarm is disarmed.
+        self._rounds_until_tables = 0
         if (member, rpc.CORRUPT) in self._applier.alarms:
             return
         _log.error(
@@ -370,7 +383,8 @@ class ConsistencyMonitor(PeriodicTask):
         """
         store = self._applier.store
         index = self._committer.reached
-        # An earlier process may have left a compaction unfinished.
+        # Finish any compaction that an earlier process left unfinished, or the store could not be
+        # hashed.
         self._sweeper.resume()
         await self._sweeper.swept()
         revision = store.revision

@@ -16,15 +16,16 @@ from pykvd.cluster.node.local_member import LocalMember
 from pykvd.cluster.node.peers import Peers
 from pykvd.common.etcd.errors import RpcError
 
-#: The peer call: JSON of a salt and the hashes by flag; the response is JSON of a list of flags.
+#: The peer call that compares secret keys. The request is JSON of a salt and the keys' hashes by
+#: flag; the response is a JSON list of the flags whose keys differ.
 COMPARE_KEYS = "compare-keys"
-#: Seconds between two rounds, and seconds to wait for a response.
+#: Seconds between two comparisons of the members' keys, and the timeout of each call.
 INTERVAL_S = 2.0
 _SALT_BYTES = 16
 
 
 class KeyComparison(PeriodicTask):
-    """Asks the other members regularly, and responds to them."""
+    """Regularly compares this member's JWT and backup keys with those of the other members."""
 
     def __init__(self, local: LocalMember, peers: Peers, keys: Mapping[str, bytes]) -> None:
         """`keys` has the loaded keys by flag; the key of unencrypted backups is empty."""
@@ -32,12 +33,13 @@ class KeyComparison(PeriodicTask):
         self._local = local
         self._peers = peers
         self._keys = keys
-        #: By member and flag, whether the keys differed in the last round.
+        #: By member and flag, whether that member's key differed from this member's in the last
+        #: round.
         self.differs: dict[tuple[int, str], bool] = {}
         peers.serve(COMPARE_KEYS, self._respond)
 
     def start(self) -> None:
-        """Begin to ask, if this member has a key."""
+        """Start the periodic comparisons, if this member has loaded any key."""
         if any(self._keys.values()):
             self._every(INTERVAL_S, self._round)
 
@@ -52,18 +54,20 @@ class KeyComparison(PeriodicTask):
         }
 
     async def _ask(self, member: int) -> list[str] | None:
-        """The flags whose keys differ at that member; None if it does not respond."""
+        """Return the flags whose keys differ at a member; None if it does not respond."""
         salt = os.urandom(_SALT_BYTES).hex()
         request = json.dumps([salt, self._hashes(salt)]).encode()
         try:
             response = await self._peers.call(member, COMPARE_KEYS, request, INTERVAL_S)
-        except RpcError:  # also from releases before 0.12.0, which do not know this call
+        # The call also fails with members of releases before 0.12.0, which do not know it.
+        except RpcError:
             return None
         return list(json.loads(response))
 
     async def _respond(self, request: bytes) -> bytes:
         salt, theirs = json.loads(request)
-        # A member without JWTs or backups has nothing to compare; other findings report that.
+        # Compare only the keys that both members have. Other findings of the doctor report a member
+        # that lacks JWTs or backups.
         differing = [
             flag
             for flag, own in self._hashes(salt).items()
@@ -72,7 +76,8 @@ class KeyComparison(PeriodicTask):
         return json.dumps(differing).encode()
 
     def _hashes(self, salt: str) -> dict[str, str]:
-        # The secret is the message, not the HMAC's key, so that no hash is a JWT's signature.
+        # Use the secret as the HMAC's message, not as its key, so that no hash is a valid JWT
+        # signature.
         return {
             flag: hmac.digest(salt.encode(), key, "sha256").hex()
             for flag, key in self._keys.items()

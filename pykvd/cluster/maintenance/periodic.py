@@ -1,4 +1,4 @@
-"""The base of a member's periodic work."""
+"""The base class for the background tasks of a member that repeat at an interval."""
 
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine
@@ -8,18 +8,18 @@ from pykvd.common.timer_coalescing import sleep_on_beat
 
 
 class PeriodicTask:
-    """Owns the tasks that a subclass starts, until `stop`."""
+    """Base class of background work: owns the tasks that a subclass starts, until `stop`."""
 
     def __init__(self) -> None:
         self._tasks: list[asyncio.Task[None]] = []
 
     def stop(self) -> None:
-        """Cancel the work."""
+        """Cancel all background tasks that this object has started."""
         for task in self._tasks:
             task.cancel()
 
     def _every(self, seconds: float, work: Callable[[], Awaitable[None]]) -> None:
-        """Pause for `seconds` and do `work`, again and again."""
+        """Start a task that pauses for `seconds` and runs `work`, again and again."""
 
         async def repeat() -> None:
             while True:

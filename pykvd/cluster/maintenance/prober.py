@@ -12,12 +12,12 @@ from pykvd.common.clocks import perf_counter
 from pykvd.common.etcd.errors import RpcError
 from pykvd.common.histogram import Histogram, exponential
 
-#: Seconds between two probes of a member (etcd's figure).
+#: Seconds between two round-trip probes of a member (etcd's figure).
 INTERVAL = 3.0
-#: The same for the first rounds, until a majority agrees on the wall-clock time.
+#: Seconds between the first probes after a start, until a majority agrees on the wall-clock time.
 FIRST_INTERVAL = 0.3
 FIRST_ROUNDS = 20
-#: Seconds that a start waits for that majority, which may not exist.
+#: Seconds that a start waits for a majority to agree on the time; such a majority may not exist.
 AGREEMENT_TIMEOUT_S = 1.0
 #: The peer call that a member answers at once, with its wall-clock time.
 PING = "ping"
@@ -25,7 +25,10 @@ ROUND_TRIP_BOUNDS = exponential(0.0001, 2, 16)
 
 
 class Prober(PeriodicTask):
-    """Probes every other member regularly; `seconds` has the round trips by member."""
+    """Pings every other member regularly, to measure round trips and compare clocks.
+
+    `seconds` has the round trips by member.
+    """
 
     def __init__(self, local: LocalMember, peers: Peers, clock: ClusterClock) -> None:
         super().__init__()
@@ -33,13 +36,13 @@ class Prober(PeriodicTask):
         self._local = local
         self._peers = peers
         self._clock = clock
-        #: The others' clocks, as `ClusterClock.compare` takes them.
+        #: By member, its wall-clock time minus this member's monotonic time, in nanoseconds.
         self._clocks_ns: dict[int, int] = {}
         self._settled = asyncio.Event()
         peers.serve(PING, self._pong)
 
     async def start(self) -> None:
-        """Begin to probe, and wait for the comparison so that the first writes get a right time."""
+        """Start probing, and wait briefly for the clock comparison, to date first writes right."""
         self._spawn(self._run())
         with suppress(TimeoutError):
             async with asyncio.timeout(AGREEMENT_TIMEOUT_S):
@@ -47,7 +50,8 @@ class Prober(PeriodicTask):
 
     async def _run(self) -> None:
         for number in count():
-            # Rounds may overlap, so that a lost probe does not delay the next comparison.
+            # Rounds of probes may overlap, so that a lost probe does not delay the next clock
+            # comparison.
             self._spawn(self._round())
             await asyncio.sleep(FIRST_INTERVAL)
             if self._settled.is_set() or number >= FIRST_ROUNDS:
@@ -58,7 +62,8 @@ class Prober(PeriodicTask):
         for gone in self.seconds.keys() - set(members):
             del self.seconds[gone]
             self._clocks_ns.pop(gone, None)
-        # Until a majority agrees, old answers count too: each round may miss some members.
+        # Until a majority agrees on the time, clock readings from earlier rounds count too: each
+        # round may miss some members.
         if self._clock.agreed:
             self._clocks_ns.clear()
         self._compare()
@@ -74,7 +79,7 @@ class Prober(PeriodicTask):
         except RpcError:
             return
         seconds.observe(perf_counter() - started)
-        # Earlier versions answer without a time.
+        # Members of older releases respond to a ping without their time.
         if answer:
             answered_ns = (sent_ns + clock.elapsed_ns()) // 2
             self._clocks_ns[member] = int.from_bytes(answer, "big") - answered_ns

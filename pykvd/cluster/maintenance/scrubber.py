@@ -1,4 +1,4 @@
-"""Has every member read its own store again, round and round, a slice each second."""
+"""Rereads this member's store continuously, a slice each second, to find corruption on disk."""
 
 import lmdb
 
@@ -8,25 +8,29 @@ from pykvd.common.logs import get_logger
 from pykvd.store.mvcc.errors import CorruptStoreError
 from pykvd.store.mvcc.store import Store
 
-#: Seconds for each slice.
+#: Seconds that the scrubber pauses for each slice of the store that it has read.
 INTERVAL = 1.0
 
 _log = get_logger("corruption")
 
 
 class Scrubber(PeriodicTask):
-    """What it finds becomes the member's `corruption`."""
+    """Checks the store's file for corruption in the background, one slice at a time.
+
+    What it finds becomes the member's `corruption`.
+    """
 
     def __init__(self, store: Store, machine: Machine, interval: float = INTERVAL) -> None:
         super().__init__()
         self._store = store
         self._machine = machine
         self._interval = interval
-        #: When the whole store was last found intact, in seconds since the epoch; a start does it.
+        #: When the whole store was last found intact, in seconds since the epoch. The member's
+        #: start counts, since it checks the whole file.
         self.passed_at = machine.time_ns() / 1e9
 
     def start(self) -> None:
-        """Begin the first pass."""
+        """Start scrubbing the store in the background."""
         self._spawn(self._run())
 
     async def _run(self) -> None:
@@ -38,11 +42,13 @@ class Scrubber(PeriodicTask):
             try:
                 slices, has_ended = (1, False) if backend.altered else await backend.scrub()
             except CorruptStoreError:
-                continue  # a snapshot may replace the file
+                # Keep the scrubber running after corruption: a snapshot may replace the file.
+                continue
             except lmdb.Error as error:
                 _log.warn("cannot scrub the store", error=str(error))
                 continue
-            # A new file was checked whole before it was used.
+            # A replaced store file counts as a completed pass, since a new file is checked whole
+            # before use.
             if has_ended or file != backend.environment.path:
                 self.passed_at = self._machine.time_ns() / 1e9
                 file = backend.environment.path

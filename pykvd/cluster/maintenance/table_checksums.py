@@ -29,7 +29,7 @@ from pykvd.store.mvcc.tables import (
 
 
 class TableChecksums(NamedTuple):
-    """A summary of a store's file, all of it as of one entry of the log."""
+    """Checksums of a store's users, roles, leases and quotas, all as of one entry of the log."""
 
     applied_index: int
     level: int
@@ -39,7 +39,7 @@ class TableChecksums(NamedTuple):
     origin: int
     """The revision at which the running checksum of the records began; 0 if it has not."""
     auth: int
-    """The checksum of users and roles. It includes the auth revision, so it never returns."""
+    """The checksum of users and roles. It includes the auth revision, so no value recurs."""
     leases: int
     quotas: int
     rows: int
@@ -47,11 +47,12 @@ class TableChecksums(NamedTuple):
 
 
 def read_table_checksums(file: Environment) -> TableChecksums:
-    """Summarize a file while no commit runs. Raises CorruptStoreError and lmdb.Error."""
+    """Checksum a store's tables while no commit runs. Raises CorruptStoreError, lmdb.Error."""
     meta = dict(file.table(META_TABLE))
     compacted = int(meta.get(COMPACT_KEY, b"-1"))
     auth = [*file.table(AUTH_TABLE), *file.table(USER_TABLE), *file.table(ROLE_TABLE)]
-    # The remaining time is left out: it is a hint, which each member of an etcd keeps for itself.
+    # Leave out each lease's remaining time: it is only a hint, which each member of an etcd keeps
+    # for itself.
     leases = [(key, b"%d" % LeaseRow.decode(value).ttl) for key, value in file.table(LEASE_TABLE)]
     quotas = [(key, value) for key, value in meta.items() if key.startswith(QUOTA_KEY)]
     return TableChecksums(
@@ -77,10 +78,10 @@ def _checksum(rows: Iterable[tuple[bytes, bytes]]) -> int:
 def differing_parts(
     before: TableChecksums, other: TableChecksums, after: TableChecksums
 ) -> list[str]:
-    """The fields in which another member's file certainly differs from this member's.
+    """Return the names of the checksums in which another member's store certainly differs.
 
     Members commit at different entries of the log, so this member reads its file `before` and
-    `after` the other one. A value that never returns, and is the same in both, was the same at
+    `after` the other member. A value that never recurs, and is the same in both, was the same at
     every entry between them. Any other value can be compared only at one and the same entry.
     """
     if not before.applied_index <= other.applied_index <= after.applied_index:
@@ -91,10 +92,12 @@ def differing_parts(
     own = after if after.applied_index == other.applied_index else before
     if own.applied_index == other.applied_index:
         comparable.append("quotas")
-        # Members of 0.6.0 may differ in leases without keys. The rise to level 5 repairs that.
+        # Compare leases only from feature level 5 on. Members of 0.6.0 may differ in leases without
+        # keys, and the rise to level 5 repairs that.
         if own.level >= Level.V0_7:
             comparable.append("leases")
-        # Running checksums with one origin find this difference too, and can name the member.
+        # Compare revisions only if the running checksums cannot: with a common origin those find
+        # the difference too, and can name the member at fault.
         if not own.origin or own.origin != other.origin:
             comparable.append("revision")
     return [name for name in comparable if getattr(own, name) != getattr(other, name)]

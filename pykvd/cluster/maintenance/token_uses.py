@@ -15,16 +15,18 @@ from pykvd.common.steps import STEP
 from pykvd.store.auth.store import AuthStore
 from pykvd.store.auth.tokens import SimpleTokens
 
-#: The peer call: seconds in decimal; the answer is the auth revision and `SimpleTokens.uses`.
+#: The peer call that asks which simple tokens were used in the last so many seconds, given in
+#: decimal. The response has the auth revision and `SimpleTokens.uses`.
 TOKEN_USES = "token-uses"  # noqa: S105 - no secret
-#: Most seconds between two rounds, and seconds to wait for an answer.
+#: The longest time, in seconds, between two polls of the members for used tokens, and the timeout
+#: of each call.
 INTERVAL_S = TIMEOUT_S = 1.0
-#: Most tokens in an answer; it has those that were used last.
+#: The most tokens in one response to a peer; the most recently used tokens are sent.
 MAX_USES = 50_000
 
 
 class TokenUses(PeriodicTask):
-    """Asks and answers while auth is on."""
+    """Exchanges the recent uses of simple tokens with the other members, while auth is on."""
 
     def __init__(
         self, local: LocalMember, peers: Peers, auth: AuthStore, tokens: SimpleTokens
@@ -35,13 +37,14 @@ class TokenUses(PeriodicTask):
         self._auth = auth
         self._tokens = tokens
         self._now = asyncio.get_running_loop().time
-        #: By member: up to when its uses are known, as of `_resets`.
+        #: By member, the time up to which its token uses are known. Cleared when the local tokens
+        #: are reset.
         self._known: dict[int, float] = {}
         self._resets = tokens.resets
         peers.serve(TOKEN_USES, self._answer)
 
     async def start(self) -> None:
-        """Get the tokens in use before the first client comes, and go on asking."""
+        """Fetch the tokens in use before the first client comes, and keep polling the members."""
         self._every(min(INTERVAL_S, self._tokens.ttl / 4), self._round)
         await self._round()
 
@@ -59,15 +62,18 @@ class TokenUses(PeriodicTask):
         seconds = asked - known.get(member, -inf) + TIMEOUT_S
         try:
             answer = await self._peers.call(member, TOKEN_USES, b"%f" % seconds, TIMEOUT_S)
-        except RpcError:  # also from releases before 0.5.0, which do not know this call
+        # The call also fails with members of releases before 0.5.0, which do not know it.
+        except RpcError:
             return
         revision, uses = json.loads(answer)
         same_auth_revision = revision == self._auth.revision
         for start in range(0, len(uses), STEP):
-            # At another auth revision, an unknown token may be one that was revoked here.
+            # Add unknown tokens only while both members have the same auth revision. Otherwise an
+            # unknown token may be one that was revoked here.
             same_auth_revision = same_auth_revision and revision == self._auth.revision
             for ago, token, user in uses[start : start + STEP]:
-                # Counted from the question: a use must not get later on its way to and fro.
+                # Date the use from when the request was sent. Otherwise each exchange between
+                # members would make the use a little later, and so keep an unused token alive.
                 self._tokens.learn(token, user, asked - ago, may_add=same_auth_revision)
             await asyncio.sleep(0)
         if same_auth_revision:

@@ -1,4 +1,4 @@
-"""The node: propose, replicate, apply, answer.
+"""The node: proposes, replicates and applies the commands of one member, and sends responses.
 
 Start reading at `node` (the parts) and `driver` (the I/O of Raft), then follow a request through
 `write` or `read`. `raft_events`, `peer_events` and `apply_events` call the parts. `leader` has what

@@ -10,26 +10,27 @@ from pykvd.store.mvcc.timeline import TOLERANCE_NS
 
 
 class ClusterClock:
-    """The clock of this member, compared with the others' now and then.
+    """Gives the wall-clock time, corrected to that of the majority if this member's is wrong.
 
-    Once a majority has agreed, a clock that is set while the process runs changes nothing until
-    the next comparison: it may have been set right or wrong.
+    Once a majority has agreed, a clock that is set while the process runs changes nothing until the
+    next comparison: it may have been set right or wrong.
     """
 
     def __init__(
         self, own_ns: Callable[[], int], elapsed_ns: Callable[[], int] = clocks.monotonic_ns
     ) -> None:
-        #: This member's own clock, which the others compare theirs with.
+        #: This member's uncorrected wall clock, in nanoseconds, which the other members compare
+        #: with.
         self.own_ns = own_ns
-        #: A monotonic clock, which setting the wall clock does not affect.
+        #: A monotonic clock in nanoseconds, which setting the wall clock does not affect.
         self.elapsed_ns = elapsed_ns
         self._origin = own_ns() - elapsed_ns()
         self._correction = 0
-        #: Whether a majority of several members has agreed about the time.
+        #: Whether the clocks of a majority have agreed on the time; never true for a lone member.
         self.agreed = False
 
     def time_ns(self) -> int:
-        """Nanoseconds since the epoch."""
+        """Return the corrected wall-clock time in nanoseconds since the epoch."""
         own = self.own_ns()
         origin = own - self.elapsed_ns()
         stepped, self._origin = origin - self._origin, origin
@@ -38,9 +39,10 @@ class ClusterClock:
         return own + self._correction
 
     def compare(self, origins_ns: Iterable[int], members: int) -> None:
-        """Compare with other members' clocks, each given as its time minus `elapsed_ns` then.
+        """Correct this member's clock if a majority of the members agrees on another time.
 
-        `members` is the size of the cluster.
+        Each of `origins_ns` is another member's time minus this member's `elapsed_ns` at that
+        moment. `members` is the size of the cluster.
         """
         own = self.own_ns() - self.elapsed_ns()
         clocks = sorted((own, *origins_ns))

@@ -5,7 +5,7 @@ from typing import NamedTuple
 
 
 class NodeConfig(NamedTuple):
-    """Settings of a node, in seconds and bytes."""
+    """The settings that a node takes from the member's configuration, in seconds and bytes."""
 
     name: str
     client_urls: tuple[str, ...]
@@ -21,30 +21,34 @@ class NodeConfig(NamedTuple):
     compaction_pause: float
     max_learners: int
     strict_reconfig: bool
-    #: Keep the cluster's feature level where it is.
+    #: Whether to keep the cluster's feature level from rising (--hold-level).
     hold_level: bool = False
-    #: Names by peer URL, for the log, of members that have not published their name yet.
+    #: Member names by peer URL, so that log lines can name members that have not published theirs.
     expected_names: Mapping[str, str] = {}
-    #: Slower operations are logged: applying a command, and a request from arrival to answer.
+    #: A command that takes more seconds than this to apply is logged as slow.
     slow_apply: float = 0.1
+    #: A request that takes more seconds than this from arrival to response is logged as slow.
     slow_request: float = 0.3
     #: Whether the audit log has a line for each change of a key.
     audit_writes: bool = False
-    #: A lease's remaining time is recorded when a tenth of it is gone, at most this often.
+    #: A lease's remaining TTL is checkpointed when a tenth of it has passed, but at most once in
+    #: this many seconds.
     checkpoint_interval: float = 10.0
     #: Bytes of log that a leader keeps in memory for followers that still need them.
     spare_log_bytes: int = 128 << 20
-    #: Members with a higher priority are made leader; with 0 a member leads only if no other can.
+    #: Leadership moves to members with a higher priority; with 0 a member leads only if no other
+    #: can.
     leader_priority: int = 1
-    #: The limit of the store's file, for which temporary files leave room; 0 or less is none.
+    #: The backend quota in bytes, for which temporary files leave room on the disk; 0 or less is
+    #: none.
     quota_bytes: int = 0
 
     @property
     def request_timeout(self) -> float:
-        """How long a proposal may take, whatever the client's deadline (etcd's rule)."""
+        """The seconds that a proposal may take, whatever the client's deadline (etcd's rule)."""
         return 5.0 + 2 * self.election_timeout
 
     @property
     def min_lease_ttl(self) -> int:
-        """The shortest TTL granted: one and a half election timeouts, in whole seconds."""
+        """The shortest lease TTL granted: one and a half election timeouts, in whole seconds."""
         return -(-3 * round(self.election_timeout * 1000) // 2000)

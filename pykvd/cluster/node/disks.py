@@ -9,19 +9,21 @@ from pykvd.common.logs import get_logger
 
 #: Seconds after which an outstanding write makes `/livez` fail.
 DEAD_AFTER = 20.0
-#: Election timeouts after which a write to the store makes a member unready. Requests do not wait
-#: for the store, and its commits take long under load.
+#: A write to the store that hangs for this many election timeouts makes a member unready. The limit
+#: is generous, since requests do not wait for the store and its commits take long under load.
 STORE_STALL_ELECTION_TIMEOUTS = 3
-#: Bytes a second at which a working disk copies or hashes the store, at the least.
+#: The lowest rate, in bytes a second, at which a working disk copies or hashes the store.
 SLOWEST_RATE = 2 << 20
-#: Election timeouts in which the memory of a long wait fades to half.
+#: Election timeouts after which a past disk stall counts only half in `DiskWatch.slowest`.
 HALF_LIFE = 2
-#: Most and fewest samples of the log's sync latency from which the median is taken.
+#: The median sync latency of the log is taken over at most this many recent samples.
 SAMPLES_MAX = 15
+#: With fewer samples than this, the log's sync latency counts as unknown.
 SAMPLES_MIN = 5
-#: Longest time, in seconds, between two log lines about one write.
+#: Longest time, in seconds, between two log lines about the same hanging write.
 SILENCE_MAX = 600.0
-#: Seconds after which a log counts as stalled; less than a change of members waits for it.
+#: Seconds after which an unfinished write counts as stalled. That is less than a membership change
+#: waits for a member's log.
 STALLED_S = 1.0
 
 _log = get_logger("disk")
@@ -42,9 +44,9 @@ class WatchedFile:
         limit: float,
     ) -> None:
         self.name = name
-        #: Seconds for which that write has been outstanding.
+        #: Seconds for which the file's oldest unfinished write has been outstanding.
         self.wait = 0.0
-        #: Writes that were outstanding for `limit` seconds.
+        #: The number of writes that were outstanding for `limit` seconds or more.
         self.stalls = 0
         self._path = path
         self._writing = writing
@@ -53,7 +55,7 @@ class WatchedFile:
         self._limit = self._log_at = limit
 
     def tick(self, elapsed: float) -> None:
-        """Check the file; `elapsed` seconds have passed since the last check."""
+        """Update the age of the file's unfinished write by `elapsed` seconds, and log a stall."""
         write, ahead = self._writing()
         if write and write == self._write:
             self._age += elapsed
@@ -66,7 +68,7 @@ class WatchedFile:
         self.wait = self._age = 0.0
 
     def outstanding(self) -> float:
-        """`wait`, or 0 if that write has finished since the last check."""
+        """Return the seconds that the file's oldest write has waited; 0 if it just finished."""
         return self.wait if self._writing()[0] == self._write else 0.0
 
     @property
@@ -85,7 +87,7 @@ class WatchedFile:
         return {"path": self._path(), "waited": f"{self.wait:.1f}s"}
 
     def trouble(self, limit: float) -> str:
-        """A description of the outstanding write if it is `limit` seconds old; else empty."""
+        """Describe the file's unfinished write if it has waited `limit` seconds; else empty."""
         if self.wait < limit:
             return ""
         return (
@@ -94,9 +96,10 @@ class WatchedFile:
 
 
 class DiskWatch:
-    """The state of a member's disks. `syncs` times log syncs; `timeout` is the election timeout.
+    """Tracks the stalls and sync latency of a member's log and store, for health and leadership.
 
-    `bulk_writes` counts the finished slices of the member's own bulk work.
+    `syncs` times log syncs, and `timeout` is the election timeout. `bulk_writes` counts the
+    finished slices of the member's own bulk work.
     """
 
     def __init__(
@@ -109,7 +112,7 @@ class DiskWatch:
     ) -> None:
         self.log = log
         self.store = store
-        #: The longest recent wait for either file, in seconds.
+        #: The longest recent wait for a write of the log or the store, in seconds.
         self.slowest = 0.0
         self._timeout = timeout
         self._syncs = syncs
@@ -119,7 +122,7 @@ class DiskWatch:
         self._samples: deque[float] = deque(maxlen=SAMPLES_MAX)
 
     def tick(self, elapsed: float) -> None:
-        """Check both files; `elapsed` seconds have passed since the last check."""
+        """Check the log and the store for stalls, `elapsed` seconds after the last check."""
         self.log.tick(elapsed)
         self.store.tick(elapsed)
         faded = self.slowest * 0.5 ** (elapsed / (HALF_LIFE * self._timeout))
@@ -127,7 +130,8 @@ class DiskWatch:
         count = sum(self._syncs.counts)
         total = self._syncs.sum
         if count > self._counted[0]:
-            # A sync behind the member's own bulk work says nothing about its disk.
+            # Skip a log sync that waited behind the member's own bulk writes: it does not show how
+            # fast the disk is.
             if (bulk := self._bulk_writes()) == self._bulk_counted:
                 self._samples.append((total - self._counted[1]) / (count - self._counted[0]))
             self._counted = (count, total)
@@ -141,15 +145,15 @@ class DiskWatch:
 
     @property
     def stalled(self) -> bool:
-        """Whether a write has been outstanding for an election timeout."""
+        """Whether a write of the log or the store has been outstanding for an election timeout."""
         return max(self.log.wait, self.store.wait) >= self._timeout
 
     def unready(self) -> str:
-        """Why clients should use another member; empty if the disks are no reason."""
+        """Describe a disk stall for which clients should use another member; else empty."""
         return self.log.trouble(self._timeout) or self.store.trouble(
             STORE_STALL_ELECTION_TIMEOUTS * self._timeout
         )
 
     def dead(self) -> str:
-        """Why the process should be restarted; empty if the disks are no reason."""
+        """Describe a disk stall for which the process should be restarted; else empty."""
         return self.log.trouble(DEAD_AFTER) or self.store.trouble(DEAD_AFTER)

@@ -1,4 +1,4 @@
-"""Log lines about the cluster, with members' names: leaders, missing members, catching up."""
+"""Logs what happens in the cluster, with members' names: elections, absences, catching up."""
 
 from __future__ import annotations
 
@@ -16,13 +16,13 @@ if TYPE_CHECKING:
     from pykvd.cluster.node.network import Network
     from pykvd.store.membership import Member, MemberChange, Membership
 
-#: Seconds between two checks of lasting states.
+#: Seconds between two checks for lasting conditions, such as unreachable members.
 LOOK_INTERVAL = 1.0
-#: Longest time between two lines about the same state, seconds.
+#: Longest time, in seconds, between two log lines about the same lasting condition.
 SILENCE_MAX = 600.0
-#: Lines that are kept for the Overview service.
+#: The number of recent log lines about the cluster that are kept for the Overview service.
 LINES = 100
-#: Entries of the log that a member may lag behind before the log mentions it.
+#: A member logs that it is catching up when it has this many entries still to apply.
 BEHIND = 1000
 
 MAJORITY_LOST = (
@@ -42,16 +42,16 @@ _log = get_logger("node")
 
 
 class EventLine(NamedTuple):
-    """A line of the log and its time."""
+    """A log line about the cluster and its wall-clock time, kept for the Overview service."""
 
     time_ns: int
     text: str
 
 
 class EventLog:
-    """Logs changes at once, and lasting states again at growing intervals.
+    """Logs cluster events at once, and lasting conditions again at growing intervals.
 
-    `lines` has the last ones. `names` has names by peer URL, for members that have not published
+    `lines` has the last lines. `names` has names by peer URL, for members that have not published
     theirs yet.
     """
 
@@ -69,7 +69,7 @@ class EventLog:
         self._clock = clock
         self._time_ns = time_ns
         self._known: dict[int, str] = {member_id: ""}
-        # When each unreachable member went missing, by `clock`.
+        # Since when each unreachable member has been missing, in the seconds of `clock`.
         self._missing: dict[int, float] = {}
         self._waiting = _Lasting()
         self._lost = _Lasting()
@@ -77,20 +77,24 @@ class EventLog:
         self.lines: deque[EventLine] = deque(maxlen=LINES)
         #: The highest commit index received from another member.
         self.heard = 0
-        #: Why this member starts no election; empty if it may.
+        #: The reason why this member starts no election; empty if it may campaign.
         self.abstaining = ""
-        #: The addresses at which another cluster answers, and the flag that lists them.
+        #: The listed peer addresses at which a member of another cluster responds.
         self.other_clusters: list[str] = []
+        #: The flag that lists those peer addresses, for the warning about another cluster.
         self.listing_flag = "--join"
-        #: Those of them that this member would join if it had no data.
+        #: The addresses of the other clusters that this member would join if it had no data.
         self.joinable: list[str] = []
-        #: Further addresses, from which a copy of this cluster or its original calls.
+        #: The unlisted addresses from which a copy of this cluster, or its original, calls this
+        #: member.
         self.calling_clusters: list[str] = []
-        #: Which cluster has replaced this member's by force, and the ways out.
+        #: A description of the forced cluster that has replaced this member's cluster, with advice.
         self.replaced = ""
-        #: That cluster's identity.
+        #: The identity of the cluster that has replaced this member's cluster by
+        #: --force-new-cluster.
         self.successor = ""
-        #: Why addresses did not answer the last question, which precedes all connections.
+        #: By URL, why a peer did not respond to the last survey. The survey comes before any Raft
+        #: connection, so at the start it has the only known error.
         self.unanswered: Mapping[str, str] = {}
         self._split = _Lasting()
 
@@ -99,17 +103,18 @@ class EventLog:
         return text
 
     def name(self, member_id: int) -> str:
-        """The name of a member, or its first peer URL, and its id."""
+        """Return a member's name, or else its first peer URL, followed by its id in hex."""
         known = self.name_of(member_id)
         return f"{known} ({member_id:x})" if known else f"{member_id:x}"
 
     def name_of(self, member_id: int) -> str:
-        """The name of a member, or its first peer URL; empty for unknown ones."""
+        """Return a member's name, or else its first peer URL; empty for an unknown member."""
         member = self._membership.members.get(member_id)
         if member:
             urls = member.peer_urls
             if member.name:
-                self._names.update(dict.fromkeys(urls, member.name))  # for its replacement
+                # Remember the name by URL, for a member that replaces this one and has no name yet.
+                self._names.update(dict.fromkeys(urls, member.name))
             told = member.name or next((self._names[u] for u in urls if u in self._names), "")
             self._known[member_id] = told or next(iter(urls), "")
         return self._known.get(member_id, "")
@@ -124,7 +129,7 @@ class EventLog:
             _log.warn(self._kept(f"lost leader {self.name(before)} at term {term}"))
 
     def membership_changed(self, change: MemberChange) -> None:
-        """Log an applied change of the membership."""
+        """Log a membership change that was just applied."""
         member = self._membership.members.get(change.member.id, change.member)
         _log.info(
             self._kept(f"{_DONE[change.action]} {self.name(member.id)}"),
@@ -133,7 +138,7 @@ class EventLog:
         )
 
     def leaderless(self, network: Network | None) -> str:
-        """Describe why there is no leader: how many members answer, and why the others do not."""
+        """Describe why there is no leader: how many members respond, and why the others do not."""
         if self.abstaining.startswith(OTHER_DATA):
             return f"no leader: {self.abstaining}"
         count = len(self._membership.members)
@@ -153,7 +158,7 @@ class EventLog:
         return "; ".join(texts)
 
     def warning(self) -> str:
-        """Describe the other clusters; usually empty."""
+        """Return a warning about other clusters that this member meets; usually empty."""
         texts = []
         if urls := ", ".join(self.other_clusters):
             texts.append(f"{self.listing_flag} reaches another cluster at {urls}")
@@ -162,7 +167,7 @@ class EventLog:
         return "; ".join((*texts, f"way out: {TWO_CLUSTERS}")) if texts else ""
 
     def unreachable_seconds(self) -> dict[int, float]:
-        """For how long each unreachable member has been so, at most since this member's start."""
+        """Return the seconds for which each missing member has been unreachable since our start."""
         return {member: self._clock() - since for member, since in self._missing.items()}
 
     def _is_majority_lost(self, network: Network) -> bool:
@@ -178,13 +183,15 @@ class EventLog:
         ]
 
     def look(self, leader: int, applied: int, last: int, network: Network | None) -> None:
-        """Log lasting states: members that cannot be reached, and entries still to be applied.
+        """Log lasting conditions: unreachable members, other clusters, and unapplied entries.
 
         `applied` is the index of the last applied entry, `last` that of the last one in the log.
         """
         now = self._clock()
         for member in self._membership.in_order():
-            self.name(member.id)  # Remember the name: a removed member has none any more.
+            # Cache each member's name now, so that log lines can still name the member after its
+            # removal.
+            self.name(member.id)
         if network:
             self._look_for_members(now, leader, network)
         if not (self.other_clusters or self.calling_clusters):
@@ -210,7 +217,7 @@ class EventLog:
         return f"{self.name(member.id)} at {where} since {when} UTC ({reason})"
 
     def _failure(self, member: Member, network: Network) -> str:
-        """Why a member cannot be reached, without its URL."""
+        """Return the error that keeps a member unreachable, without the member's URL."""
         asked = next(filter(None, map(self.unanswered.get, member.peer_urls)), "not reached yet")
         reason = network.failure(member.id) or asked
         for url in member.peer_urls:
@@ -227,7 +234,7 @@ class EventLog:
 
 
 class _Lasting:
-    """A lasting state, logged again at doubling intervals of at most ten minutes."""
+    """Decides when to log a lasting condition again: at doubling intervals, up to ten minutes."""
 
     def __init__(self) -> None:
         self.told = False
@@ -235,7 +242,7 @@ class _Lasting:
         self._pause = LOOK_INTERVAL
 
     def is_due(self, now: float) -> bool:
-        """Whether to mention it now."""
+        """Return whether to log the condition now; if so, schedule the next reminder."""
         if self.told and now < self._next:
             return False
         self._pause = min(2 * self._pause, SILENCE_MAX)

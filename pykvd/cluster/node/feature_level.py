@@ -22,12 +22,15 @@ _log = get_logger("level")
 
 
 def random_identity(rng: Random) -> str:
-    """An identity for a cluster: 128 bits in hex."""
+    """Return a new random identity for a cluster: 128 bits in hex."""
     return rng.randbytes(16).hex()
 
 
 class FeatureLevel:
-    """The feature level of one member. With --hold-level it keeps the cluster's from rising."""
+    """Tells peers this member's feature level, and as leader raises the level of the cluster.
+
+    With --hold-level it keeps the cluster's level from rising.
+    """
 
     def __init__(
         self, local: LocalMember, peers: Peers, applier: Applier, driver: RaftDriver, wal: Wal
@@ -43,9 +46,10 @@ class FeatureLevel:
         self._wal = wal
         self._loop = asyncio.get_running_loop()
         self.comparison = LeaseComparison(local, peers, applier.lessor, self._append, self._propose)
-        #: Whether the store on disk has this member's name.
+        #: Whether the store on disk has this member's published name, so that it has run before.
         self.started = self._has_started(local.member_id)
-        #: The term and the level of the last proposal.
+        #: The term and the level of the last proposal to raise the level, so as not to propose it
+        #: twice.
         self._proposed = (0, 0)
         self._known = self._state.level, self._state.identity
         wal.require_format(self._state.level)
@@ -55,7 +59,7 @@ class FeatureLevel:
         return member is not None and member.started
 
     def announcement(self, to: int) -> Announcement:
-        """Return this member's announcement for the member `to`."""
+        """Return the feature level and cluster identity to announce to the member `to`."""
         state = self._state
         return Announcement(
             level=state.level,
@@ -76,13 +80,16 @@ class FeatureLevel:
             self.check()
 
     def published(self) -> None:
-        """Note that the store has this member's name; peers care only if it has no identity."""
+        """Record that this member's name is in the store, and tell the peers if they need that.
+
+        Peers need it only while the cluster has no identity.
+        """
         before, self.started = self.started, True
         if self._peers.network and not before and not self._state.identity:
             self._peers.network.announce()
 
     def changed(self) -> None:
-        """Follow a change of the cluster's level or identity."""
+        """Update the log's format and tell the peers after the level or identity has changed."""
         state = self._state
         if self._known == (state.level, state.identity):
             return
@@ -94,13 +101,13 @@ class FeatureLevel:
             self._peers.network.announce()
 
     def announced(self, member_id: int) -> Announcement | None:
-        """What a member announces now; None if it is not connected."""
+        """Return the feature level and identity that a member announces; None if unconnected."""
         if member_id == self._member_id:
             return self.announcement(member_id)
         return self._peers.network.announced(member_id) if self._peers.network else None
 
     def require(self, level: Level) -> None:
-        """Raise RpcError, with the members that hold it back, unless the cluster has `level`."""
+        """Raise RpcError unless the cluster has `level`; the error names the members at fault."""
         if self._state.level >= level:
             return
         reasons = {each: holds_back(self.announced(each), level) for each in sorted(self._members)}
@@ -118,14 +125,17 @@ class FeatureLevel:
             self._loop.call_soon(self._propose)
 
     def _propose(self, disputed: list[int] | None = None) -> None:
-        """Raise the level if all can follow; `disputed` is the result of the lease comparison."""
+        """As leader, propose the highest level that all members support, if that is a rise.
+
+        `disputed` is the result of the lease comparison, once that has run.
+        """
         raft = self._driver.raft
         state = self._state
         announced = [self.announced(each) for each in self._members]
         if any(holds_back(each, state.level + 1) for each in announced):
             return
         level = min(each.highest for each in announced if each)
-        # A change in the log may add a member that was not asked.
+        # Wait while a membership change is pending: it may add a member whose level is unknown.
         if raft.role is not Role.LEADER or raft.status().changing:
             return
         if self._proposed == (raft.term, level):
@@ -133,14 +143,15 @@ class FeatureLevel:
         if disputed is None and state.level == Level.V0_6 and len(self._members) > 1:
             self.comparison.start()
             return
-        # Members of 0.2.0 announce no identity, so take that of any later member.
+        # Members of 0.2.0 announce no cluster identity, so take the identity from any newer member.
         identity = max(each.identity for each in announced if each) or random_identity(self._rng)
         with suppress(ProposalDropped):
             self._append(pb.LevelRequest(level=level, identity=identity, disputed_leases=disputed))
             self._proposed = raft.term, level
 
     def _append(self, request: pb.LevelRequest) -> None:
-        # Not through `Proposals`: a change of the members could overtake it there.
+        # Give the level command straight to Raft: in the queue of `Proposals`, a membership change
+        # could overtake it.
         command = Command.LEVEL, request.SerializeToString()
         self._driver.raft.propose(encode_batch(BatchId(0, 0), 0, [command]))
         self._driver.process()

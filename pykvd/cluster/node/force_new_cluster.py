@@ -14,13 +14,13 @@ from pykvd.store.membership import Action, Member, MemberChange
 from pykvd.store.wal import EntryRecord
 from pykvd.store.wal import HardState as HardStateRecord
 
-#: Terms that are skipped. The cluster's id stays, and clients may have seen elections that this
-#: member has missed; some take a lower term for a stale member.
+#: --force-new-cluster raises the term by this much. The cluster's id stays, and clients may have
+#: seen elections that this member has missed; some clients take a lower term for a stale member.
 TERM_GAP = 1000
 
 
 class RemovedMemberError(Exception):
-    """According to its log this member was removed from the cluster."""
+    """Raised for --force-new-cluster on a member whose log shows that it was removed."""
 
 
 def expel_others(storage: Storage, identity: str) -> None:
@@ -38,14 +38,15 @@ def expel_others(storage: Storage, identity: str) -> None:
             "on a member that is left, or `pykvctl snapshot restore`"
         )
     others = [each for each in members if each != own]
-    # Removals already in the log still need the mark if power failed before it was written.
+    # Go on even if the log already removes all others: after a power failure, the hard state that
+    # commits those removals may still be missing.
     if not others and storage.conf_state.members() == (own,):
         return
     replay = storage.replay
     state = storage.hard_state
     term = max(state.term, replay.entries[-1].term if replay.entries else replay.snapshot.term)
     term += TERM_GAP
-    # Make it a voter first: the remaining member may be a learner.
+    # Promote the remaining member before removing the others, since it may be a learner.
     changes = [_change(Action.PROMOTE, own), *(_change(Action.REMOVE, each) for each in others)]
     contents = [(EntryKind.CONF_CHANGE, as_conf_change(change).encode()) for change in changes]
     request = identity_request(identity, replaces=True).SerializeToString()
@@ -65,14 +66,14 @@ def expel_others(storage: Storage, identity: str) -> None:
 
 
 def logged_peer_urls(storage: Storage) -> list[str]:
-    """The peer URLs in changes of the membership that the log has and the store does not."""
+    """Return the peer URLs from the membership changes in the log, which the store may lack."""
     entries = (each for each in storage.replay.entries if each.kind == EntryKind.CONF_CHANGE)
     contexts = (ConfChange.decode(each.data).context for each in entries if each.data)
     return [url for each in contexts if each for url in MemberChange.decode(each).member.peer_urls]
 
 
 def _member_ids(storage: Storage) -> list[int]:
-    """Members as of the last entry of the log; may include some whose addition was refused."""
+    """Return the member ids as of the log's last entry, including any whose addition failed."""
     members = set(storage.conf_state.members())
     for entry in storage.replay.entries:
         if entry.kind != EntryKind.CONF_CHANGE or not entry.data:

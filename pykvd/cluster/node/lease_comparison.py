@@ -1,10 +1,12 @@
 """Finds the leases in which members differ, before the feature level rises from 4.
 
-`migrate-from` of 0.6.0 stored leases that end with their last key as ordinary ones. Members that
-restarted then kept such a lease, and the others ended it. So a lease that only some members have as
-an ordinary one is of the other kind, and the command that raises the level says so to all.
+A *bound* lease ends with its last key; an *ordinary* lease does not. `migrate-from` of 0.6.0 stored
+bound leases as ordinary ones. Members that restarted then kept such a lease, and the others ended
+it. So a lease that only some members have as ordinary is really bound, and the command that raises
+the level says so to all.
 
-Leases come and go, so the members compare them as of one entry of the log: a *mark*.
+Leases come and go, so the members compare them as of one entry of the log: a LEVEL command with a
+random *comparison id* in its field `mark`.
 """
 
 import asyncio
@@ -21,14 +23,15 @@ from pykvd.pb.pykvd_pb2 import LevelRequest
 from pykvd.raft import ProposalDropped
 from pykvd.store.lessor import Lessor
 
-#: The peer call that asks for a member's ordinary leases at a mark.
+#: The peer call that asks a member for the leases that do not end with their last key, as it
+#: recorded them for a comparison.
 ORDINARY_LEASES = "ordinary-leases"
 
 _log = get_logger("level")
 
 
 class LeaseComparison:
-    """The part of one member in that comparison.
+    """Compares the leases of all members as leader, and reports this member's to the leader.
 
     `append` puts a command into the log; `done` gets the ids of the disputed leases.
     """
@@ -48,12 +51,12 @@ class LeaseComparison:
         self._done = done
         self._task: asyncio.Task[None] | None = None
         self._repeats = Repeats()
-        #: The last mark, and the packed ids of the ordinary leases at it.
+        #: The packed ids of the ordinary leases as of the last comparison, by that comparison's id.
         self._noted: dict[bytes, bytes] = {}
         peers.serve(ORDINARY_LEASES, self._answer)
 
     def note(self, mark: int) -> None:
-        """Keep the ids of the ordinary leases, while a mark is applied."""
+        """Record the ids of the ordinary leases while the comparison's entry is being applied."""
         ids = [each.id for each in self._lessor.leases.values() if not each.bound]
         self._noted = {mark.to_bytes(8): pack(f">{len(ids)}q", *ids)}
 
@@ -67,12 +70,12 @@ class LeaseComparison:
         raise RpcError(Code.FAILED_PRECONDITION, "pykvd: it has not applied the newest entries")
 
     def start(self) -> None:
-        """Compare, as the leader, unless a comparison is under way."""
+        """As leader, start comparing the members' leases, unless a comparison is under way."""
         if not self._local.stopping and (self._task is None or self._task.done()):
             self._task = asyncio.create_task(self._compare())
 
     def stop(self) -> None:
-        """End a comparison."""
+        """Cancel the lease comparison that is under way, if any."""
         if self._task:
             self._task.cancel()
 

@@ -1,4 +1,4 @@
-"""Who this member is, and its role at present."""
+"""The ids and settings of this member, and its present role in the cluster."""
 
 import math
 from typing import TYPE_CHECKING
@@ -17,7 +17,10 @@ if TYPE_CHECKING:
 
 
 class LocalMember:
-    """State that many parts read. Only the node and its parts change it."""
+    """The ids, settings and role of this member, which many parts of the server read.
+
+    Only the node and its parts change it.
+    """
 
     def __init__(
         self,
@@ -32,44 +35,49 @@ class LocalMember:
         self.machine = machine
         self.member_id = storage.identity.member_id
         self.cluster_id = storage.identity.cluster_id
-        #: Where this run's counters begin. Random, so that they repeat no number of an earlier run
-        #: whatever the clock says; below the time in nanoseconds, where older releases begin.
+        #: The first sequence number of this run's proposals. It is random, so that no number of an
+        #: earlier run is reused whatever the clock says. It is below the time in nanoseconds, at
+        #: which older releases begin.
         self.first_number = nonce % (1 << 60)
         #: The member's own directory in --data-dir.
         self.directory = storage.scratch
         self.membership = applier.membership
         self._applier = applier
         self._committer = committer
-        #: The leader that this member knows; 0 for none.
+        #: The id of the leader that this member knows; 0 for none.
         self.leader = 0
         #: How often a new leader was elected, as seen by this member.
         self.leader_changes = 0
-        #: How many of those the leader before had asked for, and the last term that began so.
+        #: How many of the leader changes were transfers that the previous leader had asked for.
         self.handovers = 0
+        #: The last term that began with a leadership transfer.
         self.handover_term = 0
         #: When the current leader was first seen, nanoseconds since the epoch.
         self.leader_since = 0
         #: The last index of the log when this member became leader.
         self.leads_from = 0
-        #: When the term changed last, on the loop's clock.
+        #: When the Raft term last changed, in seconds on the loop's clock.
         self.term_began = -math.inf
-        #: Until when this member, as leader, may renew leases without asking; on the same clock.
+        #: Until when this member, as leader, may renew leases without confirming its leadership
+        #: with a majority, in seconds on the loop's clock.
         self.confirmed_until = -math.inf
         self.started = self.stopping = False
         #: Whether this member has applied its removal from the cluster.
         self.removed = self.member_id in self.membership.removed
-        #: Whether it has stopped serving because it was removed; a peer may have told it so.
+        #: Whether this member has stopped serving because it was removed. It may have learned that
+        #: from a peer, without applying the removal.
         self.has_left = False
-        #: Called about once a second while there is `corruption`.
+        #: Callbacks that run about once a second while this member's data are known to be corrupt.
         self.while_corrupt: list[Callable[[], None]] = []
-        #: `LeaseFile.covers`, if this member keeps such a file.
+        #: Tells whether the next start would honour a lease's last renewal (`LeaseFile.covers`);
+        #: None unless this member keeps such a file.
         self.covers_renewal: Callable[[int], Awaitable[bool]] | None = None
         #: Called after a change of the leader or of Raft's configuration.
         self.changed: Callable[[], None] = lambda: None
         self.configured(storage.conf_state)
 
     def configured(self, state: ConfState) -> None:
-        """Follow Raft's configuration."""
+        """Update whether this member is alone or a learner from Raft's new configuration."""
         #: Whether this member is the whole cluster.
         self.alone = state.members() == (self.member_id,)
         #: Whether this member is a learner, which does not vote.
@@ -78,16 +86,19 @@ class LocalMember:
 
     @property
     def is_leader(self) -> bool:
-        """Whether this member leads."""
+        """Whether this member is the Raft leader."""
         return self.leader == self.member_id
 
     @property
     def keeps_leases(self) -> bool:
-        """Whether this member leads and has applied what earlier leaders did to leases."""
+        """Whether this member leads and has applied all lease changes of earlier leaders."""
         return self.leader == self.member_id and self._committer.index >= self.leads_from
 
     def renews_leases(self, now: float) -> bool:
-        """Whether it keeps the leases, and any successor would honour a renewal at `now`."""
+        """Return whether this member may renew leases at `now` without asking a majority.
+
+        It must keep the leases, and any later leader must honour the renewal.
+        """
         return self.keeps_leases and (self.alone or now < self.confirmed_until)
 
     @property
@@ -102,12 +113,15 @@ class LocalMember:
 
     @property
     def former(self) -> tuple[str, ...]:
-        """The identities of the clusters that this one has replaced."""
+        """The identities that this cluster had before --force-new-cluster or a split."""
         return self._applier.cluster.former
 
     @property
     def corruption(self) -> str:
-        """Describe known corruption of this member's data; else empty. It then serves no keys."""
+        """A description of known corruption of this member's data, or an empty text.
+
+        A corrupt member serves no keys.
+        """
         accused = (self.member_id, rpc.CORRUPT) in self._applier.alarms
         altered = self._applier.store.backend.altered
         return altered or ("the alarm CORRUPT names this member" * accused)

@@ -9,17 +9,19 @@ from pykvd.common import clocks
 
 
 class Machine(NamedTuple):
-    """Clocks and randomness; a simulation passes its own, so that runs can be repeated."""
+    """The clocks and randomness of a node; a simulation passes its own, for repeatable runs."""
 
-    #: Nanoseconds since the epoch.
+    #: Returns the wall-clock time in nanoseconds since the epoch.
     time_ns: Callable[[], int] = time.time_ns
-    #: Monotonic nanoseconds, which setting the wall clock does not affect.
+    #: Returns monotonic nanoseconds, which setting the wall clock does not affect.
     elapsed_ns: Callable[[], int] = clocks.monotonic_ns
-    #: Measures how long work takes, in seconds.
+    #: Returns seconds on a precise clock, for measuring how long work takes.
     stopwatch: Callable[[], float] = clocks.perf_counter
-    #: Also generates login tokens, so it must be unpredictable in production.
+    #: The source of randomness. It also generates login tokens, so it must be unpredictable in
+    #: production.
     rng: Random = SystemRandom()
-    #: As `stopwatch`, for applying entries: it is read after every command.
+    #: A second stopwatch, in seconds, that limits the time spent applying entries. It is read after
+    #: every command.
     apply_stopwatch: Callable[[], float] = clocks.perf_counter
 
 

@@ -1,4 +1,4 @@
-"""How a node sends messages, snapshot files and calls to other members."""
+"""The interface through which a node sends messages, snapshots and calls to other members."""
 
 from collections.abc import Sequence
 from typing import Protocol
@@ -9,48 +9,48 @@ from pykvd.store.mvcc.backend.export import Export
 
 
 class Network(Protocol):
-    """The links to the other members (`pykvd.cluster.peer.PeerNetwork`)."""
+    """The node's connections to the other members; `cluster.peer.PeerNetwork` implements it."""
 
     removed: set[int]
 
     def set_peer(self, member_id: int, urls: Sequence[str]) -> None:
-        """Reach a member at these URLs from now on."""
+        """Keep a connection to a member at these peer URLs from now on."""
 
     def advertise(self, urls: Sequence[str]) -> None:
         """Tell peers that this member is also at these URLs, whatever the membership has."""
 
     def hint(self, member_id: int, urls: Sequence[str]) -> None:
-        """Try these URLs too, where a member does not answer at its recorded ones."""
+        """Add URLs to try for a member that does not respond at its recorded URLs."""
 
     def remove_peer(self, member_id: int) -> None:
-        """Stop talking to a member."""
+        """Close the connection to a member, and stop dialling it."""
 
     def send(
         self, messages: Sequence[Message], *, at_once: bool = False, partner: int = NONE
     ) -> None:
-        """Send without waiting. Messages that cannot be delivered are lost, which Raft allows.
+        """Send Raft messages without waiting; undeliverable ones are lost, which Raft allows.
 
         They leave at the end of the loop iteration, unless `at_once`. A COMMIT may wait a moment
         longer, and so may an append if there is a `partner`: the only member whose callers wait.
         """
 
     def flush_now(self, peer_id: int) -> None:
-        """Send everything queued for the member now: its clients are waiting for it."""
+        """Send all messages queued for a member now, because its clients are waiting for them."""
 
     async def send_snapshot(self, message: Message, path: Export) -> None:
-        """Send a SNAPSHOT message and the state that it describes."""
+        """Send a SNAPSHOT message together with the exported store that it describes."""
 
     async def call(self, peer_id: int, kind: str, payload: bytes, timeout: float) -> bytes:  # noqa: ASYNC109
-        """Call another member and return its answer; raises RpcError."""
+        """Call another member and return its response; raises RpcError."""
 
     def announce(self) -> None:
-        """Send this member's changed announcement to the peers, and check theirs again."""
+        """Send peers this member's changed feature level or identity, and recheck theirs."""
 
     def announced(self, peer_id: int) -> Announcement | None:
-        """What a member announces; None if it is not connected."""
+        """Return the feature level and identity that a member announces; None if unconnected."""
 
     def failure(self, peer_id: int) -> str:
-        """Why the last attempt to reach the member failed, or an empty text."""
+        """Return why the last attempt to reach a member failed, or an empty text."""
 
     def connected_since(self, peer_id: int) -> float | None:
-        """The loop's time since when the member has been reachable; None if it is not."""
+        """Return since when a member has been connected, on the loop's clock; None if it is not."""

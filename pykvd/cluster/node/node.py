@@ -72,16 +72,17 @@ _log = get_logger("node")
 
 
 class ApplyError(Exception):
-    """A committed entry could not be applied; the member stopped before it."""
+    """Raised when a committed entry could not be applied; the member stops before that entry."""
 
 
 class Node:
-    """One running member. Its attributes are its parts; none of them knows the node.
+    """One running member: builds Raft, the state machine and their helpers, and runs them.
 
-    `make_network` makes the links to the other members; a cluster of one needs none. `on_failure`
-    is called once when the member has failed (such as a failed sync), `on_removed` when it was
-    removed from the cluster. A simulation passes its own `log_writer`, `machine`, `publisher` and
-    `inspector`. Errors from reading a corrupt store propagate.
+    Its attributes are its parts; none of them knows the node. `make_network` makes the links to the
+    other members; a cluster of one needs none. `on_failure` is called once when the member has
+    failed (such as a failed sync), `on_removed` when it was removed from the cluster. A simulation
+    passes its own `log_writer`, `machine`, `publisher` and `inspector`. Errors from reading a
+    corrupt store propagate.
     """
 
     def __init__(
@@ -108,7 +109,7 @@ class Node:
         self.clock = ClusterClock(machine.time_ns, machine.elapsed_ns)
         machine = machine._replace(time_ns=self.clock.time_ns)
 
-        # Fair scheduling of clients, and measurements
+        # Build the parts that schedule clients fairly and measure their requests.
         self.scheduler = scheduler = Scheduler(machine.apply_stopwatch)
         backlog = Backlog(scheduler, config.max_request_bytes)
         self.audit = audit = Audit(loop.time)
@@ -120,7 +121,7 @@ class Node:
         )
         self.statistics_history = StatisticsHistory(timings, lambda: backend.size, machine.time_ns)
 
-        # The state machine, Raft, and their files
+        # Build the state machine and Raft, with the parts that write their files.
         self.applier = applier = _make_applier(config, storage, tokens, timings)
         self.event_log = event_log = EventLog(
             member_id, applier.membership, config.expected_names, loop.time, machine.time_ns
@@ -144,7 +145,7 @@ class Node:
         )
         applier.listeners.append(hub.notify)
 
-        # This member and the others
+        # Build the parts that track this member's role and its relations to the other members.
         self.local = local = LocalMember(config, machine, storage, applier, committer, raft.nonce)
         self.peers = peers = Peers(local, event_log.name_of)
         self.reconfigurer = Reconfigurer(
@@ -163,7 +164,7 @@ class Node:
         spool = Spool(local.directory, storage.backend, config.quota_bytes)
         self.snapshot_transfer = SnapshotTransfer(storage, committer, driver, event_log.name, spool)
 
-        # Writes, reads, and the leader's work
+        # Build the write path, the read path, and the parts that work only on a leader.
         self.writes = writes = Writes(
             local,
             driver,
@@ -195,7 +196,7 @@ class Node:
     def _connect(
         self, make_network: Callable[[PeerEvents], Network] | None, inspector: Inspector | None
     ) -> None:
-        """All ways back, from a part to one that is built on it."""
+        """Set the callbacks by which parts that were built first reach parts built later."""
         applier = self.applier
         self._storage.backend.on_failure = self._post_failure
         self.apply_events = ApplyEvents(
@@ -241,7 +242,7 @@ class Node:
     # Start
 
     async def start(self) -> None:
-        """Become ready to serve: lead or follow, with everything in the log applied."""
+        """Start the node, and wait until it leads or follows with its whole log applied."""
         self.membership_follower.reach_members()
         self.local.started = True
         self.ticker.start()
@@ -255,11 +256,11 @@ class Node:
         await self.publisher.publish_name()
 
     def removed_by(self) -> str:
-        """After a removal, the identity of the cluster that has removed this member."""
+        """Return the identity of the cluster that has removed this member, after a removal."""
         return self.event_log.successor or self.local.identity
 
     async def update_log_format(self) -> None:
-        """Make the log's file for a level that has just risen, instead of at the next write."""
+        """Switch the log to a newly raised feature level's format now, not at the next write."""
         if not self._storage.wal.has_old_format:
             return
         updated = asyncio.Event()
@@ -279,7 +280,7 @@ class Node:
             self.leader.confirmation.request(now)
 
     def _is_idle(self) -> bool:
-        """Whether no tick is needed soon: nobody expects a heartbeat, and all is written."""
+        """Return whether ticks may be rare: the member leads alone, and all is written."""
         is_written = self.committer.settled_index == self.committer.index
         return (
             self.local.alone
@@ -298,12 +299,13 @@ class Node:
     # Stop
 
     async def stop(self) -> None:
-        """Finish what was proposed, hand leadership over, write everything, close."""
+        """Stop gracefully: finish proposals, hand leadership over, flush the store, and close."""
         if not self.local.stopping:
             await self.leader.resign()
             self.local.stopping = True
             self.sweeper.stop()
-            # What is not applied stays in the log; a large write may wait for a leader for ever.
+            # Do not wait for entries that are not applied yet: they stay in the log, and a large
+            # write could wait for a leader for ever.
             self.writes.applying.stop()
             if self.writes.audit:
                 self.writes.audit.finish()
@@ -320,7 +322,7 @@ class Node:
         self._storage.lock.release()
 
     def leave(self) -> None:
-        """Stop serving: this member was removed from the cluster."""
+        """Stop serving, because this member was removed from the cluster."""
         if self.local.has_left:
             return
         self.local.has_left = True
@@ -331,9 +333,10 @@ class Node:
         self._on_removed()
 
     def failed(self, error: BaseException) -> None:
-        """Stop serving: the disk, or the state in memory, can no longer be trusted."""
+        """Stop serving after an error that makes the disk or the state in memory unreliable."""
         if self.local.stopping:
-            self.committer.halt()  # the stop may be waiting for the commit that has failed
+            # A graceful stop may be waiting for the very commit that has failed, so end that wait.
+            self.committer.halt()
             return
         if isinstance(error, CorruptStoreError):
             error = error.damage
@@ -341,19 +344,21 @@ class Node:
             error = MemoryError(memory.ENDED)
         try:
             self._halt(why)
-            # The advice that fits this member is added later; the general one may lose data.
+            # Log a corruption without its general advice, which could lose data. The advice that
+            # fits this member is added later.
             text = error.text if isinstance(error, DamagedError) else str(error)
             _log.error("the member has failed and stops", error=text)
-        finally:  # these need memory too
+        # Halting and logging need memory and may fail too, but the owner must learn of the error.
+        finally:
             self._on_failure(error)
 
     def _post_failure(self, error: BaseException) -> None:
-        """Report a failure from a disk thread."""
+        """Pass an error from the log's or the store's thread to `failed`, on the event loop."""
         error = explained(error, self._storage.scratch)
         self._loop.call_soon_threadsafe(self.failed, error)
 
     def _not_applied(self, entry: Entry, error: Exception) -> None:
-        """Stop before the next entry: a member that skipped one would differ from the others."""
+        """Stop the member when an entry fails to apply: skipping it would make members differ."""
         self.committer.paused = False
         is_known = isinstance(error, NewerFormatError | CorruptStoreError)
         if not (is_known or memory.is_shortage(error)):
@@ -361,7 +366,8 @@ class Node:
             reason = f"{type(error).__name__}: {error}"
             error = ApplyError(f"entry {entry.index} of the log cannot be applied: {reason}")
         self.failed(error)
-        # `failed` does nothing during an orderly stop, so halt here too.
+        # `failed` does not halt the node during a graceful stop, but no further entry may be
+        # applied.
         self._halt()
 
     def _halt(self, why: Failure = Failure.STOPPED) -> None:
@@ -405,7 +411,7 @@ def _make_applier(
 
 def _make_committer(config: NodeConfig, storage: Storage, driver: RaftDriver) -> Committer:
     def advanced(index: int, term: int) -> None:
-        """Release the log that the store has replaced; other members may still need the end."""
+        """Truncate the log up to what the store has, keeping a tail for slow followers."""
         alone = driver.raft.status().conf_state.members() == (storage.identity.member_id,)
         driver.release(index, term, 0 if alone else config.snapshot_catchup, config.spare_log_bytes)
 

@@ -1,4 +1,4 @@
-"""Passes on what the other members send (`pykvd.cluster.peer.PeerHandler`)."""
+"""Passes what other members send on to the node's parts (`pykvd.cluster.peer.PeerHandler`)."""
 
 from asyncio import sleep  # by name, or compiled code would call a program's mock
 from collections.abc import Callable, Sequence
@@ -20,7 +20,10 @@ from pykvd.store.mvcc.incoming_snapshot import IncomingSnapshot
 
 @dataclass(kw_only=True, slots=True)
 class PeerEvents:
-    """`failed` stops the member with an error, `leave` because it was removed."""
+    """Handles the messages, snapshots and calls that arrive from other members.
+
+    `failed` stops the member with an error, `leave` because it was removed.
+    """
 
     local: LocalMember
     driver: RaftDriver
@@ -33,7 +36,7 @@ class PeerEvents:
     leave: Callable[[], None]
 
     def receive(self, messages: Sequence[Message]) -> None:
-        """Pass another member's messages to Raft; not before the start, when it must not vote."""
+        """Pass another member's messages to Raft; drop them until the node starts and may vote."""
         if self.local.stopping or not self.local.started:
             return
         term = self.driver.raft.term
@@ -60,16 +63,17 @@ class PeerEvents:
             self.driver.process()
 
     def snapshot_sent(self, peer_id: int, ok: bool) -> None:
-        """Handle the outcome of sending a snapshot."""
+        """Handle the outcome of sending a snapshot to a member."""
         self.snapshot_transfer.ended(peer_id, ok=ok)
 
     def snapshot_arriving(self, path: Path, size: int) -> IncomingSnapshot:
-        """Begin to read the file of a snapshot."""
+        """Start checking and indexing the file of a snapshot that is being received."""
         return self.snapshot_transfer.arriving(path, size)
 
     async def snapshot_received(self, message: Message, path: Path) -> None:
         """Install a snapshot whose file has arrived; returns once it is installed or ignored."""
-        # Raft takes the snapshot's configuration at once: no older entry may be applied after it.
+        # Apply all committed entries first. Raft adopts the snapshot's configuration at once, and
+        # no older entry may be applied after that.
         await self.applying.drained()
         while self.driver.changing and not self.local.stopping:
             await sleep(self.local.config.heartbeat_interval / 10)
@@ -79,7 +83,7 @@ class PeerEvents:
         await self.driver.settled()
 
     async def forwarded(self, kind: str, payload: bytes) -> bytes:
-        """Answer a call. Raises RpcError."""
+        """Run the handler of another member's call and return its response. Raises RpcError."""
         return await self.peers.answer(kind, payload)
 
     def announcement(self, to: int) -> Announcement:
@@ -87,7 +91,7 @@ class PeerEvents:
         return self.feature_level.announcement(to)
 
     def name_of(self, member_id: int) -> str:
-        """The name of a member in log lines."""
+        """Return the name by which log lines refer to a member."""
         return self.event_log.name_of(member_id)
 
     def members(self) -> list[bytes]:
@@ -95,7 +99,7 @@ class PeerEvents:
         return self.local.membership.encoded()
 
     def removed_from_cluster(self) -> None:
-        """Leave: another member reported that this one was removed."""
+        """Stop serving, because another member has reported that this member was removed."""
         self.leave()
 
 

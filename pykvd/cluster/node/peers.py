@@ -1,4 +1,4 @@
-"""Calls between members: to one of them, or to whichever leads."""
+"""Calls from this member to another member or to the current leader, and their handlers."""
 
 import asyncio
 from collections.abc import Awaitable, Callable
@@ -13,8 +13,9 @@ if TYPE_CHECKING:
 
 Answer = Callable[[bytes], Awaitable[bytes]]
 
-#: Codes that say nothing about the request: the link failed, or the member that was called does
-#: not lead, stops, or has too many calls. A handler's own refusals must have other codes.
+#: The status codes after which a peer call has no verdict and may be retried: the link failed, or
+#: the called member does not lead, stops, or has too many calls. A handler must refuse a request
+#: with other codes.
 NO_ANSWER = frozenset(
     {
         Code.UNAVAILABLE,
@@ -24,17 +25,21 @@ NO_ANSWER = frozenset(
         Code.RESOURCE_EXHAUSTED,
     }
 )
-#: Repeatable calls that a follower makes at a time; half of what a leader answers. Without a limit,
-#: the renewals that gather during an election keep both so busy that the next election follows.
+#: The most retryable calls that a follower has open at the leader; half of what a leader accepts.
+#: Without a limit, the lease renewals that gather during an election keep both members so busy that
+#: the next election follows.
 CALLS_AT_ONCE = 512
 
 
 class NoAnswerError(RpcError):
-    """A call got no answer, and may or may not have taken effect. The text is not for clients."""
+    """Raised when a peer call got no response, and so may or may not have taken effect.
+
+    The text is not for clients.
+    """
 
 
 class Peers:
-    """The members as this one reaches them; the one that is called may be this one.
+    """Makes calls to members, this one included, and dispatches their calls to handlers.
 
     `name_of` gives the name of a member, for people.
     """
@@ -42,27 +47,28 @@ class Peers:
     def __init__(self, local: LocalMember, name_of: Callable[[int], str]) -> None:
         self._local = local
         self.name_of = name_of
-        #: The links to the other members; a cluster of one needs none.
+        #: The connections to the other members; None in a cluster of one without a peer listener.
         self.network: Network | None = None
         self._answers: dict[str, Answer] = {}
         self._loop = asyncio.get_running_loop()
-        #: Waits that a change of leader ends, in the order of their start.
+        #: The timeouts of the calls now waiting for the leader, oldest first. A change of leader
+        #: fires them, so that the calls go to the new leader.
         self._attempts: dict[asyncio.Timeout, None] = {}
         self._call_slots = asyncio.Semaphore(CALLS_AT_ONCE)
 
     def serve(self, kind: str, answer: Answer) -> None:
-        """Answer the calls of a kind from now on."""
+        """Register the handler for the peer calls of one kind."""
         self._answers[kind] = answer
 
     async def answer(self, kind: str, payload: bytes) -> bytes:
-        """Answer a call. Raises RpcError."""
+        """Run the handler of a peer call and return its response. Raises RpcError."""
         answer = self._answers.get(kind)
         if answer is None:
             raise RpcError(Code.UNIMPLEMENTED, f"pykvd: unknown peer call {kind}")
         return await answer(payload)
 
     async def call(self, member_id: int, kind: str, payload: bytes, seconds: float) -> bytes:
-        """Call a member; another one has `seconds` to answer. Raises RpcError."""
+        """Call a member, which may be this one, with a timeout of `seconds`. Raises RpcError."""
         if member_id == self._local.member_id:
             return await self.answer(kind, payload)
         if not self.network:
@@ -70,27 +76,28 @@ class Peers:
         return await self.network.call(member_id, kind, payload, seconds)
 
     def connected_since(self, member_id: int) -> float | None:
-        """The loop's time since when another member has been reachable; None if it is not."""
+        """Return since when a member has been connected, on the loop's clock; None if it is not."""
         return self.network.connected_since(member_id) if self.network else None
 
     def is_connected(self, member_id: int) -> bool:
-        """Whether messages pass to another member, and from it."""
+        """Return whether Raft messages pass between this member and another in both directions."""
         return self.network is not None and self.network.announced(member_id) is not None
 
     def failure(self, member_id: int) -> str:
-        """Why the last attempt to reach a member failed, or an empty text."""
+        """Return why the last attempt to reach a member failed, or an empty text."""
         return self.network.failure(member_id) if self.network else ""
 
     async def repeat_at_leader(self, kind: str, payload: bytes, seconds: float = 0.0) -> bytes:
-        """Repeat a call until a leader answers it, for `seconds` or the request timeout.
+        """Retry a call until a leader responds, for `seconds` or else the request timeout.
 
-        It goes to the next leader as soon as leadership changes: the earlier one may never answer.
-        Raises the leader's refusal, NO_LEADER, TIMEOUT or STOPPED.
+        The call goes to the next leader as soon as leadership changes: the earlier one may never
+        respond. Raises the leader's refusal, NO_LEADER, TIMEOUT or STOPPED.
         """
         local = self._local
         deadline = self._loop.time() + (seconds or local.config.request_timeout)
         while True:
-            # The leader's own calls need no slot, so that all of them can share a sync of the log.
+            # A leader does not limit the calls to itself, so that all of them can share one log
+            # sync.
             leads = local.is_leader
             async with nullcontext() if leads else self._call_slots:
                 while local.is_leader == leads:
@@ -98,13 +105,13 @@ class Peers:
                         return answer
 
     async def try_at_leader(self, kind: str, payload: bytes) -> bytes | None:
-        """Make one attempt of `repeat_at_leader`; None if it gets no response."""
+        """Call the leader once, giving up at a change of leader; None without a response."""
         deadline = self._loop.time() + self._local.config.request_timeout
         async with self._call_slots:
             return await self._attempt(kind, payload, deadline)
 
     def time_left(self, deadline: float) -> float:
-        """The seconds that remain for another attempt. Raises NO_LEADER, TIMEOUT or STOPPED."""
+        """Return the seconds until a call's deadline. Raises NO_LEADER, TIMEOUT or STOPPED."""
         if self._local.stopping:
             raise Failure.STOPPED.error()
         if (seconds := deadline - self._loop.time()) <= 0:
@@ -112,7 +119,7 @@ class Peers:
         return seconds
 
     async def ask_leader(self, kind: str, payload: bytes) -> bytes:
-        """Call the leader once, as soon as there is one; not for clients. Raises RpcError."""
+        """Wait for a leader and call it once. Raises RpcError, with texts not meant for clients."""
         deadline = self._loop.time() + self._local.config.request_timeout
         while not self._local.leader:
             if self._loop.time() > deadline:
@@ -121,13 +128,13 @@ class Peers:
         return await self._call_leader(kind, payload, deadline)
 
     def leader_changed(self) -> None:
-        """End the attempts of repeatable calls."""
+        """Interrupt the retryable calls to the old leader, so that they go to the new leader."""
         for attempt in self._attempts:
             if not attempt.expired():
                 attempt.reschedule(0)
 
     async def _attempt(self, kind: str, payload: bytes, deadline: float) -> bytes | None:
-        """Return the leader's answer, or None when it is time for another attempt."""
+        """Call the leader once; return its response, or None when the call should be retried."""
         self.time_left(deadline)
         attempt = asyncio.timeout(None)
         try:

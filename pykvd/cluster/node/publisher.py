@@ -1,4 +1,4 @@
-"""The first commands of a member that starts: the cluster's identity, and its own name."""
+"""Proposes the first commands of a starting member: the cluster's identity, and its own name."""
 
 import asyncio
 
@@ -19,7 +19,10 @@ _log = get_logger("node")
 
 
 class Publisher:
-    """Each method returns when its command is applied, and raises RpcError if the member stops."""
+    """Publishes the cluster's identity and this member's name through Raft.
+
+    Each method returns when its command is applied, and raises RpcError if the member stops.
+    """
 
     def __init__(
         self,
@@ -34,22 +37,26 @@ class Publisher:
         self._feature_level = feature_level
 
     async def offer_identity(self) -> None:
-        """Give a new cluster its identity. Meanwhile a leader raises the level if it can."""
+        """Propose a random identity for the cluster, which only a new cluster adopts.
+
+        Meanwhile a leader raises the feature level if it can.
+        """
         if self._local.identity and self._local.level >= HIGHEST:
             return
         await self._publish(identity_request(random_identity(self._local.machine.rng)))
         if not self._feature_level.started:
-            # Peers refuse a member that has published its name and lacks the identity.
+            # Get the identity onto disk before the name is published: peers refuse a member that
+            # has published its name and lacks the identity.
             await self._committer.flush()
 
     async def replace_identity(self) -> None:
-        """Make a lone member's cluster another one than that of its clone."""
+        """Give a lone member's cluster a new identity, to tell it apart from its clone."""
         identity = split_identity(self._local.identity, random_identity(self._local.machine.rng))
         await self._publish(identity_request(identity, replaces=True))
         await self._committer.flush()
 
     async def publish_name(self) -> None:
-        """Publish our name and client URLs."""
+        """Publish this member's name and client URLs to the cluster."""
         local = self._local
         config = self._local.config
         self._warn_of_new_name()
@@ -79,10 +86,12 @@ class Publisher:
             except RpcError as error:
                 if self._local.stopping:
                     raise
-                # An earlier failure only means that a snapshot or a new leader dropped it: retry.
+                # Log only a failure at the deadline. An earlier failure just means that a snapshot
+                # or a new leader dropped the proposal.
                 if now() >= deadline and repeats.wants(error.message):
                     text = "failed to publish local member to cluster"
-                    # A leader has reached it, so its URLs are right: it may be catching up.
+                    # Give no hint about wrong URLs if a leader has reached this member: then the
+                    # URLs are right, and the member may only be catching up.
                     hint = {} if self._local.leader_changes else hint_field(text)
                     _log.warn(text, error=error.message, **hint)
 

@@ -1,4 +1,4 @@
-"""Finds out which members can write now, so that a change of the membership can be judged."""
+"""Finds out which members can write now, to check that a membership change keeps a majority."""
 
 import asyncio
 import json
@@ -13,13 +13,16 @@ from pykvd.cluster.node.peers import Peers
 from pykvd.common.etcd.errors import Code, Failure, RpcError
 from pykvd.store.membership import MemberChange
 
-#: Seconds in which a member must write or answer, unless the election timeout is longer.
+#: Seconds that a member has to show that it can write, unless the election timeout is longer.
 PROBE_S = 2.0
 POLL_S = 0.01
 
 
 class QuorumCheck:
-    """Gives `judge` its facts, and waits only for members on which the verdict depends."""
+    """Checks before a membership change that a majority of the members can write to their logs.
+
+    It gives `judge` its facts, and waits only for members on which the verdict depends.
+    """
 
     def __init__(self, local: LocalMember, driver: RaftDriver, peers: Peers) -> None:
         self._local = local
@@ -28,9 +31,10 @@ class QuorumCheck:
         self._timeout = max(PROBE_S, local.config.election_timeout)
 
     async def by_writing(self, change: MemberChange) -> Failure | None:
-        """As leader, count the members that sync an empty entry. Raises ProposalDropped.
+        """As leader, check a change by which members sync an empty entry; return any refusal.
 
-        Nothing else shows a hung disk in an idle cluster, or a member that needs a snapshot.
+        Nothing else shows a hung disk in an idle cluster, or a member that needs a snapshot. Raises
+        ProposalDropped.
         """
         raft = self._driver.raft
         raft.propose(b"")
@@ -41,18 +45,24 @@ class QuorumCheck:
             status = raft.status()
             if status.term != probe.term:
                 return False
-            # A leader whose own log hangs would never apply the change, and count the old voters.
+            # No member counts until the leader has synced the probe entry itself: a leader whose
+            # log hangs would never apply the change, and would keep counting the old voters.
             if status.persisted < probe.last_index:
                 return None
             if member != status.id and self._peers.connected_since(member) is None:
-                return None if status.changing else False  # a pending change may alter the verdict
+                # An unreachable member cannot write. But wait while an earlier membership change is
+                # pending, because that change may alter the verdict.
+                return None if status.changing else False
             progress = status.progress.get(member)
             return True if progress and progress.match >= probe.last_index else None
 
         return await self._verdict(change, can_write)
 
     async def by_asking(self, change: MemberChange) -> Failure | None:
-        """Where no leader judges, count the members that answer and report no stalled log."""
+        """Check a change by which members respond and report no stalled log; return any refusal.
+
+        This is for a member that has no leader to check the change for it.
+        """
         answers: dict[int, bool] = {}
 
         async def ask(member: int) -> None:
@@ -60,7 +70,8 @@ class QuorumCheck:
                 report = json.loads(await self._peers.call(member, REPORT, b"", self._timeout))
                 answers[member] = report["log_wait"] < self._local.config.election_timeout
             except RpcError as error:
-                answers[member] = error.code == Code.UNIMPLEMENTED  # releases up to 0.2
+                # Members of releases up to 0.2 lack the call; that they respond at all must do.
+                answers[member] = error.code == Code.UNIMPLEMENTED
 
         calls = [asyncio.create_task(ask(each)) for each in self._local.membership.members]
         try:
@@ -72,7 +83,10 @@ class QuorumCheck:
     async def _verdict(
         self, change: MemberChange, can_write: Callable[[int], bool | None]
     ) -> Failure | None:
-        """The refusal, if any; `can_write` returns None while it does not know."""
+        """Poll `can_write` until the verdict on a change is certain; return any refusal.
+
+        `can_write` returns None for a member while it does not know.
+        """
         now = asyncio.get_running_loop().time
         deadline = now() + self._timeout
         while True:

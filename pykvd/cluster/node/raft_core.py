@@ -17,7 +17,7 @@ _CONVERSION = re.compile("%[a-z]")
 def make_raft(
     config: NodeConfig, storage: Storage, rng: Random, name: Callable[[int], str]
 ) -> RawNode:
-    """The core that continues where the log ends; it draws its election timeouts from `rng`.
+    """Make the Raft core from the recovered log; it draws its election timeouts from `rng`.
 
     `name` gives the name of a member in log lines.
     """
@@ -46,7 +46,7 @@ def make_raft(
 
 
 class _RaftLog:
-    """Raft's log lines under `pykvd.raft`, with the names of members.
+    """Writes the Raft core's log lines to the logger `pykvd.raft`, with names for member ids.
 
     Repeated lines, as from elections without a winner, are written ever more rarely.
     """
@@ -58,7 +58,7 @@ class _RaftLog:
         self._repeats = Repeats()
 
     def debug(self, msg: str, /, *args: object) -> None:
-        """Log a frequent step."""
+        """Log a frequent step of the Raft protocol at debug level."""
         if self._log.enabled(logging.DEBUG):
             self._log.debug(self._text(msg, args))
 
@@ -69,13 +69,13 @@ class _RaftLog:
             self._log.info(text)
 
     def warning(self, msg: str, /, *args: object) -> None:
-        """Log a refusal or a lost peer."""
+        """Log a warning of the Raft core, such as a refused request or a lost peer."""
         text = self._text(msg, args)
         if self._repeats.wants(text):
             self._log.warn(text)
 
     def _text(self, msg: str, args: tuple[object, ...]) -> str:
-        """Format a message; `%x` stands for a member."""
+        """Format a Raft log message, replacing each `%x` member id with the member's name."""
         values = iter(args)
 
         def filled(match: re.Match[str]) -> str:

@@ -1,4 +1,4 @@
-"""Passes Raft's decisions on to the parts that act on them (`driver.Owner`)."""
+"""Passes Raft's decisions on to the parts of the node that act on them (`driver.Owner`)."""
 
 import asyncio
 from collections.abc import Sequence
@@ -23,21 +23,24 @@ from pykvd.store.watch.hub import Hub
 
 
 class Inspector(Protocol):
-    """Is told what a node has just done; a simulation checks its invariants then."""
+    """Observes what a node has just done, so that a simulation can check its invariants."""
 
     def applied(self, entry: Entry) -> None:
-        """The entry is applied whole."""
+        """Observe that the node has applied the whole of this entry."""
 
     def installed(self, snapshot: Snapshot) -> None:
-        """The state is that of the snapshot."""
+        """Observe that the node has replaced its state with this snapshot."""
 
     def role_changed(self, state: SoftState) -> None:
-        """The member has another role, or knows another leader."""
+        """Observe that the member has another Raft role, or knows another leader."""
 
 
 @dataclass(kw_only=True, slots=True)
 class RaftEvents:
-    """The order of the calls in each method matters."""
+    """Handles the events of the Raft driver by calling the node's parts that are affected.
+
+    The order of the calls in each method matters.
+    """
 
     local: LocalMember
     raft: RawNode
@@ -57,12 +60,12 @@ class RaftEvents:
     inspector: Inspector | None
 
     def term_changed(self, term: int) -> None:
-        """Handle the start of a new term."""
+        """Record the start of a new Raft term, and put the term into response headers."""
         self.local.term_began = asyncio.get_running_loop().time()
         self.applier.header.set_term(term)
 
     def role_changed(self, state: SoftState) -> None:
-        """Follow a change of leader or role; only the leader runs the clocks of leases."""
+        """Handle a change of leader or role; only the leader runs the clocks of leases."""
         local = self.local
         lessor = self.applier.lessor
         before, local.leader = local.leader, state.leader
@@ -94,11 +97,11 @@ class RaftEvents:
         self.peers.leader_changed()
 
     def apply(self, entries: Sequence[Entry]) -> None:
-        """Apply committed entries, now or in the next loop iterations."""
+        """Queue committed entries, to be applied now or in the next loop iterations."""
         self.writes.applying.add(entries)
 
     def reads_confirmed(self, states: Sequence[ReadState]) -> None:
-        """Run these reads once their index is applied."""
+        """Handle ReadIndex results: each read runs once its index is applied."""
         self.reads.queue.confirm(self.leader.confirmation.take(states))
 
     def iteration_done(self) -> None:
@@ -113,17 +116,17 @@ class RaftEvents:
             self.feature_level.check()
 
     def send(self, messages: Sequence[Message], *, at_once: bool, partner: int = NONE) -> None:
-        """Send messages without files."""
+        """Send Raft messages other than snapshots to the other members."""
         if network := self.peers.network:
             network.send(messages, at_once=at_once, partner=partner)
 
     def send_snapshot(self, message: Message) -> None:
-        """Send the present state."""
+        """Send the store's present state to the member that a SNAPSHOT message names."""
         if network := self.peers.network:
             self.snapshot_transfer.send(message, network)
 
     async def install(self, snapshot: Snapshot) -> None:
-        """Replace the state with the received one."""
+        """Replace the store and the membership with a snapshot received from the leader."""
         if self.writes.audit:
             self.writes.audit.finish()
         await self.snapshot_transfer.install(snapshot, self._reload)
@@ -133,7 +136,10 @@ class RaftEvents:
             self.inspector.installed(snapshot)
 
     def _reload(self, seen: int) -> None:
-        """Reload everything from the store, which now is a copy of another member's."""
+        """Reload the state in memory after a snapshot has replaced the store.
+
+        `seen` is the store's revision before the snapshot.
+        """
         self.sweeper.resume()
         self.applier.load()
         self.hub.resync(seen)

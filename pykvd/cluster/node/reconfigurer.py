@@ -1,4 +1,4 @@
-"""Changes of the membership: proposes them one at a time, checks and follows applied ones."""
+"""Membership changes: proposes them one at a time, applies them, and updates the connections."""
 
 import asyncio
 import math
@@ -33,15 +33,16 @@ _KINDS = {
     Action.PROMOTE: ConfChangeKind.ADD_VOTER,
 }
 
-#: The peer call that has the leader judge and propose a change. It takes the leader's term and the
-#: change, and returns the name of the `Failure` if the change is refused.
+#: The peer call that asks the leader to check and propose a membership change. It takes the
+#: leader's term and the change, and returns the name of the `Failure` if the change is refused.
 CHANGE = "change"
-#: The answer to a change that an earlier leader did not get into the log.
+#: The outcome of a membership change that an earlier leader did not get into the log; such a change
+#: is proposed again.
 _LOST = b"lost"
 
 
 class _Responder(FutureResponder):
-    """Waits for one attempt to make a change; `term` is that of the leader that it was given to."""
+    """Waits for one attempt at a membership change, which was given to the leader of `term`."""
 
     def __init__(self, change: MemberChange) -> None:
         super().__init__()
@@ -50,9 +51,10 @@ class _Responder(FutureResponder):
 
 
 class Reconfigurer:
-    """Proposes and applies membership changes. `retry` seconds pass between attempts.
+    """Proposes membership changes, applies the committed ones, and responds to their callers.
 
-    `sequence` is far from that of earlier runs, whose changes may still be in the log.
+    `retry` seconds pass between attempts. `sequence` numbers the changes, and must be far from the
+    numbers of earlier runs, whose changes may still be in the log.
     """
 
     def __init__(
@@ -111,7 +113,8 @@ class Reconfigurer:
         self, change: MemberChange, check: Callable[[], object], *, strict: bool
     ) -> bytes:
         responder = self._waiting[change.sequence] = _Responder(change)
-        # A task, because the next term must end the wait for a leader that never answers.
+        # Propose in a task of its own, so that the next term can end the wait for a leader that
+        # never responds.
         proposing = memory.vital(
             asyncio.create_task(self._propose(responder, check, strict=strict))
         )
@@ -120,10 +123,12 @@ class Reconfigurer:
             return await responder.wait()
         finally:
             proposing.cancel()
-            responder.future.cancel()  # or asyncio logs an error that came after the caller left
+            # Cancel the future, or asyncio would log an error that arrives after the caller has
+            # left.
+            responder.future.cancel()
 
     def term_begun(self, term: int) -> None:
-        """Propose again what earlier leaders did not get into the log (`Proposals.term_begun`)."""
+        """When a new term is applied, retry the changes that earlier leaders did not log."""
         for responder in self._waiting.values():
             if responder.term < term:
                 responder.reply(_LOST)
@@ -131,7 +136,7 @@ class Reconfigurer:
     async def _propose(
         self, responder: _Responder, check: Callable[[], object], *, strict: bool
     ) -> None:
-        """Give a change to a leader, or answer with its refusal."""
+        """Get a membership change into a leader's log, or send its caller the refusal."""
         while not responder.done:
             try:
                 check()
@@ -149,7 +154,7 @@ class Reconfigurer:
                 return
 
     async def _forward(self, responder: _Responder) -> bool:
-        """Have another member that leads judge and propose a change; False if none can."""
+        """Ask the leader to check and propose a change; return False if no other member can."""
         leader = self._raft.leader
         term = self._raft.term
         if leader in (NONE, self._member_id):
@@ -161,13 +166,15 @@ class Reconfigurer:
             try:
                 refusal = await self._peers.call(leader, CHANGE, payload, self._timeout)
             except RpcError as error:
-                if error.code == Code.UNIMPLEMENTED:  # releases up to 0.9
+                # Leaders of releases up to 0.9 lack this call, so this member checks the change.
+                if error.code == Code.UNIMPLEMENTED:
                     responder.term = math.inf
                     return False
                 is_first = False
                 await asyncio.sleep(self._retry)
             else:
-                # After a call without an answer the change may be in the log despite a refusal.
+                # Trust only the refusal of the first call. After a call without a response the
+                # change may be in the log already, even though the retry is refused.
                 if refusal and is_first:
                     self._answer(responder.change, Failure[refusal.decode()])
                 return True
@@ -177,7 +184,8 @@ class Reconfigurer:
         change = MemberChange.decode(payload[8:])
         with suppress(TimeoutError):
             async with asyncio.timeout(self._timeout):
-                # In a later term the caller proposes it again.
+                # Give up when the term changes: the caller then sends the change to the next
+                # leader.
                 while self._raft.term == term:
                     with suppress(ProposalDropped):
                         refusal = await self._append(change, strict=True)
@@ -188,10 +196,11 @@ class Reconfigurer:
     async def _append(
         self, change: MemberChange, check: Callable[[], object] = lambda: None, *, strict: bool
     ) -> Failure | None:
-        """Give a change to Raft, or return the refusal. Raises ProposalDropped or RpcError.
+        """Propose a membership change to Raft, or return the failure that refuses it.
 
-        Nothing is awaited after the verdict, and a leader drops a change while another is pending.
-        So it judges each against the very members that it changes.
+        Raises ProposalDropped or RpcError. Nothing is awaited after the quorum check, and a leader
+        drops a change while another is pending. So each change is checked against the very members
+        that it changes.
         """
         raft = self._raft
         quorum = self._quorum
@@ -213,9 +222,10 @@ class Reconfigurer:
         return None
 
     def apply(self, raft_change: ConfChange) -> tuple[ConfState, MemberChange | None]:
-        """Apply a committed change; returns the configuration, and the change if it was made.
+        """Apply a committed membership change; return Raft's configuration and the change.
 
-        If the change is no longer possible, all members replace it with an empty one.
+        If the change is no longer possible, all members replace it with an empty one, and None is
+        returned in its place.
         """
         change = MemberChange.decode(raft_change.context) if raft_change.context else None
         refusal = self._applier.change_member(change) if change else None
@@ -234,20 +244,23 @@ class Reconfigurer:
             responder.reply(b"")
 
     def member_removed(self) -> None:
-        """Answer callers who wanted this member removed: it may never apply the change itself."""
+        """Report success to callers that asked to remove this member, once it is removed.
+
+        This member may never apply the change itself.
+        """
         for responder in self._waiting.values():
             change = responder.change
             if change.action is Action.REMOVE and change.member.id == self._member_id:
                 responder.reply(b"")
 
     def stop(self, why: Failure = Failure.STOPPED) -> None:
-        """Fail all waiting changes."""
+        """Fail the callers of all pending membership changes, because the member stops."""
         for responder in self._waiting.values():
             responder.fail(why.code, why.text)
 
 
 class MembershipFollower:
-    """Reacts to applied changes of the membership: connects, disconnects, or leaves the cluster.
+    """Reacts to applied membership changes: connects, disconnects, or leaves the cluster.
 
     `leave` is called when this member was removed and the others do not need it to learn that.
     """
@@ -268,13 +281,14 @@ class MembershipFollower:
         self._peers = peers
         self._raft = raft
         self._leave = leave
-        #: The entry whose commit shows a removed leader that a majority knows of its removal.
+        #: The index of the entry whose commit shows a removed leader that a majority knows of its
+        #: removal.
         self._farewell = math.inf
-        #: Learners that became voters while this member led.
+        #: The number of learners that were promoted to voters while this member led.
         self.promotions = 0
 
     def reach_members(self) -> None:
-        """Connect to the other members; those that are connected stay so."""
+        """Connect to all other members, and keep the connections that exist."""
         if network := self._peers.network:
             network.removed.update(self._membership.removed)
         for member in self._membership.in_order():
@@ -290,7 +304,7 @@ class MembershipFollower:
             network.remove_peer(member_id)
 
     def membership_changed(self, change: MemberChange) -> None:
-        """Follow a change that was applied."""
+        """Log an applied membership change, and connect to or disconnect from its member."""
         member_id = change.member.id
         leader = self._local.leader
         member = self._membership.members.get(member_id)
@@ -307,17 +321,21 @@ class MembershipFollower:
             self._disconnect(member_id)
 
     def role_changed(self, leader_before: int) -> None:
-        """Disconnect a removed leader, which led until a majority knew of its removal."""
+        """After a change of leader, disconnect the old leader if it was removed, or leave.
+
+        A removed leader leads until a majority knows of its removal.
+        """
         if leader_before in self._membership.removed and leader_before != self._member_id:
             self._disconnect(leader_before)
         if self._local.removed:
             self._leave_unless_needed()
 
     def _leave_unless_needed(self) -> None:
-        """A removed leader stays until a majority of the others knows (thesis 4.2.2).
+        """Leave after this member's removal, unless the others still need it (thesis 4.2.2).
 
-        If it crashes or steps down before that, they may need its answer to their votes. A member
-        that knows of the removal then refuses it, which ends it.
+        A removed leader stays until a majority of the others knows of the removal. If it crashes or
+        steps down before that, they may need its vote. A member that knows of the removal then
+        refuses its connection, which ends it.
         """
         leader = self._local.leader
         if leader != self._member_id and (leader or self._raft.status().commit >= self._farewell):

@@ -1,4 +1,4 @@
-"""The callers that wait for the outcome of a command or a read."""
+"""The interface through which a caller receives the outcome of a command or a read."""
 
 import asyncio
 from typing import Protocol
@@ -12,7 +12,7 @@ _log = get_logger("node")
 
 
 class Waiting(Protocol):
-    """A call that its client may give up."""
+    """A client's call that is in progress, and that the client may cancel."""
 
     @property
     def done(self) -> bool:
@@ -23,14 +23,14 @@ class Responder(Waiting, Protocol):
     """Receives the outcome of a command; calls of the transport implement it."""
 
     def reply(self, message: bytes) -> None:
-        """Receive the serialized response."""
+        """Deliver the serialized response to the caller."""
 
     def fail(self, code: int, message: str) -> None:
-        """Receive an error: a refusal, or (Unavailable, DeadlineExceeded) an unknown outcome."""
+        """Deliver an error: a refusal, or (Unavailable, DeadlineExceeded) an unknown outcome."""
 
 
 def refuse(responder: Responder, code: int, text: str) -> None:
-    """Fail a responder. Never raises: the remaining responders must be answered too."""
+    """Send a responder an error. Never raises, so that the remaining callers get theirs too."""
     try:
         responder.fail(code, text)
     except Exception:  # noqa: BLE001 - the other calls must still be answered
@@ -47,34 +47,34 @@ class FutureResponder:
 
     @property
     def done(self) -> bool:
-        """Whether the coroutine was answered or cancelled, or its client has left."""
+        """Whether the waiting coroutine has its outcome or was cancelled, or its client left."""
         return self.future.done() or (self._call is not None and self._call.done)
 
     async def wait(self) -> bytes:
-        """The serialized response. Raises RpcError."""
+        """Wait for the command's outcome and return its serialized response. Raises RpcError."""
         return await outcome(self.future)
 
     def reply(self, message: bytes) -> None:
-        """Resolve the future."""
+        """Wake the waiting coroutine with the command's serialized response."""
         if not self.future.done():
             self.future.set_result(message)
 
     def fail(self, code: int, message: str) -> None:
-        """Fail the future with RpcError."""
+        """Wake the waiting coroutine with an RpcError of this code and message."""
         if not self.future.done():
             self.future.set_exception(RpcError(code, message))
 
 
 class IgnoredOutcome:
-    """Ignores the outcome of a command that the server itself proposes."""
+    """A responder that discards the outcome, for commands that the server itself proposes."""
 
     done = False
 
     def reply(self, message: bytes) -> None:
-        """Discard the response."""
+        """Discard the response, for which nobody waits."""
 
     def fail(self, code: int, message: str) -> None:
-        """Discard the error."""
+        """Discard the error, for which nobody waits."""
 
 
 IGNORED = IgnoredOutcome()

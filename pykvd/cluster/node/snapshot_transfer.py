@@ -20,7 +20,7 @@ from pykvd.store.mvcc.errors import CorruptStoreError
 from pykvd.store.mvcc.incoming_snapshot import IncomingSnapshot
 from pykvd.store.mvcc.tables import META_TABLE
 
-#: Pause after a failed snapshot, in seconds; doubled after each further failure.
+#: Seconds before a failed snapshot transfer is retried; doubled after each further failure.
 RETRY_MIN = 0.25
 RETRY_MAX = 10.0
 
@@ -28,7 +28,7 @@ _log = get_logger("snapshot")
 
 
 class SnapshotTransfer:
-    """Sends this member's state to others and installs theirs here."""
+    """Sends this member's store to lagging members, and installs a snapshot from the leader."""
 
     def __init__(
         self,
@@ -38,7 +38,7 @@ class SnapshotTransfer:
         name: Callable[[int], str],
         spool: Spool,
     ) -> None:
-        """`name` gives the name of a member in log lines; `spool` is for those on slow links."""
+        """`name` names a member in log lines; `spool` buffers snapshots for slow receivers."""
         self._receiver = Receiver("member", spool, reopens=True)
         self._name = name
         self._driver = driver
@@ -46,25 +46,28 @@ class SnapshotTransfer:
         self._committer = committer
         self._received: tuple[int, Path] | None = None
         self._arriving: IncomingSnapshot | None = None
-        #: By member. Invariant: one snapshot at a time is being sent to a member.
+        #: The task that sends a snapshot, by receiving member; a member gets one snapshot at a
+        #: time.
         self._sending: dict[int, asyncio.Task[None]] = {}
-        #: Members in `_sending` for which the end is already reported.
+        #: The members whose snapshot task still runs although its outcome is already reported.
         self._reported: set[int] = set()
-        #: The pause after the next failure, by member.
+        #: By member, the seconds to wait before a retry if the next snapshot transfer fails.
         self._pauses: dict[int, float] = {}
         self._retries: set[asyncio.TimerHandle] = set()
         self._stopped = False
 
     def send(self, message: Message, network: Network) -> None:
-        """Send the state as it is now in answer to Raft's SNAPSHOT message.
+        """Start sending the store's present state to the member that Raft's SNAPSHOT names.
 
         After losing and regaining leadership Raft may ask while an earlier snapshot is still being
-        sent. The end of that one answers both requests; Raft then finds out what is still missing.
+        sent. The end of the earlier snapshot then serves both requests, and Raft finds out what is
+        still missing.
         """
         earlier = self._sending.get(message.to)
         if earlier is not None:
             if message.to in self._reported:
-                # Raft asks because of that report, and would wait for another for ever.
+                # The earlier transfer has already reported its outcome, and will not report again.
+                # Raft would wait for ever, so send a new snapshot as soon as the earlier task ends.
                 earlier.add_done_callback(lambda _: self.send(message, network))
             return
         if self._stopped:
@@ -75,8 +78,9 @@ class SnapshotTransfer:
         task.add_done_callback(lambda _: self._sending.pop(message.to))
 
     async def _send(self, message: Message, network: Network) -> None:
-        """Send the state and its index, which may be newer than what Raft asked for."""
-        handed_on = False  # The network reports the end.
+        """Export the store and send it under its own index, which may be newer than Raft's."""
+        # Once the network has the snapshot, the network reports the outcome to Raft.
+        handed_on = False
         try:
             await self._committer.flush()
             async with self._storage.backend.export(self._receiver) as export:
@@ -94,7 +98,7 @@ class SnapshotTransfer:
             self.ended(message.to, ok=False)
 
     def ended(self, member: int, *, ok: bool) -> None:
-        """Report the outcome of a snapshot to Raft; a failure only after a pause."""
+        """Report the outcome of sending a snapshot to Raft, a failure only after a pause."""
         if self._stopped:
             return
         if member in self._sending:
@@ -114,22 +118,22 @@ class SnapshotTransfer:
         self._retries.add(timer)
 
     def _report(self, member: int, ok: bool) -> None:
-        """Tell Raft the outcome; after a failure it soon tries again."""
+        """Tell Raft whether a member got its snapshot; after a failure Raft soon asks again."""
         self._driver.raft.report_snapshot(member, ok)
         self._driver.process()
 
     def arriving(self, path: Path, size: int) -> IncomingSnapshot:
-        """Check a file and build its index while it is received; the caller closes the result."""
+        """Start checking and indexing an arriving snapshot file; the caller closes the result."""
         self._arriving = IncomingSnapshot(path, size)
         return self._arriving
 
     def received(self, message: Message, path: Path) -> None:
-        """Remember the file that belongs to a SNAPSHOT message."""
+        """Remember the received file that belongs to a SNAPSHOT message, for `install`."""
         assert message.snapshot
         self._received = (message.snapshot.index, path)
 
     async def install(self, snapshot: Snapshot, reload: Callable[[int], None]) -> None:
-        """Replace the store with the received one, then call `reload` with its old revision."""
+        """Replace the store with the received snapshot; call `reload` with the old revision."""
         assert self._received
         index, path = self._received
         assert index == snapshot.index

@@ -1,4 +1,4 @@
-"""The node's periodic work, and elections that do not wait for a timeout."""
+"""Runs the node's periodic work, and starts elections that need not wait for a timeout."""
 
 import asyncio
 import math
@@ -10,7 +10,7 @@ from pykvd.cluster.node.local_member import LocalMember
 from pykvd.cluster.node.observation.loop_steps import LoopSteps
 from pykvd.common.timer_coalescing import on_beat
 
-#: Seconds between the ticks of an idle member; other timers wake it that often anyway.
+#: Seconds between the Raft ticks of an idle lone member; other timers wake it that often anyway.
 IDLE_TICK_S = 0.25
 
 
@@ -39,17 +39,18 @@ class Ticker:
         self._loop = asyncio.get_running_loop()
         self._timers: list[asyncio.TimerHandle] = []
         self._due = math.inf
-        #: Ticks after the start in which to campaign at once: the others may start later.
+        #: The number of ticks after the start of a new cluster in which this member still campaigns
+        #: at once. One attempt is not enough, because the other members may start later.
         self._first_campaigns = 0
-        #: Heartbeats that this member, as leader, sent an interval late or more.
+        #: The number of heartbeats that this member, as leader, sent an interval late or more.
         self.late_ticks = 0
 
     def start(self) -> None:
-        """Begin to tick."""
+        """Start the timer that gives Raft its ticks."""
         self._repeat(self._until_tick, self._tick)
 
     def every(self, seconds: float, work: Callable[[], None], *, exact: bool = False) -> None:
-        """Call `work` at an interval, until `stop`; unless `exact`, together with other timers."""
+        """Call `work` every `seconds` until `stop`, aligned with other timers unless `exact`."""
         self._repeat(lambda: seconds if exact else on_beat(self._loop.time(), seconds), work)
 
     def _repeat(self, delay: Callable[[], float], work: Callable[[], None]) -> None:
@@ -61,7 +62,7 @@ class Ticker:
         self._timers.append(self._loop.call_later(delay(), fire))
 
     def stop(self) -> None:
-        """End all periodic work."""
+        """Cancel Raft's ticks and all other periodic work of the node."""
         for timer in self._timers:
             timer.cancel()
 
@@ -87,7 +88,7 @@ class Ticker:
         self._on_tick(now)
 
     def call_first_election(self) -> None:
-        """Spare a lone member, or a new cluster, the wait for an election timeout."""
+        """Campaign at once in a lone member or a new cluster, to save an election timeout."""
         config = self._config
         voters = self._local.membership.voters
         if self._local.alone:

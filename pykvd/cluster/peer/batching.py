@@ -1,4 +1,4 @@
-"""When the raft messages for a peer leave: at once, after this loop iteration, or with the next."""
+"""Decides when the Raft messages for a peer leave: at once, after this loop iteration, or later."""
 
 import asyncio
 from collections.abc import Callable, Mapping, Sequence
@@ -9,7 +9,7 @@ from pykvd.cluster.peer.send_queue import SendQueue
 from pykvd.raft import Message, MessageKind
 
 DELAY_S = 0.003
-"""Most seconds that a message which no caller needs waits for the next one."""
+"""Seconds that a Raft message which no caller waits for may be delayed, to join the next."""
 
 
 class Batcher:
@@ -22,12 +22,13 @@ class Batcher:
         self._flush_armed = False
         self._patience: asyncio.TimerHandle | None = None
         self._replicated_at = -inf
-        #: Whether the last entries came within DELAY_S of those before, or of their commit.
+        #: Whether entries flow steadily to this peer: the last ones came within DELAY_S of the
+        #: previous entries or their commit.
         self.is_busy = False
         self._dropped = 0
 
     def enqueue(self, message: Message) -> None:
-        """Queue a message for the next flush."""
+        """Queue a Raft message for the peer, to be sent at the next flush."""
         self._dropped += self.queue.push(message)
         if message.entries:
             now = self._loop.time()
@@ -36,12 +37,12 @@ class Batcher:
             self._replicated_at = self._loop.time()
 
     def flush_patiently(self) -> None:
-        """Send what is queued with the next urgent message, or after a moment."""
+        """Send the queued messages with the next urgent message, or after DELAY_S at the latest."""
         if self._patience is None and not self._flush_armed:
             self._patience = self._loop.call_later(DELAY_S, self.flush)
 
     def flush_soon(self) -> None:
-        """Send what is queued at the end of this loop iteration."""
+        """Send the queued messages at the end of this loop iteration."""
         if not self._flush_armed:
             self._flush_armed = True
             self._loop.call_soon(self._flush_later)
@@ -52,7 +53,7 @@ class Batcher:
             self.flush()
 
     def flush(self) -> None:
-        """Send what is queued now."""
+        """Send the messages that are queued for the peer now."""
         if self._patience is not None:
             self._patience.cancel()
             self._patience = None
@@ -62,7 +63,10 @@ class Batcher:
 def dispatch(
     peers: Mapping[int, Batcher], messages: Sequence[Message], *, at_once: bool, partner: int
 ) -> None:
-    """Queue messages and have them flushed, as `PeerNetwork.send` describes."""
+    """Queue each Raft message for its peer, and schedule the sending by the message's urgency.
+
+    `PeerNetwork.send` describes the rules.
+    """
     urgent: list[Batcher] = []
     for message in messages:
         if message.kind is MessageKind.SNAPSHOT:
@@ -76,7 +80,9 @@ def dispatch(
             if peer.is_busy:
                 peer.flush_patiently()
             else:
-                peer.flush_soon()  # after the responses to this member's callers
+                # Send the commit index at the end of the loop iteration, after the responses to
+                # this member's own callers.
+                peer.flush_soon()
         elif partner and not is_needed and message.kind is MessageKind.APPEND:
             peer.flush_patiently()
         elif not at_once:

@@ -37,7 +37,7 @@ _log = get_logger("peer")
 
 
 class Channel(ClientDriver):
-    """A connection to a peer. Made by `connect`; belongs to the running loop."""
+    """An outgoing HTTP/2 connection to a peer, made by `connect` on the running event loop."""
 
     def __init__(self, limits: PeerLimits, address: URL) -> None:
         authority = "localhost" if address.is_unix else address.authority
@@ -85,7 +85,7 @@ class Channel(ClientDriver):
         return channel
 
     def open(self, path: str, metadata: Iterable[tuple[str, str]], timeout: str = "") -> Call:
-        """Start a call; the caller must set its `changed` at once.
+        """Start a gRPC call to the peer; the caller must set the call's `changed` at once.
 
         Raises RpcError UNAVAILABLE on a lost connection.
         """
@@ -115,7 +115,9 @@ class Channel(ClientDriver):
             async with asyncio.timeout(limit):
                 await over
         except TimeoutError as error:
-            drop_traceback(error)  # it leads to this task
+            # The timeout's traceback refers to this task, and would keep it alive in a reference
+            # cycle.
+            drop_traceback(error)
             raise RpcError(Code.DEADLINE_EXCEEDED, DEADLINE) from None
         finally:
             self.cancel(call)
@@ -124,15 +126,16 @@ class Channel(ClientDriver):
         return call.messages[0]
 
     def close(self) -> None:
-        """End all streams and close once everything is written; `gone` follows."""
+        """End all streams, and close the socket once all is written; `gone` then completes."""
         self._connection.terminate(ErrorCode.NO_ERROR, CLOSED, CLOSED)
         self.flush()
         if self._cut is None and not self.gone.done():
-            # Do not wait for ever for a peer that reads nothing.
+            # Abort the socket after a timeout, so as not to wait for ever for a peer that reads
+            # nothing.
             self._cut = self.loop.call_later(self._close_timeout, self._transport.abort)
 
     async def wait_closed(self) -> None:
-        """Close and wait for the socket to be gone."""
+        """Close the connection, and wait until its socket is closed."""
         self.close()
         await asyncio.wait([self.gone])
 
@@ -143,14 +146,15 @@ class Channel(ClientDriver):
             text = memory.explain(_log, "internal error on a peer connection")
             self._connection.terminate(ErrorCode.INTERNAL_ERROR, text, text)
         if self._connection.lost:
-            # The peer is closing the connection: end our streams now rather than wait for the cut.
+            # The peer is closing the connection. End this side's streams now, rather than when the
+            # socket closes.
             self._connection.close(self._connection.lost)
 
     def _may_ping(self) -> bool:
-        """Also without calls: the peer listener allows that."""
+        """Allow keepalive pings even without open calls, which the peer listener accepts."""
         return True
 
-    # asyncio.Protocol.
+    # The methods of asyncio.Protocol.
 
     def pause_writing(self) -> None:
         """Stop writing: the socket's buffer is full."""
@@ -162,7 +166,7 @@ class Channel(ClientDriver):
         self._flush_soon()
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """End all streams."""
+        """End all streams of the connection, because its socket has closed."""
         if self._cut is not None:
             self._cut.cancel()
         super().connection_lost(exc)

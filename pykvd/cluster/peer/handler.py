@@ -13,22 +13,22 @@ if TYPE_CHECKING:
 
 
 def peer_fields(name_of: Callable[[int], str], member_id: int) -> dict[str, str]:
-    """A member as fields of a log line."""
+    """Return the name and id of a peer as fields of a log line."""
     return {"remote_peer_name": name_of(member_id), "remote_peer_id": f"{member_id:x}"}
 
 
 class Arrival(Protocol):
-    """Reads the file of a snapshot while it is received."""
+    """Reads a snapshot's file while it is still being received, to check and index it early."""
 
     def grown(self, size: int) -> None:
-        """The first `size` bytes are written."""
+        """Note that the first `size` bytes of the snapshot file are written and can be read."""
 
     def close(self) -> None:
-        """The transfer has failed, or `snapshot_received` has ended."""
+        """Stop reading the snapshot file: its transfer has failed, or its installation ended."""
 
 
 class PeerHandler(Protocol):
-    """The member behind a `PeerNetwork`.
+    """The interface through which a `PeerNetwork` passes messages and events to its member.
 
     All methods are called on the loop, never from within a method of `PeerNetwork`.
     """
@@ -37,19 +37,19 @@ class PeerHandler(Protocol):
         """Handle a batch of raft messages, all from one member and in the order of sending."""
 
     def unreachable(self, peer_id: int) -> None:
-        """Messages to this member were probably lost."""
+        """Handle the probable loss of Raft messages to the member `peer_id`."""
 
     def link_changed(self, peer_id: int, link: Link) -> None:
-        """The connection to this member was made or lost, or an attempt has failed."""
+        """Handle a connection to the member `peer_id` that was made, lost or refused."""
 
     def removed_from_cluster(self) -> None:
-        """Another member refused this one because it was removed. Called once."""
+        """Handle a peer's report that this member was removed from the cluster. Called once."""
 
     def snapshot_sent(self, peer_id: int, ok: bool) -> None:
-        """A snapshot was installed by the member `peer_id`, or was given up."""
+        """Handle the end of a snapshot transfer: `peer_id` installed it, or it was given up."""
 
     def snapshot_arriving(self, path: Path, size: int) -> Arrival:
-        """An attempt to receive a file of `size` bytes begins; nothing in it is verified yet."""
+        """Return a reader for a snapshot file of `size` bytes that begins to arrive, unverified."""
         ...
 
     async def snapshot_received(self, message: Message, path: Path) -> None:
@@ -64,11 +64,14 @@ class PeerHandler(Protocol):
         ...
 
     def name_of(self, member_id: int) -> str:
-        """The name of a member for the log; empty for unknown ones."""
+        """Return the name of a member for log lines; empty for an unknown member."""
         ...
 
     def announcement(self, to: int) -> Announcement:
-        """Return this member's announcement for `to`; senders are checked against it too."""
+        """Return the feature level and identity that this member announces to the member `to`.
+
+        Senders are checked against it too.
+        """
         ...
 
     def members(self) -> Sequence[bytes]:
@@ -77,22 +80,22 @@ class PeerHandler(Protocol):
 
 
 class Content(Protocol):
-    """Bytes that stay the same while they are sent."""
+    """The bytes of a snapshot to send, which must stay the same during the transfer."""
 
     @property
     def size(self) -> int:
-        """The number of bytes."""
+        """The length of the snapshot's content in bytes."""
 
     @property
     def identity(self) -> Hashable:
-        """Contents with equal identities have equal bytes."""
+        """A value that is equal for two contents only if their bytes are, so as to resume."""
 
     def open(self) -> BinaryIO:
-        """Open the content at its beginning; ends the use of a file opened before."""
+        """Open the snapshot's content at its beginning; a file opened before becomes unusable."""
 
 
 class FileContent:
-    """A file on disk. Raises OSError."""
+    """A file on disk as the content of a snapshot to send. Raises OSError."""
 
     def __init__(self, path: Path) -> None:
         self._path = path
@@ -101,5 +104,5 @@ class FileContent:
         self.identity = (status.st_dev, status.st_ino, status.st_size, status.st_mtime_ns)
 
     def open(self) -> BinaryIO:
-        """The file, to be closed by the reader."""
+        """Open the snapshot file for reading; the caller closes it."""
         return self._path.open("rb")

@@ -24,7 +24,8 @@ if TYPE_CHECKING:
     from pykvd.net.transport import Call, Stream
     from pykvd.store.announcement import Announcement
 
-#: The kinds with which `Join` and `Meet` calls are passed to the member.
+#: The kinds of peer call under which `Join` and `Meet` requests are passed to the member's
+#: handlers.
 JOIN = "join"
 MEET = "meet"
 REMOVED_TEXT = "etcdserver: the member has been permanently removed from the cluster"
@@ -33,7 +34,7 @@ _log = get_logger("peer")
 
 
 class PeerValidator:
-    """Checks the handshakes of senders."""
+    """Refuses senders that are of another cluster, removed, or of an incompatible release."""
 
     def __init__(
         self,
@@ -64,7 +65,8 @@ class PeerValidator:
             raise RpcError(Code.FAILED_PRECONDITION, "etcdserver: cluster ID mismatch")
         own = self._handler.announcement(handshake.sender)
         theirs = handshake.announcement
-        # Whether another cluster has replaced the sender's is for its `startup_policy` to decide.
+        # Do not tell a sender with another cluster identity that it was removed. Whether this
+        # cluster has replaced the sender's cluster is for the sender's `startup_policy` to decide.
         if not is_foreign(own, theirs):
             self.check_member(handshake.sender)
         self.check_announcement(handshake.sender, theirs)
@@ -81,12 +83,12 @@ class PeerValidator:
             raise RpcError(Code.FAILED_PRECONDITION, text)
 
     def check_member(self, sender: int) -> None:
-        """Refuse a removed member."""
+        """Raise RpcError if the sender is a member that was removed from the cluster."""
         if sender in self._removed:
             raise RpcError(Code.PERMISSION_DENIED, REMOVED_TEXT)
 
     def _note(self, handshake: wire.Handshake, error: RpcError) -> None:
-        """Log each reason once per sender; remembers a bounded number of senders."""
+        """Log a refused peer, once for each reason; only the last 256 senders are remembered."""
         if self._refused.get(handshake.sender) == error.message:
             return
         while len(self._refused) >= 256:
@@ -107,7 +109,7 @@ class Inbox:
         welcome: Callable[[wire.Handshake], None],
         left: Callable[[int], None],
     ) -> None:
-        """`welcome` is called for each new stream and may refuse it, `left` after the last one."""
+        """`welcome` may refuse each new stream; `left` is called after a sender's last stream."""
         self._validator = validator
         self._handler = handler
         self._welcome = welcome
@@ -115,7 +117,7 @@ class Inbox:
         self._streams: dict[MessageReceiver, None] = {}
         self.messages = 0
         self.bytes: Counter[int] = Counter()
-        """Received, by sender."""
+        """The bytes of Raft messages received, by sender."""
         self.rejected: Counter[int] = Counter()
         """Invalid batches, by sender."""
 
@@ -125,17 +127,18 @@ class Inbox:
         self._welcome(handshake)
         receiver = MessageReceiver(self, stream, handshake)
         self._streams[receiver] = None
-        stream.send_headers()  # the sender waits for the headers
+        # The sender counts the stream as accepted only when it gets the response headers.
+        stream.send_headers()
         return receiver
 
     def forget(self, receiver: MessageReceiver) -> None:
-        """Remove a stream that has ended."""
+        """Forget a message stream that has ended, and report if it was its sender's last."""
         self._streams.pop(receiver, None)
         if all(each.sender != receiver.sender for each in self._streams):
             self._left(receiver.sender)
 
     def deliver(self, sender: int, data: bytes) -> None:
-        """Pass a batch to the member. Raises RpcError if it cannot be from this sender."""
+        """Decode a batch of Raft messages and pass it to the member. Raises RpcError if invalid."""
         self._validator.check_member(sender)
         self.bytes[sender] += len(data)
         try:
@@ -151,17 +154,18 @@ class Inbox:
         self._handler.receive(messages)
 
     def announced(self, sender: int) -> Announcement | None:
-        """The announcement of a sender's newest stream; None if it has none."""
+        """Return the feature level and identity of a sender's newest stream; None without one."""
         found = (each.announcement for each in reversed(self._streams) if each.sender == sender)
         return next(found, None)
 
     def check_again(self) -> None:
-        """End the streams that would not be accepted now."""
+        """End the streams of peers that no longer fit this member's feature level or identity."""
         for receiver in list(self._streams):
             try:
                 self._validator.check_announcement(receiver.sender, receiver.announcement)
             except RpcError as error:
-                # Not as a refusal: the sender may have changed too, and should reconnect soon.
+                # End the stream with UNAVAILABLE, not with a refusal: the sender's level may have
+                # changed too, and it should reconnect soon.
                 receiver.finish(Code.UNAVAILABLE, error.message)
 
     def expel(self, member_id: int) -> None:
@@ -170,13 +174,13 @@ class Inbox:
             receiver.finish(Code.PERMISSION_DENIED, REMOVED_TEXT)
 
     def close(self) -> None:
-        """End all streams."""
+        """End all incoming streams of Raft messages, because the member stops."""
         for receiver in list(self._streams):
             receiver.finish(Code.UNAVAILABLE, "etcdserver: server stopped")
 
 
 class MessageReceiver:
-    """One stream of raft messages."""
+    """Handles one incoming stream of Raft messages from another member."""
 
     def __init__(self, inbox: Inbox, stream: Stream, handshake: wire.Handshake) -> None:
         self._inbox = inbox
@@ -185,31 +189,31 @@ class MessageReceiver:
         self.announcement = handshake.announcement
 
     def message_received(self, message: bytes) -> None:
-        """Decode a batch and deliver it."""
+        """Deliver a batch of Raft messages to the member; end the stream if it is invalid."""
         try:
             self._inbox.deliver(self.sender, message)
         except RpcError as error:
             self.finish(error.code, error.message)
 
     def half_closed(self) -> None:
-        """End the stream: the sender is done."""
+        """End the stream with OK, because the sender has finished sending."""
         self.finish(Code.OK, "")
 
     def closed(self) -> None:
-        """Forget the stream: the connection to the sender is lost."""
+        """Forget the stream, because the connection to the sender is lost."""
         self._inbox.forget(self)
 
     def writable(self) -> None:
-        """Nothing to do: nothing is queued here."""
+        """Do nothing when the stream becomes writable: the receiver sends no messages."""
 
     def finish(self, code: int, text: str) -> None:
-        """End the stream with this status."""
+        """End the incoming stream of Raft messages with this gRPC status."""
         self._inbox.forget(self)
         self._stream.finish(code, text)
 
 
 class CallServer:
-    """Serves forwarded calls, each in a task."""
+    """Serves the unary calls of other members, each in a task of its own."""
 
     def __init__(self, validator: PeerValidator, handler: PeerHandler, limits: PeerLimits) -> None:
         self._validator = validator
@@ -218,7 +222,7 @@ class CallServer:
         self._tasks = Tasks()
 
     def serve(self, call: Call, request: bytes) -> None:
-        """Serve a peer call (`UnaryHandler`)."""
+        """Check the caller's handshake, and start serving its peer call (`UnaryHandler`)."""
         self._validator.check(call.metadata)
         try:
             kind, payload = wire.decode_call(request)
@@ -227,12 +231,12 @@ class CallServer:
         self._start(call, kind, payload)
 
     def serve_newcomer(self, call: Call, request: bytes) -> None:
-        """A `UnaryHandler` for `Join`, whose callers are not members yet."""
+        """Start serving a `Join` call, whose caller is not a member yet (`UnaryHandler`)."""
         self._validator.check_announcement(0, wire.parse_announcement(call.metadata))
         self._start(call, JOIN, request)
 
     def serve_anybody(self, call: Call, request: bytes) -> None:
-        """A `UnaryHandler` for `Meet`, whose callers may be of any cluster or none."""
+        """Start serving a `Meet` call, whose caller may be of any cluster or none."""
         self._start(call, MEET, request)
 
     def _start(self, call: Call, kind: str, payload: bytes) -> None:
@@ -255,6 +259,6 @@ class CallServer:
             call.fail(*memory.status(_log, f"the forwarded call {kind!r} failed"))
 
     async def close(self) -> None:
-        """Cancel all calls in progress."""
+        """Cancel all peer calls that are being served, and wait for their tasks."""
         self._tasks.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)

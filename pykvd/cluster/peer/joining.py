@@ -24,7 +24,7 @@ async def fetch_members(
     limits: PeerLimits | None = None,
     tls: TlsClient | None = None,
 ) -> tuple[int, list[bytes]]:
-    """Fetch the cluster id and the encoded members (`Member.encode`) from the first peer to answer.
+    """Fetch the cluster id and the encoded members from the first peer that responds.
 
     Each peer gets an equal share of the remaining `timeout` seconds. Raises RpcError UNAVAILABLE
     with the error of each URL.
@@ -58,7 +58,7 @@ async def ask(
     tls: TlsClient | None = None,
     server_name: str = "",
 ) -> bytes:
-    """Make one call that may take `limit` seconds on a connection of its own.
+    """Make one peer call on a connection of its own, with a timeout of `limit` seconds.
 
     The certificate must be for `server_name` if it is given, else for the URL's host. Raises
     RpcError, OSError, ValueError.

@@ -1,4 +1,4 @@
-"""Every bound of the peer service in one place, each with its reason."""
+"""The size limits and timeouts of the peer service in one place, each with its reason."""
 
 from dataclasses import dataclass
 
@@ -6,6 +6,7 @@ from pykvd.config.sizes import MAX_REQUEST_BYTES, PEER_OVERHEAD_BYTES
 from pykvd.net.transport.limits import ClientLimits, Limits
 
 
+# The limits on one member's traffic with the others. Sizes are bytes, times are seconds.
 @dataclass(frozen=True, slots=True)
 class PeerLimits:
     """Bounds of one member's traffic with the others. Sizes are bytes, times are seconds."""
@@ -22,7 +23,7 @@ class PeerLimits:
     stream_high_water: int = 1 << 20
     """Bytes held back by windows or socket above which a stream takes no more."""
     stream_low_water: int = 256 << 10
-    """Bytes at which it takes more again."""
+    """Bytes held back at which a congested stream takes messages again."""
     stream_window_bytes: int = 4 << 20
     """Receive window of a stream: the most that a stopped peer adds to the queue."""
     connection_window_bytes: int = 16 << 20
@@ -35,11 +36,11 @@ class PeerLimits:
     max_connections: int = 1024
     """Open connections of the peer listener; members need two or three each."""
     connect_timeout: float = 2.0
-    """Timeout from connecting to the answer on the first stream."""
+    """Timeout from connecting to the peer's response on the first stream."""
     keepalive_interval: float = 2.0
     """Silence after which a PING asks whether the peer is still there."""
     keepalive_timeout: float = 3.0
-    """Timeout for the PING's answer; then the connection counts as lost (half-open peers)."""
+    """Timeout for the PING's response; then the connection counts as lost (half-open peers)."""
     close_timeout: float = 0.3
     """Time for a peer to take the remaining output when this member disconnects."""
     redial_pause: float = 0.002
@@ -49,7 +50,7 @@ class PeerLimits:
     backoff_max: float = 2.0
     """Longest pause; also the pause after a refusal."""
     max_strangers: int = 16
-    """Senders that this member does not know as members yet, but answers."""
+    """Senders that this member does not know as members yet, but responds to."""
     max_calls: int = 1024
     """Forwarded calls in progress at a time."""
 
@@ -65,7 +66,7 @@ class PeerLimits:
     """Time without progress after which a transfer counts as cut."""
 
     def client(self) -> ClientLimits:
-        """The corresponding limits of connections to peers."""
+        """Return these limits in the form that an outgoing connection to a peer takes."""
         return ClientLimits(
             stream_window_bytes=self.stream_window_bytes,
             connection_window_bytes=self.connection_window_bytes,
@@ -76,7 +77,7 @@ class PeerLimits:
         )
 
     def listener(self) -> Limits:
-        """The corresponding limits of the peer listener."""
+        """Return these limits in the form that the peer listener takes."""
         return Limits(
             max_connections=self.max_connections,
             max_message_bytes=self.max_message_bytes,

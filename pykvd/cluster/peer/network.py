@@ -40,23 +40,23 @@ _log = get_logger("peer")
 
 @dataclass(frozen=True, slots=True)
 class NetworkStatistics:
-    """A snapshot of a network's counters."""
+    """The traffic counters of this member's peer network at one moment, for metrics."""
 
     peers: Mapping[int, PeerStatistics]
     messages_received: int
     bytes_received: Mapping[int, int]
-    """By sender."""
+    """The bytes of Raft messages received, by sender."""
     batches_rejected: Mapping[int, int]
-    """By sender."""
+    """The number of invalid batches, by sender."""
     snapshots_received: Mapping[int, int]
-    """By sender."""
+    """The number of snapshots installed, by sender."""
 
 
 class PeerNetwork:
-    """Sends to the other members and serves them.
+    """Carries Raft messages, snapshots and calls between this member and the other members.
 
     Belongs to the running loop; its handlers go on a `transport.Server` with `limits.listener()`.
-    Lost messages are reported to the handler and not repeated: Raft does that.
+    Lost messages are reported to the handler and not sent again: Raft does that.
     """
 
     def __init__(
@@ -110,7 +110,7 @@ class PeerNetwork:
     # The listener.
 
     def unary(self) -> dict[str, UnaryHandler]:
-        """Handlers of unary calls, by path."""
+        """Return the peer listener's handlers of unary calls, by gRPC path."""
         return {
             wire.CALL: self._call_server.serve,
             wire.MEMBERS: self._list_members,
@@ -119,7 +119,7 @@ class PeerNetwork:
         }
 
     def streams(self) -> dict[str, StreamHandler]:
-        """Handlers of streams, by path."""
+        """Return the peer listener's handlers of streams, by gRPC path."""
         return {wire.STREAM: self._inbox.open, wire.SNAPSHOT: async_stream(self._receiver.serve)}
 
     def _list_members(self, call: Call, request: bytes) -> bytes:
@@ -140,9 +140,10 @@ class PeerNetwork:
     # Members.
 
     def set_peer(self, member_id: int, urls: Sequence[str]) -> None:
-        """Keep a connection to a member at these URLs; the first that answers is used.
+        """Keep a connection to a member at these URLs; the first URL that responds is used.
 
-        With our own id these are our own URLs, at which peers answer that do not know us yet.
+        With this member's own id these are its own URLs, at which peers that do not know it yet
+        respond.
         """
         if member_id == self.member_id:
             self._own_urls = tuple(urls)
@@ -160,7 +161,7 @@ class PeerNetwork:
         self._advertised = tuple(urls)
 
     def hint(self, member_id: int, urls: Sequence[str]) -> None:
-        """Try these URLs too, where a member does not answer at its recorded ones."""
+        """Add URLs to try for a member that does not respond at its recorded URLs."""
         peer = self._peers.get(member_id)
         if peer is not None and peer.hinted_urls != tuple(urls):
             peer.hinted_urls = tuple(urls)
@@ -176,10 +177,10 @@ class PeerNetwork:
             self._inbox.expel(member_id)
 
     def _welcome(self, handshake: wire.Handshake) -> None:
-        """Make sure that the sender of a new stream can be answered. Raises RpcError.
+        """Set up the connection back to the sender of a new stream. Raises RpcError.
 
         A member that lags behind may not know newer members yet, and one of them may be the leader
-        from which it has to catch up. So a few unknown senders with the cluster's id are answered.
+        from which it has to catch up. So a few unknown senders with the cluster's id get responses.
         """
         if self._closed:
             raise RpcError(Code.UNAVAILABLE, "etcdserver: server stopped")
@@ -198,7 +199,7 @@ class PeerNetwork:
             peer.retry_now()
 
     def _left(self, sender: int) -> None:
-        """Handle the end of a sender's last stream."""
+        """Disconnect from a sender that is not a known member, once its last stream has ended."""
         if sender in self._strangers:
             self.remove_peer(sender)
 
@@ -208,13 +209,13 @@ class PeerNetwork:
         return wire.Handshake(self.cluster_id, self.member_id, to, urls, announcement, self._token)
 
     def announce(self) -> None:
-        """The handler's announcement has changed: tell the peers, and check theirs again."""
+        """Send peers this member's changed feature level or identity, and recheck theirs."""
         for peer in self._peers.values():
             peer.repeat_handshake()
         self._inbox.check_again()
 
     def announced(self, peer_id: int) -> Announcement | None:
-        """What a member announces; None unless messages pass in both directions."""
+        """Return the feature level and identity of a member; None unless connected both ways."""
         if self.connected_since(peer_id) is None:
             return None
         return self._inbox.announced(peer_id)
@@ -234,7 +235,7 @@ class PeerNetwork:
         dispatch(self._peers, messages, at_once=at_once, partner=partner)
 
     def flush_now(self, peer_id: int) -> None:
-        """Send queued messages, including a delayed COMMIT, now: the member's clients wait."""
+        """Send a member its queued messages and delayed COMMIT now, because its clients wait."""
         peer = self._peers.get(peer_id)
         if peer is not None:
             peer.flush()
@@ -267,7 +268,7 @@ class PeerNetwork:
                 self._handler.snapshot_sent(message.to, ok)
 
     async def call(self, peer_id: int, kind: str, payload: bytes, timeout: float) -> bytes:  # noqa: ASYNC109 - the contract's name
-        """Call `forwarded(kind, payload)` of another member. Raises RpcError."""
+        """Have another member's `forwarded` handle a call; return the response. Raises RpcError."""
         peer = self._peers.get(peer_id)
         if peer is None:
             raise RpcError(Code.UNAVAILABLE, f"peer {peer_id:x} is unknown")
@@ -276,17 +277,17 @@ class PeerNetwork:
     # Reports.
 
     def failure(self, peer_id: int) -> str:
-        """The last error of connecting to a member, or an empty text."""
+        """Return the last error of connecting to a member, or an empty text."""
         peer = self._peers.get(peer_id)
         return peer.totals.error if peer else ""
 
     def connected_since(self, peer_id: int) -> float | None:
-        """When this member accepted our stream, on the loop's clock, or None."""
+        """Return when a member accepted our stream, on the loop's clock; None if it is down."""
         peer = self._peers.get(peer_id)
         return peer.connected_since if peer else None
 
     def statistics(self) -> NetworkStatistics:
-        """Counters of all peers."""
+        """Return the traffic counters of all peers, for metrics."""
         return NetworkStatistics(
             peers={member_id: peer.statistics() for member_id, peer in self._peers.items()},
             messages_received=self._inbox.messages,
@@ -301,7 +302,9 @@ class PeerNetwork:
 
     def _link_changed(self, peer_id: int, link: Link) -> None:
         if link is Link.REFUSED and self._inbox.announced(peer_id) is not None:
-            link = Link.DOWN  # its own stream is open, so a proxy or a firewall has refused
+            # The peer's own stream to this member is open, so the peer is alive. A proxy or a
+            # firewall has refused the connection, which must not start an election.
+            link = Link.DOWN
         if not self._closed:
             self._handler.link_changed(peer_id, link)
 
@@ -313,7 +316,7 @@ class PeerNetwork:
     # Cleanup.
 
     async def caught_up(self) -> None:
-        """Delete an unfinished snapshot: the member has caught up without it."""
+        """Delete a partly received snapshot, once this member has caught up without it."""
         await self._receiver.forget_unfinished()
 
     async def close(self) -> None:

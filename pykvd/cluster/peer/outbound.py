@@ -1,4 +1,4 @@
-"""Sends to one peer: its queue, its connection, and the pauses between attempts."""
+"""Sends Raft messages and calls to one peer, and keeps the connection to that peer up."""
 
 from __future__ import annotations
 
@@ -30,27 +30,28 @@ if TYPE_CHECKING:
     from pykvd.net.transport.client_call import Call
 
 REFUSALS = frozenset({Code.FAILED_PRECONDITION, Code.PERMISSION_DENIED, Code.INVALID_ARGUMENT})
-"""Refusals that another attempt will not change soon."""
+"""The status codes by which a peer refuses this member; a quick retry would not help."""
 REMOVED = Code.PERMISSION_DENIED
-"""The code that only a removed member gets."""
+"""The status code that a peer sends only to a member that was removed."""
 BACKOFF_SHARE = 0.05
-"""The part of an outage by which a pause between two attempts may prolong it."""
+"""The pause between two attempts to connect grows to at most this fraction of the outage so far."""
 
 _log = get_logger("peer")
 
 
 class Peer(Batcher):
-    """Sends to one member. A task keeps the connection up; sending never waits."""
+    """The outgoing connection to one member, which a task keeps up; sending never waits."""
 
     def __init__(self, context: PeerContext, member_id: int, urls: Sequence[str]) -> None:
         super().__init__(context.limits, self._send_queue)
         self._context = context
         self.member_id = member_id
         self.urls = tuple(urls)
-        #: URLs that it may have moved to: from its handshake, and from other members.
+        #: URLs that the peer has named in its own handshake, to which it may have moved.
         self.handshake_urls: tuple[str, ...] = ()
+        #: URLs that other members have reported for the peer, to which it may have moved.
         self.hinted_urls: tuple[str, ...] = ()
-        #: The URL of the last connection.
+        #: The URL at which the last connection to the peer was made.
         self.url = ""
         self.closed = False
         self.totals = PeerStatistics()
@@ -65,11 +66,11 @@ class Peer(Batcher):
 
     @property
     def connected_since(self) -> float | None:
-        """When the peer accepted our stream, on the loop's clock."""
+        """When the peer accepted this member's stream, on the loop's clock; None if it is down."""
         return self.totals.connected_since
 
     def statistics(self) -> PeerStatistics:
-        """The totals, with the queue as it is now."""
+        """Return the peer's traffic totals, with the present size of its send queue."""
         return replace(self.totals, queued_messages=len(self.queue), queued_bytes=self.queue.size)
 
     # Sending.
@@ -78,7 +79,8 @@ class Peer(Batcher):
         channel = self._channel
         stream = self._stream
         if channel is None or stream is None:
-            # Messages stay queued while connecting, but not during the pause between attempts.
+            # Without a connection, messages stay queued while a dial is in progress. During the
+            # pause between two dials they are dropped.
             if not self._dialling:
                 self._dropped += self.queue.clear()
         else:
@@ -100,14 +102,16 @@ class Peer(Batcher):
             totals.bytes_sent += len(data)
 
     async def call(self, kind: str, payload: bytes, limit: float) -> bytes:
-        """Make a unary call within `limit` seconds; waits if it is connecting. Raises RpcError."""
+        """Call the peer within `limit` seconds, waiting for a dial in progress. Raises RpcError."""
         deadline = self._loop.time() + limit
         if self._stream is None and self._dialling:
             try:
                 async with asyncio.timeout_at(deadline):
                     await self._settled.wait()
             except TimeoutError as error:
-                drop_traceback(error)  # it leads to this task
+                # The timeout's traceback refers to this task, and would keep it alive in a
+                # reference cycle.
+                drop_traceback(error)
                 raise RpcError(Code.DEADLINE_EXCEEDED, DEADLINE) from None
         channel = self._channel
         if channel is None or self._stream is None:
@@ -119,22 +123,25 @@ class Peer(Batcher):
     # The connection.
 
     def set_urls(self, urls: Sequence[str]) -> None:
-        """Use these URLs for new connections; an open one stays, as the peer may not have moved."""
+        """Dial these URLs from now on; an open connection stays, as the peer may not have moved."""
         self.urls = tuple(urls)
         self.retry_now()
 
     @property
     def all_urls(self) -> list[str]:
-        """The URLs to try. The recorded ones come first: a copy of a member cannot displace it."""
+        """The URLs to dial: the recorded ones first, so that a clone cannot displace the peer."""
         return list(dict.fromkeys((*self.urls, *self.handshake_urls, *self.hinted_urls)))
 
     def retry_now(self) -> None:
-        """The peer seems to be alive: connect now instead of after the pause."""
+        """Dial the peer now instead of after the backoff, because it seems to be alive."""
         if self._stream is None:
             self._retry.set()
 
     def repeat_handshake(self) -> None:
-        """Switch to a stream with the current handshake; no message is lost if it is accepted."""
+        """Send the peer a changed handshake by switching to a new message stream.
+
+        No message is lost if the peer accepts the new stream.
+        """
         channel = self._channel
         old = self._stream
         if channel is None or old is None:
@@ -142,7 +149,8 @@ class Peer(Batcher):
         try:
             stream = channel.open(wire.STREAM, self._context.handshake(self.member_id).metadata())
         except RpcError:
-            return  # the connection is ending, and the next one has the new handshake
+            # The connection is ending anyway, and the next connection sends the new handshake.
+            return
         self._use(channel, stream)
         old.changed = no_listener
         channel.send(old, wire.encode_batch(()), last=True)
@@ -189,7 +197,7 @@ class Peer(Batcher):
             pause = min(2 * pause, longest, limits.backoff_max)
 
     async def _stay_connected(self) -> float:
-        """Wait for the end of the connection; returns the pause before the next one."""
+        """Wait until the connection to the peer ends; return the seconds until the redial."""
         assert self._channel is not None
         limits = self._context.limits
         since = self._loop.time()
@@ -206,7 +214,7 @@ class Peer(Batcher):
             pass
 
     async def _connect(self) -> Link:
-        """Try the URLs in turn, until one of them accepts our stream."""
+        """Dial the peer's URLs in order until one accepts the stream; return the link's state."""
         link = Link.DOWN
         for url in self.all_urls:
             try:
@@ -233,7 +241,7 @@ class Peer(Batcher):
         return link
 
     async def _open_stream(self, channel: Channel) -> None:
-        """Send the handshake and wait for the peer's answer."""
+        """Open the stream of Raft messages with the handshake, and wait until the peer accepts."""
         handshake = self._context.handshake(self.member_id)
         stream = channel.open(wire.STREAM, handshake.metadata())
         answered = asyncio.Event()
@@ -257,12 +265,12 @@ class Peer(Batcher):
         self.totals.connections += 1
         self.totals.rejected = self.totals.error = ""
         self._repeats = Repeats()
-        # The text is etcd's: the start script of Bitnami's image waits for it.
+        # Keep etcd's wording of this log line: the start script of Bitnami's image waits for it.
         _log.info("established TCP streaming connection with remote peer", **self.fields(), url=url)
         self.flush()
 
     def _failed(self, text: str, *, refused: bool) -> None:
-        """Record the error; repeated ones are not logged at every attempt."""
+        """Record why the peer is unreachable, and log the error unless it is only repeated."""
         self.totals.rejected = text if refused else ""
         if self.totals.error != text:
             self.totals.error = text
@@ -270,12 +278,13 @@ class Peer(Batcher):
                 _log.warn("peer is unreachable", **self.fields(), error=text, **hint_field(text))
 
     def _check_removal(self, url: str, code: int) -> None:
-        # At another URL a clone may answer, which --force-new-cluster has made remove all others.
+        # Believe a report of this member's removal only from a recorded URL of the peer. At another
+        # URL a clone may respond, on which --force-new-cluster has removed all other members.
         if code == REMOVED and url in self.urls:
             self._context.removed()
 
     def fields(self) -> dict[str, str]:
-        """The peer, as fields of a log line."""
+        """Return the peer's name and id as fields of a log line."""
         return peer_fields(self._context.name_of, self.member_id)
 
     def _hang_up(self) -> None:
@@ -284,14 +293,14 @@ class Peer(Batcher):
         channel, self._channel = self._channel, None
         if channel is not None:
             channel.close()
-        # Messages in flight may be lost, even if the queue is empty.
+        # Report the peer as unreachable even if its queue is empty: messages in flight may be lost.
         self._dropped += self.queue.clear()
         self.totals.messages_dropped += self._dropped
         self._dropped = 0
         self._context.unreachable(self.member_id)
 
     def _stream_changed(self, channel: Channel, stream: Call) -> None:
-        """Handle a stream that is writable again, or has ended.
+        """Handle an outgoing message stream that is writable again, or has ended.
 
         Peers send no messages on it.
         """

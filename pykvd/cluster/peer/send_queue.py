@@ -16,7 +16,7 @@ ENTRY_BYTES: Final = 21
 """Approximate size of an entry without its data."""
 
 REPEATED: Final = frozenset({MessageKind.APPEND, MessageKind.COMMIT, MessageKind.HEARTBEAT})
-"""Kinds that a leader repeats by itself; they are dropped first."""
+"""Kinds of messages that a leader sends again by itself; they are dropped first."""
 HEARTBEATS: Final = frozenset({MessageKind.HEARTBEAT, MessageKind.HEARTBEAT_RESPONSE})
 """Kinds that overtake the others when more than `PASS_BYTES` wait: leadership depends on them."""
 PASS_BYTES: Final = 64 << 10
@@ -24,7 +24,7 @@ _COMMITTING: Final = frozenset({MessageKind.APPEND, MessageKind.COMMIT})
 
 
 def message_bytes(message: Message) -> int:
-    """The approximate size of a message."""
+    """Return the approximate size of a Raft message on the wire, in bytes."""
     size = HEAD_BYTES + len(message.context)
     for entry in message.entries:
         size += ENTRY_BYTES + len(entry.data)
@@ -32,7 +32,7 @@ def message_bytes(message: Message) -> int:
 
 
 def _supersedes(message: Message, last: Message) -> bool:
-    """Whether this message makes the previous one redundant."""
+    """Return whether a new Raft message makes the last queued message redundant."""
     if message.term != last.term:
         return False
     if last.kind is MessageKind.COMMIT:
@@ -42,9 +42,9 @@ def _supersedes(message: Message, last: Message) -> bool:
 
 
 class SendQueue:
-    """First in, first out, but for heartbeats.
+    """A bounded FIFO queue of Raft messages for one peer, in which heartbeats may overtake.
 
-    When full, it drops the oldest message that Raft repeats, or the oldest.
+    When full, it drops the oldest message that Raft would send again, or else the oldest.
 
     Invariants: `size` is the sum over the queue, and above `max_bytes` only for a single message.
     """
@@ -59,7 +59,7 @@ class SendQueue:
         return len(self._queue)
 
     def push(self, message: Message) -> int:
-        """Add a message; returns how many others were dropped."""
+        """Queue a message; return how many older messages were dropped to make room."""
         if self._queue and _supersedes(message, self._queue[-1][0]):
             self.size -= self._queue.pop()[1]
         size = message_bytes(message)
@@ -93,7 +93,7 @@ class SendQueue:
         del queue[position]
 
     def take(self, max_bytes: int) -> list[Message]:
-        """The oldest messages, up to about `max_bytes` and at least one if there is any."""
+        """Remove and return the oldest messages: up to about `max_bytes`, but at least one."""
         taken: list[Message] = []
         total = 0
         queue = self._queue
@@ -105,7 +105,7 @@ class SendQueue:
         return taken
 
     def clear(self) -> int:
-        """Drop everything; returns how many messages that were."""
+        """Drop all queued messages, and return their number."""
         count = len(self._queue)
         self._queue.clear()
         self.size = 0

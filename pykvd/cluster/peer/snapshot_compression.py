@@ -1,7 +1,8 @@
-"""Compresses the chunks of a snapshot with zstd while the link is the limit.
+"""Compresses the chunks of a snapshot with zstd while the network limits the transfer.
 
-It is the limit if both ends wait: the sender for room, and the receiver for chunks. The sender then
-compresses for as long as it would have waited, so that compressing never becomes the limit.
+The network is the limit if both ends wait: the sender for room, and the receiver for chunks. The
+sender then compresses for as long as it would have waited, so that compressing never becomes the
+limit.
 """
 
 from __future__ import annotations
@@ -17,24 +18,24 @@ if TYPE_CHECKING:
 
 LEVEL = 1
 SPARE_SECONDS_MAX = 0.1
-"""Waiting beyond this is not saved up: the link may get faster."""
+"""The most waiting time that is saved up for compressing, as the link may get faster."""
 WAITING_SHARE = 0.25
-"""A receiver that waits for more of its time could take more."""
+"""A receiver that waits for more than this fraction of its time could take more data."""
 
 
 class Packer:
-    """The sender's side, for one transfer."""
+    """Compresses the chunks of one snapshot transfer in the time that the sender would wait."""
 
     def __init__(self) -> None:
         self.receiver_waits = False
         self._spare = 0.0
 
     def waited(self, seconds: float) -> None:
-        """Note a wait for room."""
+        """Credit the time that the sender waited for the network as time for compressing."""
         self._spare = min(self._spare + seconds, SPARE_SECONDS_MAX)
 
     def pack(self, data: bytes) -> bytes | None:
-        """A chunk as a frame of zstd; None if it is better sent as it is."""
+        """Return a chunk compressed with zstd, or None if it is better sent uncompressed."""
         if not self.receiver_waits or self._spare <= 0 or not (zstd := _zstd()):
             return None
         begin = perf_counter()
@@ -44,12 +45,12 @@ class Packer:
 
 
 def can_unpack() -> bool:
-    """Whether this member may ask for compressed chunks."""
+    """Return whether this member has zstd, and so may ask for compressed snapshot chunks."""
     return _zstd() is not None
 
 
 def unpack(packed: bytes, limit: int) -> bytes:
-    """The content of one frame. Raises ValueError if it is malformed or above `limit` bytes."""
+    """Decompress one zstd frame. Raises ValueError if it is malformed or above `limit` bytes."""
     zstd = _zstd()
     if zstd is None:
         raise ValueError("this member has no zstd")
@@ -65,7 +66,7 @@ def unpack(packed: bytes, limit: int) -> bytes:
 
 @cache
 def _zstd() -> ModuleType | None:
-    """Imported when it is needed, which for most members is never."""
+    """Import zstd on first use, which most members never reach; return None if it is missing."""
     try:
         return import_zstd()
     except ImportError as error:

@@ -44,13 +44,16 @@ _PARTS = "[0-9a-f]" * (2 * wire.SNAPSHOT_ID_BYTES) + SUFFIX
 READ_AT_ONCE = 1 << 20
 """Bytes read at a time to hash what an earlier attempt left."""
 WRITTEN_TOGETHER = 8
-"""The most chunks that a thread gets at once."""
+"""The most chunks that are handed to the writing thread at once."""
 
 _log = get_logger("peer")
 
 
 class SnapshotReceiver:
-    """One transfer at a time; the same snapshot on a newer connection replaces the older one."""
+    """Receives snapshots from the leader, one at a time, and has the member install them.
+
+    A transfer of the same snapshot on a newer connection replaces the older transfer.
+    """
 
     def __init__(
         self, scratch: Path, validator: PeerValidator, handler: PeerHandler, limits: PeerLimits
@@ -105,7 +108,7 @@ class SnapshotReceiver:
             await off_loop(_remove_all, self._scratch)
 
     async def close(self) -> None:
-        """Stop; what was received so far stays."""
+        """Cancel the snapshot transfer or installation; the partly received file stays."""
         tasks = [task for task in (self._current, self._installing) if task is not None]
         for task in tasks:
             task.cancel()
@@ -117,12 +120,13 @@ class SnapshotReceiver:
         while (current := self._current) is not None:
             if offer.id != self._current_id:
                 raise RpcError(Code.UNAVAILABLE, "peer: another snapshot is being received")
-            # The sender has given up its former connection, even if it still looks open here.
+            # The sender offers the same snapshot again, so it has given up its former connection,
+            # even if that connection still looks open here.
             current.cancel()
             await asyncio.wait([current])
 
     async def _receive(self, stream: AsyncStream, offer: wire.Offer) -> tuple[Path, Arrival]:
-        """The complete, verified and synced file, and its reader."""
+        """Receive, verify and sync a snapshot's file; return its path and its early reader."""
         path = self._scratch / f"{offer.id.hex()}{SUFFIX}"
         is_version_2 = wire.SNAPSHOT_VERSION in stream.metadata
         partial = _Partial(path, is_version_2=is_version_2)
@@ -141,7 +145,9 @@ class SnapshotReceiver:
             raise RpcError(Code.UNAVAILABLE, f"peer: snapshot: {error}") from error
         except RpcError as error:
             self._note_failure(offer, error)
-            if error.code == Code.ABORTED:  # the digest is wrong, so every part is suspect
+            # ABORTED means that the whole file's digest is wrong. Any part may be corrupt, so
+            # delete the file instead of resuming it.
+            if error.code == Code.ABORTED:
                 await off_loop(_remove, path)
             raise
         finally:
@@ -192,7 +198,7 @@ class SnapshotReceiver:
         raise RpcError(Code.DATA_LOSS, "peer: snapshot ended early")
 
     async def _install(self, offer: wire.Offer, path: Path, arrival: Arrival) -> None:
-        """Have the member install the file; continues if the connection is lost."""
+        """Have the member install a received snapshot, even if the connection is lost meanwhile."""
         fields = peer_fields(self._handler.name_of, offer.message.sender)
         _log.info("received a snapshot", size=offer.size, **fields)
         self._installing = asyncio.get_running_loop().create_task(
@@ -228,7 +234,7 @@ def _is_snapshot(message: Message, sender: int) -> bool:
 
 
 class _Partial:
-    """A file being received: its length and the digest so far."""
+    """A snapshot file that is being received, with its length and its checksum so far."""
 
     def __init__(self, path: Path, *, is_version_2: bool) -> None:
         self._path = path
@@ -238,7 +244,10 @@ class _Partial:
         self._digest = wire.FileDigest(is_version_2=is_version_2)
 
     def open(self, whole: int, max_bytes: int) -> None:
-        """Resume the partial file, and delete other files. Raises RpcError without space."""
+        """Open the file to resume it, and delete other partial snapshots.
+
+        Raises RpcError if the disk lacks the space for the `whole` size.
+        """
         path = self._path
         directory = self._path.parent
         directory.mkdir(parents=True, exist_ok=True)
@@ -259,12 +268,12 @@ class _Partial:
         self._pacer = Pacer(self.descriptor, size=size)
 
     def close(self) -> None:
-        """Close the file if it was opened."""
+        """Close the partial snapshot file, if it was opened."""
         if self.descriptor >= 0:
             os.close(self.descriptor)
 
     def add(self, chunks: list[wire.Chunk], whole: int, max_bytes: int) -> None:
-        """Add verified chunks. Raises RpcError if one does not fit, or the disk is full."""
+        """Append chunks to the file. Raises RpcError for a misplaced chunk or a full disk."""
         for chunk in chunks:
             try:
                 data = unpack(chunk.data, max_bytes) if chunk.is_packed else chunk.data
@@ -285,7 +294,7 @@ class _Partial:
         self._digest.update(data)
 
     def verify(self, digest: bytes, size: int) -> None:
-        """Check that the file is whole. Raises RpcError."""
+        """Raise RpcError unless the received file has the expected size and checksum."""
         if self.size != size:
             raise RpcError(Code.DATA_LOSS, f"peer: snapshot has {self.size} of {size} bytes")
         if self._digest.digest() != digest:

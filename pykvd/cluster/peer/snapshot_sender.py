@@ -37,7 +37,7 @@ _log = get_logger("peer")
 
 
 class SnapshotSender:
-    """Sends one snapshot; `run` retries until it is installed or no longer needed."""
+    """Sends one snapshot to one peer, retrying until it is installed or no longer needed."""
 
     def __init__(
         self, context: PeerContext, peer: Peer, message: Message, content: Content
@@ -61,7 +61,10 @@ class SnapshotSender:
             totals.snapshot_sent = totals.snapshot_size = 0
 
     def _make_offer(self) -> wire.Offer:
-        """The snapshot's id; equal content has the same one, so that a later call can resume."""
+        """Build the offer that starts a transfer, with an id derived from the snapshot's content.
+
+        Equal content has the same id, so that a later call can resume.
+        """
         snapshot = self._message.snapshot
         assert snapshot is not None
         state = (self._message.sender, snapshot.index, snapshot.term)
@@ -81,7 +84,8 @@ class SnapshotSender:
                 final = isinstance(error, RpcError) and error.code in FINAL
                 if final or not self._attempts_left or self._peer.closed:
                     raise
-                # Attempts without progress are logged once, when the snapshot is given up.
+                # Log only an interruption after some progress. Attempts without progress are logged
+                # once, when the snapshot is given up.
                 if advanced:
                     self._note(error)
             else:
@@ -97,9 +101,10 @@ class SnapshotSender:
         )
 
     async def _attempt(self, offer: wire.Offer) -> None:
-        """Send over a separate connection, so that heartbeats do not wait behind the file."""
+        """Try to send the snapshot once, on its own connection so as not to delay heartbeats."""
         peer = self._peer
-        # A member that has moved has its new URL recorded only after it has caught up.
+        # Prefer the URL of the open connection to the recorded URLs: a member that has moved gets
+        # its new URL recorded only after it has caught up.
         urls = peer.urls if peer.connected_since is None else (peer.url,)
         if not urls:
             raise RpcError(Code.UNAVAILABLE, "peer has no URLs")
@@ -115,7 +120,8 @@ class SnapshotSender:
             if transfer.resume is not None:
                 with closing(self._content.open()) as file:
                     await self._send_file(file, offer.size, transfer.resume, transfer)
-            # Installing may take the receiver a while; only the connection limits it.
+            # Wait without a timeout while the receiver installs the snapshot, which may take long.
+            # A lost connection still ends the wait.
             await transfer.until(lambda: False, None)
         finally:
             await channel.wait_closed()
@@ -156,7 +162,7 @@ class SnapshotSender:
 
 
 class _Transfer:
-    """The stream of one transfer."""
+    """The sender's end of the gRPC stream for one attempt to transfer a snapshot."""
 
     def __init__(self, channel: Channel, call: Call, confirm: Callable[[int], None]) -> None:
         self._channel = channel
@@ -164,22 +170,22 @@ class _Transfer:
         self._confirm = confirm
         self._changed = asyncio.Event()
         self.resume: int | None = None
-        """The offset to send from; None before the answer, or if the receiver has everything."""
+        """The offset to send from; None until the receiver has responded, or if it has all."""
         self.is_version_2 = False
         self.packer = Packer()
         call.changed = self._on_change
 
     @property
     def congested(self) -> bool:
-        """Whether enough data is queued."""
+        """Whether so much snapshot data is queued on the stream that the sender must wait."""
         return self._call.congested
 
     def send(self, message: bytes, *, last: bool = False) -> None:
-        """Queue a message."""
+        """Queue a message on the snapshot stream; `last` ends the sending side."""
         self._channel.send(self._call, message, last=last)
 
     async def until(self, condition: Callable[[], bool], patience: float | None) -> None:
-        """Wait until the condition holds or the stream ends with OK.
+        """Wait until the condition holds or the snapshot stream ends with OK.
 
         Raises RpcError for any other status, TimeoutError when nothing happens for `patience`
         seconds.
@@ -189,7 +195,8 @@ class _Transfer:
             self._changed.clear()
             async with asyncio.timeout(patience):
                 await self._changed.wait()
-        if call.code:  # refused, failed or cut
+        # Any status but OK means that the transfer was refused, has failed or was cut off.
+        if call.code:
             raise RpcError(call.code, call.text)
 
     def _on_change(self) -> None:
@@ -203,7 +210,7 @@ class _Transfer:
                 return
 
     def _progress(self, answer: wire.Answer) -> None:
-        """Handle the offset to resume from, or a report of progress."""
+        """Handle the receiver's response: first the offset to resume from, then its progress."""
         if self.resume is None:
             self.resume = answer.offset
             self.is_version_2 = answer.is_version_2
@@ -212,7 +219,7 @@ class _Transfer:
 
 
 def _hash_prefix(digest: wire.FileDigest, file: BinaryIO, size: int) -> None:
-    """Hash the part that the receiver has."""
+    """Add the first `size` bytes, which the receiver already has, to the file's digest."""
     for offset in range(0, size, HASHED_AT_ONCE):
         _read_chunk(digest, file, min(HASHED_AT_ONCE, size - offset))
 
@@ -220,7 +227,7 @@ def _hash_prefix(digest: wire.FileDigest, file: BinaryIO, size: int) -> None:
 def _chunks(
     digest: wire.FileDigest, file: BinaryIO, offsets: range, packer: Packer
 ) -> Iterator[bytes]:
-    """The messages for the rest of the file."""
+    """Yield the encoded chunks of the snapshot file at `offsets`, compressed if worthwhile."""
     for offset in offsets:
         data = _read_chunk(digest, file, min(offsets.step, offsets.stop - offset))
         packed = packer.pack(data)

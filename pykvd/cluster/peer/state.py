@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True, slots=True)
 class PeerContext:
-    """What all peers of a network share."""
+    """The limits, TLS settings and callbacks that the connections to all peers share."""
 
     limits: PeerLimits
     rng: random.Random
@@ -28,21 +28,21 @@ class PeerContext:
     removed: Callable[[], None]
     """Called when a peer reports that this member was removed."""
     name_of: Callable[[int], str]
-    """The name of a member in log lines."""
+    """Returns the name of a member for log lines."""
     tls: TlsClient | None = None
-    """For `https` URLs."""
+    """The TLS settings for peers with `https` URLs."""
 
 
 @dataclass(slots=True)
 class PeerStatistics:
-    """The state of one peer, with totals since it was added."""
+    """The state of the connection to one peer, with traffic totals since the peer was added."""
 
     connected_since: float | None = None
     """The loop's time since when the peer accepts our messages; None if it does not."""
     rejected: str = ""
     """Why the peer refuses us, if it does."""
     error: str = ""
-    """The last error."""
+    """The last error of connecting or sending to the peer."""
     connections: int = 0
     messages_sent: int = 0
     batches_sent: int = 0
@@ -53,6 +53,6 @@ class PeerStatistics:
     snapshot_sent: int = 0
     """Confirmed bytes of the snapshot that is being sent."""
     snapshot_size: int = 0
-    """Size of that snapshot; 0 if there is none."""
+    """Size of the snapshot that is being sent; 0 if there is none."""
     snapshots_sent: int = 0
     snapshots_failed: int = 0

@@ -45,7 +45,7 @@ SNAPSHOT: Final = "/pykvd.peer.Peer/Snapshot"
 CALL: Final = "/pykvd.peer.Peer/Call"
 MEMBERS: Final = "/pykvd.peer.Peer/Members"
 PRESENT_URLS: Final = b"present"
-"""A request of `Members` for the URLs at which they are now; releases up to 0.2 ignore it."""
+"""A request of `Members` for the members' current URLs; releases up to 0.2 ignore it."""
 MEET: Final = "/pykvd.peer.Peer/Meet"
 """Served by members without data, and its hello (`discovery.survey`) by running ones too."""
 JOIN: Final = "/pykvd.peer.Peer/Join"
@@ -75,14 +75,14 @@ _ANSWER_TAGS: Final = (_RESUME_TAG, _PROGRESS_TAG, _RESUME_2_TAG, _WAITING_TAG)
 
 
 class WireError(ValueError):
-    """Malformed bytes from a peer."""
+    """Raised when the bytes that a peer has sent are malformed."""
 
 
 # Raft messages.
 
 
 def encode_batch(messages: Iterable[Message]) -> bytes:
-    """Messages in order, as one gRPC message."""
+    """Encode Raft messages, in order, as one gRPC message."""
     parts: list[bytes] = []
     for message in messages:
         data = encode_message(message)
@@ -91,7 +91,7 @@ def encode_batch(messages: Iterable[Message]) -> bytes:
 
 
 def decode_batch(data: bytes) -> list[Message]:
-    """The inverse of `encode_batch`; raises `WireError`."""
+    """Decode the Raft messages in one gRPC message; raises `WireError`."""
     try:
         return [decode_message(piece) for piece in _split(data, 0)]
     except MessageDecodeError as error:
@@ -99,7 +99,7 @@ def decode_batch(data: bytes) -> list[Message]:
 
 
 def _split(data: bytes, position: int) -> Iterable[bytes]:
-    """Split data into the pieces after each length."""
+    """Yield the length-prefixed pieces of `data`, from `position` on."""
     end = len(data)
     while position < end:
         start = position + _LENGTH.size
@@ -115,13 +115,13 @@ def _split(data: bytes, position: int) -> Iterable[bytes]:
 
 
 def encode_call(kind: str, payload: bytes) -> bytes:
-    """A forwarded call; `kind` is ASCII of at most 255 characters."""
+    """Encode a peer call's kind and payload; `kind` is ASCII of at most 255 characters."""
     name = kind.encode("ascii")
     return bytes((len(name),)) + name + payload
 
 
 def decode_call(data: bytes) -> tuple[str, bytes]:
-    """Kind and payload; raises `WireError`."""
+    """Decode a peer call into its kind and its payload; raises `WireError`."""
     if not data or len(data) <= data[0]:
         raise WireError("truncated call")
     end = 1 + data[0]
@@ -132,25 +132,25 @@ def decode_call(data: bytes) -> tuple[str, bytes]:
 
 
 def encode_members(cluster_id: int, members: Sequence[bytes]) -> bytes:
-    """The answer to `Members`."""
+    """Encode the response to `Members`: the cluster id and the encoded members."""
     pieces = b"".join(_LENGTH.pack(len(member)) + member for member in members)
     return _UINT64.pack(cluster_id) + pieces
 
 
 def decode_members(data: bytes) -> tuple[int, list[bytes]]:
-    """Cluster id and members; raises `WireError`."""
+    """Decode the response to `Members` into cluster id and members; raises `WireError`."""
     if len(data) < _UINT64.size:
         raise WireError("truncated list of members")
     return _UINT64.unpack_from(data)[0], list(_split(data, _UINT64.size))
 
 
 def encode_admission(member_id: int, members: bytes) -> bytes:
-    """The answer to `Join`; `members` is that to `Members`."""
+    """Encode the response to `Join`: the new member's id, then the response to `Members`."""
     return _UINT64.pack(member_id) + members
 
 
 def decode_admission(data: bytes) -> tuple[int, int, list[bytes]]:
-    """The id of the new member, the cluster's, and the members; raises `WireError`."""
+    """Decode the response to `Join`: new member id, cluster id, members. Raises `WireError`."""
     if len(data) < _UINT64.size:
         raise WireError("truncated admission")
     return _UINT64.unpack_from(data)[0], *decode_members(data[_UINT64.size :])
@@ -162,7 +162,10 @@ _SILENT: Final = Announcement()
 
 
 def announcement_headers(announcement: Announcement) -> list[tuple[str, str]]:
-    """Encode as headers. 0.1.0 and 0.2.0 read only the first, and refuse any level but 1."""
+    """Encode a member's feature level, identity and state as gRPC request headers.
+
+    0.1.0 and 0.2.0 read only the first header, and refuse any level but 1.
+    """
     flags = (announcement.holds, announcement.started, announcement.peer_started)
     states = [name for name, is_set in zip(_STATES, flags, strict=True) if is_set]
     return [
@@ -174,7 +177,10 @@ def announcement_headers(announcement: Announcement) -> list[tuple[str, str]]:
 
 
 def parse_announcement(metadata: Mapping[str, str | bytes]) -> Announcement:
-    """Decode request headers. Raises RpcError INVALID_ARGUMENT."""
+    """Decode a peer's feature level, identity and state from its request headers.
+
+    Raises RpcError INVALID_ARGUMENT.
+    """
     states = str(metadata.get("pykvd-state", "")).split(",")
     holds, started, peer_started = (name in states for name in _STATES)
     try:
@@ -188,10 +194,11 @@ def parse_announcement(metadata: Mapping[str, str | bytes]) -> Announcement:
 
 @dataclass(frozen=True, slots=True)
 class Handshake:
-    """The metadata of every stream and call except `Members`.
+    """The headers by which a member identifies itself and its cluster in a peer stream or call.
 
-    `urls` are the sender's peer URLs, at which a member can answer that does not know it yet.
-    `token` is its --initial-cluster-token, for a member without data; sent since 0.11.0.
+    `Members` has none. `urls` are the sender's peer URLs, at which a member can respond that does
+    not know the sender yet. `token` is its --initial-cluster-token, for a member without data; sent
+    since 0.11.0.
     """
 
     cluster_id: int
@@ -202,7 +209,7 @@ class Handshake:
     token: str = ""
 
     def metadata(self) -> list[tuple[str, str]]:
-        """As request headers; ids in lower-case hex, as logs print them."""
+        """Encode the handshake as request headers, with ids in hex as logs print them."""
         return [
             *announcement_headers(self.announcement),
             ("pykvd-cluster", f"{self.cluster_id:x}"),
@@ -214,7 +221,7 @@ class Handshake:
 
     @classmethod
     def parse(cls, metadata: Mapping[str, str | bytes]) -> Handshake:
-        """Decode request headers. Raises RpcError INVALID_ARGUMENT if there is no handshake."""
+        """Decode the handshake in request headers. Raises RpcError INVALID_ARGUMENT without one."""
         try:
             return cls(
                 cluster_id=int(str(metadata["pykvd-cluster"]), 16),
@@ -233,7 +240,7 @@ class Handshake:
 
 @dataclass(frozen=True, slots=True)
 class Offer:
-    """The offer of a snapshot. Snapshots with equal ids have equal bytes."""
+    """The first message of a snapshot transfer. Snapshots with equal ids have equal bytes."""
 
     id: bytes
     size: int
@@ -243,7 +250,7 @@ class Offer:
 
 @dataclass(frozen=True, slots=True)
 class Chunk:
-    """A piece of the file. `decode_transfer` has checked its CRC32C."""
+    """A piece of a snapshot file at `offset`, whose CRC32C `decode_transfer` has checked."""
 
     offset: int
     data: bytes
@@ -252,14 +259,14 @@ class Chunk:
 
 @dataclass(frozen=True, slots=True)
 class Digest:
-    """The end of the file, with the result of `FileDigest`."""
+    """The last message of a snapshot transfer, with the checksum of the whole file."""
 
     value: bytes
 
 
 @dataclass(frozen=True, slots=True)
 class Answer:
-    """The receiver has everything before `offset`."""
+    """The response by which a snapshot's receiver reports that it has all before `offset`."""
 
     offset: int
     is_version_2: bool
@@ -267,9 +274,10 @@ class Answer:
 
 
 class FileDigest:
-    """The digest of a whole file, which finds a corrupt remnant of an earlier attempt.
+    """Computes the checksum of a whole snapshot file, to detect a corrupt resumed part.
 
-    SHA-256 takes five times as long as CRC32C, and the content has checksums of its own.
+    Version 2 uses CRC32C: SHA-256 takes five times as long, and the content has checksums of its
+    own.
     """
 
     def __init__(self, *, is_version_2: bool) -> None:
@@ -277,29 +285,29 @@ class FileDigest:
         self._crc = 0
 
     def update(self, data: bytes) -> None:
-        """Add the next bytes."""
+        """Add the next bytes of the snapshot file to the checksum."""
         if self._sha256 is None:
             self._crc = extend(self._crc, data)
         else:
             self._sha256.update(data)
 
     def digest(self) -> bytes:
-        """The digest of all bytes so far."""
+        """Return the checksum of all bytes that were added so far."""
         return self._crc.to_bytes(4) if self._sha256 is None else self._sha256.digest()
 
 
 def encode_offer(offer: Offer) -> bytes:
-    """Encode as the first message of a transfer."""
+    """Encode a snapshot's id, size and Raft message as the first message of its transfer."""
     return _OFFER.pack(_OFFER_TAG, offer.id, offer.size) + encode_message(offer.message)
 
 
 def encode_chunk(offset: int, data: bytes, *, is_packed: bool = False) -> bytes:
-    """Encode a piece of the file at `offset`."""
+    """Encode the piece of a snapshot file at `offset`, with its CRC32C."""
     return _CHUNK.pack(_PACKED_TAG if is_packed else _CHUNK_TAG, offset, crc32c(data)) + data
 
 
 def encode_digest(value: bytes) -> bytes:
-    """Encode the last message of a transfer."""
+    """Encode the checksum of the whole snapshot file as the last message of its transfer."""
     return _DIGEST_TAG + value
 
 
@@ -327,17 +335,17 @@ def decode_transfer(data: bytes) -> Offer | Chunk | Digest:
 
 
 def encode_resume(offset: int, *, is_version_2: bool = False) -> bytes:
-    """Encode: the receiver has everything before `offset`, so send from there."""
+    """Encode the receiver's request to send the snapshot from `offset` on."""
     return _OFFSET.pack(_RESUME_2_TAG if is_version_2 else _RESUME_TAG, offset)
 
 
 def encode_progress(offset: int, *, is_waiting: bool = False) -> bytes:
-    """Encode: everything before `offset` is on the receiver's disk."""
+    """Encode the receiver's report that it has the snapshot up to `offset` on disk."""
     return _OFFSET.pack(_WAITING_TAG if is_waiting else _PROGRESS_TAG, offset)
 
 
 def decode_answer(data: bytes) -> Answer:
-    """Decode a message from the receiver; raises `WireError`."""
+    """Decode a snapshot receiver's resume offset or progress report; raises `WireError`."""
     tag = data[:1]
     if len(data) != _OFFSET.size or tag not in _ANSWER_TAGS:
         raise WireError("malformed answer to a snapshot")

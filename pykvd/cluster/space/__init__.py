@@ -1,4 +1,5 @@
-"""A member's space: `owner` keeps the quota and the alarm NOSPACE, `reserve` takes disk space.
+"""Keeps a member from running out of storage: the backend quota, and room on the disk.
 
+`owner` enforces the quota and the alarm NOSPACE, `reserve` preallocates disk space, and
 `history_warning` tells the operator in time that nobody compacts.
 """

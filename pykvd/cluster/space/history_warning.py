@@ -26,45 +26,51 @@ if TYPE_CHECKING:
     from pykvd.store.apply.applier import Applier
     from pykvd.store.datadir.sweeper import Sweeper
 
-#: Seconds between two looks.
+#: Seconds between two checks whether history is filling the store or the memory.
 INTERVAL = 1.0
-#: Seconds after a compaction in which the next is expected. Kubernetes compacts every 300.
+#: Seconds after a compaction in which no warning is logged, because the next compaction is
+#: expected. Kubernetes compacts every 300 seconds.
 COMPACTED_S = 900.0
-#: History below this share of the whole is not the cause of a shortage; live data are.
+#: If history takes less than this fraction of all space or memory, live data cause the shortage,
+#: and no warning about history is logged.
 LEAST_SHARE = 0.1
-#: History is measured again when this share of what was left is used up. After a warning it is
-#: more, so that the lines come with about a half, an eighth and a thirtieth of the whole left.
+#: History is measured again when this fraction of the space or memory that was left is used up.
 RECHECK_SHARE = 0.2
+#: After a warning, history is measured again when this fraction of what was left is used up. The
+#: warnings thus come with about a half, an eighth and a thirtieth of the whole left.
 REMINDER_SHARE = 0.75
-#: It is never measured again before this share of the whole is used up.
+#: Between two measurements of history, at least this fraction of all space or memory must be used.
 LEAST_STEP = 0.02
-#: Bytes of the file beside each record: its id, and LMDB's node.
+#: Bytes that each record takes in the store's file beside its data: its id, and LMDB's node.
 RECORD_FILE_BYTES = 22
-#: Bytes of the index for each old record, and for each key that has some, without a deleted name.
+#: Bytes of memory that the index takes for each old version of a key.
 RECORD_MEMORY_BYTES = 44
+#: Bytes of memory that the index takes for each key with old versions, without the key's name.
 KEY_MEMORY_BYTES = 160
-#: Records that are measured in one step, and the seconds that requests get between two steps.
+#: Records of history that are measured in one step of the event loop.
 STEP_RECORDS = 256
+#: Seconds that the measurement of history pauses between two steps, so that requests are served.
 STEP_PAUSE_S = 0.001
 
 _log = get_logger("quota")
 
 
 class _Resource:
-    """Space or memory: decides when its history is measured, and whether that is too much."""
+    """Decides for disk space or memory when to measure its history, and when to warn of it."""
 
     def __init__(self, measure: Callable[[], Awaitable[int]]) -> None:
         self._measure = measure
         self._due_at = self._share = 0.0
 
     def reset(self) -> None:
-        """Forget the earlier warnings."""
+        """Forget the earlier measurements and warnings, as after a compaction."""
         self._due_at = self._share = 0.0
 
     async def excess(self, used: int, left: int) -> int:
-        """The bytes of history if they call for a warning now, else 0."""
+        """Return the bytes of history if they call for a warning now, else 0."""
         whole = used + left
-        # Others may have taken of what was left.
+        # Other programs may have taken some of the remaining space or memory, so the next
+        # measurement may be due earlier than planned.
         self._due_at = min(self._due_at, used + max(self._share * left, LEAST_STEP * whole))
         if used < max(left, self._due_at):
             return 0
@@ -76,9 +82,10 @@ class _Resource:
 
 
 class HistoryWarning(PeriodicTask):
-    """For a member without automatic compaction; a `quota` of 0 leaves the disk as the limit.
+    """Logs a warning when uncompacted history threatens to fill the quota, disk or memory.
 
-    `memory` tells the bytes that the process uses, and those that are left for it.
+    It runs on a member without automatic compaction. A `quota` of 0 leaves the disk as the limit.
+    `memory` returns the bytes that the process uses, and the bytes that are left for it.
     """
 
     def __init__(
@@ -99,17 +106,19 @@ class HistoryWarning(PeriodicTask):
         self._memory_use = memory
         self._space = _Resource(self._in_file)
         self._memory = _Resource(self._in_memory)
-        #: The revisions at the last look. A start counts as the time of an earlier compaction.
+        #: The store's revision at the last check.
         self._revision = 0
+        #: The compaction revision at the last check. A compaction from before the member's start
+        #: counts as if it had happened at the start.
         self._compacted = -1
         self._quiet_until = 0.0
 
     def start(self) -> None:
-        """Start the periodic looks."""
+        """Start checking the size of the history once a second."""
         self._every(INTERVAL, self.look)
 
     async def look(self) -> None:
-        """Log a warning if one is due."""
+        """Check the store and the memory, and log a warning if history is filling either."""
         store = self._store
         now = asyncio.get_running_loop().time()
         if store.compact_revision > max(0, self._compacted):
@@ -117,7 +126,8 @@ class HistoryWarning(PeriodicTask):
             self._quiet_until = now + COMPACTED_S
             self._space.reset()
             self._memory.reset()
-        # A migration repeats the compactions of its source, and allows no others.
+        # A migration from another cluster replays the compactions of its source and allows no
+        # others, so advice to compact would be useless.
         is_compacted = self._sweeper.sweeping or self._applier.migration.active
         if is_compacted or now < self._quiet_until or store.revision == self._revision:
             return
@@ -140,12 +150,13 @@ class HistoryWarning(PeriodicTask):
         )
 
     async def _in_file(self) -> int:
-        """The bytes of history in the file; 0 if it is compacted or replaced meanwhile."""
+        """Measure the bytes of history in the store's file; 0 if a compaction intervenes."""
         store = self._store
         index = store.index
         compacted = store.compact_revision
         size = 0
-        # Live keys and history may differ in size by any factor, so counts would not tell.
+        # Measure every old record: live keys and history may differ in size by any factor, so
+        # counting the records would not tell.
         ids = chain.from_iterable(list(index.past.values()))
         while step := list(islice(ids, STEP_RECORDS)):
             try:
@@ -159,7 +170,7 @@ class HistoryWarning(PeriodicTask):
         return size
 
     async def _in_memory(self) -> int:
-        """An estimate of the bytes of history in the index."""
+        """Estimate the bytes that old versions of keys take in the in-memory index."""
         index = self._store.index
         size = 0
         keys = iter(list(index.past))

@@ -1,8 +1,8 @@
-"""Takes disk space before a write is accepted, so that a full disk does not end the member.
+"""Preallocates disk space before a write is accepted, so that a full disk does not end the member.
 
 The blocks lie behind the ends of the log and the store, where no other program can take them, also
-between two starts. Starts, deletions and expiries live on a spare part that writes must leave.
-Claims and locks, which lead to deletions, may take half of it.
+between two starts. Ordinary writes must leave a *spare part* of them for starts, deletions and
+lease expiries. Claims and locks, which lead to deletions, may take half of the spare part.
 """
 
 import asyncio
@@ -22,9 +22,10 @@ from pykvd.store.mvcc.backend.backend import PAGE_FACTOR, Backend
 from pykvd.store.mvcc.backend.spool import make_room
 from pykvd.store.wal import Wal
 
-#: Bytes that stay free behind each file.
+#: Bytes that stay preallocated and unused behind the log and behind the store.
 SPARE_BYTES = 4 << 20
-#: A compaction copies pages before it frees any: the store gets a quarter more, up to this.
+#: A compaction copies pages before it frees any. So a quarter of the store's size is reserved for
+#: that, up to this many bytes.
 COPIED_BYTES_MAX = 128 << 20
 #: Disk space is reserved for this many bytes of writes at a time.
 CREDIT_BYTES = 256 << 10
@@ -34,14 +35,15 @@ _log = get_logger("quota")
 
 
 class Reserve:
-    """The space behind a member's files."""
+    """Keeps disk blocks preallocated behind the log and the store, for the accepted writes."""
 
     def __init__(self, wal: Wal, backend: Backend) -> None:
         self._wal = wal
         self._backend = backend
-        #: What `wal.written_bytes` will be when the accepted writes are in the log.
+        #: The value that `wal.written_bytes` will have when all accepted writes are in the log.
         self._promised = 0
-        #: Bytes that writes may take without waiting for the disk.
+        #: Bytes that are reserved already, which further writes may take without waiting for the
+        #: disk.
         self._credit = 0
         self._reserved_at = (0, 0)
         self.is_disk_full = False
@@ -51,16 +53,17 @@ class Reserve:
         wal.may_cut = lambda: free_bytes(wal.directory) >= 2 * SPARE_BYTES
 
     def take(self, cost: int) -> bool:
-        """Take disk space for a write; returns False if it has to `wait`."""
+        """Take reserved disk space for a write; return False if the write has to `wait`."""
         if cost > self._credit:
             return False
         self._credit -= cost
         return True
 
     async def wait(self, cost: int, waiting: Callable[[], int], *, spare: bool) -> None:
-        """As `take`, but waits for the disk, and may use the `spare` part. Raises RpcError.
+        """Reserve more disk space for a write and take it. Raises NO_SPACE on a full disk.
 
-        If the disk has the room, one job of the thread serves all `waiting` bytes.
+        With `spare` the write may use the spare part. If the disk has the room, one job of the
+        thread serves all `waiting` bytes.
         """
         async with self._lock:
             if self.take(cost):
@@ -79,15 +82,16 @@ class Reserve:
         raise Failure.NO_SPACE.error()
 
     async def refresh(self, revision: int) -> None:
-        """Forget accepted writes that never came, and renew the spare part."""
+        """Forget reservations for writes that never reached the log, and refill the reserve."""
         async with self._lock:
             self._promised, self._credit = 0, min(self._credit, CREDIT_BYTES)
-            # Deletions, other members' writes and a defragmentation use up the reserve.
+            # Deletions, other members' writes and a defragmentation use up the reserved space
+            # without asking. So reserve again whenever the revision or the file's size has changed.
             if self._reserved_at != (state := (revision, self._backend.size)):
                 self._reserved_at = state if await self._reserve(0) else (0, 0)
 
     async def _reserve(self, size: int, *, spare: bool = False) -> bool:
-        """Reserve room for `size` more bytes of writes; returns whether the disk has it."""
+        """Reserve room for `size` more bytes of writes; return whether the disk has the room."""
         backend = self._backend
         written = self._wal.written_bytes
         coming = max(0, self._promised - written) + size
@@ -97,7 +101,8 @@ class Reserve:
 
         def allocate() -> bool:
             make_room(store, coming + pages)
-            # Writes leave some of the disk, for the copy that makes an emptied store smaller.
+            # Ordinary writes must leave some of the disk free, for the defragmentation that shrinks
+            # the store once it is emptied.
             if size and not spare and free_bytes(store) < 2 * SPARE_BYTES:
                 return False
             kept = SPARE_BYTES // 2 if spare else SPARE_BYTES
@@ -111,7 +116,7 @@ class Reserve:
 
 
 def free_bytes(path: Path) -> int:
-    """The room on the disk of a path; plenty if that is unknown."""
+    """Return the free bytes on the disk of a path; a huge number if that is unknown."""
     with suppress(OSError):
         if (usage := shutil.disk_usage(path)).total:
             return usage.free
@@ -119,7 +124,8 @@ def free_bytes(path: Path) -> int:
 
 
 def _allocate(path: Path, size: int) -> bool:
-    # The file may have been replaced just now, and not every system can allocate.
+    # If preallocating fails for another reason than a full disk, go by the free space: the file may
+    # have been replaced just now, and not every system has fallocate.
     with suppress(OSError, ImportError, AttributeError), path.open("r+b", buffering=0) as file:
         error = _fallocate()(file.fileno(), os.fstat(file.fileno()).st_size, size)
         if error in {0, errno.ENOSPC, errno.EDQUOT}:
@@ -129,7 +135,10 @@ def _allocate(path: Path, size: int) -> bool:
 
 @cache
 def _fallocate() -> Callable[[int, int, int], int]:
-    """Linux's call, which returns errno here. That of `os` would make the file longer."""
+    """Return a wrapper of Linux's fallocate that keeps the file's length and returns errno.
+
+    `os.posix_fallocate` would make the file longer.
+    """
     import ctypes  # noqa: PLC0415 - a Python may lack it
 
     call = ctypes.CDLL(None, use_errno=True).fallocate

@@ -1,1 +1,4 @@
-"""A leader's work. `leader` builds `leases`, `quotas` and `leadership`."""
+"""The work that only a leader does: expiring leases, counting quotas, handing leadership over.
+
+`leader` builds `leases`, `quotas` and `leadership`.
+"""

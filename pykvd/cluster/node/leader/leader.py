@@ -21,7 +21,10 @@ _log = get_logger("node")
 
 
 class Leader:
-    """Makes the transfers that a caller waits for; `leadership` makes the automatic ones."""
+    """Holds the leader's parts, and transfers leadership on request or before a stop.
+
+    `leadership` makes the automatic transfers.
+    """
 
     def __init__(
         self,
@@ -46,7 +49,7 @@ class Leader:
         self._driver = driver
         self._proposals = proposals
         self._pause = local.config.heartbeat_interval / 10
-        #: Whether `resign` has failed; it is not tried twice in one stop.
+        #: Whether `resign` has failed already, so that one stop does not wait for it twice.
         self._deserted = False
 
     async def move_leader(self, target: int) -> None:
@@ -69,18 +72,21 @@ class Leader:
             await asyncio.sleep(self._pause)
 
     async def resign(self) -> None:
-        """If this member leads, record the leases and transfer leadership to another voter."""
+        """If this member leads, checkpoint the leases and transfer leadership to another voter."""
         local = self._local
         self.leadership.stopping = True
         if local.stopping or local.removed or self._deserted or not local.is_leader:
             return
         try:
             async with asyncio.timeout(None if local.alone else RESIGN_S):
-                # The checkpoint overtakes the backlog, which no other member could take over.
+                # A lone member first proposes its queued commands. The lease checkpoint would
+                # overtake them, and no other member could take them over.
                 while local.alone and self._proposals.queued:  # noqa: ASYNC110 - seldom, and short
                     await asyncio.sleep(self._pause)
-                # Once this is applied, so is everything that was proposed before it.
-                with suppress(RpcError):  # the alarm CORRUPT refuses it
+                # Once the lease checkpoint is applied, so is every command that was proposed before
+                # it.
+                # The checkpoint is refused under the alarm CORRUPT; hand over anyway.
+                with suppress(RpcError):
                     checkpoint = self.leases.last_checkpoint()
                     await self._proposals.execute(
                         Command.LEASE_CHECKPOINT, checkpoint, as_leader=True
@@ -93,5 +99,5 @@ class Leader:
             _log.warn("stopping without a clean hand-over", error=reason)
 
     def stay(self) -> None:
-        """Continue after `resign`: this member may lead, and resign, again."""
+        """Undo `resign` when the member goes on running, so that it may lead and resign again."""
         self.leadership.stopping = self._deserted = False

@@ -1,4 +1,4 @@
-"""Collects the voters' reports on the leader, and hands over when `Succession` says so."""
+"""Collects the voters' health reports on the leader, and transfers leadership if one is fitter."""
 
 from __future__ import annotations
 
@@ -21,18 +21,19 @@ if TYPE_CHECKING:
     from pykvd.cluster.node.peers import Peers
     from pykvd.store.datadir.storage import Storage
 
-#: The peer call that a member answers with its `Report`, as a JSON object.
+#: The peer call that asks a member for its health `Report`, which it sends as a JSON object.
 REPORT = "report"
-#: The part of an election timeout that a member may take to answer.
+#: The fraction of an election timeout that a member may take to send its health report.
 ANSWER_SHARE = 0.25
-#: Election timeouts by which a member that should not lead lets the others campaign first.
+#: Election timeouts by which a member that should not lead delays its campaigns, so that other
+#: members win first.
 RELUCTANCE = 3
 
 _log = get_logger("node")
 
 
 class Leadership:
-    """Keeps leadership with a member that is fit for it."""
+    """Moves leadership away from a member with a slow disk, broken links or a low priority."""
 
     def __init__(
         self,
@@ -60,7 +61,7 @@ class Leadership:
             timeout,
             lambda: Pacer.synced + backend.statistics.bulk_commits,
         )
-        #: Set when this member is about to stop or leave: it must not be made leader.
+        #: Whether this member is about to stop or leave, and so must not be made leader.
         self.stopping = False
         self._loop = asyncio.get_running_loop()
         self._ticked = self._looked = self._loop.time()
@@ -68,20 +69,21 @@ class Leadership:
         self._looking: asyncio.Task[None] | None = None
         self._voters: dict[int, Voter] = {}
         self._commit = 0
-        #: When each member was last known as the leader.
+        #: When each member was last known as the leader, on the loop's clock.
         self._led: dict[int, float] = {}
         self._raft.set_priority(local.config.leader_priority)
         peers.serve(REPORT, self._answer)
 
     @property
     def reluctant(self) -> bool:
-        """Whether this member should lead only if no other can."""
+        """Whether this member should lead only if no other can: stalled disk, or priority 0."""
         return self.disks.stalled or not self._local.config.leader_priority
 
     def tick(self, now: float) -> None:
-        """Time the disks; as leader, ask for reports when it is time."""
+        """Check the disks for stalls; as leader, regularly collect the voters' health reports."""
         heartbeat = self._local.config.heartbeat_interval
-        # While the process stood still, finished writes could not be reported.
+        # Count at most two heartbeats as disk wait: while the whole process was paused, finished
+        # writes could not be reported.
         self.disks.tick(min(now - self._ticked, 2 * heartbeat))
         self._ticked = now
         self._raft.delay_campaigns(RELUCTANCE if self.reluctant else 0)
@@ -98,12 +100,12 @@ class Leadership:
                 self._looking = self._loop.create_task(self._look())
 
     def stop(self) -> None:
-        """Stop collecting reports."""
+        """Cancel the round of health reports that is being collected."""
         if self._looking:
             self._looking.cancel()
 
     def best_successor(self) -> int:
-        """The active other voter that is best fit to lead; 0 if there is none."""
+        """Return the id of the active other voter that is fittest to lead; 0 if there is none."""
         status = self._raft.status()
         voters = [
             (self._fitness(member), progress.match, member)
@@ -124,7 +126,8 @@ class Leadership:
         status = self._raft.status()
         if status.role is not Role.LEADER or status.conf_state.voters != voters:
             return
-        # Under load a healthy follower is always a little behind the present commit index.
+        # A follower counts as caught up if it has the commit index of the previous round. Under
+        # load a healthy follower is always a little behind the present commit index.
         needed, self._commit = self._commit if self._succession else before.commit, status.commit
         self._voters = {
             member: Voter(member, report, status.progress[member].match >= needed)
@@ -153,7 +156,9 @@ class Leadership:
         except RpcError as error:
             return Report() if error.code == Code.UNIMPLEMENTED else None
         fields = json.loads(answer)
-        if fields.get("reaches"):  # releases up to 0.5 list learners too
+        # Keep only voters among the members that a peer reaches: releases up to 0.5 list learners
+        # too.
+        if fields.get("reaches"):
             fields["reaches"] = [each for each in self._voter_ids if each in fields["reaches"]]
         return Report(**{name: fields[name] for name in Report._fields if name in fields})
 

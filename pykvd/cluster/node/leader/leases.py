@@ -22,26 +22,29 @@ from pykvd.store.apply.commands import Command
 from pykvd.store.auth.identity import ITSELF, Identity
 from pykvd.store.lessor import Lease, Lessor
 
-#: Revokes that are proposed and not applied, at most: other commands wait behind them.
+#: The most revokes of expired leases that are in flight, because other commands wait behind them.
 EXPIRY_BATCH = 500
 #: Seconds between two checks for expired leases (etcd's figure).
 EXPIRY_INTERVAL = 0.5
 CHECKPOINT_BATCH = 1000
-#: Leases of earlier leaders that are recorded in one such interval.
+#: The most leases that a new leader checkpoints in one EXPIRY_INTERVAL after its election.
 INHERITED_BATCH = 5000
-#: Leases that end within the same period of this many seconds form a group.
+#: Leases that expire within the same period of this many seconds form a group. The groups are
+#: revoked in rotation, so that a mass expiry does not delay later leases.
 GROUP_S = 0.5
-#: The part of an election timeout for which a confirmation holds; the rest is for clock drift.
+#: For this fraction of an election timeout after a majority confirmed it, a leader may renew leases
+#: by itself. The rest of the timeout allows for clock drift.
 VALID_SHARE = 2 / 3
-#: The part after which the leader asks for the next one.
+#: The fraction of an election timeout after which the leader asks a majority to confirm it again.
 REPEAT_SHARE = 1 / 4
 
-#: The term and the time of the request. It is longer than the context of a client's read.
+#: The ReadIndex context of a leadership confirmation: the term and the time of the request. Its
+#: length tells it from the shorter context of a client's read.
 _CONTEXT = struct.Struct(">Qd")
 
 
 class Propose(Protocol):
-    """`Proposals.propose`."""
+    """The signature of `Proposals.propose`, by which the leader's parts propose commands."""
 
     def __call__(
         self,
@@ -53,14 +56,14 @@ class Propose(Protocol):
         as_leader: bool,
         caller: Identity | None = None,
     ) -> None:
-        """Have a command replicated and applied."""
+        """Propose a command to Raft; `responder` gets the outcome once it is applied."""
 
 
 class LeaseKeeper:
-    """Proposes revokes and checkpoints while this member leads.
+    """Revokes expired leases and checkpoints the others' remaining TTL, while this member leads.
 
     It waits until `keeps()` is true: before the member has applied what earlier leaders did, its
-    clocks may lack renewals that those have answered.
+    clocks may lack renewals that those leaders have acknowledged.
     """
 
     def __init__(
@@ -82,24 +85,27 @@ class LeaseKeeper:
         self._overdue = Overdue()
         self._revoking = 0
         self._continuing = self._stopped = self._resuming = False
-        #: The leases of earlier leaders, whose remaining time is recorded from `_record_at` on.
+        #: The leases taken over from earlier leaders, which are checkpointed from the time
+        #: `_record_at` on.
         self._inherited: list[Lease] = []
         self._record_at = inf
-        #: Leases that this member found expired.
+        #: The number of leases that this member, as leader, found expired.
         self.expired = 0
 
     def promote(self, grace: float) -> None:
         """Take the leases over as the new leader, and add `grace` seconds to each."""
         now = self._lessor.awake_at = self._now()
         self._lessor.promote(now, grace)
-        # The log has whole seconds, so an earlier record would show no progress.
+        # Checkpoint the inherited leases a second after the grace period. The log has whole
+        # seconds, so an earlier checkpoint would show no progress.
         self._inherited = list(self._lessor.leases.values())
         self._record_at = now + grace + 1
 
     def tick(self) -> None:
-        """Do the work of one EXPIRY_INTERVAL."""
+        """Revoke expired leases and checkpoint inherited ones; called every EXPIRY_INTERVAL."""
         now = self._now()
-        # After a stall, first read the renewals that have arrived meanwhile.
+        # After the process was paused, skip one tick, so that the renewals that have arrived
+        # meanwhile are read before any lease expires.
         self._resuming = self._lessor.time(now) < now and not self._resuming
         if self._resuming:
             return
@@ -109,7 +115,10 @@ class LeaseKeeper:
             self._record_inherited()
 
     def _record_inherited(self) -> None:
-        """Record soon after an election, or leases never end while leaders keep changing."""
+        """Checkpoint the next leases that were taken over at the election.
+
+        Without an early checkpoint, leases would never end while leaders keep changing.
+        """
         if not self._lessor.primary:
             self._inherited = []
         elif self._inherited and self._keeps():
@@ -132,14 +141,15 @@ class LeaseKeeper:
             self._overdue.add(lessor.leases[lease_id])
         for lease_id in self._overdue.take(EXPIRY_BATCH - self._revoking):
             lease = lessor.leases.get(lease_id)
-            # While it waited it may have been revoked, or got a new clock after an election.
+            # Check the expiry again: while the lease was queued it may have been revoked, or got a
+            # new deadline after an election.
             if lease and lease.expiry <= now:
                 self._revoke(lease_id)
         if lessor.has_due(now) or (self._overdue and self._revoking < EXPIRY_BATCH):
             self._continue_soon()
 
     async def expire_all(self) -> None:
-        """Wait for the revokes that are due."""
+        """Revoke all leases that have expired, and wait until those revokes are applied."""
         self.expire()
         while self._revoking or self._continuing:  # noqa: ASYNC110 - once, at a start
             await asyncio.sleep(0.001)
@@ -162,7 +172,7 @@ class LeaseKeeper:
         self._revoking += 1
 
     def revoke_ended(self, lease_id: int, *, gone: bool) -> None:
-        """Handle a revoke's outcome; unless the lease is `gone`, it expires again later."""
+        """Handle the outcome of an expired lease's revoke; retry later unless it is `gone`."""
         self._revoking -= 1
         if not gone:
             self._lessor.retry(lease_id, self._now() + self._retry_after)
@@ -170,7 +180,7 @@ class LeaseKeeper:
             self._continue_soon()
 
     def stop(self) -> None:
-        """Propose nothing more."""
+        """Stop proposing revokes and checkpoints of leases."""
         self._stopped = True
 
     def checkpoint(self) -> None:
@@ -181,7 +191,7 @@ class LeaseKeeper:
             )
 
     def _checkpoint_some(self, leases: list[Lease], start: int, most: int, early: bool) -> None:
-        """Examine a step of leases now, and the others later, until `most` are recorded."""
+        """Checkpoint the due leases from position `start` on, in steps, up to `most` of them."""
         if self._stopped or not self._keeps():
             return
         present = self._lessor.leases
@@ -207,14 +217,14 @@ class LeaseKeeper:
         )
 
     def last_checkpoint(self) -> rpc.LeaseCheckpointRequest:
-        """The remaining time of every lease, for a graceful stop."""
+        """Return a checkpoint of every lease's remaining TTL, for a graceful stop."""
         while self._lessor.start_clocks():
             pass
         left = self._lessor.to_checkpoint(self._now(), 0.0) if self._keeps() else []
         return self._checkpoint_request(left)
 
     def _checkpoint_request(self, leases: list[tuple[int, int]]) -> rpc.LeaseCheckpointRequest:
-        """A command that records `(id, remaining seconds)`."""
+        """Build the checkpoint command for these pairs of lease id and remaining seconds."""
         for lease_id, _ in leases:
             self._lessor.leases[lease_id].recording += 1
         checkpoints = [rpc.LeaseCheckpoint(ID=lease, remaining_TTL=left) for lease, left in leases]
@@ -222,26 +232,26 @@ class LeaseKeeper:
 
 
 class _Expiry(IgnoredOutcome):
-    """Reports the outcome of an expired lease's revoke."""
+    """The responder of an expired lease's revoke, which tells the `LeaseKeeper` the outcome."""
 
     def __init__(self, keeper: LeaseKeeper, lease_id: int) -> None:
         self._keeper = keeper
         self._lease_id = lease_id
 
     def reply(self, message: bytes) -> None:  # noqa: ARG002
-        """Report that the lease is revoked."""
+        """Tell the lease keeper that the expired lease is revoked."""
         self._keeper.revoke_ended(self._lease_id, gone=True)
 
     def fail(self, code: int, message: str) -> None:  # noqa: ARG002
-        """Try again later, unless the lease is gone."""
+        """Have the lease keeper retry the revoke later, unless the lease no longer exists."""
         self._keeper.revoke_ended(self._lease_id, gone=code == Code.NOT_FOUND)
 
 
 class Overdue:
-    """Expired leases that wait for their revoke.
+    """The queue of expired leases that wait to be revoked, grouped by their time of expiry.
 
-    The groups take turns, so a lease does not wait for a mass of leases that expired before it.
-    Within a group leases with keys come first, and of those the short ones: locks and
+    The groups are served in rotation, so a lease does not wait for a mass of leases that expired
+    before it. Within a group leases with keys come first, and of those the short ones: locks and
     registrations.
     """
 
@@ -253,7 +263,7 @@ class Overdue:
         return bool(self._rotation)
 
     def add(self, lease: Lease) -> None:
-        """Queue a lease whose time is over."""
+        """Queue an expired lease for its revoke."""
         number = int(lease.expiry // GROUP_S)
         if number not in self._groups:
             self._groups[number] = []
@@ -261,7 +271,7 @@ class Overdue:
         heappush(self._groups[number], (not lease.keys, lease.ttl, lease.expiry, lease.id))
 
     def take(self, count: int) -> list[int]:
-        """The ids of the next leases, at most `count`, in the order of their expiry."""
+        """Remove up to `count` leases from the queue; return their ids in order of expiry."""
         taken: list[tuple[float, int]] = []
         while self._rotation and len(taken) < count:
             number = self._rotation.popleft()
@@ -274,11 +284,11 @@ class Overdue:
 
 
 class Confirmation:
-    """Bounds how long a leader renews leases by itself, by ReadIndex rounds (ADR 18).
+    """Confirms leadership by ReadIndex rounds, so that the leader may renew leases alone (ADR 18).
 
-    If a majority answers a heartbeat, any successor is elected after that heartbeat was sent, and
-    adds an election timeout to each lease. That covers the renewals of one election timeout from
-    then.
+    If a majority responds to a heartbeat, any successor is elected after that heartbeat was sent,
+    and adds an election timeout to each lease. That covers the renewals of one election timeout
+    from then.
     """
 
     def __init__(self, local: LocalMember, driver: RaftDriver) -> None:
@@ -291,7 +301,7 @@ class Confirmation:
         self._asked = -math.inf
 
     def request(self, now: float) -> None:
-        """Ask a majority, if this member leads and it is time."""
+        """As leader, start a ReadIndex round to confirm the leadership, if the last one is old."""
         is_due = now - self._asked >= REPEAT_SHARE * self._timeout
         if is_due and self._raft.role is Role.LEADER and not self._local.alone:
             self._asked = now
@@ -299,7 +309,7 @@ class Confirmation:
             self._process()
 
     def take(self, states: Sequence[ReadState]) -> list[ReadState]:
-        """Record the answers to `request`, and return the others."""
+        """Record the ReadIndex results that confirm leadership; return those of clients' reads."""
         others = []
         for state in states:
             if len(state.context) != _CONTEXT.size:
@@ -311,8 +321,9 @@ class Confirmation:
         return others
 
     def grace(self) -> float:
-        """The seconds that this member, elected just now, adds to each lease."""
+        """Return the seconds that this member, elected just now, adds to each lease."""
         if self._local.alone:
             return self._timeout
-        # A leader of 0.4.0 may go on renewing for two election timeouts after our restart.
+        # A leader of 0.4.0 may go on renewing leases for two election timeouts after this member's
+        # restart, so no lease's clock may start before then.
         return max(self._timeout, self._started + 2 * self._timeout - self._now())

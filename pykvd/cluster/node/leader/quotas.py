@@ -1,4 +1,4 @@
-"""Logs writes beyond a prefix's quota; on the leader, has the keys of new quotas counted."""
+"""Logs writes beyond a prefix's quota, and on the leader counts the keys under new quotas."""
 
 import asyncio
 from collections.abc import Callable
@@ -11,14 +11,17 @@ from pykvd.pb.quota_pb2 import QuotaCountRequest
 from pykvd.store.apply.commands import Command
 from pykvd.store.apply.quotas import PrefixQuota, Quotas
 
-#: Least seconds between two log lines about one prefix.
+#: Shortest time, in seconds, between two log lines about the exceeded quota of one prefix.
 LOG_INTERVAL_S = 10.0
 
 _log = get_logger("quota")
 
 
 class QuotaKeeper:
-    """Keeps one QUOTA_COUNT in flight while there are keys to count, and acts as its responder."""
+    """Proposes QUOTA_COUNT commands, one at a time, until the keys of new quotas are counted.
+
+    It is the responder of those commands.
+    """
 
     done = False
 
@@ -31,23 +34,24 @@ class QuotaKeeper:
         self._logged: dict[bytes, float] = {}
 
     def count(self) -> None:
-        """Propose to count the next keys, if that is needed and this member leads."""
+        """As leader, propose to count the next keys under a new quota, if any are uncounted."""
         if self._quotas.counting and not self._in_flight and self._leads():
-            with suppress(RpcError):  # the member has stopped
+            # Proposing fails only if the member has stopped.
+            with suppress(RpcError):
                 self._propose(Command.QUOTA_COUNT, b"", QuotaCountRequest(), self, as_leader=True)
                 self._in_flight = True
 
     def reply(self, message: bytes) -> None:  # noqa: ARG002
-        """Continue counting."""
+        """Propose the next QUOTA_COUNT command, now that the last one is applied."""
         self._in_flight = False
         self.count()
 
     def fail(self, code: int, message: str) -> None:  # noqa: ARG002
-        """Leave it to the next tick to continue."""
+        """Note that a QUOTA_COUNT command has failed; the next tick proposes another."""
         self._in_flight = False
 
     def log_exceeded(self, quota: PrefixQuota) -> None:
-        """Log a write beyond a quota, unless that was done just now."""
+        """Log a write beyond a prefix's quota, at most once in LOG_INTERVAL_S for each prefix."""
         now = self._now()
         if now < self._logged.get(quota.prefix, now):
             return

@@ -1,1 +1,4 @@
-"""What a member records about requests. Read `request_timings`, `usage`, `slow`, `audit`."""
+"""What a member records about requests: latencies, load by client, slow requests, the audit log.
+
+Read `request_timings`, `usage`, `slow`, `audit`.
+"""

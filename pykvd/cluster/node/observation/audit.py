@@ -1,10 +1,11 @@
 """The audit log: who changed users, roles or auth itself, and who was refused what.
 
 Lines of the logger `audit`, on the member that the client talked to. They show names, permissions
-and kinds of requests, never passwords, hashes, tokens or values. With `--audit-log writes`
-every member also logs the changes of keys (`cluster/node/observation/write_audit.py`).
+and kinds of requests, never passwords, hashes, tokens or values. With `--audit-log writes` every
+member also logs the changes of keys (`cluster/node/observation/write_audit.py`).
 
-A change is answered only when its lines are written, and none begins while the log is stalled.
+A change gets its response only when its lines are written, and none begins while the log is
+stalled.
 """
 
 import asyncio
@@ -16,15 +17,15 @@ from pykvd.common.logs import background, get_logger
 from pykvd.common.status import AUDIT_STALLED
 from pykvd.store.auth.identity import Identity, name_of
 
-#: Characters of a name, or bytes of a key, that are shown.
+#: The audit log cuts names to this many characters, and other fields to this many bytes.
 MAX_SHOWN = 128
-#: Bytes of a changed key that are shown.
+#: The audit log cuts a changed key to this many bytes.
 MAX_KEY_SHOWN = 4096
 #: Error for a login whose client gave up before the password was checked.
 GAVE_UP = "the client gave up waiting for the login"
-#: Refusals logged in one second; further ones are only counted.
+#: The most denied requests that are logged in one second; further denials are only counted.
 DENIALS_PER_SECOND = 50
-#: Seconds that the log may be behind before changes are refused.
+#: Changes are refused while the log output is more than this many seconds behind.
 STALLED_S = 5.0
 _DENIALS = frozenset(
     {
@@ -41,13 +42,13 @@ _log = get_logger("audit")
 
 
 def check_log() -> None:
-    """Raise RpcError if the lines of a change could not be written now."""
+    """Raise RpcError if the log output is stalled, so that a change could not be audited."""
     if background.delay() > STALLED_S and _log.enabled(logging.INFO):
         raise RpcError(Code.UNAVAILABLE, AUDIT_STALLED)
 
 
 def when_logged(callback: Callable[[], None]) -> None:
-    """Call back on the loop when all lines so far are written; at once if they are."""
+    """Run `callback` on the loop once all log lines so far are written; at once if they are."""
     outputs = background.behind() if _log.enabled(logging.INFO) else []
     if not outputs:
         callback()
@@ -66,7 +67,10 @@ def when_logged(callback: Callable[[], None]) -> None:
 
 
 class Audit:
-    """Writes the audit log; `clock` gives seconds."""
+    """Writes the audit lines for auth changes, denied requests and changed keys.
+
+    `clock` gives seconds.
+    """
 
     def __init__(self, clock: Callable[[], float]) -> None:
         self._clock = clock
@@ -74,7 +78,7 @@ class Audit:
         self._written = 0
 
     def changed(self, action: str, caller: Identity | None, peer: str, **fields: object) -> None:
-        """Log a change of users, roles or auth."""
+        """Log a change of users or roles, or that auth was turned on or off."""
         _log.info("auth changed", action=action, user=_name(caller), peer=peer, **_cut(fields))
 
     def wrote(self, action: str, key: bytes, revision: int, **cause: object) -> None:
@@ -84,11 +88,11 @@ class Audit:
         )
 
     def writes_many(self, revision: int, **cause: object) -> None:
-        """Log a long write at once: a crash may lose the lines of its keys, which follow."""
+        """Log a summary line for a write of many keys, in case a crash loses the keys' lines."""
         _log.info("many keys changed", **_cut(cause), revision=revision)
 
     def gap(self, first: int, last: int) -> None:
-        """Log that this member has no lines for some revisions."""
+        """Log that this member has no audit lines for revisions that came in a snapshot."""
         _log.warn(
             "changes of keys came in a snapshot: only other members have logged them",
             first_revision=first,
@@ -132,7 +136,7 @@ def _name(caller: Identity | None) -> str:
 
 
 def _cut(fields: dict[str, object]) -> dict[str, object]:
-    """The fields, with long values cut: a client may send a name of several megabytes."""
+    """Return log fields with long values cut: a client may send a name of several megabytes."""
     return {
         name: value[:MAX_SHOWN] if isinstance(value, str | bytes) else value
         for name, value in fields.items()

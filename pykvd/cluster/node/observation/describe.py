@@ -1,4 +1,4 @@
-"""Requests as the log shows them: keys, sizes and numbers, never a value, password or token."""
+"""Describes requests for log lines: keys, sizes and numbers, never a value, password or token."""
 
 from collections.abc import Sequence
 
@@ -9,18 +9,20 @@ from pykvd.pb import rpc_pb2 as rpc
 from pykvd.store.apply.commands import Command, Request
 from pykvd.store.mvcc.operations import Op, TxnOp
 
-#: Bytes of a key, and operations of a transaction, that are shown.
+#: Log lines show at most this many bytes of a key.
 KEY_BYTES = 128
+#: Log lines show at most this many operations of each branch of a transaction.
 OPERATIONS = 8
 
 
 def describe(command: Command | None, request: Request) -> str:
-    """One line about a request; only its kind for kinds that are not listed here.
+    """Return a one-line description of a request for the log; for rare kinds only the kind.
 
-    `command` is None for requests that do not go through the log.
+    `command` is None for requests that do not go through the Raft log.
     """
     if isinstance(request, TxnOp):
-        # Converting thousands of operations would take long; only the first ones are shown.
+        # Convert only the first operations of a transaction to messages: only those are shown, and
+        # converting thousands would take long.
         success, failure = (_op_objects(ops) for ops in (request.success, request.failure))
         return f"compare:<{len(request.compare)}> success:<{success}> failure:<{failure}>"
     if not isinstance(request, Message):
@@ -50,7 +52,7 @@ def describe(command: Command | None, request: Request) -> str:
 
 
 def first_key(request: object) -> bytes:
-    """The key that a request's load is counted under; empty if it has none."""
+    """Return the key under which a request's load is counted; empty if it has no key."""
     if isinstance(request, TxnOp | rpc.TxnRequest):
         parts: list[object] = [*request.success[:1], *request.compare[:1], *request.failure[:1]]
         return next(filter(None, map(first_key, parts)), b"")
@@ -62,7 +64,7 @@ def first_key(request: object) -> bytes:
 
 
 def key_text(key: bytes) -> str:
-    """A key as text, cut to KEY_BYTES."""
+    """Return a key as text for display, cut to KEY_BYTES."""
     return key[:KEY_BYTES].decode(errors="backslashreplace") + "..." * (len(key) > KEY_BYTES)
 
 

@@ -10,11 +10,12 @@ from pykvd.cluster.node.observation.slow import LineBudget
 from pykvd.common.logs import get_logger
 from pykvd.store.apply.commands import Request
 
-#: Shorter steps need not be reported, in seconds.
+#: Callers need not report work that blocks the event loop for fewer seconds than this.
 NOTED_S: Final = 0.005
-#: No step should take longer.
+#: Work that blocks the event loop for more seconds than this is counted as a long step.
 LONG_S: Final = 0.02
-#: The longest step is taken over the current period and the last PERIODS full ones.
+#: The longest blocking of the event loop is reported over the current period and this many full
+#: ones.
 PERIODS: Final = 6
 PERIOD_S: Final = 10.0
 
@@ -22,9 +23,10 @@ _log = get_logger("node")
 
 
 class LoopSteps:
-    """Times the loop's steps in elapsed time, so waiting for a CPU or a disk counts.
+    """Records how long single pieces of work block the event loop, and logs the longest.
 
-    A step is logged if both its elapsed time and its CPU time exceed `limit` seconds.
+    Steps are timed in elapsed time, so waiting for a CPU or a disk counts. A step is logged if both
+    its elapsed time and its CPU time exceed `limit` seconds.
     """
 
     def __init__(self, limit: float, cpu_time: Callable[[], float] = thread_time) -> None:
@@ -34,16 +36,16 @@ class LoopSteps:
         self._lines = LineBudget()
         self._longest = deque([0.0], maxlen=PERIODS + 1)
         self._period_end = 0.0
-        #: Steps above LONG_S.
+        #: The number of steps that blocked the event loop for more than LONG_S.
         self.long = 0
 
     @property
     def longest(self) -> float:
-        """The seconds of the longest step in the last minute."""
+        """The longest time, in seconds, that one step blocked the event loop in the last minute."""
         return max(self._longest)
 
     def tick(self, now: float, late: float) -> None:
-        """Note a timer that came `late` seconds after its time: some step took at least as long."""
+        """Record a timer that fired `late` seconds late: the loop was blocked for that long."""
         self._cpu_at_tick = self._cpu_time()
         if now >= self._period_end:
             self._period_end = now + PERIOD_S
@@ -58,7 +60,10 @@ class LoopSteps:
         peer: str = "",
         user: str = "",
     ) -> None:
-        """Note a step that has just ended. `work` is its kind, or the method of its request."""
+        """Record that some work has just blocked the event loop for `seconds`; log it if long.
+
+        `work` is the kind of the work, or the method of its request.
+        """
         self._longest[-1] = max(self._longest[-1], seconds)
         self.long += seconds > LONG_S
         if seconds <= self._limit or self._cpu_time() - self._cpu_at_tick <= self._limit:

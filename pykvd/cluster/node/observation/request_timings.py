@@ -25,7 +25,8 @@ from pykvd.store.mvcc.operations import TxnOp
 T = TypeVar("T")
 R = TypeVar("R")
 
-#: Commands that take longer to apply, in seconds, are attributed to their clients one by one.
+#: A command that takes more seconds than this to apply is charged to its own client; the time of
+#: faster commands is shared by their batch.
 LONG_S: Final = 0.001
 
 _OPERATIONS = {Command.COMPACT: "Compaction", Command.PUBLISH: "ClusterMemberAttrSet"}
@@ -33,16 +34,17 @@ _log = get_logger("apply")
 
 
 def operation(command: Command) -> str:
-    """The name of a command's operation in etcd's metrics."""
+    """Return the name that a command has as an operation in etcd's metrics."""
     words = command.name.split("_")
     return _OPERATIONS.get(command) or "".join(word.capitalize() for word in words)
 
 
 class RequestTimings:
-    """Latencies of one member's applies and reads, in seconds.
+    """Records how long this member's commands and reads take, and logs the slow ones.
 
     `apply_limit` is for applying one command (or the Puts of a batch), `request_limit` for a
-    request from arrival to answer; `clock` is the loop's, like the times in `InFlightBatch`.
+    request from arrival to response, both in seconds. `clock` is the loop's, like the times in
+    `InFlightBatch`.
     """
 
     def __init__(
@@ -60,41 +62,51 @@ class RequestTimings:
         self.slow_log = SlowLog(request_limit)
         self.usage = Usage()
         self.loop_steps = LoopSteps(apply_limit)
-        #: Gives the user of a call; the services replace it.
+        #: Returns the user who made a call. The gRPC services set this function, as they know the
+        #: logins.
         self.user_of: Callable[[Sender], str] = _no_user
-        #: Called for each client with long commands in a batch: one of them, their seconds, and
-        #: the number of its commands.
+        #: Called for each client with slow commands in a batch. It gets one of those commands,
+        #: their total seconds, and the number of the client's commands.
         self.charge = charge
-        #: The long commands of the batch that is being applied: seconds, and size of the response.
+        #: The slow commands of the batch that is being applied, each with its seconds and its
+        #: response's size.
         self._long: list[tuple[Command, Request, float, int]] = []
-        #: The last batch that was slow, with its seconds of replicating and of applying.
+        #: The callers of the last slow batch, and the seconds that it took to replicate and to
+        #: apply.
         self._late: tuple[set[object], float, float] = (set(), 0.0, 0.0)
-        #: By etcd's name of the operation, and whether it succeeded.
+        #: Histograms of the time to apply a command, by etcd's name of the operation and by
+        #: success.
         self.apply_seconds: dict[tuple[str, bool], Histogram] = {}
         self.range_seconds = Histogram(REQUEST_BOUNDS)
-        #: Whole requests of this member's clients, from their arrival to the answer.
+        #: The latency of Range requests of this member's clients, from arrival to response.
         self._range_requests = Histogram(DISK_BOUNDS)
         self.request_seconds = {("Range", True): self._range_requests}
-        #: Whole batches, and how many commands they held.
+        #: The time to apply each whole batch of commands.
         self.batch_seconds = Histogram(DISK_BOUNDS)
+        #: The number of commands in each applied batch.
         self.batch_sizes = Histogram((1, 2, 5, 10, 20, 50, 100, 200, 500, 1000, 2000, 5000))
-        #: Applies and reads that took longer than `apply_limit`.
+        #: The number of commands and reads that took longer than `apply_limit`.
         self.slow = 0
-        #: Commands other than Puts in the batch that is being applied.
+        #: The individually timed commands of the batch that is being applied: operation and
+        #: success.
         self._others: list[tuple[str, bool]] = []
         self._others_seconds = 0.0
-        #: Transactions of single keys in the batch, which are timed together with its Puts.
+        #: The number of single-key transactions in the batch, which are timed together with its
+        #: Puts.
         self._direct = 0
         self._direct_failed = 0
 
     @property
     def transactions(self) -> int:
-        """Transactions applied."""
+        """The number of transactions that this member has applied successfully."""
         found = self.apply_seconds.get(("Txn", True))
         return sum(found.counts) if found else 0
 
     def timed(self, command: Command, handler: Handler) -> Handler:
-        """The handler of a command, timed; Puts and Txns of single keys are timed by the batch."""
+        """Wrap a command's handler so that its duration is recorded.
+
+        Puts, and Txns of single keys, are instead timed by the batch.
+        """
         if command is Command.PUT:
             return handler
         name = operation(command)
@@ -194,7 +206,7 @@ class RequestTimings:
                 self._late = {each.responder for each in proposals}, replicating, seconds
 
     def _attribute(self, proposals: list[Proposal], seconds: float) -> None:
-        """Give each long command's time to its client, and the rest to all by their cost."""
+        """Charge each slow command's time to its client, and share the rest by command size."""
         long, self._long = self._long, []
         by_request = {id(each.request): each for each in proposals}
         by_peer: dict[str, tuple[Proposal, float]] = {}
@@ -218,11 +230,11 @@ class RequestTimings:
                 self.usage.add(each.peer, _user(each), first_key(each.request), seconds=share)
 
     def batch_answered(self) -> None:
-        """Forget the calls of a slow batch, which hold their requests."""
+        """Drop the references to the calls of a slow batch, so that their requests are freed."""
         self._late[0].clear()
 
     def steps_of(self, call: object, seconds: float) -> dict[str, float] | None:
-        """Break down the `seconds` of a call, if it is a write of the last slow batch."""
+        """Split a slow write's `seconds` into queueing, replicating and applying; else None."""
         calls, replicating, applying = self._late
         if call not in calls:
             return None
@@ -243,7 +255,7 @@ class RequestTimings:
     def ranged(
         self, call: Sender, request: Request, seconds: float, size: int, waited: float = 0.0
     ) -> None:
-        """Record a Range that waited for recent state and was answered with `size` bytes."""
+        """Record a Range that `waited` for ReadIndex, ran for `seconds`, and sent `size` bytes."""
         self.range_seconds.observe(seconds)
         self._range_requests.observe(waited + seconds)
         if seconds > self._apply_limit or self.usage.samples:
@@ -252,7 +264,7 @@ class RequestTimings:
     def transaction_read(
         self, call: Sender, request: Request, seconds: float, size: int, waited: float = 0.0
     ) -> None:
-        """Record a read-only transaction that was answered with `size` bytes."""
+        """Record the duration of a read-only transaction whose response had `size` bytes."""
         self._requested("ReadonlyTxn", waited + seconds)
         if seconds > self._apply_limit or self.usage.samples:
             self._read(call, "read-only txn ", request, seconds, size, waited)
@@ -261,7 +273,9 @@ class RequestTimings:
         self, call: Sender, prefix: str, request: Request, seconds: float, size: int, waited: float
     ) -> None:
         user = self.user_of(call)
-        if waited:  # else its time counts with that of its handler, or in `counted`
+        # Count the time only for a read that waited. The time of any other read is counted with
+        # that of its gRPC handler, or in `counted`.
+        if waited:
             self.usage.add(call.peer, user, first_key(request), seconds=seconds)
         if seconds > self._apply_limit:
             self._too_long(seconds, prefix, None, request, size, call.peer, user)
@@ -323,7 +337,7 @@ def _user(proposal: Proposal) -> str:
 
 
 def _largest_sender(proposals: list[Proposal]) -> tuple[str, str]:
-    """Address and user of the client with the largest part of a batch."""
+    """Return the address and user of the client with the largest share of a batch."""
     costs: Counter[tuple[str, str]] = Counter()
     for each in proposals:
         costs[each.peer, _user(each)] += each.cost

@@ -1,4 +1,4 @@
-"""The log of slow requests, and the last of them for `Overview.Slow`."""
+"""Logs slow requests, and keeps the most recent of them for the `Overview.Slow` call."""
 
 from collections import Counter, deque
 from time import time_ns
@@ -7,10 +7,12 @@ from typing import Final, NamedTuple
 from pykvd.common.clocks import perf_counter
 from pykvd.common.logs import get_logger
 
-#: Log lines per second for one connection, so that it cannot crowd out the others, and in all.
+#: The most lines about slow requests per second for one connection, so that it cannot crowd out the
+#: others.
 LINES_PER_CLIENT: Final = 10
+#: The most lines about slow requests per second for all connections together.
 LINES_PER_SECOND: Final = 100
-#: Slow requests that a member remembers.
+#: The number of recent slow requests that a member remembers.
 KEPT: Final = 500
 
 _log = get_logger("apply")
@@ -26,7 +28,7 @@ class LineBudget:
         self._missed = 0
 
     def take(self, peer: str) -> bool:
-        """Whether one more line about this client may be written."""
+        """Return whether the rate limit allows another log line about this client, and count it."""
         now = perf_counter()
         if now >= self._until:
             self._until = now + 1.0
@@ -40,13 +42,13 @@ class LineBudget:
         return True
 
     def missed(self) -> dict[str, object]:
-        """A field with the number of lines left out since the last one, if any."""
+        """Return a log field with the number of lines left out since the last line, if any."""
         count, self._missed = self._missed, 0
         return {"lines_not_written": count} if count else {}
 
 
 class SlowRequest(NamedTuple):
-    """The fields of `pykvdpb.SlowRequest` that one member knows."""
+    """One slow request: those fields of `pykvdpb.SlowRequest` that the serving member knows."""
 
     address: str
     user: str
@@ -59,16 +61,20 @@ class SlowRequest(NamedTuple):
 
 
 class SlowLog:
-    """Requests that took more than `limit` seconds from their arrival to their end."""
+    """Logs and remembers the requests that took more than `limit` seconds from arrival to end."""
 
     def __init__(self, limit: float) -> None:
         self.limit = limit
         self.budget = LineBudget()
-        #: With the time of their arrival, in nanoseconds since the epoch; the oldest first.
+        #: The recent slow requests, oldest first, each with its arrival in nanoseconds since the
+        #: epoch.
         self.last: deque[tuple[int, SlowRequest]] = deque(maxlen=KEPT)
 
     def write(self, slow: SlowRequest, steps: dict[str, float] | None = None) -> None:
-        """Log a request for which `budget` had a line; `steps` says where its time went."""
+        """Log and remember a slow request; `steps` says where its time went.
+
+        The caller has taken a line from `budget` before.
+        """
         begun = time_ns() - slow.took_us * 1000
         self.last.append((begun, slow))
         fields: dict[str, object] = {

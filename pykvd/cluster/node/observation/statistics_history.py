@@ -14,18 +14,22 @@ if TYPE_CHECKING:
 
     from pykvd.cluster.node.observation.request_timings import RequestTimings
 
-#: Seconds between two samples, and how many are kept: an hour.
+#: Seconds between two samples of the member's request statistics.
 STEP_S: Final = 10.0
+#: The number of statistics samples that are kept, which makes an hour.
 SAMPLES: Final = 360
-#: Changes of the leader that are kept.
+#: The number of recent leader changes that are kept.
 ELECTIONS: Final = 100
-#: Operations of `RequestTimings.request_seconds` that change nothing.
+#: The operations in `RequestTimings.request_seconds` that count as reads; all others are writes.
 READS: Final = frozenset({"Range", "ReadonlyTxn"})
 _NOTHING: Final = [0] * (len(DISK_BOUNDS) + 1)
 
 
 class Load(NamedTuple):
-    """Requests of one kind in a step; times are upper bounds in seconds, 0 without requests."""
+    """The number and latency of the reads or the writes in one sampling interval.
+
+    Times are upper bounds in seconds, and 0 without requests.
+    """
 
     requests: int
     median: float
@@ -34,7 +38,7 @@ class Load(NamedTuple):
 
 
 class Sample(NamedTuple):
-    """What happened in the step that ended at `time_ns`."""
+    """The reads, writes and store size of the sampling interval that ended at `time_ns`."""
 
     time_ns: int
     reads: Load
@@ -44,7 +48,7 @@ class Sample(NamedTuple):
 
 
 class Election(NamedTuple):
-    """A change of leader as this member saw it; 0 means that the leader was lost."""
+    """A change of leader as this member saw it; a `leader` of 0 means that it was lost."""
 
     time_ns: int
     leader: int
@@ -52,7 +56,7 @@ class Election(NamedTuple):
 
 
 class StatisticsHistory:
-    """Samples of the last hour, and the last changes of the leader."""
+    """Keeps this member's request statistics of the last hour, and the last leader changes."""
 
     def __init__(
         self, timings: RequestTimings, size: Callable[[], int], time_ns: Callable[[], int]
@@ -66,10 +70,11 @@ class StatisticsHistory:
         self._reads = self._writes = _NOTHING
 
     def look(self, now: float) -> None:
-        """Take a sample if one is due; `now` is the loop's time in seconds."""
+        """Sample the request statistics if STEP_S has passed; `now` is the loop's time."""
         if now < self._next:
             return
-        self._next = now + STEP_S - BEAT_S  # looks come a little early
+        # Allow for calls that come a little early, because the timer is aligned with other timers.
+        self._next = now + STEP_S - BEAT_S
         reads, self._reads = self._reads, self._counts(reads=True)
         writes, self._writes = self._writes, self._counts(reads=False)
         self.samples.append(
@@ -90,7 +95,7 @@ class StatisticsHistory:
         return [sum(bucket) for bucket in zip(_NOTHING, *found, strict=True)]
 
     def leader_changed(self, leader: int, term: int) -> None:
-        """Record the new leader."""
+        """Record a change of leader with its term and the present time."""
         self.elections.append(Election(self._time_ns(), leader, term))
 
 
@@ -101,7 +106,7 @@ def _load(before: Sequence[int], after: Sequence[int]) -> Load:
 
 
 def _below(counts: Sequence[int], wanted: float) -> float:
-    """Return the bucket bound that covers `wanted` observations; 0 if there are none."""
+    """Return the histogram bucket bound that covers `wanted` observations; 0 for none."""
     if not wanted:
         return 0.0
     bounds = (*DISK_BOUNDS, 2 * DISK_BOUNDS[-1])

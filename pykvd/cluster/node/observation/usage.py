@@ -8,7 +8,7 @@ from typing import Final
 from pykvd.cluster.node.observation.describe import key_text
 from pykvd.store.auth.identity import SERVER
 
-#: Most rows of a sample; further names share the row OTHERS.
+#: The most rows in a sample of the load; further clients, users or prefixes share the row OTHERS.
 MAX_ROWS: Final = 2000
 OTHERS: Final = "(others)"
 
@@ -17,17 +17,20 @@ Grouping = Callable[[str, str, bytes], str]
 
 
 def by_client(peer: str, _user: str, _key: bytes) -> str:
-    """Group by connection."""
+    """Return the row for a request when load is grouped by client: its connection's address."""
     return peer or SERVER
 
 
 def by_user(_peer: str, user: str, _key: bytes) -> str:
-    """Group by user."""
+    """Return the row for a request when load is grouped by user: the user's name."""
     return user or "(no user)"
 
 
 def by_prefix(depth: int) -> Grouping:
-    """Group by the key up to its nth slash, or its last; a slash at the start does not count."""
+    """Return a grouping of load by key prefix: up to the `depth`th slash, or the last slash.
+
+    A slash at the start of the key does not count.
+    """
 
     def prefix(_peer: str, _user: str, key: bytes) -> str:
         end = 0
@@ -43,7 +46,7 @@ def by_prefix(depth: int) -> Grouping:
 
 @dataclass(slots=True)
 class Row:
-    """The load of one group; `bytes` counts both directions."""
+    """The load of one client, user or key prefix; `bytes` counts requests and responses."""
 
     requests: int = 0
     bytes: int = 0
@@ -52,14 +55,14 @@ class Row:
 
 
 class Sample:
-    """Rows by name."""
+    """One measurement of the load in progress, with a row for each client, user or prefix."""
 
     def __init__(self, grouping: Grouping) -> None:
         self._grouping = grouping
         self.rows: dict[str, Row] = {}
 
     def row(self, peer: str, user: str, key: bytes) -> Row:
-        """The row that a request counts in."""
+        """Return the row in which a request is counted, creating the row if needed."""
         name = self._grouping(peer, user, key)
         if name not in self.rows and len(self.rows) >= MAX_ROWS:
             name = OTHERS
@@ -67,14 +70,17 @@ class Sample:
 
 
 class Usage:
-    """The samples in progress. Callers check `samples` first, so that no sample means no cost."""
+    """Adds the load of each request to the samples that are being taken at present.
+
+    Callers check `samples` first, so that counting costs nothing while no sample is taken.
+    """
 
     def __init__(self) -> None:
         self.samples: list[Sample] = []
 
     @contextmanager
     def sampling(self, grouping: Grouping) -> Iterator[Sample]:
-        """Take a sample for the duration of the block."""
+        """Count the member's load by `grouping` for the duration of the `with` block."""
         sample = Sample(grouping)
         self.samples.append(sample)
         try:
@@ -92,7 +98,7 @@ class Usage:
         size: int = 0,
         seconds: float = 0.0,
     ) -> None:
-        """Count load in all samples."""
+        """Add requests, bytes and seconds of one client and key to every sample in progress."""
         for sample in self.samples:
             row = sample.row(peer, user, key)
             row.requests += requests

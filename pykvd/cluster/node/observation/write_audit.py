@@ -1,7 +1,8 @@
 """`--audit-log writes`: a line for each change of a key, on every member that applies it.
 
-The member that was asked may die before it applies its own entry, so all write the lines. Only that
-one knows the client's address, which the log of Raft does not have.
+The member that was asked may die before it applies its own entry, so all members write the lines.
+Only the member that was asked knows the client's address, which the Raft log does not have. A *long
+write* changes so many keys that its lines are written over several loop iterations.
 """
 
 import asyncio
@@ -22,16 +23,18 @@ from pykvd.store.auth.identity import Identity, name_of
 from pykvd.store.mvcc.record import TOMBSTONE
 from pykvd.store.mvcc.store import Events, Store
 
-#: Lines of long writes in one iteration of the loop.
+#: The number of audit lines that a write of many keys logs in one iteration of the event loop.
 LINES_AT_ONCE = 100
-#: Long writes whose lines may be outstanding; beyond it applying waits for them.
+#: At most this many writes of many keys may have audit lines outstanding; beyond that, applying
+#: waits for the lines.
 OUTSTANDING_MAX = 8
-#: Long writes pause this long for a log that is further behind, unless it is stalled.
+#: While the log output is more than this many seconds behind, a write of many keys pauses this long
+#: between its portions of audit lines, unless the output is stalled.
 PAUSE_S = 0.05
 
 
 class Cause(NamedTuple):
-    """The command that is being applied, and its proposal if a client waits for it here."""
+    """The command that is being applied, its caller, and its proposal if a client waits here."""
 
     command: Command
     caller: Identity | None
@@ -39,7 +42,7 @@ class Cause(NamedTuple):
 
 
 class _HeldAnswer:
-    """A responder that keeps its answer until `release`."""
+    """A responder that delays a write's response until its audit lines are written."""
 
     done = False
 
@@ -48,24 +51,24 @@ class _HeldAnswer:
         self._answer: bytes | None = None
 
     def reply(self, message: bytes) -> None:
-        """Keep the answer, or pass it on after the last line."""
+        """Keep the response until `release`, or pass it on if that has been called."""
         self._answer = message
         if self.done:
             self._responder.reply(message)
 
     def fail(self, code: int, message: str) -> None:
-        """Pass an error on."""
+        """Pass an error on to the client at once, without waiting for audit lines."""
         refuse(self._responder, code, message)
 
     def release(self) -> None:
-        """Let the answer go."""
+        """Send the delayed response, now that the write's audit lines are written."""
         self.done = True
         if self._answer is not None:
             self.reply(self._answer)
 
 
 class _LongWrite(_HeldAnswer):
-    """The outstanding lines of a long write, and its answer."""
+    """The audit lines still to be logged for a write of many keys, and its delayed response."""
 
     def __init__(self, lines: Iterator[None], responder: Responder) -> None:
         super().__init__(responder)
@@ -73,7 +76,7 @@ class _LongWrite(_HeldAnswer):
         self.resources = ExitStack()
 
     def end(self) -> None:
-        """Release the answer when the last line is written."""
+        """Unpin the write's revision, and respond once its last audit line is written."""
         self.resources.close()
         when_logged(self.release)
 
@@ -84,7 +87,7 @@ def _release(answers: list[_HeldAnswer]) -> None:
 
 
 class WriteAudit:
-    """Collects the changes of a batch, and writes their lines before its callers are answered.
+    """Writes an audit line for each key that a batch changes, before its callers get responses.
 
     The lines of a long write are written beside later entries, so that only its own client waits.
     """
@@ -94,22 +97,28 @@ class WriteAudit:
         self._store = store
         self._member_name = member_name
         self._loop = asyncio.get_running_loop()
-        #: Set before each command.
+        #: The command to which key changes are attributed; `Batches` sets it before each command.
         self.cause = Cause(Command.PUT, None, None)
         self._changes: list[tuple[Cause, int, Events]] = []
         self._long: deque[_LongWrite] = deque()
         self._continuing = False
 
     def changed(self, revision: int, events: Events) -> None:
-        """Collect the changes of a revision (`Applier.listeners`)."""
+        """Collect the key changes of one revision, to be logged when their batch is applied."""
         self._changes.append((self.cause, revision, events))
 
     def repeated(self) -> None:
-        """Hold this answer too: it may be that of an earlier attempt, whose lines still wait."""
+        """Delay the response of a retried write until the audit lines so far are written.
+
+        The response may be that of an earlier attempt, whose lines still wait.
+        """
         self.changed(0, [])
 
     def applied(self, origin: int) -> Iterator[None]:
-        """Write or begin the lines of a batch of the member `origin`; yields now and then."""
+        """Log the key changes of an applied batch that member `origin` proposed; yields to pause.
+
+        The lines of a long write are only begun here.
+        """
         changes, self._changes = self._changes, []
         held: list[_HeldAnswer] = []
         for (command, caller, proposal), revision, events in changes:
@@ -155,7 +164,8 @@ class WriteAudit:
 
     def _continue(self) -> None:
         self._continuing = False
-        # First, so that a record that cannot be read does not keep the client waiting.
+        # Schedule the next step before writing lines, so that an unreadable record, which raises,
+        # does not keep the client waiting.
         self._continue_soon()
         if self._long:
             self._write_some()
@@ -165,16 +175,16 @@ class WriteAudit:
             self._long.popleft().end()
 
     def finish(self) -> None:
-        """Write all outstanding lines now: the store is about to be closed or replaced."""
+        """Write all outstanding audit lines now, before the store is closed or replaced."""
         while self._long:
             self._write_some()
 
     def stop(self) -> None:
-        """Give up the outstanding lines; their callers learn that the outcome is unknown."""
+        """Drop the outstanding audit lines, and tell their callers that the outcome is unknown."""
         while self._long:
             self._long.popleft().fail(Failure.STOPPED.code, Failure.STOPPED.text)
 
     def skipped(self, seen: int) -> None:
-        """Log the gap after the revision `seen`: a snapshot has replaced the store."""
+        """Log that the revisions after `seen` have no audit lines, as they came in a snapshot."""
         if self._store.revision > seen:
             self._audit.gap(seen + 1, self._store.revision)

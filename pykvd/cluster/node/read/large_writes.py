@@ -1,9 +1,10 @@
 """Keeps linearizable reads going while a cluster applies a large write (ADR 15).
 
-A read may be answered from the revision before a committed write as long as no member has shown
-that write. So the leader shows a large write first: the others make their changes at the same time,
-and then wait until it has the revision. While the leader of the entry's own term does not have it,
-no member has, and confirmed reads need not wait for their index.
+A member *shows* a write when it makes the write's revision visible to clients. A read may be served
+from the revision before a committed write as long as no member has shown that write. So the leader
+shows a large write first: the others make their changes at the same time, and then wait until the
+leader has the revision. While the leader of the entry's own term does not have it, no member has,
+and confirmed reads need not wait for their index.
 
 A committed membership change behind the write ends this, on the leader first: no member may
 campaign before it has applied the change, so none must wait for a leader then.
@@ -21,15 +22,16 @@ from pykvd.common.etcd.errors import RpcError
 from pykvd.raft import RawNode, Role
 from pykvd.store.apply.applier import Applier
 
-#: The peer call to the leader; it answers with its `_first_in_term` and its revision.
+#: The peer call that asks the leader for its visible revision, and for the term in which it makes
+#: large writes visible before any other member.
 REVISION = "revision"
 _ANSWER = Struct(">Qq")
-#: Seconds between two such calls.
+#: Seconds between two calls in which a follower asks the leader for its revision.
 POLL_S = 0.01
 
 
 class LargeWrites:
-    """Holds back a large write until the leader has shown it, and serves reads meanwhile."""
+    """Keeps a large write invisible until the leader has shown it, and serves reads meanwhile."""
 
     def __init__(
         self,
@@ -47,14 +49,14 @@ class LargeWrites:
         self._store = applier.store
         self._reads = reads
         self._applying = applying
-        #: The highest revision that another member is known to have shown.
+        #: The highest revision that another member is known to have made visible to clients.
         self._shown = 0
         self._following: asyncio.Task[None] | None = None
         peers.serve(REVISION, self._answer)
 
     @property
     def _first_in_term(self) -> int:
-        """The term whose large writes no member shows before this one; 0 for none."""
+        """The term in which this member, as leader, makes large writes visible first; else 0."""
         raft = self._raft
         leads = raft.role is Role.LEADER and not raft.has_unapplied_conf_change()
         return raft.term if leads else 0
@@ -65,19 +67,23 @@ class LargeWrites:
     @property
     def _is_free(self) -> bool:
         raft = self._raft
-        # After an election the earlier leader cannot confirm reads any more.
+        # A leader never waits for an earlier leader: after an election, the earlier leader cannot
+        # confirm reads any more.
         if raft.role is Role.LEADER or self._shown > self._store.revision:
             return True
         return raft.has_unapplied_conf_change()
 
     def may_show(self) -> bool:
-        """Whether the write in progress may get its revision; if not, applying is blocked."""
+        """Return whether a large write may become visible now; if not, pause applying."""
         if not self._is_free:
             self._applying.block()
         return self._is_free
 
     def unblock_reads(self) -> None:
-        """Answer reads or ask the leader; call it after each loop iteration that paused a write."""
+        """While a large write is paused, serve the reads that may pass it, or poll the leader.
+
+        Call it after each loop iteration that paused a write.
+        """
         if not self._applier.in_large_write:
             return
         if self._first_in_term == self._applying.term:
@@ -101,7 +107,8 @@ class LargeWrites:
         local = self._local
         if not local.leader or local.is_leader:
             return
-        # Only reads that began before the leader answers may rely on the answer.
+        # Note the waiting reads before the call: the leader's response holds only for reads that
+        # began before the leader sent it.
         reads = self._reads.confirmed
         before = self._store.revision
         term = self._applying.term
@@ -117,6 +124,6 @@ class LargeWrites:
             self._reads.answer_early(reads)
 
     def stop(self) -> None:
-        """Stop polling the leader."""
+        """Stop polling the leader for its revision."""
         if self._following:
             self._following.cancel()

@@ -1,4 +1,4 @@
-"""When a request may read this member's state."""
+"""Decides when a request may read this member's state, and delays the request until then."""
 
 import asyncio
 from collections.abc import Callable
@@ -16,11 +16,11 @@ from pykvd.store.apply.applier import Applier
 from pykvd.store.datadir.committer import Committer
 
 Read = Callable[[], bytes | None]
-"""Returns the response, or None if it answers later itself."""
+"""Performs a read: returns the response, or None if it will respond later by itself."""
 
 
 class LocalReads:
-    """Runs reads once local state is recent enough (thesis 6.4)."""
+    """Runs reads once this member's state is recent enough for them (Raft thesis 6.4)."""
 
     def __init__(
         self,
@@ -44,7 +44,7 @@ class LocalReads:
 
     @property
     def can_read(self) -> bool:
-        """Whether reads of local state are linearizable: this member is the only voter.
+        """Whether local reads are linearizable at once, because this member leads alone.
 
         A cluster of several needs a ReadIndex round instead.
         """
@@ -53,33 +53,38 @@ class LocalReads:
 
     @property
     def is_caught_up(self) -> bool:
-        """Whether every entry is applied that this member knows to be committed."""
+        """Whether this member has applied every entry that it knows to be committed."""
         return self._committer.index >= self._raft.commit
 
     def read(self, responder: Responder, read: Read) -> bytes | None:
-        """Run a linearizable read; if it has to wait, returns None and answers the responder."""
+        """Run a linearizable read and return its response, or None if the read has to wait.
+
+        A read that waits sends its response to `responder` later.
+        """
         if self.can_read:
             return read()
         self.read_later(responder, read)
         return None
 
     def read_later(self, responder: Responder, read: Read) -> None:
-        """Answer a linearizable read after a ReadIndex round."""
+        """Run a linearizable read after a ReadIndex round, and send `responder` the result."""
         if self._local.stopping:
             raise Failure.STOPPED.error()
         self.queue.add(self._now() + self._timeout, responder, read)
 
     async def read_barrier(self) -> None:
-        """Wait until local state is linearizable. Raises RpcError."""
+        """Wait until a read of this member's state is linearizable. Raises RpcError."""
         if not self.can_read:
             responder = FutureResponder()
             self.read_later(responder, lambda: b"")
             await responder.wait()
 
     def between_writes(self, responder: Responder, read: Read) -> bytes | None:
-        """Run a read of the index, the keys of leases or the timeline, which have no past.
+        """Run a read at a moment when no entry is half applied.
 
-        While an entry is half applied it returns None, and the responder is answered after that.
+        This is for state without old versions: the index, the keys of leases and the revision
+        times. While an entry is half applied it returns None, and `responder` gets the response
+        after that entry.
         """
         if not (self._store.suspended or self._committer.paused):
             return read()

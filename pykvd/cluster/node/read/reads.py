@@ -13,10 +13,11 @@ from pykvd.common.steps import REQUESTS_SLICE_S
 from pykvd.net.transport.scheduler import Scheduler, Sender
 from pykvd.raft import ProposalDropped, RawNode, ReadState
 
-#: Seconds after which a ReadIndex request counts as slow (etcd then repeats it).
+#: Seconds after which a ReadIndex request is logged as slow (etcd retries it then).
 SLOW_S = 0.5
-#: Most seconds that reads wait for the answer to the last request before they get one of their own.
-#: A request costs as much as dozens of reads, but a distant leader should not add a round trip.
+#: Seconds that new reads wait at most for the response to the last ReadIndex request, before they
+#: get a request of their own. A request costs as much as dozens of reads, but a distant leader
+#: should not add a round trip.
 BATCH_DELAY_MAX_S = 0.005
 
 _log = get_logger("node")
@@ -34,17 +35,18 @@ class _Read:
 
 
 class _Round(NamedTuple):
-    """Reads that share a ReadIndex request, and when that was sent."""
+    """The reads that share one ReadIndex request, and the time when that request was sent."""
 
     asked: float
     reads: list[_Read]
 
 
 class ReadQueue:
-    """Reads in flight (Raft thesis 6.4). Those that arrive during a request share the next one.
+    """Holds linearizable reads until ReadIndex has confirmed them (Raft thesis 6.4).
 
-    `process` sends Raft's messages after a request was made. Confirmed reads that do not fit a
-    slice take turns in `scheduler`.
+    Reads that arrive during a request share the next one. `process` sends Raft's messages after a
+    request was made. Confirmed reads that do not fit a time slice are left to `scheduler`, which
+    shares the time between clients.
     """
 
     def __init__(self, raft: RawNode, process: Callable[[], None], scheduler: Scheduler) -> None:
@@ -54,24 +56,26 @@ class ReadQueue:
         self._process = process
         self._loop = asyncio.get_running_loop()
         self._context = 0
-        #: Until when new reads wait for the answer to the last request; 0 once it has come.
+        #: Until when new reads wait for the response to the last ReadIndex request, on the loop's
+        #: clock; 0 once that response has come.
         self._patient_until = 0.0
         self._timer: asyncio.Handle | None = None
         self._gathering: list[_Read] = []
         self._waiting: dict[int, _Round] = {}
         self._confirmed: list[ReadState] = []
-        #: ReadIndex requests that took longer than SLOW_S, and reads that timed out.
+        #: The number of ReadIndex requests that took longer than SLOW_S.
         self.slow = 0
+        #: The number of reads that timed out while waiting.
         self.failed = 0
 
     def add(self, deadline: float, responder: Responder, read: Callable[[], bytes | None]) -> None:
-        """Answer `responder` with `read()` once it is linearizable, or fail it at the deadline."""
+        """Queue a read, to send `responder` its result once linearizable, or fail at `deadline`."""
         if not self._gathering:
             self._ask_later()
         self._gathering.append(_Read(deadline, responder, read))
 
     def leader_changed(self) -> None:
-        """Ask for the reads that had no leader."""
+        """Send a ReadIndex request for the reads that have been waiting for a leader."""
         if self._gathering:
             self._ask_later()
 
@@ -84,7 +88,7 @@ class ReadQueue:
             self._timer = self._loop.call_soon(self._ask)
 
     def _ask(self) -> None:
-        """Send a ReadIndex request; without a leader the reads keep waiting."""
+        """Send one ReadIndex request for the gathered reads; without a leader they keep waiting."""
         if not self._gathering:
             return
         try:
@@ -98,7 +102,7 @@ class ReadQueue:
         self._process()
 
     def confirm(self, states: Sequence[ReadState]) -> None:
-        """Record Raft's ReadIndex answers: reads may run once the index in them is applied."""
+        """Record ReadIndex results from Raft: their reads may run once the index is applied."""
         self._confirmed += states
         if states and int.from_bytes(states[-1].context, "big") == self._context:
             self._patient_until = 0.0
@@ -106,7 +110,7 @@ class ReadQueue:
                 self._ask_later()
 
     def answer(self, applied: int) -> None:
-        """Run the reads that local state is recent enough for."""
+        """Run the confirmed reads whose read index is at or below the `applied` index."""
         if not self._confirmed:
             return
         states, self._confirmed = self._confirmed, []
@@ -127,11 +131,14 @@ class ReadQueue:
 
     @property
     def confirmed(self) -> set[bytes]:
-        """The contexts of Raft's answers whose index is not applied yet."""
+        """The contexts of the confirmed ReadIndex requests whose index is not applied yet."""
         return {state.context for state in self._confirmed}
 
     def answer_early(self, contexts: set[bytes]) -> None:
-        """Run some of the `confirmed` reads now: no member has shown a newer state."""
+        """Run these confirmed reads before their index is applied, past a paused large write.
+
+        The caller must know that no member has made a newer state visible.
+        """
         self._confirmed = [
             ReadState(0, state.context) if state.context in contexts else state
             for state in self._confirmed
@@ -139,7 +146,7 @@ class ReadQueue:
         self.answer(0)
 
     def _defer(self, read: _Read) -> bool:
-        """Leave a client's read to the scheduler; returns False for other reads."""
+        """Hand a client's read to the fair scheduler; return False for an internal read."""
         try:
             if not hasattr(read.responder, "metadata"):
                 return False
@@ -163,7 +170,7 @@ class ReadQueue:
             _log.warn("read index took too long", took=f"{took:.6f}s", reads=len(answered.reads))
 
     def tick(self, now: float) -> None:
-        """Fail reads whose time is over; repeat the request for those that had no leader."""
+        """Fail the reads that have timed out, and retry ReadIndex for those without a leader."""
         self._gathering = self._expire(self._gathering, now)
         for context, waiting in list(self._waiting.items()):
             left = self._expire(waiting.reads, now)
@@ -174,7 +181,7 @@ class ReadQueue:
         self._ask()
 
     def fail_all(self, failure: Failure) -> None:
-        """Fail all reads."""
+        """Fail all waiting reads with this error, because the member stops."""
         self._failure = failure
         reads = [read for waiting in self._waiting.values() for read in waiting.reads]
         reads += self._gathering
@@ -192,7 +199,7 @@ class ReadQueue:
 
 
 def run_read(responder: Responder, read: Callable[[], bytes | None]) -> None:
-    """Answer a read, unless it returns None and answers later itself.
+    """Run a read and send its response or error, unless the read responds later by itself.
 
     Never raises: other reads share its round.
     """

@@ -18,7 +18,7 @@ from pykvd.store.watch.hub import Hub
 
 
 class ApplyQueue:
-    """Committed entries that are not applied yet.
+    """Queues committed entries and applies them in order, one time slice per loop iteration.
 
     It calls `process` after it has resumed applying, and `not_applied` when applying has failed.
     """
@@ -42,33 +42,33 @@ class ApplyQueue:
         self._not_applied = not_applied
         self._loop = asyncio.get_running_loop()
         self._waiting: deque[Entry] = deque()
-        #: The rest of the first entry, if that has begun.
+        #: The remaining steps of the oldest waiting entry, if applying it has begun and paused.
         self._work: Work[None] | None = None
         self._after_entry: list[Callable[[], None]] = []
         self._resuming = self._blocked = self._stopped = False
 
     def add(self, entries: Sequence[Entry]) -> None:
-        """Apply entries, now as far as the slice allows."""
+        """Queue committed entries, and apply as many now as the time slice allows."""
         self._waiting += entries
         self._run()
 
     @property
     def term(self) -> int:
-        """The term of the entry that has paused."""
+        """The Raft term of the entry whose application has paused."""
         return self._waiting[0].term
 
     def block(self) -> None:
-        """Pause after the present step, until `unblock`."""
+        """Pause applying after the present step, until `unblock` is called."""
         self._blocked = True
         self._batches.cut_slice()
 
     def unblock(self) -> None:
-        """Continue in the next loop iteration."""
+        """Resume applying entries in the next loop iteration, after `block`."""
         self._blocked = False
         self._resume_soon()
 
     def after_entry(self, callback: Callable[[], None]) -> None:
-        """Call back when the paused entry is whole, or the member stops."""
+        """Run `callback` when the paused entry is fully applied, or the member stops."""
         self._after_entry.append(callback)
 
     async def drained(self) -> None:
@@ -82,7 +82,8 @@ class ApplyQueue:
         self._process()
 
     def _run(self) -> None:
-        # Waiting for the watchers bounds the memory of their events.
+        # Apply nothing while the watch hub is still sending earlier events. That bounds the memory
+        # of the events.
         if not (self._hub.busy or self._blocked or self._stopped):
             self._batches.begin_slice()
             while self._waiting and not self._stopped and self._continue_first():
@@ -96,7 +97,7 @@ class ApplyQueue:
             self._loop.call_soon(self._resume)
 
     def _continue_first(self) -> bool:
-        """Work on the first entry; returns whether it is whole."""
+        """Continue applying the oldest waiting entry; return whether it is now fully applied."""
         entry = self._waiting[0]
         work, self._work = self._work or self._apply(entry), None
         try:
@@ -119,7 +120,7 @@ class ApplyQueue:
             callback()
 
     def stop(self) -> None:
-        """Apply nothing more; an entry that has paused stays so, and is never committed."""
+        """Stop applying entries; a half-applied entry is never committed to the store."""
         self._stopped = True
         work, self._work = self._work, None
         if work:

@@ -1,6 +1,7 @@
 """Decides which commands go into the next entry when not all of them fit (ADR 14). Pure.
 
-Cost is counted in bytes; time is converted to bytes.
+Cost is counted in bytes; time is converted to bytes. A *tenant* is a user, or without auth a
+client's host. A connection is *held* while the scheduler does not start its further requests.
 """
 
 from __future__ import annotations
@@ -18,34 +19,38 @@ if TYPE_CHECKING:
     from pykvd.cluster.node.write.proposal import Proposal
     from pykvd.net.transport.scheduler import Scheduler
 
-#: Most cost of others' commands that a client sits out for its own that took long.
+#: A client whose commands took long to apply must let at most this many bytes of other clients'
+#: commands go first.
 DEBT_MAX: Final = 2 << 20
-#: Waiting cost of all connections together; a connection above its share is held back.
+#: The bytes of queued commands that all connections share. A connection above its share gets no
+#: further requests started.
 HOLD_ABOVE: Final = 8 << 20
-#: Waiting cost beyond the shares above which commands of the clients that are ahead are refused.
+#: With this many bytes queued beyond the connections' shares, the clients that have queued the most
+#: get further commands refused.
 REFUSE_ABOVE = 256 << 20
-#: Commands that go first.
+#: The kinds of commands that go into an entry before ordinary commands.
 URGENT: Final = frozenset(
     {Command.LEASE_REVOKE, Command.LEASE_CHECKPOINT, Command.ALARM, Command.PUBLISH}
 )
 
 
 def _is_urgent(proposal: Proposal) -> bool:
-    # An ordinary command follows it in its entry, and two large ones may not fit a peer's message.
+    # A large command is never urgent. An ordinary command follows the urgent ones in an entry, and
+    # two large commands may not fit into one message to a peer.
     return proposal.command in URGENT and proposal.cost <= ENTRY_COST_MIN
 
 
 def sender(proposal: Proposal) -> Client:
-    """The client that waits for a command; the server's own commands share one."""
+    """Return the client to which a command is charged; the server's own commands share one."""
     caller = proposal.caller if proposal.peer else None
     return client_of(proposal.peer, caller.user if caller else "")
 
 
 class Backlog:
-    """Commands that wait for an entry.
+    """Queues the commands that do not fit the next Raft entry, and picks them fairly by client.
 
-    The scheduler holds back the further requests of a connection, or lets them come. Its share
-    is never below `largest`, the bytes of the largest request.
+    The scheduler holds back the further requests of a connection, or lets them come. A connection's
+    share is never below `largest`, the bytes of the largest request.
 
     Invariant: a held connection has commands here, so it is released at the latest with the last.
     """
@@ -55,19 +60,21 @@ class Backlog:
         self._least_share = largest + RANGES_COST
         self._urgent: FairQueue[Proposal] = FairQueue()
         self._ordinary: FairQueue[Proposal] = FairQueue()
-        #: Waiting cost: of all, by tenant and by connection.
+        #: The total cost of the queued commands in bytes; the two dicts split it by tenant and by
+        #: connection.
         self.cost = 0
         self._tenants: dict[str, int] = {}
         self._connections: dict[str, int] = {}
         self._held: set[str] = set()
-        #: The room in an entry that is kept for a command, if its client's last such took long.
+        #: By client and kind of command, the bytes that such a command counts for in an entry,
+        #: because the client's last one took long to apply.
         self.estimates: dict[tuple[Client, Command], int] = {}
 
     def __len__(self) -> int:
         return len(self._urgent) + len(self._ordinary)
 
     def add(self, proposal: Proposal) -> bool:
-        """Queue a command; returns False if it is refused."""
+        """Queue a command; return False if its client has queued too much and is refused."""
         client = sender(proposal)
         urgent = _is_urgent(proposal)
         self._count(client, proposal.cost)
@@ -81,9 +88,10 @@ class Backlog:
         return max(self._least_share, HOLD_ABOVE // max(1, len(self._connections)))
 
     def _is_too_far_ahead(self, client: Client) -> bool:
-        """Whether holding back has failed, and it is among the causes.
+        """Return whether the backlog overflows although connections are held, due to this client.
 
-        Then its connection is above its share, and its tenant has half the average waiting or more.
+        The client is a cause if its connection is above its share, and its tenant has at least half
+        of the average tenant's cost waiting.
         """
         share = self._share()
         return (
@@ -107,9 +115,9 @@ class Backlog:
             self._scheduler.hold(peer, held=True)
 
     def take(self, limit: int) -> list[Proposal]:
-        """The commands of the next entry, up to a cost of `limit`.
+        """Remove and return the commands for the next entry, up to a cost of `limit` bytes.
 
-        Urgent ones come first, but leave half of the entry to others that wait.
+        Urgent commands come first, but leave half of the entry to other commands that wait.
         """
         taken: list[Proposal] = []
         used = self._take(self._urgent, limit // 2, taken)
@@ -129,7 +137,7 @@ class Backlog:
         return used
 
     def charge(self, proposal: Proposal, seconds: float, count: int) -> None:
-        """Charge a client for the time that `count` of its commands, like this one, have taken."""
+        """Charge the client of `proposal` for the `seconds` that `count` such commands took."""
         client = sender(proposal)
         cost = int(seconds * SECOND_COST)
         queue = self._urgent if _is_urgent(proposal) else self._ordinary
@@ -137,13 +145,13 @@ class Backlog:
         self.estimates[client, proposal.command] = cost // count
 
     def age(self) -> None:
-        """Halve the estimates; call it at regular intervals."""
+        """Halve the cost estimates of slow commands, so that they fade; call it regularly."""
         self.estimates = {
             kind: cost // 2 for kind, cost in self.estimates.items() if cost > RANGES_COST
         }
 
     def remove(self, unwanted: Callable[[Proposal], bool]) -> list[Proposal]:
-        """Take out and return the unwanted commands."""
+        """Remove and return the queued commands for which `unwanted` is true."""
         removed = self._urgent.remove(unwanted) + self._ordinary.remove(unwanted)
         for client, proposal in removed:
             self._count(client, -proposal.cost)
@@ -151,7 +159,7 @@ class Backlog:
 
 
 def _add(totals: dict[str, int], key: str, amount: int) -> int:
-    """Add to a total and return it; totals of 0 are dropped."""
+    """Add `amount` to the total under `key` and return the total; a total of 0 is deleted."""
     total = totals[key] = totals.get(key, 0) + amount
     if not total:
         del totals[key]

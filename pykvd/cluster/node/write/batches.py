@@ -1,10 +1,10 @@
-"""Batches of commands: applied first, then answered where their callers wait at this member.
+"""Applies the batch of commands in a Raft entry, then responds to the callers at this member.
 
-The two steps are separate, so that an error while answering one caller affects neither the state
-machine nor the other answers. An unexpected error while applying is not caught here: the member
-must stop.
+The two steps are separate, so that an error while responding to one caller affects neither the
+state machine nor the other responses. An unexpected error while applying is not caught here: the
+member must stop.
 
-Both yield when the time slice of this loop iteration is used up (`apply_queue.py`).
+Both steps yield when the time slice of this loop iteration is used up (`apply_queue.py`).
 """
 
 import sys
@@ -32,7 +32,7 @@ from pykvd.store.mvcc.errors import CorruptStoreError
 from pykvd.store.mvcc.operations import txn_in_steps
 from pykvd.store.mvcc.reads import ANSWER_BYTES_MAX
 
-#: Calls that are answered between two clock reads.
+#: The number of responses that are sent between two checks whether the time slice is used up.
 ANSWERED_TOGETHER: Final = 16
 #: Error for a call whose reply could not be delivered although its command took effect.
 UNDELIVERED: Final = "pykvd: the request was carried out, but its answer could not be delivered"
@@ -44,17 +44,17 @@ _log = get_logger("node")
 
 
 class BatchListener(Protocol):
-    """Is told where the changes of each batch begin and end; the archiver's journal is one."""
+    """Is told before and after each batch of commands is applied, as the archiver's journal is."""
 
     def batch_begins(self, index: int) -> None:
-        """The entry at `index` is about to be applied."""
+        """Note that the batch in the log entry at `index` is about to be applied."""
 
     def batch_applied(self, index: int, time_ns: int) -> None:
-        """It is applied whole; `time_ns` is its proposer's time."""
+        """Note that the batch at `index` is fully applied; `time_ns` is when it was proposed."""
 
 
 class Batches:
-    """Applies the data of committed entries to the state machine."""
+    """Applies the commands of committed entries in time slices, and responds to their callers."""
 
     def __init__(
         self,
@@ -72,24 +72,26 @@ class Batches:
         self._timings = timings
         self._audit = audit
         self._stopwatch = stopwatch
-        #: When the time slice ends; 0 until this loop iteration has started one.
+        #: When the time slice for applying ends, by the stopwatch; 0 until this loop iteration has
+        #: started a slice.
         self._until = 0.0
-        #: The command that was started last, and its proposal if that is of this member.
+        #: The command that was started last, as a `Proposal` if this member proposed it. A long
+        #: time slice is attributed to that command.
         self._running: tuple[Command, Request] | Proposal | None = None
         #: Whether the callers of the batch that is being applied wait at this member.
         self._has_callers = True
-        #: Starts one command; the simulation puts its checks around it.
+        #: The function that starts applying one command; the simulation wraps it in its checks.
         self.run = applier.start
         self._write_audit = write_audit
         self.listeners: list[BatchListener] = []
 
     def begin_slice(self) -> None:
-        """Start the time slice, unless this loop iteration has applied something already."""
+        """Start the time slice for applying, unless this loop iteration has one already."""
         if not self._until:
             self._until = self._stopwatch() + APPLY_SLICE_S
 
     def end_slice(self) -> None:
-        """End the time slice. If it took long, attribute that to its last command."""
+        """End the time slice for applying; if it took long, name its last command as the cause."""
         until, self._until = self._until, 0.0
         running = self._running
         if running is None or until <= 0.0:
@@ -109,11 +111,11 @@ class Batches:
             note(seconds, f"apply {operation(running[0])}", running[1])
 
     def cut_slice(self) -> None:
-        """Pause after the present step."""
+        """End the time slice early, so that applying pauses after the present step."""
         self._until = -1.0
 
     def overdue(self) -> bool:
-        """Whether the slice is used up."""
+        """Return whether this loop iteration's time slice for applying is used up."""
         return self._stopwatch() > self._until
 
     def may_answer(self, size: int) -> bool:
@@ -124,7 +126,7 @@ class Batches:
         return size <= ANSWER_BYTES_MAX and memory.can_map(size + memory.STACK_BYTES)
 
     def apply(self, index: int, data: bytes) -> Work[None]:
-        """Apply the batch of the entry at `index`."""
+        """Apply the batch of commands in the entry at `index`, yielding when time is up."""
         for listener in self.listeners:
             listener.batch_begins(index)
         applier = self._applier
@@ -159,7 +161,8 @@ class Batches:
                 if answered <= len(outcomes) and self.overdue():
                     yield
         finally:
-            # Applying has failed, or the member stops during a pause.
+            # Fail the callers that have no response yet. There are some only if applying has
+            # raised, or the member stopped while the batch was paused.
             for proposal in flight.proposals[answered:]:
                 why = memory.reason_to_stop(sys.exception())
                 refuse(proposal.responder, why.code, why.text)
@@ -178,14 +181,14 @@ class Batches:
     def _measure(
         self, count: int, failed: int, seconds: float, flight: InFlightBatch | None
     ) -> None:
-        """Count the batch. Never raises: it looks at the calls, for the log of slow ones."""
+        """Record the batch's metrics and log slow commands; an error in that is only logged."""
         try:
             self._timings.batch_applied(count, failed, seconds, flight)
         except Exception:  # noqa: BLE001 - what is applied is applied, measured or not
             memory.explain(_log, "could not measure a batch")
 
     def _apply_others(self, data: bytes) -> Work[tuple[int, int]]:
-        """Apply a batch without callers at this member; counts commands, and Puts that failed."""
+        """Apply a batch that has no callers here; return the counts of commands and failed Puts."""
         count = failed = 0
         for command, parsed, caller, write in decode_commands(data):
             if count and self._stopwatch() > self._until:
@@ -207,14 +210,16 @@ class Batches:
                 if not isinstance(outcome, bytes):
                     yield from self._finish(outcome)
             except CorruptStoreError:
-                raise  # not a refusal: the other members carry the command out
+                # Corruption is no refusal of the command: the other members carry it out, so this
+                # member must stop.
+                raise
             except RpcError as error:
                 failed += command is Command.PUT
                 _log.debug("refused while applying", error=str(error))
         return count, failed
 
     def _apply_own(self, flight: InFlightBatch, outcomes: list[bytes | RpcError]) -> Work[int]:
-        """Apply a batch of this member and collect its outcomes; counts the Puts that failed."""
+        """Apply a batch that this member proposed into `outcomes`; return how many Puts failed."""
         run = self.run
         stopwatch = self._stopwatch
         failed = 0
@@ -237,14 +242,18 @@ class Batches:
                     outcome = yield from self._finish(outcome)
                 outcomes.append(outcome)
             except CorruptStoreError:
-                raise  # not a refusal: the other members carry the command out
+                # Corruption is no refusal of the command: the other members carry it out, so this
+                # member must stop.
+                raise
             except RpcError as error:
                 failed += each.command is Command.PUT
-                outcomes.append(RpcError(error.code, error.message))  # no traceback, no cycle
+                # Keep a copy of the error without its traceback, which would form a reference
+                # cycle.
+                outcomes.append(RpcError(error.code, error.message))
         return failed
 
     def _finish(self, work: Work[T]) -> Work[T]:
-        """Run the remaining steps of a long command."""
+        """Run the remaining steps of a long command, yielding when the time slice is used up."""
         while True:
             try:
                 next(work)

@@ -16,69 +16,85 @@ from typing import Final
 from pykvd.common.fairqueue import SECOND_COST
 from pykvd.config.sizes import GRPC_OVERHEAD_BYTES, MAX_REQUEST_BYTES
 
-#: Bounds of the cost of an entry; its last command may exceed them.
+#: The lowest limit on the size of a Raft entry, in bytes of cost.
 ENTRY_COST_MIN: Final = 256 << 10
+#: The highest limit on the size of a Raft entry, in bytes of cost; its last command may exceed it.
 ENTRY_COST_MAX: Final = 8 << 20
-#: The size of an entry up to this cost adds nothing to its latency.
+#: Up to this many bytes of cost, the size of an entry adds nothing to its commit latency.
 SMALL_COST: Final = 16 << 10
-#: The base latency is measured again after this many seconds, or times itself if that is more.
+#: Shortest time, in seconds, between two measurements of the commit latency of an empty entry.
 PROBE_S: Final = 1.0
+#: On slow disks or links, two such measurements are this many times that latency apart.
 PROBE_LATENCIES: Final = 20
-#: The base latency rises only if so many samples in a row are slow, and slower than a busy CPU
-#: makes them.
+#: The estimated latency of an empty entry rises only if this many samples in a row are slower.
 SAMPLES: Final = 3
+#: Samples of commit latency below this many seconds never raise the estimate: a busy CPU explains
+#: them.
 NOISE_S: Final = 0.015
-#: The most base latency to believe of an entry that may have waited for other members' large ones.
+#: A latency sample of an entry that may have waited for other members' large entries counts as at
+#: most this many seconds.
 SHARED_BASE_MAX_S: Final = 0.25
-#: A disk is erratic if most of the recent entries took so long, and one is many times faster.
+#: The number of recent entries whose commit latencies show whether the disk is erratic.
 RECENT: Final = 8
+#: A disk counts as erratic only if most recent entries took at least this many seconds to commit.
 ERRATIC_S: Final = 0.1
+#: A disk counts as erratic if one entry commits this many times faster than most recent entries.
 ERRATIC_FACTOR: Final = 4
-#: Paced entries: how many leave in one base latency, and the least time between two.
+#: On a slow disk or link, this many small entries are proposed, evenly spaced, in one commit
+#: latency.
 PACES: Final = 8
+#: Shortest time, in seconds, between two of those evenly spaced entries.
 PACE_MIN_S: Final = 0.002
-#: Below this base latency the CPU time of more entries takes back what they gain.
+#: Below this commit latency, in seconds, entries are not paced: the CPU time of more entries would
+#: take back what they gain.
 PACED_BASE_S: Final = 0.005
-#: The cost in flight for each second of base latency that leaves the CPU mostly idle.
+#: The bytes of paced entries that may be in flight for each second of commit latency. This leaves
+#: the CPU mostly idle.
 PACED_COST: Final = SECOND_COST // 8
 
 
 class EntryLimit:
-    """The `cost` of a full entry. Times are seconds."""
+    """Adapts the size limit of Raft entries, `cost`, to their commit latency in seconds."""
 
     def __init__(self, largest: int) -> None:
-        """With a last command of `largest` bytes an entry must still fit a message to a peer."""
+        """Leave room so that an entry still fits a peer message after `largest` more bytes."""
         self._most = max(ENTRY_COST_MIN, min(ENTRY_COST_MAX, MAX_REQUEST_BYTES - largest))
-        #: The highest cost of one command, which a member may have composed from a smaller request.
+        #: The highest cost of one command, in bytes. A command that a member has composed may be
+        #: larger than the client's request.
         self.command_cost = MAX_REQUEST_BYTES + GRPC_OVERHEAD_BYTES - self._most
         self.cost = ENTRY_COST_MIN
-        #: When the base latency has to be measured again.
+        #: When the commit latency of an empty entry has to be measured again, on the loop's clock.
         self.probe_at = -inf
-        #: The cost in flight up to which entries are paced, and the seconds between those.
+        #: Further small entries are proposed at a steady pace while at most this many bytes are in
+        #: flight.
         self.paced_cost = 0
+        #: The seconds between two paced entries.
         self.pace = PACE_MIN_S
         self._base = inf
         self._samples: deque[float] = deque(maxlen=SAMPLES)
         self._recent: deque[float] = deque([0.0] * RECENT, RECENT)
-        #: The usual latency of an erratic disk, and for how many more entries that is the base.
+        #: The usual commit latency of an erratic disk, in seconds, which replaces the base latency.
         self._erratic = 0.0
+        #: For how many more entries the erratic disk's usual latency replaces the base latency.
         self._erratic_for = 0
 
     def observe(self, seconds: float, cost: int, *, full: bool) -> None:
-        """Record the time from proposing an entry to its commit; `full` if commands wait."""
+        """Adjust the limit after an entry took `seconds` to commit; `full` if commands wait."""
         self._base = min(self._base, seconds)
         self._set_pace(seconds)
         base = max(self._base, self._erratic_base(seconds)) if full else self._base
-        # An entry may wait for the sync of the one before it, so twice the base is no queue yet.
+        # An entry may wait for the sync of the previous entry, so twice the base latency does not
+        # show a queue yet.
         if seconds > 3.5 * base + 0.02:
             self.cost = max(ENTRY_COST_MIN, self.cost // 2)
         elif full and seconds < 2.5 * base + 0.01:
-            # From the size that was measured: the entry after it is on its way already.
+            # Grow from the size of the measured entry, not from the current limit: the next entry
+            # is on its way already.
             grown = cost * 2 if seconds < 2.5 * base else cost * 5 // 4
             self.cost = min(self._most, 2 * self.cost, max(self.cost, grown))
 
     def _set_pace(self, seconds: float) -> None:
-        """Pace entries only while they wait for a disk or a link, and not for each other."""
+        """Turn pacing on while entries wait for a slow disk or link, and not for each other."""
         base = self._base
         if base < PACED_BASE_S or seconds > 2.5 * base:
             self.paced_cost = 0
@@ -87,7 +103,10 @@ class EntryLimit:
             self.pace = max(PACE_MIN_S, base / PACES)
 
     def _erratic_base(self, seconds: float) -> float:
-        """A fast entry among slow ones shows that it is not their size that they wait for."""
+        """Return the usual latency of an erratic disk, or 0 if the disk is not erratic.
+
+        A fast entry among slow entries shows that their size is not what delays them.
+        """
         usual = sorted(self._recent)[RECENT // 2]
         self._recent.append(seconds)
         if usual >= max(ERRATIC_S, ERRATIC_FACTOR * seconds):
@@ -97,7 +116,10 @@ class EntryLimit:
         return self._erratic if self._erratic_for else 0.0
 
     def sample(self, now: float, seconds: float, others: int) -> None:
-        """Record a small entry that travelled alone, but for `others` bytes of other members."""
+        """Update the base latency from a small entry that was this member's only one in flight.
+
+        `others` is the bytes of other members' entries that were applied meanwhile.
+        """
         taken = seconds
         if others > SMALL_COST:
             seconds = min(SHARED_BASE_MAX_S, max(0.0, seconds - others / SECOND_COST))
@@ -105,6 +127,7 @@ class EntryLimit:
         least = min(self._samples)
         self._base = least if least >= NOISE_S else min(self._base, least)
         self._set_pace(taken)
-        # A slow sample may be a hiccup, so it counts only if the next ones, taken at once, agree.
+        # A slow latency sample may be an outlier. So measure again at once, and raise the base
+        # latency only if the next samples agree.
         agreed = seconds < max(NOISE_S, 1.5 * least)
         self.probe_at = now + max(PROBE_S, PROBE_LATENCIES * seconds) if agreed else now

@@ -1,4 +1,8 @@
-"""A command on its way through the log, a batch of them, and which commands may go there."""
+"""A proposed command, a batch of such commands, and the limits for admitting a command.
+
+The *cost* of a command, in bytes, stands for the work that it causes: its size plus a fixed amount.
+Entries and queues are limited by cost.
+"""
 
 from typing import Final, NamedTuple
 
@@ -11,31 +15,36 @@ from pykvd.store.auth.identity import Identity
 from pykvd.store.mvcc.backend.backend import Backend
 from pykvd.store.mvcc.operations import DeleteOp, TxnOp
 
-#: Cost of a command beside its bytes.
+#: The bytes that are added to a command's size, to account for the fixed work of any command.
 COMMAND_COST: Final = 256
-#: The same for a command with ranges of keys, until its client's commands were timed.
+#: The bytes that are added to the size of a command with key ranges, which may touch many keys.
+#: This guess holds until the commands of its client were timed.
 RANGES_COST: Final = 4096
-#: Looking up a member of an enumeration is slow in Python 3.11.
+#: Command.PUT as a constant, because looking up a member of an enumeration is slow in Python 3.11.
 _PUT: Final = Command.PUT
-#: Most bytes of changes that are only in the log yet; beyond it requests are refused.
+#: Writes are refused while more than this many bytes of changes are not yet committed to the store.
 UNCOMMITTED_BYTES_MAX: Final = 256 << 20
-#: Above this, proposals are slowed down, so that it seldom comes to that.
+#: Proposals are slowed down above this many uncommitted bytes, so that writes are seldom refused.
 UNCOMMITTED_BYTES_SLOW = UNCOMMITTED_BYTES_MAX // 2
 #: Bytes beside the request that etcd counts against --max-request-bytes.
 ENVELOPE_BYTES: Final = 18
-#: Bytes that etcd counts for the caller's identity, beside the name.
+#: Bytes beside the user's name that etcd counts against --max-request-bytes for an authenticated
+#: caller.
 SIGNATURE_BYTES: Final = 4
 
 
 def cost_of(request: Request) -> int:
-    """The cost of a command beside its bytes."""
+    """Return the bytes to add to a command's size for its work; more if it has key ranges."""
     if isinstance(request, TxnOp):
         return COMMAND_COST if request.single_keys else RANGES_COST
     return RANGES_COST if isinstance(request, DeleteOp) and request.range_end else COMMAND_COST
 
 
 class Proposal:
-    """A command to replicate; `since` is a time at most a tick before it arrived."""
+    """One command that waits to be replicated and applied, with the caller that gets its outcome.
+
+    `since` is a time at most a tick before the command arrived.
+    """
 
     __slots__ = (
         "as_leader",
@@ -64,40 +73,43 @@ class Proposal:
     ) -> None:
         self.command = command
         self.payload = payload
-        #: The envelope of the request, if it has one; `payload` is then the whole envelope.
+        #: The envelope that identifies a write for safe retries, if any; `payload` is then the
+        #: whole envelope.
         self.write = write
         self.request = request
         self.responder = responder
         self.as_leader = as_leader
         self.caller = caller
         self.since = since
-        #: The address of the client that waits for it; empty if the server itself does.
+        #: The address of the client that waits for the command; empty for the server's own
+        #: commands.
         self.peer: str = getattr(responder, "peer", "")
         self.cost = len(payload) + (COMMAND_COST if command is _PUT else cost_of(request))
         if caller is not None:
             self.cost += len(caller.user.encode())
-        #: Bytes of stored values that it copies; they count for an entry's size, not a queue's.
+        #: The bytes of stored values that the command copies. They count towards the size of an
+        #: entry, but not towards that of a queue.
         self.copied = 0
 
 
 class InFlightBatch(NamedTuple):
-    """A batch in flight; the times are on the loop's clock."""
+    """A batch of commands that was given to Raft and is not applied yet; times are loop times."""
 
     begun: float
-    """When its first command was proposed."""
+    """When the batch's first command was proposed."""
     sent: float
     """When Raft was given the batch."""
     term: int
-    """The term of the leader that Raft gave it to."""
+    """The term of the leader to which Raft gave the batch."""
     proposals: list[Proposal]
     others: int
-    """`Proposals` had seen this many bytes of other members' entries; -1 unless it left alone."""
+    """`Proposals._others` when the batch was sent; -1 if another batch was in flight then."""
     cost: int
-    """The cost of its commands."""
+    """The total cost of the batch's commands, in bytes."""
 
 
 class Admission:
-    """Limits the size of a request (`max_request_bytes`) and the bytes not yet in the store."""
+    """Refuses writes that exceed --max-request-bytes, or that come while the store lags."""
 
     def __init__(self, max_request_bytes: int, backend: Backend, *, audited: bool = False) -> None:
         self._audited = audited
@@ -107,11 +119,11 @@ class Admission:
 
     @property
     def store_lags(self) -> bool:
-        """Whether so much is not in the store yet that proposals should slow down."""
+        """Whether so many changes await the store's commit that proposals should slow down."""
         return self._backend.uncommitted_bytes > UNCOMMITTED_BYTES_SLOW
 
     def check_size(self, payload: bytes, caller: Identity | None = None) -> None:
-        """Raise if a request is too large for the log, or the store or the audit log lags."""
+        """Raise RpcError if a request is too large, or the store or the audit log lags."""
         size = len(payload)
         if caller is not None:
             size += len(caller.user) + SIGNATURE_BYTES

@@ -1,7 +1,8 @@
-"""Proposals: batched into one raft entry per loop iteration, and answered when it is applied.
+"""Batches commands into one Raft entry per loop iteration, and tracks them until they are applied.
 
 While everything that waits fits into one entry, no client is identified. Otherwise the commands go
-through the `Backlog`, where clients take turns.
+through the `Backlog`, which shares the entries fairly between clients. The *cost* of a command is
+its size in bytes plus a fixed amount (`proposal.py`).
 """
 
 import asyncio
@@ -23,22 +24,25 @@ from pykvd.raft import NONE, ProposalDropped
 from pykvd.store.apply.commands import ENVELOPED, BatchId, Command, Request, encode_batch, sign
 from pykvd.store.auth.identity import Identity
 
-#: Batches in flight at a time; a second one keeps the disks busy while the first is applied.
+#: The most batches that this member has proposed and not yet applied. A second batch keeps the
+#: disks busy while the first is applied.
 MAX_IN_FLIGHT: Final = 2
-#: The same for small batches that wait for a slow disk or link (`EntryLimit.pace`).
+#: The most small batches in flight while they wait for a slow disk or link (`EntryLimit.pace`).
 MAX_PACED: Final = 20
-#: uvloop rounds a shorter delay to none, so the loop would spin until the pause is over.
+#: The shortest pause between two batches, in seconds. uvloop rounds a shorter delay to none, so the
+#: loop would spin until the pause is over.
 PAUSE_MIN_S: Final = 0.0006
-#: A long backlog is searched for late commands at every nth tick only.
+#: A long backlog is searched for timed-out commands only once in this many ticks.
 SWEEP_TICKS: Final = 5
+#: A backlog of at most this many commands is searched for timed-out commands at every tick.
 SHORT_BACKLOG: Final = 1000
 
 
 class Proposals:
-    """Proposals that are not applied yet.
+    """Batches this member's commands into Raft entries, and keeps them until they are applied.
 
-    Each waits for its turn while entries are committed, and else for `timeout` seconds; so does its
-    entry. While the store lags, one small entry is proposed at each tick.
+    A queued command waits as long as entries are committed, and otherwise for `timeout` seconds; so
+    does its entry. While the store lags, one small entry is proposed at each tick.
     """
 
     def __init__(
@@ -58,49 +62,51 @@ class Proposals:
         self._timeout = timeout
         self._time_ns = time_ns
         self._loop = asyncio.get_running_loop()
-        # Far from that of earlier runs, whose batches may still be in the log.
+        # The number of the last batch. It starts far from the numbers of earlier runs, whose
+        # batches may still be in the log.
         self._sequence = sequence
         self._now = self._loop.time
-        #: Commands that have arrived since the last entry was made, and their cost.
+        #: The commands that have arrived since the last entry was proposed.
         self._batch: list[Proposal] = []
+        #: The total cost, in bytes, of the commands that have arrived since the last entry.
         self._batch_cost = 0
         self._batch_begun = 0.0
         self._ticked = self._now()
         self.backlog = backlog
-        #: Requests of clients must pass it first.
+        #: The size and overload limits that a client's request must pass before it is proposed.
         self.admission = admission
-        #: Batches that did not get into the log; they come before all others.
+        #: Batches that did not get into the log; they are proposed again before all other commands.
         self._again: list[list[Proposal]] = []
         self._limit = EntryLimit(admission.largest)
         self._command_cost = self._limit.command_cost
         self._throttled = False
         self._ticks = 0
-        #: When a batch of this member was last committed.
+        #: When a batch of this member was last committed, on the loop's clock.
         self._committed_at = -inf
-        #: Bytes of the entries of other members.
+        #: The total bytes of the applied entries that other members proposed.
         self._others = 0
         self._sent_at = 0.0
         self._flush_armed = False
-        #: Whether a timer ends the pause after the last entry.
+        #: Whether a timer is running that will propose the next paced entry.
         self._pausing = False
-        #: Batches up to this one no longer count as in flight.
+        #: Batches with a sequence number up to this one no longer count as in flight.
         self._settled = self._sequence
         self._waiting: dict[int, InFlightBatch] = {}
         self._stopped: Failure | None = None
-        #: Proposals that were answered with a failure before they were applied.
+        #: The number of proposals that failed before they were applied, such as by a timeout.
         self.failed = 0
-        #: Those of them that were refused because of overload.
+        #: The number of proposals that were refused because the member is overloaded.
         self.refused = 0
 
     @property
     def pending(self) -> int:
-        """Proposals that wait to be applied."""
+        """The number of this member's commands that are queued or in flight, not yet applied."""
         batches = [self._batch, *self._again, *(each.proposals for each in self._waiting.values())]
         return len(self.backlog) + sum(map(len, batches))
 
     @property
     def queued(self) -> bool:
-        """Whether commands wait to be proposed."""
+        """Whether any command is still waiting to be put into a Raft entry."""
         return bool(self._batch or self._again or self.backlog.cost)
 
     def propose(
@@ -114,10 +120,10 @@ class Proposals:
         write: WriteRequest | None = None,
         copied: int = 0,
     ) -> None:
-        """Replicate and apply a command; the responder gets the outcome.
+        """Queue a command to be replicated and applied; `responder` gets the outcome.
 
-        With `as_leader` it fails if this member loses leadership before it is in the log. The
-        permissions of `caller` are checked when it is applied. `write` is its envelope.
+        With `as_leader` the command fails if this member loses leadership before it is in the log.
+        The permissions of `caller` are checked when it is applied. `write` is its envelope.
         `copied` is as in `Proposal`.
         """
         if self._stopped:
@@ -130,7 +136,8 @@ class Proposals:
             command, payload, request, responder, as_leader, caller, self._ticked, write
         )
         if proposal.cost > self._command_cost:
-            raise Failure.REQUEST_TOO_LARGE.error()  # no peer would accept its entry
+            # Refuse the command here, because no peer would accept an entry of this size.
+            raise Failure.REQUEST_TOO_LARGE.error()
         proposal.copied = copied
         self._batch.append(proposal)
         self._batch_cost += proposal.cost + copied
@@ -146,7 +153,7 @@ class Proposals:
         *,
         as_leader: bool = False,
     ) -> bytes:
-        """Propose and wait; returns the serialized response. Raises RpcError.
+        """Propose a command and wait for its serialized response. Raises RpcError.
 
         `call` is the client's call on whose behalf this is done, if any: when it ends, a command
         that is not proposed yet is dropped.
@@ -168,7 +175,8 @@ class Proposals:
         backlog = self.backlog
         if (
             backlog.cost
-            # Splitting a batch that is only a little too large costs more than it saves.
+            # Use the backlog only for a batch that is clearly above the entry limit: splitting a
+            # batch that is a little too large costs more than it saves.
             or self._batch_cost > self._limit.cost + ENTRY_COST_MIN
             or (backlog.estimates and len(self._batch) > 1)
             or self._throttled
@@ -178,7 +186,7 @@ class Proposals:
             self._propose_entry(self._limit.cost)
 
     def _queue_batch(self) -> None:
-        """Move the commands that have arrived to the backlog."""
+        """Move the newly arrived commands to the backlog, and refuse those that it rejects."""
         batch = self._batch
         self._batch = []
         self._batch_cost = 0
@@ -204,14 +212,16 @@ class Proposals:
             if self._limit.paced_cost and in_flight < MAX_PACED:
                 self._propose_paced()
             return
-        # Not against `limit`: one that has outgrown the load would never be measured again.
+        # Compare the load with the minimum entry size, not with the current limit. Otherwise a
+        # limit that has outgrown the load would never be measured again.
         loaded = self.backlog.cost + self._batch_cost > ENTRY_COST_MIN
         probing = loaded and self._now() >= self._limit.probe_at
         if probing and not self._throttled:
             if not in_flight:
                 self._send([], self._now(), 0)
                 return
-            # The empty batch travels alone. But the one in flight may be lost.
+            # The empty batch that measures the base latency must travel alone, so wait for the
+            # batch in flight. Wait only for a while, because that batch may be lost.
             if self._now() < self._sent_at + self._timeout / 4:
                 return
         self._send_next(limit)
@@ -228,7 +238,7 @@ class Proposals:
             self._send(batch, self._batch_begun, cost)
 
     def _propose_paced(self) -> None:
-        """Propose a further small entry after a pause, unless commands wait for their turn."""
+        """Propose a further small entry at the paced interval, unless a backlog has formed."""
         if self._pausing or not self._batch or self.backlog.cost or self._again:
             return
         cost = self._batch_cost + sum(each.cost for each in self._waiting.values())
@@ -268,12 +278,15 @@ class Proposals:
         self._driver.process()
 
     def take(self, batch: BatchId, size: int) -> InFlightBatch | None:
-        """Take the proposals of the batch of `size` bytes that is applied, if they wait here."""
-        # A number that this run has not reached is from an earlier run.
+        """Remove and return the proposals of a committed batch, if their callers wait here.
+
+        `size` is the batch's length in bytes.
+        """
+        # A batch of this member with a number that this run has not reached is from an earlier run.
         if batch.origin != self._member_id or batch.sequence > self._sequence:
             self._others += size
             return None
-        # Earlier batches are applied too, or were lost on the way to the leader.
+        # All earlier batches of this member are applied too, or were lost on the way to the leader.
         self._settled = max(self._settled, batch.sequence)
         in_flight = self._waiting.pop(batch.sequence, None)
         if in_flight is not None:
@@ -287,7 +300,7 @@ class Proposals:
         return in_flight
 
     def tick(self, now: float) -> None:
-        """Fail proposals whose time is over; try again to propose the others."""
+        """Fail the proposals that have timed out, and try again to propose the queued commands."""
         sent_before = now - self._timeout
         late = [number for number, each in self._waiting.items() if each.sent < sent_before]
         for number in late:
@@ -304,7 +317,7 @@ class Proposals:
             self._propose_entry(ENTRY_COST_MIN)
 
     def _remove(self, unwanted: Callable[[Proposal], bool]) -> list[Proposal]:
-        """Take out and return the unwanted commands among those that are not proposed yet."""
+        """Remove and return the queued commands for which `unwanted` is true."""
         removed = self.backlog.remove(unwanted)
         for batch in (*self._again, self._batch):
             kept: list[Proposal] = []
@@ -315,9 +328,10 @@ class Proposals:
         return removed
 
     def _give_up(self, before: float) -> None:
-        """Fail commands if nothing was committed for them in time; they never take effect.
+        """Fail the commands queued since `before` if no batch was committed in that time.
 
-        While entries are committed every client's turn comes, so only its own deadline counts.
+        These commands never take effect. While entries are committed every client is served in the
+        end, so only the client's own deadline counts.
         """
         if not self.queued:
             return
@@ -339,14 +353,16 @@ class Proposals:
         self.arm()
 
     def term_begun(self, term: int) -> None:
-        """Propose again what earlier leaders did not get into the log: it cannot take effect now.
+        """Propose again the batches that earlier leaders did not get into the log.
 
-        Called when the first entry of `term` is applied. Entries of earlier terms come before it,
-        and leaders take no proposals that were sent to an earlier one.
+        Called when the first entry of `term` is applied. Those batches cannot take effect any more:
+        entries of earlier terms come before that entry, and leaders take no proposals that were
+        sent to an earlier leader.
         """
         numbers = [number for number, each in self._waiting.items() if each.term < term]
         lost = [self._waiting.pop(number).proposals for number in numbers]
-        # The same member may lead again, and then `leader_changed` was not called.
+        # Stop counting the lost batches as in flight here too: if the same member leads again,
+        # `leader_changed` was not called.
         self._settled = max([self._settled, *numbers])
         self._again[:0] = [[each for each in batch if not each.as_leader] for batch in lost]
         leader_proposals = [each for batch in lost for each in batch if each.as_leader]
@@ -354,9 +370,9 @@ class Proposals:
         self.arm()
 
     def snapshot_installed(self) -> None:
-        """Fail all pending proposals with TIMEOUT: a snapshot replaced part of the log.
+        """Fail all proposals in flight with TIMEOUT, after a snapshot replaced part of the log.
 
-        We cannot know which of them it contains.
+        This member cannot know which of them the snapshot contains.
         """
         waiting, self._waiting = self._waiting, {}
         self._settled = self._sequence
@@ -365,7 +381,10 @@ class Proposals:
         self.arm()
 
     def drop_leader_proposals(self) -> None:
-        """Fail commands that only a leader may propose: the next one decides by its own clock."""
+        """Fail the queued commands that only a leader may propose, after losing leadership.
+
+        The next leader decides by its own clock whether to propose them.
+        """
         self._fail(self._remove(lambda each: each.as_leader), Failure.NOT_LEADER)
 
     def stop(self, why: Failure = Failure.STOPPED) -> None:
@@ -383,10 +402,10 @@ class Proposals:
 
 
 def _drop_abandoned(batch: list[Proposal]) -> list[Proposal]:
-    """Drop commands whose callers have given up; returns the others.
+    """Fail the commands whose callers have given up, and return the other commands.
 
-    They may have waited long, for a leader or for earlier batches. A command that its caller has
-    given up must not take effect later.
+    Commands may have waited long, for a leader or for earlier batches. A command that its caller
+    has given up must not take effect later.
     """
     wanted = [each for each in batch if not each.responder.done]
     if len(wanted) < len(batch):

@@ -25,7 +25,11 @@ from pykvd.store.watch.hub import Hub
 
 
 class Writes:
-    """`on_applied` is called with each entry that is whole, `not_applied` with one that failed."""
+    """Holds the parts of the write path, and applies each committed entry according to its kind.
+
+    `on_applied` is called with each entry that is fully applied, `not_applied` with one that
+    failed.
+    """
 
     def __init__(
         self,
@@ -75,20 +79,22 @@ class Writes:
             write_audit=self.audit,
             stopwatch=local.machine.apply_stopwatch,
         )
-        #: Applies the data of an entry; the simulation puts its checks around it.
+        #: The function that applies the commands of an entry; the simulation wraps it in its
+        #: checks.
         self.apply_batch = self.batches.apply
         self.applying = ApplyQueue(
             self._apply, self._applied, self.batches, committer, hub, driver.process, not_applied
         )
 
     def _apply(self, entry: Entry) -> Work[None]:
-        """Apply commands, a change of the members, or the start of a term; yields at a pause."""
+        """Apply an entry's commands, membership change or start of a term; yields to pause."""
         if entry.kind is EntryKind.CONF_CHANGE:
             self._apply_change(ConfChange.decode(entry.data))
         elif entry.data:
             network = self._peers.network
             if network and self._local.is_leader:
-                # First, so that the member whose clients wait applies it at the same time.
+                # Send the commit index to the proposing member before applying here, so that the
+                # member whose clients wait applies the entry at the same time.
                 network.flush_now(origin_of(entry.data))
             yield from self.apply_batch(entry.index, entry.data)
         else:
@@ -103,7 +109,7 @@ class Writes:
             self._membership_follower.membership_changed(change)
 
     def _applied(self, entry: Entry) -> None:
-        """Note that an entry is whole, before any part of the next."""
+        """Tell Raft and the committer that an entry is fully applied, before the next begins."""
         self._raft.applied_to(entry.index)
         self._committer.applied(entry.index, entry.term, len(entry.data))
         if self._on_applied:
