@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 
 
 class Candidate(RoleState):
-    """A campaign, or with `pre_vote` a poll of whether a campaign could be won.
+    """The role of a member that collects votes, or with `pre_vote` asks whether it could win.
 
     A candidate's own vote is a promise like the others and counts once it is durable. A pre-vote is
     not a promise and counts at once.
@@ -27,7 +27,7 @@ class Candidate(RoleState):
         self._transfer = transfer
 
     def request_votes(self) -> None:
-        """Ask all voters; a pre-candidate that is the only voter continues at once."""
+        """Send all voters a vote or pre-vote request; a sole voter wins its pre-vote at once."""
         raft = self.raft
         pre_vote = self.kind is Role.PRE_CANDIDATE
         conf = raft.conf
@@ -50,7 +50,7 @@ class Candidate(RoleState):
             self._record(raft.id, granted=True)
 
     def persisted(self) -> None:
-        """Count this member's own vote."""
+        """Count the candidate's vote for itself, once that vote is on disk."""
         raft = self.raft
         if raft.persisted_vote == (raft.term, raft.id):
             self._record(raft.id, granted=True)

@@ -25,13 +25,13 @@ _ENTRY = struct.Struct(">QQBI")
 _REJECT = 1
 _HAS_SNAPSHOT = 2
 _TRUNCATED = "message: truncated"
-#: A lookup by number is faster than calling the enums.
+#: Message kinds by number: a dict lookup is faster than calling the enum.
 _KINDS = {int(kind): kind for kind in MessageKind}
 _ENTRY_KINDS = {int(kind): kind for kind in EntryKind}
 
 
 def encode_message(message: Message) -> bytes:
-    """The bytes of `message`."""
+    """Encode a Raft message for the wire."""
     flags = _REJECT if message.reject else 0
     parts: list[bytes] = [b"", message.context]
     snapshot = message.snapshot
@@ -60,7 +60,7 @@ def encode_message(message: Message) -> bytes:
 
 
 def decode_message(data: bytes) -> Message:
-    """The inverse of `encode_message`; raises `MessageDecodeError`."""
+    """Decode a Raft message from the wire; raises `MessageDecodeError`."""
     try:
         return _decode(data)
     except struct.error:
@@ -103,7 +103,7 @@ def _decode(data: bytes) -> Message:
 
 
 def _take(data: bytes, at: int, size: int) -> tuple[bytes, int]:
-    """The `size` bytes from `at` on, and their end."""
+    """Return the `size` bytes at offset `at`, and the offset after them."""
     end = at + size
     if end > len(data):
         raise MessageDecodeError(_TRUNCATED)

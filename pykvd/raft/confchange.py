@@ -44,7 +44,8 @@ class _Draft:
             self._forget(node)
         elif single.kind is ConfChangeKind.ADD_LEARNER:
             self._forget(node)
-            # A voter of C_old still votes; it cannot be a learner until the joint phase ends.
+            # A demoted voter of the old configuration still votes in the joint phase, so it becomes
+            # a learner only when that phase ends.
             (self.learners_next if node in self.outgoing else self.learners).add(node)
 
     def _forget(self, node: int) -> None:
@@ -78,7 +79,7 @@ def _edit(
 
 
 def simple(conf: ConfState, changes: Iterable[ConfChangeSingle]) -> ConfState:
-    """Make `changes` in one step; at most one voter may come or go (thesis 4.1)."""
+    """Return the configuration after changes that add or remove at most one voter (thesis 4.1)."""
     if conf.is_joint:
         raise ConfChangeError("a simple change cannot be made in a joint configuration")
     after = _edit(conf, changes, outgoing=(), auto_leave=False)
@@ -90,7 +91,7 @@ def simple(conf: ConfState, changes: Iterable[ConfChangeSingle]) -> ConfState:
 def enter_joint(
     conf: ConfState, changes: Iterable[ConfChangeSingle], *, auto_leave: bool
 ) -> ConfState:
-    """Make C_old,new of `conf` and `changes` (section 6)."""
+    """Return the joint configuration C_old,new of `conf` and `changes` (section 6)."""
     if conf.is_joint:
         raise ConfChangeError("the configuration is already joint")
     if not conf.voters:
@@ -99,7 +100,7 @@ def enter_joint(
 
 
 def leave_joint(conf: ConfState) -> ConfState:
-    """Make C_new of C_old,new: demoted voters become learners."""
+    """Return C_new of a joint configuration, in which demoted voters become learners."""
     if not conf.is_joint:
         raise ConfChangeError("the configuration is not joint")
     learners = tuple(sorted({*conf.learners, *conf.learners_next}))

@@ -10,7 +10,7 @@ from pykvd.raft.types import NONE
 
 @dataclass(frozen=True, slots=True)
 class RaftConfig:
-    """Settings that stay the same while the member runs.
+    """The settings of one member's Raft core, which stay the same while the member runs.
 
     Times are in ticks, whose length the driver chooses. Raises `ConfigError` for invalid values;
     members of one cluster should have the same, except for `id`.
@@ -32,11 +32,11 @@ class RaftConfig:
     """Elect without the random timeout where possible (`fast_election`). The driver must report
     links and a priority, and must not rely on a leader staying one for any time."""
     forward_ticks: int = 70
-    """Ticks for which a follower repeats a proposal that was lost on its way to the leader."""
+    """Ticks for which a follower resends a proposal that was lost on its way to the leader."""
     max_inflight_messages: int = 256
     """Appends with entries that may be in flight to one follower (thesis 10.2.1)."""
     max_inflight_bytes: int = 64 << 20
-    """The same limit in bytes of entry data; one message may exceed it."""
+    """Bytes of entry data that may be in flight to one follower; one message may exceed it."""
     max_message_bytes: int = 1 << 20
     """Entry data in one append; a single larger entry still travels, alone."""
     max_committed_bytes: int = 256 << 10
@@ -45,7 +45,7 @@ class RaftConfig:
     """Uncommitted data of a leader's proposals; above it they are dropped."""
 
     def __post_init__(self) -> None:
-        """Check the values."""
+        """Raise `ConfigError` if a setting is out of range."""
         if self.id == NONE:
             raise ConfigError("id must not be 0")
         if self.heartbeat_ticks < 1:

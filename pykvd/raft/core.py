@@ -46,7 +46,7 @@ _PROMISES = frozenset({MessageKind.VOTE_RESPONSE, MessageKind.APPEND_RESPONSE})
 
 
 class Raft:
-    """One member.
+    """The Raft state of one member, and the rules on terms and votes that hold in every role.
 
     Invariants: `term` never falls; `vote` changes at most once in a term, from NONE; `leader` is
     NONE or the one leader of `term`; `role` is replaced, never reused, at each transition.
@@ -88,11 +88,11 @@ class Raft:
     # State
 
     def hard_state(self) -> HardState:
-        """The state to persist besides the log."""
+        """Return the term, vote and commit index, which are persisted beside the log."""
         return HardState(self.term, self.vote, self.log.commit)
 
     def soft_state(self) -> SoftState:
-        """The leader and the role, for reports."""
+        """Return the known leader and this member's role, which are never persisted."""
         return SoftState(self.leader, self.role.kind)
 
     @property
@@ -103,10 +103,11 @@ class Raft:
     # Messages
 
     def send(self, message: Message) -> None:
-        """Queue `message`; one that is a promise waits for the next write."""
+        """Queue a message; a vote request, granted vote or accepted append waits for the sync."""
         kind = message.kind
         if kind is MessageKind.VOTE or (kind in _PROMISES and not message.reject):
-            # A candidate that forgot its vote could campaign twice in one term, with two logs.
+            # A vote request waits for the sync too: a candidate that forgot its own vote in a crash
+            # could campaign twice in one term, with two different logs.
             self.persisted_messages.append(message)
         else:
             self.messages.append(message)
@@ -144,20 +145,20 @@ class Raft:
             self.reads.reset()
 
     def become_pre_candidate(self) -> None:
-        """Ask the voters before campaigning; neither term nor vote change (thesis 9.6)."""
+        """Become a pre-candidate, which changes neither the term nor the vote (thesis 9.6)."""
         self._enter(self.term, NONE)
         self.role = Candidate(self, pre_vote=True, transfer=False)
         self.logger.info("%x became pre-candidate at term %d", self.id, self.term)
 
     def become_candidate(self, *, transfer: bool) -> None:
-        """Vote for oneself in a new term (5.2)."""
+        """Become a candidate: enter a new term and vote for this member (5.2)."""
         self._enter(self.term + 1, NONE)
         self.vote = self.id
         self.role = Candidate(self, pre_vote=False, transfer=transfer)
         self.logger.info("%x became candidate at term %d", self.id, self.term)
 
     def become_leader(self) -> None:
-        """Lead the term of the election just won."""
+        """Become the leader of the term whose election this member has just won."""
         self._enter(self.term, self.id)
         self.fast.poll = None
         leader = Leader(self)
@@ -168,7 +169,7 @@ class Raft:
     # Elections
 
     def tick_election(self) -> None:
-        """A tick of a member that is not leader (5.2)."""
+        """Advance a non-leader's election timer by one tick, and campaign when it expires (5.2)."""
         self.election_elapsed += 1
         self.fast.tick()
         timeout = self.randomized_election_timeout + self.campaign_delay
@@ -191,7 +192,8 @@ class Raft:
             self.logger.warning("%x is not a voter and cannot campaign", self.id)
             return
         if self.has_unapplied_conf_change():
-            # The election would use an outdated configuration.
+            # Do not campaign before a committed membership change is applied: the election would
+            # count the votes of an outdated configuration.
             self.logger.warning("%x cannot campaign: conf change not applied", self.id)
             return
         self.request_votes(pre_vote=self.config.pre_vote and not transfer, transfer=transfer)
@@ -207,7 +209,7 @@ class Raft:
         candidate.request_votes()
 
     def has_unapplied_conf_change(self) -> bool:
-        """Whether the configuration in use is known to be outdated."""
+        """Return whether a committed membership change is still waiting to be applied."""
         log = self.log
         pending = log.slice(max(log.applied, log.offset) + 1, log.commit + 1)
         return any(entry.kind is EntryKind.CONF_CHANGE for entry in pending)
@@ -236,7 +238,7 @@ class Raft:
                 self.become_follower(self.term, NONE)
 
     def _settle_term(self, message: Message) -> bool:
-        """Apply "Rules for all servers" of figure 2; False if the message ends here."""
+        """Compare a message's term with ours (figure 2); return whether to process it further."""
         if message.term > self.term:
             return self._handle_higher_term(message)
         if message.term < self.term:
@@ -249,7 +251,8 @@ class Raft:
         if message.term == self.term + 1 and self.fast.step(message):
             return False
         if kind in _VOTE_REQUESTS and self._in_lease and message.context != CAMPAIGN_TRANSFER:
-            # Ignore it: removed and partitioned members campaign too (thesis 4.2.3).
+            # Ignore a vote request while a leader is known to be alive: removed and partitioned
+            # members campaign too (thesis 4.2.3).
             self.logger.info(
                 "%x ignores %s from %x at term %d: it hears from leader %x",
                 *(self.id, kind.name, message.sender, message.term, self.leader),
@@ -258,14 +261,16 @@ class Raft:
         if kind is MessageKind.PRE_VOTE:
             return True
         if kind is MessageKind.PRE_VOTE_RESPONSE and not message.reject:
-            # Granted for a term that no member has entered yet; ours moves when we campaign.
+            # A granted pre-vote carries a term that no member has entered yet. This member's term
+            # rises only when it campaigns.
             return True
         leader = message.sender if kind in FROM_LEADER else NONE
         timer = self.election_elapsed, self.randomized_election_timeout
         follows = self.role.kind is Role.FOLLOWER
         self.become_follower(message.term, leader)
         if follows and kind is MessageKind.VOTE:
-            # A candidate without our vote must not delay our own campaign (figure 2).
+            # Keep the election timer running: a candidate that does not get this member's vote must
+            # not delay this member's own campaign (figure 2).
             self.election_elapsed, self.randomized_election_timeout = timer
         return True
 
@@ -282,8 +287,9 @@ class Raft:
         if message.kind is MessageKind.PRE_VOTE:
             self.answer_vote(message, grant=False)
         elif message.kind in FROM_LEADER and (self.config.check_quorum or self.config.pre_vote):
-            # Our term may be higher after a failed campaign without answers: the leader must learn
-            # it, or its messages and our votes would be ignored for ever.
+            # Tell the leader of a lower term about this member's term, which a failed campaign may
+            # have raised. Otherwise the leader's messages and this member's vote requests would be
+            # ignored for ever.
             self.send(
                 Message(
                     MessageKind.APPEND_RESPONSE,
@@ -295,14 +301,16 @@ class Raft:
             )
 
     def _handle_vote_request(self, message: Message) -> None:
-        """RequestVote of figure 2; a pre-vote promises nothing (thesis 9.6)."""
+        """Decide on a vote or pre-vote request (RequestVote of figure 2, and thesis 9.6)."""
         pre_vote = message.kind is MessageKind.PRE_VOTE
         free = (
             self.vote == message.sender
             or (self.vote == NONE and self.leader == NONE)
-            or message.term > self.term  # only a pre-vote has not raised our term
+            # Only a pre-vote can still have a higher term here; a vote has raised ours.
+            or message.term > self.term
         )
-        # Learners vote too: the candidate's configuration may be newer than ours.
+        # Learners grant votes too: the candidate's configuration may be newer, and list this member
+        # as a voter.
         grant = free and self.log.is_up_to_date(message.index, message.log_term)
         if grant and not pre_vote:
             self.election_elapsed = 0
@@ -354,8 +362,8 @@ class Raft:
         """Switch to the configuration after `change`, which is committed and being applied."""
         first = self.log.entries[0] if self.log.entries else None
         if not self.conf.voters and first is not None and first.kind is not EntryKind.CONF_CHANGE:
-            # Without the previous configuration this member would take itself for the whole
-            # cluster.
+            # A log must begin with its configuration. A member that applied a change without the
+            # previous configuration would take itself for the whole cluster.
             raise InvariantError("the log has a membership change, but no configuration before it")
         self._change_conf(confchange.apply_change(self.conf, change))
 
@@ -366,5 +374,5 @@ class Raft:
         self.role.applied()
 
     def vote_result(self, votes: dict[int, bool]) -> quorum.VoteResult:
-        """The result of an election with these votes so far."""
+        """Return whether these votes win, lose or leave open an election in this configuration."""
         return quorum.vote_result(self.conf, votes)

@@ -14,11 +14,11 @@ class RaftError(Exception):
 
 
 class ConfigError(RaftError, ValueError):
-    """A `RaftConfig` whose fields contradict each other or are out of range."""
+    """Raised for a `RaftConfig` whose fields contradict each other or are out of range."""
 
 
 class ProposalDropped(RaftError):  # noqa: N818 - the name that Raft implementations use
-    """The proposal, read or transfer was refused without any effect; `reason` says why."""
+    """Raised when a proposal, read or transfer is refused without effect; `reason` says why."""
 
     def __init__(self, reason: str) -> None:
         super().__init__(f"proposal dropped: {reason}")
@@ -26,12 +26,12 @@ class ProposalDropped(RaftError):  # noqa: N818 - the name that Raft implementat
 
 
 class ConfChangeError(RaftError, ValueError):
-    """A membership change that the current configuration does not allow."""
+    """Raised for a membership change that the current configuration does not allow."""
 
 
 class MessageDecodeError(RaftError, ValueError):
-    """Bytes that are not the encoding of a message, a configuration or a change."""
+    """Raised for bytes that do not encode a message, a configuration or a membership change."""
 
 
 class InvariantError(RaftError):
-    """The state of this member breaks a rule of the protocol: the member must stop."""
+    """Raised when this member's state breaks a rule of the protocol; the member must stop."""

@@ -30,34 +30,42 @@ from pykvd.raft.types import NONE, Link
 if TYPE_CHECKING:
     from pykvd.raft.core import Raft
 
-#: Ticks that a member with a majority waits for the other connected voters, which may rank higher.
+#: Ticks that a member with a majority of pre-votes waits for the other connected voters, one of
+#: which may be a better candidate.
 WAIT_TICKS: Final = 2
 #: Ticks of silence after which a leader whose connection has ended counts as gone.
 VANISHED_TICKS: Final = 3
 
 
 class Poll:
-    """One attempt, of at most an election timeout. `lost` is the leader to replace, or NONE."""
+    """One round of pre-votes in a fast election, which lasts at most an election timeout.
+
+    `lost` is the leader to replace, or NONE.
+    """
 
     def __init__(self, lost: int) -> None:
         self.lost = lost
         self.elapsed = 0
         self.ticks_with_majority = 0
         self.granted: set[int] = set()
-        #: The voters whose logs are older than ours.
+        #: The voters whose pre-vote requests showed a log that is older than this member's.
         self.behind: set[int] = set()
         self.has_yielded = False
 
 
 class FastElection:
-    """The evidence that one member has, and its poll. A leader's message or a new term ends it."""
+    """Starts an election without the random timeout when there is evidence of a lost leader.
+
+    It keeps one member's evidence and its poll. A leader's message or a new term ends the poll.
+    """
 
     def __init__(self, raft: Raft) -> None:
         self._raft = raft
         self._connected: set[int] = set()
-        #: Ticks for which the election of this term may still be in progress.
+        #: Ticks for which the election of this term may still be in progress, and must not be
+        #: disturbed.
         self._electing = raft.config.election_ticks if _has_missed_two_terms(raft) else 0
-        #: None while this member is unfit to lead.
+        #: This member's priority in a fast election; None while the member is unfit to lead.
         self.priority: int | None = None
         #: Whether the leader's heartbeats allow replacing it before the random timeout.
         self.may_replace = False
@@ -71,7 +79,7 @@ class FastElection:
         self._electing = self._raft.config.election_ticks
 
     def link_changed(self, peer: int, link: Link) -> None:
-        """Start, repeat or end a poll when a connection is made, lost or refused."""
+        """Start, resend or end the pre-vote poll when a connection is made, lost or refused."""
         raft = self._raft
         if link is Link.UP:
             self._connected.add(peer)
@@ -79,16 +87,17 @@ class FastElection:
             return
         self._connected.discard(peer)
         if not self._is_majority(self._connected):
-            # The fault may be in a proxy that all share; when it is back, so is the leader.
+            # When the connections to a majority have ended, do not blame the leader. The fault may
+            # be in a proxy that all members share; when the proxy is back, so is the leader.
             self.poll = None
             self.may_replace = False
         elif link is Link.REFUSED and peer == raft.leader and self.may_replace:
             self._leader_is_gone("refuses connections")
 
     def start_if_leaderless(self) -> None:
-        """Poll if a majority is connected, and neither a leader nor an election is known."""
+        """Ask for pre-votes if a majority is connected, and no leader or election is known."""
         raft = self._raft
-        # The driver calls the first election of a new cluster.
+        # Never poll in term 1: the driver starts the first election of a new cluster.
         if raft.leader != NONE or self._electing or raft.term <= 1:
             return
         if raft.config.fast_elections and self._is_majority(self._connected):
@@ -103,7 +112,7 @@ class FastElection:
             self._ask_all(self.poll)
 
     def tick(self) -> None:
-        """Repeat requests that may be lost, and give up a leader that is silent."""
+        """Resend pre-vote requests that may be lost, and give up on a leader that is silent."""
         raft = self._raft
         poll = self.poll
         self._electing = max(0, self._electing - 1)
@@ -116,14 +125,18 @@ class FastElection:
                 raft.request_votes()
             else:
                 self._ask_all(poll)
-        # The first tick may have come just after the leader's last message.
+        # Wait one tick more than the election timeout, because the first tick may have come just
+        # after the leader's last message.
         if self.may_replace and raft.election_elapsed > raft.config.election_ticks:
             self._leader_is_silent()
         elif self.may_replace and self._has_leader_vanished():
             self._leader_is_gone("has closed its connection, and is silent")
 
     def _has_leader_vanished(self) -> bool:
-        """A container's network may go with its process, and then nothing refuses a dial."""
+        """Return whether the leader's connection has ended, and it has been silent for a while.
+
+        A container's network may go with its process, and then nothing refuses a dial.
+        """
         raft = self._raft
         return raft.leader not in self._connected and raft.election_elapsed >= VANISHED_TICKS
 
@@ -135,7 +148,7 @@ class FastElection:
     # Messages
 
     def step(self, message: Message) -> bool:
-        """Look at a message about the next term; True if that has dealt with it."""
+        """Process a message about the next term; return True if it needs no further handling."""
         raft = self._raft
         is_request = message.kind is MessageKind.PRE_VOTE
         if is_request and raft.config.fast_elections:
@@ -150,7 +163,9 @@ class FastElection:
             self._answer(poll, message)
             return True
         if is_request and raft.log.is_up_to_date(message.index, message.log_term):
-            poll.has_yielded = True  # a usual pre-candidate gets our pre-vote, and never withdraws
+            # Yield to an ordinary pre-candidate: it gets this member's pre-vote, and would never
+            # withdraw in favour of this member.
+            poll.has_yielded = True
         if message.kind is MessageKind.PRE_VOTE_RESPONSE and not message.reject:
             poll.granted.add(message.sender)
             if self._is_won(poll):
@@ -168,7 +183,8 @@ class FastElection:
             poll.has_yielded = True
             raft.answer_vote(request, grant=True)
         elif not own.reject and request.sender not in poll.granted:
-            # It has ignored our request if it had no evidence yet.
+            # Send the lower-ranked member our request again: it has ignored the first request if it
+            # had no evidence of a lost leader yet.
             raft.send(own)
 
     def _ask_all(self, poll: Poll) -> None:
@@ -202,7 +218,7 @@ class FastElection:
         )
 
     def _is_only_choice(self, poll: Poll) -> bool:
-        """Whether the others need this member's vote, and their logs are too old for it."""
+        """Return whether only this member can win: the others need its vote but have older logs."""
         others = self._connected_voters() - {poll.lost}
         without_us = self._raft.vote_result(dict.fromkeys(others, True))
         return others <= poll.behind and without_us is not VoteResult.WON
@@ -222,13 +238,14 @@ class FastElection:
 
 
 def _has_missed_two_terms(raft: Raft) -> bool:
-    """Whether a member starts without having applied anything of this term or the one before.
+    """Return whether a starting member has applied nothing of this term or the one before.
 
-    One in a crash loop does. If it polled at each start, the others would never time out.
+    That is true of a member in a crash loop. If it polled at each start, the others would never
+    time out.
     """
     return (raft.log.term(raft.log.applied) or 0) < raft.term - 1
 
 
 def _rank(request: Message) -> list[int]:
-    """Among those that want to lead: the newest log, the highest priority, the lowest id."""
+    """Return a poll request's sort key: willing to lead, newest log, priority, lowest id."""
     return [int(not request.reject), request.log_term, request.index, request.hint, -request.sender]

@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 
 
 class Follower(RoleState):
-    """The passive role; also that of learners and of members not yet in any configuration."""
+    """The follower's role, which learners and members outside any configuration have too."""
 
     kind = Role.FOLLOWER
 
@@ -24,7 +24,7 @@ class Follower(RoleState):
         self._campaign_when_applied = False
 
     def tick(self) -> None:
-        """Count ticks towards an election, and repeat requests for reads that may be lost."""
+        """Advance the election timer, and resend a ReadIndex request that may have been lost."""
         self.raft.tick_election()
         if self.raft.reads.context:
             self._read_retry_elapsed += 1
@@ -32,7 +32,7 @@ class Follower(RoleState):
                 self._ask_for_read_index()
 
     def step(self, message: Message) -> None:
-        """Dispatch by kind; answers to an earlier role are dropped."""
+        """Handle a message by its kind; responses meant for an earlier role are dropped."""
         handler = _HANDLERS.get(message.kind)
         if handler is not None:
             handler(self, message)
@@ -45,7 +45,8 @@ class Follower(RoleState):
         raft.follow(message.sender)
         raft.outbox.appended(message.entries)
         if message.index < log.commit:
-            # A delayed append: our log already has all its entries.
+            # This append was delayed and starts before the commit index. Acknowledge the commit
+            # index instead, up to which the log is known to match.
             self._accept(log.commit)
             return
         previous = EntryId(message.index, message.log_term)
@@ -142,13 +143,14 @@ class Follower(RoleState):
 
     def _handle_timeout_now(self, message: Message) -> None:
         self.raft.logger.info("%x is asked by %x to campaign", self.raft.id, message.sender)
-        # A removed leader names its successor just when the change that removes it is committed.
+        # Campaign only once a pending membership change is applied. A removed leader names its
+        # successor just when its removal is committed, before the successor has applied it.
         self._campaign_when_applied = self.raft.has_unapplied_conf_change()
         if not self._campaign_when_applied:
             self.raft.campaign(transfer=True)
 
     def applied(self) -> None:
-        """Start a campaign that had to wait for a membership change."""
+        """Start a transfer's campaign that had to wait for a membership change to be applied."""
         if self._campaign_when_applied and not self.raft.has_unapplied_conf_change():
             self._campaign_when_applied = False
             self.raft.campaign(transfer=True)
@@ -156,7 +158,7 @@ class Follower(RoleState):
     # To the leader
 
     def propose(self, kind: EntryKind, data: bytes, /) -> None:
-        """Forward to the leader, which may still drop it."""
+        """Forward a proposal to the leader, which may still drop it."""
         self._require_leader()
         self.raft.outbox.forward(Entry(0, 0, kind, data))
 
@@ -170,7 +172,7 @@ class Follower(RoleState):
         return self.raft.leader
 
     def transfer_leader(self, target: int, /) -> None:
-        """Forward the request to the leader."""
+        """Forward a request for a leadership transfer to the leader."""
         raft = self.raft
         leader = self._require_leader()
         raft.send(Message(MessageKind.TRANSFER_LEADER, leader, raft.id, raft.term, index=target))
@@ -178,12 +180,12 @@ class Follower(RoleState):
     # Reads
 
     def has_work(self) -> bool:
-        """Whether reads wait and there is a leader to ask."""
+        """Return whether reads wait for a ReadIndex request, and there is a leader to ask."""
         reads = self.raft.reads
         return bool(reads.waiting) and reads.may_send() and self.raft.leader != NONE
 
     def prepare_ready(self) -> None:
-        """Ask the leader once for all waiting reads."""
+        """Send the leader one ReadIndex request for all waiting reads."""
         if self.has_work():
             self.raft.reads.start_round(0)
             self._ask_for_read_index()

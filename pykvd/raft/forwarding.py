@@ -1,8 +1,8 @@
 """Forwards proposals so that the leader takes each at most once, in order, and asks for lost ones.
 
 This is go-back-N. A follower numbers its proposals, and keeps each until an append brings its data
-back. While one is overdue it sends a probe; the leader answers a probe, or a gap, with the number
-that it expects. Nothing is repeated unasked, so a slow link carries no copies, and a leader of
+back. While one is overdue it sends a probe; the leader responds to a probe, or a gap, with the
+number that it expects. Nothing is resent unasked, so a slow link carries no copies, and a leader of
 0.5.0, which would append them, gets none.
 """
 
@@ -19,30 +19,33 @@ if TYPE_CHECKING:
     from pykvd.raft.core import Raft
     from pykvd.raft.types import Entry
 
-#: Ticks after which a proposal is overdue. The first may come just after it was sent.
+#: Ticks after which a follower asks the leader about a forwarded proposal. One tick would be too
+#: few, since the first tick may come just after the proposal was sent.
 OVERDUE_TICKS: Final = 2
 
 
 class Outbox:
-    """The proposals that this member has forwarded in one term, and has not seen come back."""
+    """Keeps the proposals that a follower has forwarded in one term, to resend any lost ones."""
 
     def __init__(self, raft: Raft) -> None:
         self._raft = raft
         self._run = raft.reads.nonce.to_bytes(8, "big")
-        #: Entries with the tick at which each was first sent, numbered from `_first`.
+        #: The forwarded entries, each with the tick at which it was first sent; `_first` is the
+        #: number of the oldest.
         self._kept: list[tuple[Entry, int]] = []
         self._first = 1
         self._ticks = 0
-        #: Numbers each resend, so that several rejections of one gap cause one resend.
+        #: Numbers each resend of lost proposals, so that several rejections of one gap cause one
+        #: resend.
         self._attempt = 0
 
     def forward(self, entry: Entry) -> None:
-        """Send a proposal to the leader."""
+        """Send a proposal to the leader, and keep it until the leader has it."""
         self._send(len(self._kept), (entry,))
         self._kept.append((entry, self._ticks))
 
     def appended(self, entries: Sequence[Entry]) -> None:
-        """Forget the proposals up to those that the leader has sent back."""
+        """Forget the forwarded proposals up to the last one that is among the leader's entries."""
         for entry in entries:
             for position, (kept, _) in enumerate(self._kept):
                 if kept.data == entry.data:
@@ -50,7 +53,7 @@ class Outbox:
                     break
 
     def tick(self) -> None:
-        """Give up old proposals, and ask about overdue ones."""
+        """Drop the forwarded proposals that are too old, and ask the leader about overdue ones."""
         self._ticks += 1
         while self._oldest_age() > self._raft.config.forward_ticks:
             self._forget(1)
@@ -58,12 +61,12 @@ class Outbox:
             self.probe()
 
     def probe(self) -> None:
-        """Ask the leader whether it has all proposals."""
+        """Ask the leader whether it has received all forwarded proposals."""
         if self._kept and self._raft.leader != NONE:
             self._send(len(self._kept), ())
 
     def answered(self, message: Message) -> None:
-        """Forget what the leader has, and repeat the rest if it has seen a gap."""
+        """Forget the proposals that the leader has, and resend the rest if it reports a gap."""
         if message.context != self._run:
             return
         self._forget(max(0, message.index - self._first))
@@ -97,15 +100,19 @@ class Outbox:
 
 
 class Inbox:
-    """The number that the leader of one term expects from each run of each follower."""
+    """Lets a leader take each forwarded proposal once and in order, by its sequence number.
+
+    It keeps the next expected number for each run of each follower, for one term.
+    """
 
     def __init__(self, raft: Raft) -> None:
         self._raft = raft
         self._expected: dict[tuple[int, bytes], int] = {}
 
     def admit(self, message: Message) -> bool:
-        """Whether a PROPOSE has its sender's next proposal; answers a probe or a gap."""
-        if not message.index:  # releases up to 0.5 send each proposal once, without a number
+        """Return whether a PROPOSE has its sender's next proposal; else send the number due."""
+        # Followers of releases up to 0.5 send each proposal only once, and without a number.
+        if not message.index:
             return True
         source = message.sender, message.context
         expected = max(self._expected.get(source, 0), message.log_term)

@@ -22,16 +22,16 @@ from pykvd.raft.types import NONE, Entry, EntryKind, ReadState, Role
 if TYPE_CHECKING:
     from pykvd.raft.core import Raft
 
-#: Most membership changes from followers that may wait for an earlier change.
+#: The most membership changes from followers that may wait for an earlier change to be applied.
 MAX_EARLY_CHANGES: Final = 16
-#: Data of followers' proposals that may wait for the end of a transfer, in bytes.
+#: The most bytes of followers' proposals that may wait for the end of a leadership transfer.
 MAX_HELD_BYTES: Final = 64 << 20
 
 
 class Leader(RoleState):
-    """The leader of one term; discarded with it.
+    """The role of the leader in one term: appends proposals, commits them and confirms reads.
 
-    Invariants:
+    The object is discarded with the term. Invariants:
 
     - `term_start` is the index of this term's first entry. Nothing is committed by counting, no
       read is served and no membership change is begun before it is committed (5.4.2, 8).
@@ -59,12 +59,12 @@ class Leader(RoleState):
         self._held: list[Message] = []
 
     def begin_term(self) -> None:
-        """Append the empty entry of the term (8) and announce it."""
+        """Append the new leader's empty first entry (section 8), and announce the leader."""
         self._append(EntryKind.NORMAL, b"")
         self.greet()
 
     def greet(self) -> None:
-        """Tell new followers at once who leads, and that a fast election may replace it."""
+        """Send a heartbeat at once, so that followers learn that fast elections are allowed."""
         if self.raft.config.fast_elections:
             self._heartbeat()
 
@@ -94,7 +94,7 @@ class Leader(RoleState):
         self.peers.broadcast_heartbeat(for_reads=False)
 
     def step(self, message: Message) -> None:
-        """Dispatch by kind; no other member can lead this term (5.2)."""
+        """Handle a message by its kind; appends need no handler, as a term has one leader (5.2)."""
         handler = _HANDLERS.get(message.kind)
         if handler is not None:
             handler(self, message)
@@ -109,7 +109,7 @@ class Leader(RoleState):
         self._append_due = self.peers.has_peers
 
     def persisted(self) -> None:
-        """Count this member's own entries, now that they are on disk."""
+        """Count the leader's own entries towards the commit, now that they are on its disk."""
         if self.peers.count_own_log():
             self._maybe_commit()
 
@@ -127,7 +127,7 @@ class Leader(RoleState):
             self._retire()
 
     def _may_commit(self, index: int) -> bool:
-        """Only entries of the current term are committed by counting replicas (figure 8)."""
+        """Return whether `index` is of this term: only then may replicas be counted (figure 8)."""
         return index >= self.term_start
 
     def _handle_append_response(self, message: Message) -> None:
@@ -171,13 +171,13 @@ class Leader(RoleState):
         if self._changing:
             raise ProposalDropped("another membership change is not applied yet")
         if self._retire_at:
-            # A member that this change removes may be stopped before the others know of its
-            # removal.
+            # A leader that has lost its vote takes no further membership change. A member that the
+            # new change removes could be stopped before the others know of its removal.
             raise ProposalDropped("this leader has lost its vote: wait for the next leader")
         confchange.apply_change(self.raft.conf, ConfChange.decode(data))
 
     def _handle_propose(self, message: Message) -> None:
-        # Version 0.1 sends the term 0.
+        # Accept a forwarded proposal only for this term, or with term 0, which release 0.1 sends.
         if message.term in (self.raft.term, 0) and self._inbox.admit(message):
             self._take_proposal(message)
 
@@ -188,22 +188,24 @@ class Leader(RoleState):
         for entry in message.entries:
             early = entry.kind is EntryKind.CONF_CHANGE and self._changing
             if early and len(self._early_changes) < MAX_EARLY_CHANGES:
-                # The follower has applied the previous change, and cannot know that we have not.
+                # Queue the membership change instead of dropping it. The follower has applied the
+                # previous change, and cannot know that the leader has not.
                 self._early_changes.append((message.sender, entry))
             else:
                 self._propose_for(message.sender, entry)
 
     def _hold(self, message: Message) -> None:
-        """Keep a proposal until it is clear whether another member leads.
+        """Keep a forwarded proposal during a leadership transfer, until the outcome is known.
 
-        If so it is dropped with this role, and its proposer gives it to the next leader.
+        If another member takes over, the proposal is dropped with this role, and its proposer gives
+        it to the next leader.
         """
         entries = [entry for each in (*self._held, message) for entry in each.entries]
         if sum(map(entry_size, entries)) <= MAX_HELD_BYTES:
             self._held.append(message)
 
     def _end_transfer(self) -> None:
-        """Continue as leader, and take the proposals that were held back."""
+        """Give up a leadership transfer, and append the proposals that were held back for it."""
         self.transferee = NONE
         held, self._held = self._held, []
         for message in held:
@@ -218,7 +220,7 @@ class Leader(RoleState):
     # Membership (6)
 
     def conf_applied(self) -> None:
-        """Track the new configuration; prepare to step down if we have no vote in it.
+        """Adopt a new configuration; prepare to step down if this leader has no vote in it.
 
         A leader without a vote continues, not counting itself (thesis 4.2.2), until the others have
         committed one more entry. The appends of that entry include the new commit index, so by then
@@ -247,9 +249,9 @@ class Leader(RoleState):
         raft.become_follower(raft.term, NONE)
 
     def applied(self) -> None:
-        """Leave a joint configuration once it is applied, if it asks for that (6).
+        """Propose the membership changes that waited for the previous change to be applied.
 
-        Then propose the next membership change that had to wait.
+        The first is to leave a joint configuration that has `auto_leave` (section 6).
         """
         raft = self.raft
         if raft.conf.auto_leave and raft.log.applied >= self.pending_conf_index:
@@ -292,12 +294,12 @@ class Leader(RoleState):
     # Reads (thesis 6.4)
 
     def _can_start_reads(self) -> bool:
-        """Whether reads wait, and the commit index includes all earlier terms (step 1)."""
+        """Return whether reads wait, and an entry of this term is committed (thesis 6.4)."""
         reads = self.raft.reads
         return bool(reads.waiting) and reads.may_send() and self.raft.log.commit >= self.term_start
 
     def _start_reads(self) -> None:
-        """Start one confirmation round for all waiting reads (steps 2 and 3)."""
+        """Start one ReadIndex round for all waiting reads (thesis 6.4, steps 2 and 3)."""
         raft = self.raft
         number = raft.reads.start_round(raft.log.commit)
         raft.reads.acknowledge(raft.id, number)
@@ -316,7 +318,8 @@ class Leader(RoleState):
         raft = self.raft
         number = quorum.committed_index(raft.conf, raft.reads.acknowledged)
         for confirmed in raft.reads.confirm(number):
-            # The answer to a follower's latest request also confirms its earlier ones.
+            # Respond only to each follower's latest ReadIndex request; that also confirms its
+            # earlier ones.
             latest: dict[int, bytes] = {}
             for sender, context in confirmed.requests:
                 if sender == raft.id:

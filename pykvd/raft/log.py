@@ -29,12 +29,12 @@ ENTRY_OVERHEAD = 32
 
 
 def entry_size(entry: Entry) -> int:
-    """The bytes that `entry` counts for in limits."""
+    """Return the bytes that an entry counts for in size limits: its data plus an overhead."""
     return len(entry.data) + ENTRY_OVERHEAD
 
 
 class Write:
-    """One Ready that is being written to storage.
+    """The record of one Ready whose entries and vote are being written to storage.
 
     `last_index` is the last entry that it makes durable. Replacing entries lowers it, so that a
     late completion does not count for entries that were added afterwards.
@@ -53,9 +53,10 @@ class Write:
 
 
 class RaftLog:
-    """Entries after `start`, all of them persisted, of which `commit` are known committed.
+    """The Raft log in memory, with the indexes up to which it is persisted, committed, applied.
 
-    Raises `InvariantError` when the parts contradict each other.
+    It begins with the persisted `entries` after `start`, which are known to be committed up to
+    `commit`. Raises `InvariantError` when the parts contradict each other.
     """
 
     def __init__(
@@ -67,7 +68,7 @@ class RaftLog:
         #: Index of the last entry, or of the last compacted one if the log is empty.
         self.last_index = self.offset
         self.snapshot: Snapshot | None = None
-        #: The restored snapshot, until it is passed to storage.
+        #: The snapshot received from the leader, until a Ready passes it to storage.
         self.unwritten_snapshot: Snapshot | None = None
         self.writes: deque[Write] = deque()
         self._extend_recovered(entries)
@@ -92,7 +93,7 @@ class RaftLog:
             self.append(entry)
 
     def _commit_implied_by_conf_changes(self) -> int:
-        """The index of the second-to-last conf change in the log, which must be committed.
+        """Return the index of the log's second-to-last conf change, which must be committed.
 
         A leader appends a change only when it has applied the one before. This matters after a
         crash that lost the commit index, because members must never be two changes apart.
@@ -153,7 +154,7 @@ class RaftLog:
         return self.entries[first:end]
 
     def is_within(self, after: int, last: int, max_bytes: int) -> bool:
-        """Whether the entries `after < i <= last` in memory have at most `max_bytes`."""
+        """Return whether the entries `after < i <= last` in memory have at most `max_bytes`."""
         size = 0
         end = min(last, self.last_index) - self.offset
         for position in range(max(0, after - self.offset), end):
@@ -165,14 +166,15 @@ class RaftLog:
     # Growth
 
     def append(self, entry: Entry) -> None:
-        """Add the next entry."""
+        """Append an entry at the end of the log in memory."""
         self.entries.append(entry)
         self.last_index += 1
 
     def maybe_append(self, previous: EntryId, entries: Sequence[Entry], commit: int) -> int | None:
-        """AppendEntries steps 2-5 of figure 2; the index known to match the leader, or None.
+        """Append a leader's entries if the log matches at `previous` (figure 2, steps 2-5).
 
-        Entries that match are kept, so that a delayed append does not shorten the log.
+        Returns the last index known to match the leader, or None if the log does not match. Entries
+        that match are kept, so that a delayed append does not shorten the log.
         """
         if not self.matches(previous.index, previous.term):
             return None
@@ -200,7 +202,7 @@ class RaftLog:
             write.last_index = min(write.last_index, index - 1)
 
     def commit_to(self, index: int) -> bool:
-        """Advance the commit index; returns False if it was not lower."""
+        """Advance the commit index to `index`; return False if it was already there or beyond."""
         if index <= self.commit:
             return False
         if index > self.last_index:
@@ -220,7 +222,7 @@ class RaftLog:
     # Storage
 
     def unwritten(self) -> list[Entry]:
-        """Entries that were not passed to storage yet."""
+        """Return the entries that no Ready has passed to storage yet."""
         return self.entries[self.handed_out - self.offset :]
 
     def begin_write(self, number: int, term: int, vote: int) -> None:
@@ -230,7 +232,7 @@ class RaftLog:
         self.writes.append(Write(number, term, vote, self.last_index, snapshot))
 
     def finish_writes(self, number: int) -> list[Write]:
-        """Writes of Readys up to `number` are durable; returns them, oldest first.
+        """Record that the Readys up to `number` are durable; return their writes, oldest first.
 
         A snapshot among them is installed: it counts as applied.
         """
@@ -248,7 +250,7 @@ class RaftLog:
     # Application
 
     def unapplied(self, max_bytes: int) -> Sequence[Entry]:
-        """Committed and persisted entries for the state machine, limited as by `slice`."""
+        """Return the next committed and persisted entries to apply, up to about `max_bytes`."""
         low = self.applying
         high = min(self.commit, self.persisted)
         if high <= low:
@@ -262,7 +264,7 @@ class RaftLog:
         self.applied = max(self.applied, index)
 
     def compact(self, index: int) -> None:
-        """Forget entries up to `index`; earlier calls may have gone further."""
+        """Drop the entries up to `index` from memory, unless they are dropped already."""
         if index <= self.offset:
             return
         if index > self.applied:

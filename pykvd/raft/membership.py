@@ -44,7 +44,7 @@ class ConfState(NamedTuple):
         return self.described("{:x}".format)
 
     def described(self, name: Callable[[int], str]) -> str:
-        """The same with names in place of ids."""
+        """Format the configuration for logs, with each member id replaced by `name(id)`."""
         groups = {
             "voters": self.voters,
             "outgoing": self.voters_outgoing,
@@ -60,7 +60,7 @@ class ConfState(NamedTuple):
 
     @property
     def is_joint(self) -> bool:
-        """Whether two majorities are needed (section 6)."""
+        """Whether this is a joint configuration, in which decisions need two majorities."""
         return bool(self.voters_outgoing)
 
     def members(self) -> tuple[int, ...]:
@@ -73,7 +73,7 @@ class ConfState(NamedTuple):
         return node in self.voters or node in self.voters_outgoing
 
     def encode(self) -> bytes:
-        """Encode for snapshots and disks."""
+        """Encode the configuration for snapshots and the store."""
         groups = (self.voters, self.learners, self.voters_outgoing, self.learners_next)
         ids = [node for group in groups for node in group]
         head = _COUNTS.pack(self.auto_leave, *(len(group) for group in groups))
@@ -81,7 +81,7 @@ class ConfState(NamedTuple):
 
     @classmethod
     def decode(cls, data: bytes) -> Self:
-        """The inverse of `encode`; raises `MessageDecodeError`."""
+        """Decode a configuration that `encode` wrote; raises `MessageDecodeError`."""
         try:
             auto_leave, *counts = _COUNTS.unpack_from(data)
             if len(data) != _COUNTS.size + 8 * sum(counts):
@@ -98,7 +98,7 @@ class ConfState(NamedTuple):
 
 
 class ConfChangeKind(IntEnum):
-    """The kind of change of one node."""
+    """What a membership change does to one node: add, promote, demote, remove or update it."""
 
     ADD_VOTER = 0
     """Add as a voter, or promote a learner."""
@@ -111,7 +111,7 @@ class ConfChangeKind(IntEnum):
 
 
 class ConfChangeTransition(IntEnum):
-    """The transition from the old to the new configuration."""
+    """How a membership change takes effect: in one step, or through joint consensus."""
 
     AUTO = 0
     """One simple step if at most one voter changes, else joint and left automatically."""
@@ -129,7 +129,7 @@ class ConfChangeSingle(NamedTuple):
 
 
 class ConfChange(NamedTuple):
-    """The data of a CONF_CHANGE entry.
+    """A membership change, as the data of a CONF_CHANGE entry.
 
     Without `changes` it leaves a joint configuration, and has no effect in a simple one. `context`
     belongs to the driver (names and addresses of members, the id of the waiting request).
@@ -145,7 +145,7 @@ class ConfChange(NamedTuple):
         return not self.changes
 
     def encode(self) -> bytes:
-        """Encode for log entries."""
+        """Encode the membership change as the data of a log entry."""
         parts = [_CHANGE_HEAD.pack(self.transition, len(self.changes))]
         parts += [_CHANGE.pack(change.kind, change.node) for change in self.changes]
         parts.append(self.context)
@@ -153,7 +153,7 @@ class ConfChange(NamedTuple):
 
     @classmethod
     def decode(cls, data: bytes) -> Self:
-        """The inverse of `encode`; raises `MessageDecodeError`."""
+        """Decode a membership change that `encode` wrote; raises `MessageDecodeError`."""
         try:
             transition, count = _CHANGE_HEAD.unpack_from(data)
             end = _CHANGE_HEAD.size + count * _CHANGE.size

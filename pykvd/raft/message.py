@@ -46,7 +46,7 @@ class MessageKind(IntEnum):
     `context` names the round of reads that the response confirms (thesis 6.4). `hint` is 1 if the
     sender may be replaced by a fast election."""
     HEARTBEAT_RESPONSE = 8
-    """The answer to a heartbeat; `context` as received."""
+    """The response to a heartbeat; `context` as received."""
     SNAPSHOT = 9
     """InstallSnapshot (section 7): `snapshot`. Its data may travel apart from the message, which
     must then reach `step` after the data has arrived. The sending driver may replace it with a
@@ -73,10 +73,10 @@ CAMPAIGN_POLL = b"poll"
 """The `context` of a PRE_VOTE in a fast election; to releases up to 0.4 it is a usual one."""
 
 
-# Not frozen, which would make it several times as expensive to create.
+# `Message` is not a frozen dataclass, which would make it several times as expensive to create.
 @dataclass(slots=True, unsafe_hash=True, init=False)
 class Message:
-    """One message, never changed; see `MessageKind` for the fields that each kind uses."""
+    """One Raft message, never changed; see `MessageKind` for the fields that each kind uses."""
 
     kind: MessageKind
     to: int
@@ -91,7 +91,8 @@ class Message:
     hint: int
     context: bytes
 
-    # Written out: a generated one is not compiled, and an entry takes fifteen calls of it.
+    # This constructor is written out because mypyc does not compile a generated one, and
+    # replicating one entry calls it fifteen times.
     def __init__(
         self,
         kind: MessageKind,

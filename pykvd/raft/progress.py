@@ -8,10 +8,11 @@ from typing import NamedTuple
 
 
 class Inflights:
-    """Last index and bytes of each append that was sent and not yet acknowledged.
+    """The flow-control window of appends that a follower has not acknowledged yet.
 
-    Invariant: indexes increase from left to right; `bytes` is the sum of the sizes. The window is
-    bounded in messages and in bytes; the message that crosses the byte limit is still sent.
+    It has the last index and the bytes of each append. Invariant: indexes increase from left to
+    right; `bytes` is the sum of the sizes. The window is bounded in messages and in bytes; the
+    message that crosses the byte limit is still sent.
     """
 
     __slots__ = ("_max_bytes", "_max_messages", "_window", "bytes")
@@ -59,7 +60,7 @@ class ProgressState(IntEnum):
 
 
 class ProgressStatus(NamedTuple):
-    """A copy of a `Progress` for reports."""
+    """A copy of one follower's replication `Progress`, for status reports."""
 
     state: ProgressState
     match: int
@@ -124,7 +125,7 @@ class Progress:
         self.next = self.match + 1
 
     def become_snapshot(self, index: int) -> None:
-        """Record that a snapshot at `index` is being sent."""
+        """Enter the state SNAPSHOT: a snapshot at `index` is being sent to the follower."""
         self._enter(ProgressState.SNAPSHOT)
         self.pending_snapshot = index
         self.next = index + 1
@@ -139,7 +140,7 @@ class Progress:
 
     @property
     def paused(self) -> bool:
-        """Whether appends with entries must wait for an answer."""
+        """Whether further appends to the follower must wait for a response or a snapshot."""
         if self.state is ProgressState.REPLICATE:
             return self.inflights.full
         return self.state is ProgressState.SNAPSHOT or self.probe_sent
@@ -154,7 +155,7 @@ class Progress:
             self.probe_sent = True
 
     def maybe_update(self, index: int) -> bool:
-        """Take an acknowledgement of `index`; returns False if it is not new."""
+        """Raise the follower's match index to an acknowledged `index`; False if it is not new."""
         self.next = max(self.next, index + 1)
         if index <= self.match:
             return False
@@ -181,7 +182,7 @@ class Progress:
         return True
 
     def status(self) -> ProgressStatus:
-        """A copy for reports."""
+        """Return a copy of the follower's progress for status reports."""
         return ProgressStatus(
             state=self.state,
             match=self.match,

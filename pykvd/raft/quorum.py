@@ -20,7 +20,7 @@ UNBOUNDED = (1 << 64) - 1
 
 
 class VoteResult(IntEnum):
-    """Ordered, so that the result of a joint election is the lower one of its halves."""
+    """The state of an election, ordered so that a joint election has the lower of its halves."""
 
     LOST = 0
     PENDING = 1
@@ -52,7 +52,7 @@ def majority_vote(voters: tuple[int, ...], votes: Mapping[int, bool]) -> VoteRes
 
 
 def committed_index(conf: ConfState, reached: Callable[[int], int]) -> int:
-    """The highest index that the whole configuration has reached."""
+    """Return the highest index that a majority has reached, in both halves if joint."""
     index = majority_index(conf.voters, reached)
     if conf.voters_outgoing:
         index = min(index, majority_index(conf.voters_outgoing, reached))
@@ -60,6 +60,6 @@ def committed_index(conf: ConfState, reached: Callable[[int], int]) -> int:
 
 
 def vote_result(conf: ConfState, votes: Mapping[int, bool]) -> VoteResult:
-    """The result so far of an election in the whole configuration."""
+    """Return the result so far of an election, which needs both majorities if joint."""
     incoming = majority_vote(conf.voters, votes)
     return min(incoming, majority_vote(conf.voters_outgoing, votes))

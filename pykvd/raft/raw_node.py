@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 
 
 class _NullLogger:
-    """Discards everything."""
+    """A logger that discards all messages, for a Raft core that was given none."""
 
     def debug(self, msg: str, /, *args: object) -> None: ...
     def info(self, msg: str, /, *args: object) -> None: ...
@@ -35,15 +35,15 @@ class _NullLogger:
 
 
 class RawNode:
-    """One member, restored from its disk.
+    """The interface of the Raft core for one member: takes inputs, and returns `Ready` values.
 
     `hard_state` and `entries` are as persisted; the log starts after `snapshot_id` (index, term),
     (0, 0) for a full log. `applied` is the last applied index, at or after `snapshot_id`, and
     `conf_state` the configuration there. Committed entries after it are returned again.
 
     A cluster begins in one of two ways, the same on all first members: with `conf_state` as given
-    after an agreed `snapshot_id` that is not (0, 0), so that later members get a snapshot; or
-    with an empty `conf_state` and a first, committed CONF_CHANGE entry that adds them all.
+    after an agreed `snapshot_id` that is not (0, 0), so that later members get a snapshot; or with
+    an empty `conf_state` and a first, committed CONF_CHANGE entry that adds them all.
 
     `rng` must not repeat itself when a member restarts. Raises `InvariantError` if the parts
     contradict each other, which means that the disk lost data.
@@ -64,8 +64,9 @@ class RawNode:
         log = RaftLog(EntryId(*snapshot_id), entries, commit=hard_state.commit, applied=applied)
         current = hard_state
         if hard_state.term < log.last_term:
-            # A crash lost the hard state of the Ready with these entries. No message that depends
-            # on that Ready was sent, in particular no vote in its term.
+            # A crash kept a Ready's entries but lost its hard state. Adopting their term without a
+            # vote is safe: no message that depends on that Ready was sent, in particular no vote in
+            # its term.
             current = HardState(log.last_term, NONE, hard_state.commit)
         self._raft = Raft(config, current, conf_state, log, rng, logger or _NullLogger())
         self._number = 0
@@ -77,7 +78,7 @@ class RawNode:
     # Inputs
 
     def tick(self) -> None:
-        """Let one tick pass: elections, heartbeats, retries."""
+        """Advance Raft's clock by one tick, which drives elections, heartbeats and retries."""
         self._raft.outbox.tick()
         self._raft.role.tick()
 
@@ -95,13 +96,16 @@ class RawNode:
         self._raft.campaign_delay = timeouts * self._raft.config.election_ticks
 
     def allow_campaigns(self, *, allowed: bool) -> None:
-        """Whether this member starts elections; it follows, votes and takes over in any case."""
+        """Allow or forbid this member to start elections of its own accord.
+
+        It follows, votes and accepts a leadership transfer in any case.
+        """
         self._raft.may_campaign = allowed
         if allowed:
             self._raft.fast.start_if_leaderless()
 
     def set_priority(self, priority: int | None) -> None:
-        """Rank this member in fast elections. 0 wins only if no other can, and None never."""
+        """Set this member's rank in fast elections: 0 wins only if no other can, None never."""
         self._raft.fast.priority = priority
 
     def propose(self, data: bytes) -> None:
@@ -140,13 +144,13 @@ class RawNode:
         self._raft.role.transfer_leader(target)
 
     def report_unreachable(self, peer: int) -> None:
-        """Messages to `peer` were probably lost."""
+        """Report that messages to `peer` were probably lost, so that a leader probes it again."""
         role = self._raft.role
         if isinstance(role, Leader):
             role.peers.report_unreachable(peer)
 
     def report_link(self, peer: int, link: Link) -> None:
-        """Report a change of the connection to `peer`, or another refusal."""
+        """Report that the connection to `peer` was made, lost or refused."""
         self._raft.fast.link_changed(peer, link)
         role = self._raft.role
         if link is Link.UP and isinstance(role, Leader):
@@ -279,12 +283,12 @@ class RawNode:
 
     @property
     def nonce(self) -> int:
-        """64 random bits that tell this run of the member from its earlier ones."""
+        """64 random bits that distinguish this run of the member from its earlier runs."""
         return self._raft.reads.nonce
 
     @property
     def term(self) -> int:
-        """The current term."""
+        """The member's current Raft term."""
         return self._raft.term
 
     @property
@@ -293,11 +297,11 @@ class RawNode:
         return self._raft.log.commit
 
     def reads_overlap(self) -> bool:
-        """Whether several rounds of reads are in flight: fewer Readys would make larger rounds."""
+        """Return whether several ReadIndex rounds are in flight, so that batching reads pays."""
         return self._raft.reads.overlap()
 
     def commits_with(self, peer: int) -> bool:
-        """Whether this member leads, and needs no answer but that of `peer` to commit."""
+        """Return whether this member leads, and forms a majority with `peer` alone."""
         role = self._raft.role
         return isinstance(role, Leader) and peer in role.peers.partners
 
@@ -310,14 +314,14 @@ class RawNode:
         return self._raft.log.term(index)
 
     def entries(self, after: int, last: int) -> list[Entry] | None:
-        """The entries after one index up to another; None if the log lacks any of them."""
+        """Return the entries `after < index <= last`; None if the log lacks any of them."""
         log = self._raft.log
         if after < log.offset or last > log.last_index:
             return None
         return log.slice(after + 1, last + 1)
 
     def log_state(self) -> LogState:
-        """How far the log is applied, and where it ends."""
+        """Return the index and term of the last applied entry and of the log's last entry."""
         log = self._raft.log
         rest = log.slice(max(log.applied, log.offset) + 1, log.last_index + 1)
         return LogState(
@@ -327,7 +331,7 @@ class RawNode:
         )
 
     def status(self) -> Status:
-        """A copy of the member's state for reports."""
+        """Return a copy of the member's Raft state, for metrics and the driver's decisions."""
         raft = self._raft
         log = self._raft.log
         role = self._raft.role

@@ -13,15 +13,15 @@ import struct
 from collections import deque
 from typing import Final, NamedTuple
 
-#: Rounds in flight. Without a bound a slow member falls ever further behind; with a low one, reads
-#: on distant links wait for a round before their own.
+#: The most ReadIndex rounds in flight. Without a bound a slow member falls ever further behind;
+#: with a low bound, reads on distant links wait for a round before their own.
 MAX_ROUNDS: Final = 32
 
 _CONTEXT = struct.Struct(">QQ")
 
 
 class ReadRequest(NamedTuple):
-    """One read: the member that requested it, and its own id for the read."""
+    """One ReadIndex request: the member that made it, and that member's id for the read."""
 
     sender: int
     context: bytes
@@ -36,32 +36,32 @@ class ReadRound(NamedTuple):
 
 
 class ReadOnly:
-    """The reads of one member, whatever its role.
+    """Groups a member's ReadIndex requests into rounds, and tracks which rounds are confirmed.
 
-    Round numbers are never reused within a process, and `nonce` differs after a restart. So an
-    answer to an earlier process, term or round is recognised as old.
+    Round numbers are never reused within a process, and `nonce` differs after a restart. So a
+    response to an earlier process, term or round is recognised as old.
     """
 
     def __init__(self, node: int, nonce: int) -> None:
         self._node = node
         self.nonce = nonce
         self._last_round = 0
-        #: The last round before the present leader.
+        #: The number of the last ReadIndex round before the present leader or term.
         self._base = 0
         self.waiting: list[ReadRequest] = []
         self._rounds: deque[ReadRound] = deque()
         self._acknowledged: dict[int, int] = {}
 
     def add(self, sender: int, context: bytes) -> None:
-        """Add a read to the next round."""
+        """Add a ReadIndex request to the next round."""
         self.waiting.append(ReadRequest(sender, context))
 
     def may_send(self) -> bool:
-        """Whether another round may begin."""
+        """Return whether another ReadIndex round may begin without exceeding MAX_ROUNDS."""
         return len(self._rounds) < MAX_ROUNDS
 
     def overlap(self) -> bool:
-        """Whether several rounds are in flight."""
+        """Return whether more than one ReadIndex round is in flight."""
         return len(self._rounds) > 1
 
     def start_round(self, index: int) -> int:
@@ -73,45 +73,45 @@ class ReadOnly:
 
     @property
     def context(self) -> bytes:
-        """The context for messages of the latest unconfirmed round; empty if there is none."""
+        """The message context that names the latest ReadIndex round; empty if none is open."""
         return _CONTEXT.pack(self.nonce, self._last_round) if self._rounds else b""
 
     def context_for(self, peer: int) -> bytes:
-        """The context of the latest round; empty if `peer` has answered it."""
+        """Return the latest round's context for a heartbeat; empty if `peer` has confirmed it."""
         is_open = self.acknowledged(peer) < self._last_round
         return _CONTEXT.pack(self.nonce, self._last_round) if is_open else b""
 
     def lags(self, peer: int) -> bool:
-        """Whether `peer` has left more rounds unanswered than can be in flight."""
+        """Return whether `peer` has left more read rounds unconfirmed than can be in flight."""
         return self._last_round - self.acknowledged(peer) > MAX_ROUNDS
 
     def round_of(self, context: bytes) -> int:
-        """The number of the round in `context`; 0 if that is from another process."""
+        """Return the read round that a message context names; 0 if it is from another process."""
         if len(context) != _CONTEXT.size:
             return 0
         nonce, number = _CONTEXT.unpack(context)
         return number if nonce == self.nonce else 0
 
     def acknowledge(self, peer: int, number: int) -> None:
-        """Record that `peer` has answered a heartbeat of round `number`."""
+        """Record that `peer` has responded to a heartbeat of the read round `number`."""
         if number > self.acknowledged(peer):
             self._acknowledged[peer] = number
 
     def acknowledged(self, peer: int) -> int:
-        """The last round that `peer` answered."""
+        """Return the number of the last read round whose heartbeat `peer` has responded to."""
         return self._acknowledged.get(peer, self._base)
 
     def confirm(self, number: int) -> list[ReadRound]:
-        """End the rounds up to `number`, oldest first."""
+        """Remove and return the read rounds up to `number`, now confirmed, oldest first."""
         confirmed = []
         while self._rounds and self._rounds[0].number <= number:
             confirmed.append(self._rounds.popleft())
         return confirmed
 
     def reset(self) -> None:
-        """After a change of leader or term: repeat own reads, forget those of others.
+        """After a change of leader or term, requeue this member's reads and drop those of others.
 
-        The members that sent those ask the new leader themselves.
+        The members that sent those reads ask the new leader themselves.
         """
         requests = [request for r in self._rounds for request in r.requests] + self.waiting
         self.waiting = [request for request in requests if request.sender == self._node]

@@ -58,12 +58,12 @@ class Ready(NamedTuple):
 
 
 class LogState(NamedTuple):
-    """Two entries of a log, each as index and term."""
+    """The index and term of a log's last applied entry, and those of its last entry."""
 
     applied: tuple[int, int]
     last: tuple[int, int]
     is_changing: bool
-    """Whether there is a membership change after the one and up to the other."""
+    """Whether the log has a membership change that is not applied yet."""
 
 
 class Status(NamedTuple):

@@ -19,13 +19,13 @@ if TYPE_CHECKING:
     from pykvd.raft.core import Raft
     from pykvd.raft.types import Entry
 
-#: A larger probe is sent without its entries. An unanswered probe is repeated at each tick, and the
-#: copies would fill a slow link.
+#: An append that probes a follower's log is sent without its entries if they exceed this many
+#: bytes. A probe without a response is resent at each tick, and the copies would fill a slow link.
 PROBE_BYTES: Final = 64 << 10
 
 
 class Replication:
-    """The flow of one leader's log to its peers.
+    """Sends one leader's entries, snapshots and heartbeats to its peers, and tracks their logs.
 
     Invariant: `progress` has exactly the members of the configuration, sorted. This member's own
     `match` is the last entry on its disk, not in memory (thesis 10.2.1).
@@ -35,14 +35,15 @@ class Replication:
         self.raft = raft
         self.progress: dict[int, Progress] = {}
         self.has_peers = False
-        #: Peers that are a majority together with this member.
+        #: The peers each of which forms a majority together with this leader alone.
         self.partners: set[int] = set()
-        #: Peers whose appends were checked for losses since the last tick.
+        #: The peers for which a heartbeat response has already triggered a check for lost appends
+        #: in this tick.
         self.checked: set[int] = set()
         self.follow_configuration()
 
     def follow_configuration(self) -> None:
-        """Start to track new members, forget removed ones."""
+        """Start tracking the progress of new members, and forget removed members."""
         raft = self.raft
         config = self.raft.config
         old = self.progress
@@ -52,7 +53,8 @@ class Replication:
             if progress is None:
                 inflights = Inflights(config.max_inflight_messages, config.max_inflight_bytes)
                 progress = Progress(raft.log.last_index + 1, inflights)
-                # A member that joins during the term has an election timeout to answer.
+                # A member that joins during the term counts as active at first, so that it has an
+                # election timeout to respond.
                 progress.recent_active = bool(old)
                 if node == raft.id:
                     progress.become_replicate()
@@ -73,7 +75,7 @@ class Replication:
                 self.send_append(peer)
 
     def count_own_log(self) -> bool:
-        """Record this member's last entry on disk; returns False if that is not new."""
+        """Set the leader's own match index to its last entry on disk; return whether it rose."""
         own = self.progress.get(self.raft.id)
         return own is not None and own.maybe_update(self.raft.log.persisted)
 
@@ -82,7 +84,7 @@ class Replication:
         return self.progress[node].match
 
     def needed_after(self, index: int) -> int:
-        """The index, at most `index`, after which peers with a new snapshot still need the log.
+        """Return the index, at most `index`, after which peers with a new snapshot need the log.
 
         Without these entries they would need another snapshot. Peers that need compacted entries
         are ignored, because they need one anyway.
@@ -103,7 +105,7 @@ class Replication:
                 self.send_all(peer)
 
     def broadcast_news(self) -> None:
-        """Send every peer its missing entries, or only the commit index."""
+        """Send every peer its missing entries, or a COMMIT message if it has been sent all."""
         for peer, progress in self.progress.items():
             if peer == self.raft.id:
                 continue
@@ -115,12 +117,12 @@ class Replication:
                 self.send_all(peer)
 
     def send_all(self, peer: int) -> None:
-        """Send `peer` as many entries as the window allows."""
+        """Send `peer` as many of its missing entries as the in-flight limits allow."""
         while self.progress[peer].next <= self.raft.log.last_index and self.send_append(peer):
             pass
 
     def send_append(self, peer: int) -> bool:
-        """Send one append, even an empty one, or a snapshot; returns False if none may be sent."""
+        """Send a peer one append, even if empty, or a snapshot; return False if none may go."""
         progress = self.progress[peer]
         log = self.raft.log
         if progress.paused:
@@ -162,7 +164,8 @@ class Replication:
             raft.logger.debug("%x sends no snapshot to %x: it is not active", raft.id, peer)
             return False
         if progress.transferring:
-            # With two snapshots in flight, the end of one could be taken for the end of the other.
+            # Send a peer one snapshot at a time: with two in flight, the end of one could be taken
+            # for the end of the other.
             raft.logger.debug("%x is still sending a snapshot to %x", raft.id, peer)
             return False
         index = raft.log.applied
@@ -182,10 +185,10 @@ class Replication:
         )
         return True
 
-    # Answers
+    # Responses
 
     def handle_append_response(self, message: Message) -> bool:
-        """Process an answer to an append; returns whether the sender's match advanced."""
+        """Process a follower's response to an append; return whether its match index rose."""
         progress = self.progress.get(message.sender)
         if progress is None:
             return False
@@ -195,7 +198,8 @@ class Replication:
             return False
         was_paused = progress.paused
         advanced = self._advance(progress, message.index)
-        # A follower that got no appends may also lack the commit index.
+        # If appends to the follower were paused, send one even without entries: the follower may
+        # also lack the commit index.
         if not was_paused or self.send_append(message.sender):
             self.send_all(message.sender)
         if progress.match >= self.raft.log.commit:
@@ -216,12 +220,14 @@ class Replication:
     def _advance(self, progress: Progress, index: int) -> bool:
         advanced = progress.maybe_update(index)
         if progress.state is ProgressState.PROBE:
-            # An answer from before a snapshot must not move `next` back behind it.
+            # A delayed response from before a snapshot must not move the follower's `next` index
+            # back behind that snapshot.
             if index == progress.match and index >= self.raft.log.offset:
                 progress.become_replicate()
         elif progress.state is ProgressState.SNAPSHOT:
-            # Any snapshot will do if our log has all entries after it; the driver may have sent a
-            # newer one.
+            # The follower may acknowledge another snapshot than the pending one, since the driver
+            # may send a newer state. Any snapshot will do if the leader's log has all entries after
+            # it.
             if progress.match >= min(progress.pending_snapshot, self.raft.log.offset):
                 progress.become_replicate()
         else:
@@ -235,7 +241,7 @@ class Replication:
             progress.become_probe()
 
     def report_snapshot(self, peer: int, *, ok: bool) -> None:
-        """Record the end of a snapshot to `peer`; probe after its next answer to a heartbeat."""
+        """Record that a snapshot transfer ended; probe `peer` at its next heartbeat response."""
         progress = self.progress.get(peer)
         if progress is None:
             return
@@ -250,7 +256,7 @@ class Replication:
     # Heartbeats
 
     def broadcast_heartbeat(self, *, for_reads: bool) -> None:
-        """Send heartbeats, whose answers confirm reads; extra ones only to peers that keep up."""
+        """Send all peers a heartbeat; if it is only `for_reads`, skip the peers that lag."""
         raft = self.raft
         for peer, progress in self.progress.items():
             if peer == raft.id or (for_reads and raft.reads.lags(peer)):
@@ -261,7 +267,8 @@ class Replication:
                     to=peer,
                     sender=raft.id,
                     term=raft.term,
-                    # After `match` the follower may have other entries than this log.
+                    # Send a commit index of at most `match`: beyond that index the follower may
+                    # have other entries than the leader.
                     commit=min(progress.match, raft.log.commit),
                     hint=int(raft.config.fast_elections),
                     context=raft.reads.context_for(peer),
@@ -269,7 +276,7 @@ class Replication:
             )
 
     def handle_heartbeat_response(self, peer: int, *, for_reads: bool) -> None:
-        """`peer` has answered: send its missing entries, or find out which appends were lost."""
+        """On a heartbeat response, send `peer` its missing entries, or check for lost appends."""
         progress = self.progress.get(peer)
         if progress is None:
             return
@@ -278,18 +285,19 @@ class Replication:
             progress.state is not ProgressState.PROBE
         ):
             return
-        # Reads cause many heartbeats in a tick, and appends are in flight during most of them.
+        # Check a peer for lost appends only once per tick: reads cause many heartbeats in a tick,
+        # and appends are in flight during most of them.
         if for_reads and peer in self.checked:
             return
         progress.probe_sent = False
         self.checked.add(peer)
         if not self.send_append(peer) and progress.state is ProgressState.REPLICATE:
-            # The window is full. If all of it was lost, only the rejection of a later append shows
-            # that.
+            # The in-flight window is full, so send an empty append. If all appends in the window
+            # were lost, only the rejection of a later append shows that.
             self._append(peer, [])
 
     def take_active(self) -> dict[int, bool]:
-        """The members that answered since the last call, including this one."""
+        """Return by member whether it has responded since the last call; the leader always has."""
         active = {
             node: progress.recent_active or node == self.raft.id
             for node, progress in self.progress.items()

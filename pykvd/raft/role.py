@@ -18,7 +18,7 @@ FROM_LEADER = frozenset(
 
 
 class RoleState:
-    """The role of a member; each transition makes a new object.
+    """The base class of follower, candidate and leader; each transition makes a new object.
 
     The defaults are for a member that neither leads nor knows a leader.
     """
@@ -29,7 +29,7 @@ class RoleState:
         self.raft = raft
 
     def tick(self) -> None:
-        """One tick passed; by default a step towards an election (5.2)."""
+        """Handle one tick; by default, advance the election timer (5.2)."""
         self.raft.tick_election()
 
     def step(self, message: Message) -> None:
@@ -37,7 +37,7 @@ class RoleState:
         raise NotImplementedError
 
     def persisted(self) -> None:
-        """`raft.log.persisted` or `raft.persisted_vote` has advanced."""
+        """React to entries or a vote of this member that have become durable."""
 
     def propose(self, _kind: EntryKind, _data: bytes, /) -> None:
         """Append an entry, or forward it to the leader, or raise `ProposalDropped`."""
@@ -48,14 +48,14 @@ class RoleState:
         raise ProposalDropped("no leader")
 
     def has_work(self) -> bool:
-        """Whether `prepare_ready` would queue messages or answer reads."""
+        """Return whether the role has messages to queue or reads to start in `prepare_ready`."""
         return False
 
     def prepare_ready(self) -> None:
-        """Do the work that is shared by all inputs since the last Ready."""
+        """Queue the messages that all inputs since the last Ready share, such as appends."""
 
     def conf_applied(self) -> None:
-        """The configuration has changed."""
+        """React to a membership change that was just applied."""
 
     def applied(self) -> None:
-        """The state machine has applied more entries."""
+        """React to the state machine having applied more entries."""

@@ -26,7 +26,7 @@ class EntryKind(IntEnum):
 
 
 class Entry(NamedTuple):
-    """One slot of the replicated log.
+    """One entry of the replicated log.
 
     Invariant (log matching, 5.3): two logs that have an entry with the same index and term are
     equal up to that index.
@@ -95,7 +95,7 @@ class Snapshot(NamedTuple):
 
 
 class ReadState(NamedTuple):
-    """The answer to a `read_index(context)` (thesis 6.4).
+    """The result of `read_index(context)`: the index that a read must wait for (thesis 6.4).
 
     Once the state machine has applied `index`, a read of it is linearizable.
     """
@@ -108,10 +108,10 @@ class Logger(Protocol):
     """The part of `logging.Logger` that the core uses."""
 
     def debug(self, msg: str, /, *args: object) -> None:
-        """Steps of the protocol that are normal and frequent."""
+        """Log a step of the protocol that is normal and frequent."""
 
     def info(self, msg: str, /, *args: object) -> None:
-        """Changes of role, term, leader or membership."""
+        """Log a change of role, term, leader or membership."""
 
     def warning(self, msg: str, /, *args: object) -> None:
-        """Requests that were refused and peers that seem lost."""
+        """Log a request that was refused, or a peer that seems lost."""
