@@ -15,7 +15,7 @@ _START_FLAGS = frozenset(option.flag for option in START_OPTIONS)
 
 
 def assemble(settings: Settings, *, from_file: bool) -> dict[str, Any]:
-    """Return `settings` by field name, with older names replaced by the new ones.
+    """Turn parsed options into the arguments of `Config`, replacing older names by today's.
 
     Raises ConfigError where an option is given under both of its names.
     """
@@ -37,10 +37,12 @@ def assemble(settings: Settings, *, from_file: bool) -> dict[str, Any]:
         gates: FeatureGates = arguments.get("feature_gates", FeatureGates())
         arguments["feature_gates"] = gates.with_gates(switched)
     if from_file and not arguments.get("discovery"):
-        # etcd's sample file sets it to "proxy", which has no effect without a discovery service.
+        # etcd's sample file sets discovery-fallback to "proxy". That has no effect without a
+        # discovery service, so it must not count as a chosen value.
         arguments.pop("discovery_fallback", None)
     if not from_file and "listen_client_urls" in arguments:
-        # A default that differs from the listening address would mislead clients.
+        # The default advertised URL would differ from the given listening address and mislead
+        # clients. An empty value makes the checks ask for --advertise-client-urls, as etcd does.
         arguments.setdefault("advertise_client_urls", ())
     return arguments
 

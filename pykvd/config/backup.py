@@ -9,7 +9,8 @@ from pykvd.config.options import BOOL, DURATION, PATH, RETENTION, TEXT, Options,
 from pykvd.config.values import quote
 
 _SCHEMES = re.compile(r"([a-z][a-z0-9+.-]*)://", re.IGNORECASE)
-#: URL schemes that `obstore` supports; `file` is a directory.
+#: The URL schemes of --backup-to: those that the library `obstore` supports, and `file` for a
+#: directory.
 STORES = ("file", "s3", "s3a", "gs", "az", "azure", "adl", "abfs", "abfss")
 DEFAULT_KEEP = "7d"
 
@@ -47,7 +48,7 @@ class BackupOptions(Options):
 
 
 class Keep(NamedTuple):
-    """A retention: keep all changes for `seconds`, then only snapshots.
+    """A parsed --backup-keep: all changes are kept for `seconds`, and then only snapshots.
 
     `hourly`, `daily` and `weekly` say for how many of the latest hours, days and weeks one snapshot
     each is kept.
@@ -60,7 +61,7 @@ class Keep(NamedTuple):
 
     @classmethod
     def parse(cls, text: str) -> Self:
-        """Read `7d`, `36h` or `2d,hourly=48,daily=14,weekly=8`. Raises ValueError."""
+        """Parse `7d`, `36h` or `2d,hourly=48,daily=14,weekly=8`. Raises ValueError."""
         first, *rest = text.split(",")
         seconds = parse_age(first)
         if seconds <= 0:
@@ -96,7 +97,8 @@ def check_place(text: str) -> None:
         known = ", ".join(f"{each}://" for each in ("s3", "gs", "az", "file"))
         raise ValueError(f"unknown kind of store {quote(scheme[0])}: a directory, or {known}")
     host = text[scheme.end() :].partition("/")[0]
-    # Azure's own URLs begin with container@account.
+    # An `@` in the host usually follows a login. But Azure's own URLs begin with container@account,
+    # so there only a `:` shows a secret.
     secret = ":" if scheme[1].lower() in ("abfs", "abfss") else "@"
     if "?" in text or "#" in text or secret in host:
         raise ValueError(

@@ -12,10 +12,11 @@ from pykvd.config.operation import LegacyOptions, LogOptions, ObservationOptions
 from pykvd.config.options import BOOL, PATH, TEXT, Kind, Option, options_of
 from pykvd.config.security import AuthOptions, ClientSecurityOptions, PeerSecurityOptions
 
-#: Parsed values by the flag name that was used, which may be an older one.
+#: Parsed values of options, by the flag name that the user gave, which may be an older name.
 Settings = dict[str, Any]
 
-#: Flags for the start itself; they are not fields of `Config` and not allowed in a file.
+#: The flags that control the start itself. They are not fields of `Config`, and are not allowed in
+#: a configuration file.
 START_OPTIONS = (
     Option(
         "config-file",
@@ -27,7 +28,7 @@ START_OPTIONS = (
     Option("version", BOOL, False, "Print the version and exit.", file=""),
 )
 
-#: The groups of the help text, in its order.
+#: All options under their headings in the help text, in the order of that text.
 GROUPS: dict[str, tuple[Option, ...]] = {
     "Addresses and limits": tuple(options_of(AddressOptions)),
     "Cluster": tuple(options_of(ClusterOptions)),
@@ -47,7 +48,7 @@ GROUPS: dict[str, tuple[Option, ...]] = {
 
 OPTIONS: dict[str, Option] = {o.flag: o for group in GROUPS.values() for o in group}
 
-#: Flags of very old releases, which etcd still accepts and ignores, with or without a value.
+#: Flags of very old etcd releases, which etcd still accepts and ignores, with or without a value.
 IGNORED_FLAGS = frozenset(
     {
         "cluster-active-size",
@@ -70,7 +71,7 @@ IGNORED_FLAGS = frozenset(
 
 
 class Flag(NamedTuple):
-    """One name on the command line.
+    """One name that the server's command line accepts: an option's present or older name.
 
     option: the option that it sets; None for an older switch of a feature gate or an ignored flag.
     gate: the feature gate that it switches, or "".
@@ -87,7 +88,7 @@ class Flag(NamedTuple):
 
     @property
     def takes_no_value(self) -> bool:
-        """Whether the bare flag is complete, so that a value needs `=`."""
+        """Whether the flag is complete without a value, so that a value needs `=`."""
         return self.kind.file_type == "bool" or self.name in IGNORED_FLAGS
 
 

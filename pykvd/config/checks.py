@@ -1,4 +1,4 @@
-"""Checks a whole configuration at the start, with etcd's order and texts."""
+"""Checks a whole configuration at the start, in etcd's order and with etcd's error texts."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ _V3_DISCOVERY = (
 
 
 def check(config: AllOptions) -> None:
-    """Raise ConfigError for the first error."""
+    """Raise ConfigError for the first rule that a configuration breaks."""
     for rule in _RULES:
         try:
             rule(config)
@@ -257,7 +257,7 @@ def _gates(config: AllOptions) -> None:
 
 
 def check_tls_versions(low: str, high: str, cipher_suites: tuple[str, ...]) -> None:
-    """Raise ConfigError if the versions contradict each other or the cipher suites."""
+    """Raise ConfigError if the TLS versions contradict each other or the cipher suites."""
     for version in (low, high):
         if version and version not in _TLS_VERSIONS:
             raise ConfigError(

@@ -23,7 +23,7 @@ _CLIENT = "discovery-config.client."
 
 
 class ClusterOptions(Options):
-    """Bootstrap, elections and membership changes."""
+    """The options of bootstrap, elections and membership changes."""
 
     initial_advertise_peer_urls: Urls = option(
         DEFAULT_PEER_URLS, URLS, "Peer URLs to advertise to the other members."
@@ -102,7 +102,7 @@ class ClusterOptions(Options):
 
 
 class DiscoveryOptions(Options):
-    """Finding the other members through a service instead of --initial-cluster."""
+    """The options for finding the other members through a service instead of --initial-cluster."""
 
     discovery: str = option(
         "", TEXT, "URL of a discovery token: a directory in a v2 API, or one of a public service."

@@ -34,7 +34,10 @@ class AllOptions(
     ClusterOptions,
     AddressOptions,
 ):
-    """Values are ready for use: a 0 that means "the default" is replaced by it."""
+    """The options of all subjects in one class, with the values that derive from several.
+
+    Values are ready for use: a 0 that means "the default" is replaced by that default.
+    """
 
     def __post_init__(self) -> None:
         values = vars(self)
@@ -63,7 +66,8 @@ class AllOptions(
     @property
     def discovers(self) -> bool:
         """Whether the other members are discovered, instead of listed in `initial_cluster`."""
-        # --discovery-srv-name alone finds no member, but shows that a cluster is wanted.
+        # --discovery-srv-name alone finds no member. But it shows that a cluster is wanted, so the
+        # member must not start alone.
         named = self.discovery_srv_name and not self.initial_cluster_is_chosen
         return bool(self.discovery or self.discovery_endpoints or self.discovery_srv or named)
 
@@ -77,13 +81,13 @@ class AllOptions(
 
     @property
     def listen_urls(self) -> tuple[URL, ...]:
-        """All URLs to listen on."""
+        """All URLs that the member listens on: for peers, clients, HTTP and metrics."""
         for_clients = self.listen_client_urls + self.listen_client_http_urls
         return self.listen_peer_urls + for_clients + self.listen_metrics_urls
 
     @property
     def needs_no_tls(self) -> bool:
-        """Whether no connection can use TLS: no other member, no option or URL of TLS."""
+        """Whether no connection can use TLS: the member is alone, and has no TLS option or URL."""
         lone = not (
             self.listen_peer_urls
             or self.initial_cluster_is_chosen

@@ -25,7 +25,7 @@ _SUBCOMMANDS = frozenset({"gateway", "grpc-proxy"})
 
 
 class _Value(FlagType):
-    """The value of one of the server's flags."""
+    """Parses the value of one of the server's flags for click, with Go's error texts."""
 
     def __init__(self, flag: Flag) -> None:
         self._flag = flag
@@ -42,7 +42,7 @@ class _Value(FlagType):
         return f"invalid value {quote(text)} for flag {names[0][1:]}: {error}"
 
 
-#: click wants identifiers as the names of parameters.
+#: Each flag by its parameter name in click, which must be a Python identifier.
 _NAMES = {name.replace("-", "_").replace(".", "_"): name for name in FLAGS}
 _OPTIONS = [Option([f"--{name}", key], type=_Value(FLAGS[name])) for key, name in _NAMES.items()]
 
@@ -63,7 +63,7 @@ class ServerCommand(Command):
         super().__init__(name, **attributes | {"params": _OPTIONS})
 
     def spell_out(self, line: Line, word: str, rest: deque[str]) -> Iterator[str]:
-        """Every flag is a long one."""
+        """Rewrite one word of the command line for click; one dash means the same as two."""
         body = word[1:].removeprefix("-")
         if body.partition("=")[0] in {"h", "help"}:
             raise HelpRequested
@@ -72,7 +72,7 @@ class ServerCommand(Command):
         yield from self.long_flag(line, word, body, rest)
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
-        """Read the flags, and refuse any other word."""
+        """Parse the server's flags, and refuse any other word on the command line."""
         try:
             words = super().parse_args(ctx, args)
         except FlagError as error:

@@ -42,7 +42,8 @@ class Config(AllOptions):
         a configuration file, only that file counts. Raises ConfigError, UsageError or
         HelpRequested.
         """
-        # Import the parsers only if they are needed: programs may create a Config directly.
+        # The parser is imported late, because a program that builds its Config directly needs no
+        # click.
         from pykvd.config.commandline import ServerCommand  # noqa: PLC0415
 
         given = ServerCommand("pykvd").read(list(argv)).params
@@ -91,7 +92,7 @@ class Source(NamedTuple):
 
 
 def read_source(given: Settings, environ: Mapping[str, str]) -> Source:
-    """The parsed flags `given` with the variables, or else the file that one of them names."""
+    """Combine the given flags with the ETCD_* variables, or read the file that they name."""
     from pykvd.config.environment import read_environment  # noqa: PLC0415
 
     if path := given.get("config-file") or environ.get("ETCD_CONFIG_FILE"):
@@ -106,7 +107,7 @@ def _read_file(path: str) -> Source:
 
 
 def configure(cls: type[Config], source: Source) -> Config:
-    """Make and check the configuration. Raises ConfigError."""
+    """Build a `Config` from the options of a source, and validate it. Raises ConfigError."""
     from pykvd.config.assemble import assemble  # noqa: PLC0415
 
     config = cls(**assemble(source.settings, from_file=bool(source.path)))

@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 _log = get_logger("config")
 
 _PREFIX = "ETCD_"
-#: Options that variables cannot set: an exported ETCD_VERSION must not turn a start into
+#: The variable of --version is never obeyed: an exported ETCD_VERSION must not turn a start into
 #: `--version`.
 _VERSION = variable_of("version")
 _SECRETS = frozenset({variable_of("discovery-password")})
@@ -35,7 +35,8 @@ def read_environment(environ: Mapping[str, str], given: Settings) -> Settings:
         if variable == _VERSION:
             _log.warn("cannot set special environment variable", key=variable, value=value)
         elif flag is None or not value:
-            # Without the value, which may be a secret of another program.
+            # The log line leaves out the variable's value, which may be a secret of another
+            # program.
             _log.warn("unrecognized environment variable", environment_variable=variable)
         elif flag.name in given:
             raise ShadowedVariableError(variable, flag.name)

@@ -10,9 +10,9 @@ class ConfigError(ValueError):
         line = "".join(c if c.isprintable() else _escaped(c) for c in reason)
         super().__init__(line)
         self.event = event
-        """The message for the log, in etcd's words."""
+        """The message of the log line that reports this error, in etcd's words."""
         self.fields: dict[str, str] = fields or {"error": line}
-        """The fields of that log line."""
+        """The fields of the log line that reports this error."""
 
 
 def _escaped(character: str) -> str:

@@ -1,4 +1,4 @@
-"""The types of `Config`'s fields: what each one holds, and what else `options` takes for it."""
+"""The types of `Config`'s fields: what each field holds, and which other types it accepts."""
 
 from collections.abc import Sequence
 from collections.abc import Set as AbstractSet

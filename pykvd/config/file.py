@@ -23,9 +23,11 @@ _log = get_logger("config")
 
 Keys = tuple[str, ...]
 
-#: A line of an environment file, as for systemd or a shell.
+#: Matches a line of an environment file for systemd or a shell, which users mistake for a
+#: configuration file.
 _VARIABLE: Final = re.compile(r"^[ \t]*(export[ \t]+)?ETCD_[A-Z0-9_]+=", re.MULTILINE)
-#: Keys about TLS and auth: ignoring one could leave the server open.
+#: Matches the keys about TLS and auth. A mistake in such a key is an error, because ignoring the
+#: key could leave the server open.
 _SECURITY: Final = re.compile(
     r"tls|ssl|cert|crl|cipher|secur|auth(?!ors?\b)|passw|bcrypt|jwt|(ca|key).?file|allowed|whitelist",
     re.IGNORECASE,
@@ -40,12 +42,12 @@ _PEER: Final = "peer-transport-security"
 
 
 def _all_keys() -> dict[Keys, Flag]:
-    """Flags by etcd's keys; those about TLS and auth by their own names too."""
+    """Map each accepted key of a file to its flag; TLS and auth flags also by their own name."""
     flags = list(FLAGS.values())
     keys: dict[Keys, Flag] = {
         (flag.name,): flag for flag in flags if _SECURITY.search(str((flag.name, flag.file_path)))
     }
-    # etcd's older sample files have such keys.
+    # etcd's older sample files repeat the prefix "peer-" inside the section of peer security.
     keys |= {(_PEER, flag.name): flag for flag in flags if flag.name.startswith("peer-")}
     return keys | {tuple(map(str.lower, flag.file_path)): flag for flag in flags if flag.file_path}
 
@@ -55,7 +57,7 @@ _SECTIONS: Final = frozenset(keys[:depth] for keys in _KEYS for depth in range(1
 
 
 class _Entry(NamedTuple):
-    """A value that is not a section, with its keys as they are written."""
+    """One value in the configuration file, with its path of keys as written, and its line."""
 
     keys: Keys
     line: int
@@ -67,7 +69,7 @@ class _Entry(NamedTuple):
 
     @property
     def lowered(self) -> Keys:
-        """The keys in lower case: Go's decoder ignores case."""
+        """The entry's keys in lower case, because etcd's YAML decoder ignores case."""
         return tuple(map(str.lower, self.keys))
 
     def error(self, path: str, problem: str) -> ConfigError:
@@ -178,10 +180,11 @@ def _read_text(path: str) -> str:
 
 
 def _entries(loader: GoLoader, mapping: yaml.MappingNode, above: Keys) -> Iterator[_Entry]:
-    """The values in a mapping and in its known sections, in order."""
+    """Yield the values of a YAML mapping and of its known sections, in the file's order."""
     own = list(mapping.value)
     loader.flatten_mapping(mapping)
-    # Keys merged by `<<` come first, and are meant to be overridden.
+    # Keys that `<<` merges into the mapping come first. They are meant to be overridden, so an
+    # overridden one does not count as given twice.
     last = {str(pair[0].value): pair for pair in mapping.value}
     for pair in mapping.value:
         key, value = pair
@@ -201,13 +204,15 @@ def _report_unknown(path: str, entry: _Entry) -> None:
             return
         raise entry.error(path, "expected indented lines of the form `key: value` below it")
     similar = _similar(entry.lowered)
-    # The keys of an unknown section count too, unless it only holds what `<<` merges elsewhere.
+    # A mistyped section hides its keys, so those are searched for TLS and auth too. A section that
+    # is only a template for `<<` is exempt.
     inner = entry.value.value if isinstance(entry.value, yaml.MappingNode) else ()
     names = (entry.name, similar, *(str(key.value) for key, _ in inner))
-    # The stubs allow a mark without a buffer, which only a loader of a stream makes.
+    # The type stubs allow a mark without a buffer, but only a loader of a stream makes such a mark.
     has_anchor = (mark := entry.value.start_mark).buffer[mark.pointer] == "&" and bool(inner)  # type: ignore[index]
     is_template = entry.name.startswith(("x-", ".")) or (has_anchor and not similar)
-    # Web pages indent with no-break spaces, which YAML takes as a part of the key.
+    # Text that was pasted from a web page may be indented with no-break spaces, which YAML takes as
+    # a part of the key.
     is_pasted = entry.keys[-1][:1].isspace()
     is_harmless = is_empty or is_template or (is_pasted and entry.value.value == "false")
     if not is_harmless and any(map(_SECURITY.search, names)):
@@ -219,7 +224,7 @@ def _report_unknown(path: str, entry: _Entry) -> None:
 
 
 def _similar(keys: Keys) -> str:
-    """The most similar known key: in the same section, or else at the top."""
+    """The known key that is most like a mistyped one: in the same section, or else at the top."""
     for above in dict.fromkeys((keys[:-1], ())):
         known = sorted(each[-1] for each in (*_KEYS, *_SECTIONS) if each[:-1] == above)
         if found := difflib.get_close_matches(keys[-1], known, n=1, cutoff=0.75):

@@ -9,7 +9,7 @@ from pykvd.config.options import Kind
 
 
 class Gate(NamedTuple):
-    """One switch: its stage (`alpha`, `beta`), its default and the flag that it replaces."""
+    """One feature gate: its stage (`alpha`, `beta`), its default, and its older flag."""
 
     stage: str
     default: bool
@@ -37,7 +37,7 @@ _STAGES = {"AllAlpha": "alpha", "AllBeta": "beta"}
 
 
 class FeatureGates(NamedTuple):
-    """The switches that were set, by name; all others have their default."""
+    """The feature gates that were set, by name; all other gates have their default."""
 
     chosen: tuple[tuple[str, bool], ...] = ()
     """The name and state of each switch that was set."""
@@ -58,7 +58,7 @@ class FeatureGates(NamedTuple):
 
 
 def parse_gates(text: str) -> FeatureGates:
-    """Parse `Name=bool,Name=bool`; ValueError names the wrong one."""
+    """Parse the value of --feature-gates, `Name=bool,Name=bool`. Raises ValueError."""
     chosen: dict[str, bool] = {}
     for item in filter(None, (part.strip() for part in text.split(","))):
         name, equals, value = (part.strip() for part in item.partition("="))
@@ -74,7 +74,7 @@ def parse_gates(text: str) -> FeatureGates:
 
 
 def format_gates(gates: FeatureGates) -> str:
-    """The list that `parse_gates` reads."""
+    """Spell feature gates as a value of --feature-gates, which `parse_gates` reads back."""
     return ",".join(f"{name}={str(on).lower()}" for name, on in gates.chosen)
 
 

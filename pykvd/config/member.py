@@ -28,7 +28,7 @@ DEFAULT_CLIENT_URLS = UnsetUrls(parse_urls("http://localhost:2379"))
 
 
 class AddressOptions(Options):
-    """The member's name and addresses."""
+    """The options of the member's name, its addresses, and the limits of its connections."""
 
     name: str = option(DEFAULT_NAME, TEXT, "Name of this member, unique in its cluster.")
     listen_peer_urls: Urls = option(DEFAULT_PEER_URLS, URLS, "URLs to listen on for peer traffic.")
@@ -91,7 +91,7 @@ class AddressOptions(Options):
 
 
 class StorageOptions(Options):
-    """The member's data and how it is written."""
+    """The options of where the member keeps its data, and how it writes that data."""
 
     data_dir: FilePath = option("", PATH, "Data directory; empty means <name>.etcd.")
     wal_dir: FilePath = option(

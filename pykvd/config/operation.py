@@ -22,7 +22,7 @@ DEFAULT_LOG_ROTATION = (
 
 
 class UpkeepOptions(Options):
-    """Compaction and feature gates."""
+    """The options of compaction, of the snapshots' format, and of feature gates."""
 
     auto_compaction_mode: str = option(
         "periodic", TEXT, "Unit of the retention: periodic (time) or revision (count)."
@@ -62,7 +62,7 @@ class UpkeepOptions(Options):
 
 
 class ObservationOptions(Options):
-    """Metrics, profiles and traces."""
+    """The options of metrics, profiles and traces."""
 
     metrics: str = option("basic", TEXT, "basic, or extensive for histograms of gRPC latency.")
     enable_pprof: Bool = option(False, BOOL, "Serve profiles at /debug/pprof/.")
@@ -99,7 +99,7 @@ class ObservationOptions(Options):
 
 
 class LogOptions(Options):
-    """The log's format and outputs."""
+    """The options of the log's level, format and outputs."""
 
     logger: str = option("zap", TEXT, "Only zap, the JSON line format.")
     log_level: str = option("info", TEXT, "debug, info, warn, error, panic or fatal.")
@@ -120,7 +120,7 @@ class LogOptions(Options):
 
 
 class LegacyOptions(Options):
-    """The v2 API and its proxy, which etcd had up to 3.5."""
+    """The options of the v2 API and its proxy, which etcd had up to 3.5."""
 
     v2_deprecation: str = option(
         "write-only",

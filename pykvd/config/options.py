@@ -41,15 +41,15 @@ _COLLECTIONS = (tuple, list, set, frozenset)
 
 
 class Kind(NamedTuple, Generic[T]):
-    """A type of value.
+    """The type of an option's value: how it is parsed, printed, and checked in a file.
 
-    name: its name in the help text.
-    parse: converts the text of a flag or variable; ValueError has the reason.
-    show: converts a value back to text.
-    file_type: its type in a configuration file, as a Go type name for error texts.
-    low, high: the range of an integer in a file.
-    timedelta_as_text: whether a `timedelta` is taken, by giving its text to `parse`.
-    int_as_text: the same for an `int`.
+    - name: the type's name in the help text.
+    - parse: converts the text of a flag or variable; ValueError has the reason.
+    - show: converts a value back to text.
+    - file_type: the type in a configuration file, as a Go type name for error texts.
+    - low, high: the range of an integer in a file.
+    - timedelta_as_text: whether a `timedelta` is accepted, by giving its text to `parse`.
+    - int_as_text: whether an `int` is accepted in the same way.
     """
 
     name: str
@@ -70,7 +70,7 @@ def _integer(file_type: str, low: int, high: int) -> Kind[int]:
 
 
 def sized(kind: Kind[int]) -> Kind[int]:
-    """A number of bytes, which may have a unit."""
+    """Extend an integer type of option to accept a size with a unit, such as 8GB."""
 
     def parse(text: str) -> int:
         size = parse_size(text)
@@ -80,7 +80,10 @@ def sized(kind: Kind[int]) -> Kind[int]:
 
 
 def _counted(unit: int) -> Kind[int]:
-    """A duration as a whole number of `unit` nanoseconds; a bare number counts that unit."""
+    """A type of option that holds a duration as a whole number of `unit` nanoseconds.
+
+    A bare number counts that unit, as in etcd.
+    """
 
     def parse(text: str) -> int:
         return UINT.parse(durations.as_count(text, unit))
@@ -89,7 +92,7 @@ def _counted(unit: int) -> Kind[int]:
 
 
 def _parse_uint32(text: str) -> int:
-    """Parse with the error texts of etcd's own parser for this type."""
+    """Parse a 32-bit unsigned flag, with the error texts of etcd's own parser for that type."""
     value = parse_uint(text, 0)
     if value >= 2**32:
         raise NumberError("ParseUint", text, "value out of range")
@@ -118,7 +121,7 @@ def _parse_origins(text: str) -> tuple[str, ...]:
 
 
 def choice(*values: str) -> Kind[str]:
-    """One of the given values, case-sensitive."""
+    """A type of option that takes exactly one of the given words, case-sensitive."""
 
     def parse(text: str) -> str:
         if text not in values:
@@ -131,7 +134,7 @@ def choice(*values: str) -> Kind[str]:
 TEXT: Kind[str] = Kind("string", str, str)
 PATH: Kind[str] = Kind("path", str, str)
 BOOL: Kind[bool] = Kind("bool", parse_bool, lambda v: str(v).lower(), "bool")
-#: A bool, or None if the server decides.
+#: An option that is true, false or "auto"; "auto" becomes None, and the server then decides.
 AUTO_BOOL: Kind[bool | None] = Kind(
     "bool",
     lambda text: None if text == _AUTO else parse_bool(text),
@@ -143,23 +146,24 @@ INT64 = _integer("int64", -(2**63), 2**63 - 1)
 UINT = _integer("uint", 0, 2**64 - 1)
 UINT32 = Kind("number", _parse_uint32, str, "uint32", 0, 2**32 - 1)
 UINT64 = _integer("uint64", 0, 2**64 - 1)
-#: Float seconds in Python, `1h30m` as a flag, integer nanoseconds in a file.
+#: A duration is float seconds in Python, a text such as `1h30m` as a flag, and integer nanoseconds
+#: in a file.
 DURATION: Kind[float] = Kind(
     "duration", _parse_flag_duration, format_duration, "time.Duration", -(2**63), 2**63 - 1
 )
 MILLISECONDS = _counted(durations.MILLISECOND)
 SECONDS = _counted(durations.SECOND)
 YEARS = _counted(durations.YEAR)
-#: A text that is, or begins with, a duration; `validate` reads it.
+#: A retention stays a text that is, or begins with, a duration. `validate` parses it.
 RETENTION = TEXT._replace(timedelta_as_text=True)
-#: Such a text that may also be a bare number.
+#: A retention that may also be a bare number, of hours or revisions.
 COUNTED_RETENTION = RETENTION._replace(int_as_text=True)
 URLS: Kind[tuple[URL, ...]] = Kind("urls", parse_urls, format_urls)
-#: Keeps the order; a YAML list in a file.
+#: A list that keeps its order: comma-separated as a flag, and a YAML list in a file.
 LIST: Kind[tuple[str, ...]] = Kind("list", _parse_list, ",".join, "[]string")
-#: Sorted and without duplicates as a flag; a YAML list in a file.
+#: A list that is sorted and freed of duplicates as a flag, and is a YAML list in a file.
 LIST_SET: Kind[tuple[str, ...]] = Kind("list", _parse_set, ",".join, "[]string")
-#: Like LIST_SET, but one comma-separated string in a file.
+#: A sorted list without duplicates that is one comma-separated string in a file too.
 TEXT_SET: Kind[tuple[str, ...]] = Kind("list", _parse_set, ",".join)
 ORIGINS: Kind[tuple[str, ...]] = Kind("list", _parse_origins, ",".join)
 
@@ -188,12 +192,12 @@ class Option(NamedTuple):
 
     @property
     def field_name(self) -> str:
-        """The attribute of `Config`."""
+        """The name of the option's attribute in `Config`."""
         return self.flag.replace("-", "_")
 
     @property
     def file_path(self) -> tuple[str, ...]:
-        """Its keys in a configuration file, outermost first; empty if it is not allowed there."""
+        """The option's keys in a configuration file, outermost first; empty if it has none."""
         dotted = self.flag if self.file is None else self.file
         return tuple(filter(None, dotted.split(".")))
 
@@ -208,13 +212,14 @@ class _Arguments:
         )
 
 
-# Not declared as frozen: mypy would give inherited fields the types of their arguments.
+# The class is not declared as frozen here, because mypy would then give inherited fields the types
+# of their arguments.
 @dataclass_transform(kw_only_default=True, eq_default=False)
 class Options:
-    """A frozen dataclass of options; all arguments are keyword arguments with defaults.
+    """The base of each group of options: a frozen dataclass with keyword arguments only.
 
-    These methods work for any fields. `dataclass` would generate and compile code for a hundred
-    fields at every start.
+    These methods work for any fields. `dataclass` would instead generate and compile code for a
+    hundred fields at every start.
     """
 
     __dataclass_fields__: ClassVar[dict[str, Field[Any]]]
@@ -280,7 +285,7 @@ def variable_of(flag: str) -> str:
 
 
 def option(default: object, kind: Kind[Any], text: str, **rest: Any) -> Any:
-    """A dataclass field for one option, whose flag is the field's name with dashes.
+    """Declare one option as a dataclass field; its flag is the field's name with dashes.
 
     `rest` are further fields of `Option`.
     """
@@ -296,25 +301,31 @@ def options_of(group: type[Any]) -> Iterator[Option]:
 
 
 class Unset:
-    """Marks a default that `pykvd.open` replaces, unless the same value was asked for."""
+    """Marks a default value, so that `pykvd.open` can tell it from an equal chosen value.
+
+    `pykvd.open` replaces some defaults by its own, but never a value that the program asked for.
+    """
 
     __slots__ = ()
 
 
 class UnsetText(Unset, str):
-    """Such a text."""
+    """A default text that `pykvd.open` may replace by its own."""
 
     __slots__ = ()
 
 
 class UnsetUrls(Unset, tuple[URL, ...]):
-    """Such URLs."""
+    """Default URLs that `pykvd.open` may replace by its own."""
 
     __slots__ = ()
 
 
 def _checked(name: str, kind: Kind[Any], default: object, given: object) -> object:
-    """The value of the field `name`. Raises TypeError or ConfigError, which begin with the name."""
+    """Check and convert the value given for the field `name` of a `Config`.
+
+    Raises TypeError or ConfigError, whose text begins with that name.
+    """
     if isinstance(default, Unset):
         if isinstance(given, Unset) and given == default:
             return default
@@ -330,7 +341,7 @@ def _checked(name: str, kind: Kind[Any], default: object, given: object) -> obje
     except ValueError as error:
         raise ConfigError(with_hint(f"{name} is {given!r}: {error}")) from None
     except TypeError as error:
-        # Not the value itself, which may be a password.
+        # The error names only the type, because the value may be a password.
         got = type(given).__name__
         raise TypeError(f"{name} has the type {got}: expected {error}") from None
 

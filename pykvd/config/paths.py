@@ -1,4 +1,4 @@
-"""The paths of a `Config`: checked, expanded, made absolute, pinned."""
+"""Checks the paths in a `Config`, expands `~` in them, and makes them absolute."""
 
 import os
 import re
@@ -30,7 +30,7 @@ def with_home_expanded(config: Config) -> Config:
 
 
 def with_absolute_paths(config: Config) -> Config:
-    """As `with_home_expanded`, and independent of later changes of the working directory."""
+    """The same configuration with absolute paths, so that a later `chdir` does not move them."""
     config = _with_paths(with_home_expanded(config), _absolute)
     names = ("listen_client_urls", "listen_client_http_urls", "listen_metrics_urls")
     return _changed(
@@ -41,7 +41,8 @@ def with_absolute_paths(config: Config) -> Config:
 def _with_paths(config: Config, convert: Callable[[str], str]) -> Config:
     def key_file(found: re.Match[str]) -> str:
         path = convert(found[0])
-        return found[0] if "," in path or "=" in path else path  # the option's separators
+        # "," and "=" separate the parts of --auth-token, so a converted path must not contain them.
+        return found[0] if "," in path or "=" in path else path
 
     names = [name for name in vars(config) if OPTIONS[name.replace("_", "-")].kind is PATH]
     if "://" not in config.backup_to:
@@ -68,7 +69,7 @@ def check_data_dir(config: Config) -> None:
 
 
 def pinned_log_outputs(config: Config, pins: Pins) -> list[str | Path]:
-    """The log's outputs; files in the data directory stay with it."""
+    """The log's outputs; a file inside the data directory follows it if that is renamed."""
 
     def place(output: str) -> str | Path:
         path = Path(os.path.realpath(output))

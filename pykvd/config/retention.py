@@ -30,5 +30,5 @@ def parse_retention(mode: str, text: str) -> float:
 
 
 def is_ignored(mode: str, text: str) -> bool:
-    """Whether a valid retention is a duration where revisions are counted."""
+    """Whether a retention has no effect, because it is a duration in the mode `revision`."""
     return mode == "revision" and not _COUNT.fullmatch(text)

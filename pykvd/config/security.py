@@ -65,7 +65,7 @@ class ClientSecurityOptions(Options):
 
 
 class PeerSecurityOptions(Options):
-    """TLS between members."""
+    """The options of TLS between members."""
 
     peer_cert_file: FilePath = option(
         "", PATH, "Certificate for peer traffic.", file=_PEER + "cert-file"
@@ -103,7 +103,7 @@ class PeerSecurityOptions(Options):
 
 
 class AuthOptions(Options):
-    """Users' passwords and tokens."""
+    """The options of authentication: tokens, and the hashing of passwords."""
 
     require_auth: Bool = option(
         False, BOOL, "While auth is off, serve the v3 API only to the client certificate of root."

@@ -8,9 +8,9 @@ from typing import Final
 #: The highest --max-request-bytes: larger entries would delay heartbeats so long that the cluster
 #: elects a new leader.
 MAX_REQUEST_BYTES: Final = 64 << 20
-#: etcd logs a warning above this.
+#: etcd logs a warning if --max-request-bytes is above this many bytes.
 RECOMMENDED_REQUEST_BYTES: Final = 10 << 20
-#: The most bytes of a peer message in addition to its largest entry.
+#: A message between members has at most this many bytes in addition to its largest entry.
 PEER_OVERHEAD_BYTES: Final = 1 << 20
 #: Added to --max-request-bytes for gRPC messages and watch fragments, as in etcd.
 GRPC_OVERHEAD_BYTES: Final = 512 * 1024
@@ -19,10 +19,10 @@ _JSON_OVERHEAD_BYTES: Final = 64 << 10
 
 
 def message_bytes(max_request_bytes: int) -> int:
-    """The largest gRPC message of a client."""
+    """The size in bytes of the largest gRPC message that a client may send."""
     return max_request_bytes + GRPC_OVERHEAD_BYTES
 
 
 def json_bytes(max_request_bytes: int) -> int:
-    """The largest JSON body: base64 needs four thirds of the bytes."""
+    """The size in bytes of the largest JSON request; base64 makes values a third longer."""
     return message_bytes(max_request_bytes) * 4 // 3 + _JSON_OVERHEAD_BYTES

@@ -1,7 +1,4 @@
-"""Options without effect in this server; those that are unsafe to ignore are refused.
-
-Edit only this module when a feature is added.
-"""
+"""The flags of etcd that pykvd does not implement: ignored with a warning, or refused."""
 
 from __future__ import annotations
 
@@ -13,13 +10,13 @@ from pykvd.config.errors import ConfigError
 if TYPE_CHECKING:
     from pykvd.config.options import Options
 
-#: Setting these to another value than the default is an error: the member would not do what it is
-#: meant to do.
+#: Setting one of these flags is an error, because the member would silently not do what the
+#: operator meant.
 REFUSED = {
     "proxy": "the v2 proxy is not supported",
 }
 
-#: Setting these to another value than the default only logs a warning.
+#: Setting one of these flags only logs a warning, because ignoring it does no harm.
 NO_EFFECT = frozenset(
     {
         "max-snapshots",

@@ -24,11 +24,11 @@ class URL:
     scheme: str
     """`http`, `https`, `unix` or `unixs`."""
     host: str
-    """Without the brackets of IPv6; for a unix socket the part before the first slash."""
+    """The host, without the brackets of IPv6; for a unix socket the part before the first slash."""
     port: int | None
-    """None for unix sockets."""
+    """The TCP port; None for a unix socket."""
     path: str = ""
-    """Only for unix sockets, with its leading slash."""
+    """The rest of a unix socket's path, with its leading slash; empty for TCP."""
 
     def __str__(self) -> str:
         return self.text
@@ -49,7 +49,7 @@ class URL:
 
     @property
     def tcp_scheme(self) -> str:
-        """The TCP scheme with the same security."""
+        """`https` if this URL requires TLS, and else `http`."""
         return "https" if self.is_secure else "http"
 
     @property
@@ -64,7 +64,7 @@ class URL:
 
     @property
     def authority(self) -> str:
-        """`host:port` as in the text, including brackets."""
+        """The URL's `host:port` as it was written, including the brackets of IPv6."""
         rest = self.text.split("://", 1)[1]
         return rest[: len(rest) - len(self.path)] if self.path else rest
 
@@ -109,7 +109,7 @@ def parse_address(text: str, like: URL) -> URL:
 
 
 def format_urls(urls: tuple[URL, ...]) -> str:
-    """The comma-separated list that `parse_urls` reads."""
+    """Join URLs with commas, in the form that `parse_urls` reads."""
     return ",".join(map(str, urls))
 
 
@@ -140,7 +140,7 @@ def check_reachable(urls: tuple[URL, ...]) -> None:
 
 
 def _unparsable(text: str) -> str:
-    """The error for a URL without a scheme; Go's parser has two texts."""
+    """The error text for a URL without a scheme, chosen between the two of Go's parser."""
     head = text.split("/", 1)[0]
     if ":" in head:
         return f"parse {quote(text)}: first path segment in URL cannot contain colon"

@@ -34,7 +34,8 @@ Examples:
 Flags take one or two dashes. Each flag also has an environment variable: --data-dir is
 ETCD_DATA_DIR. Durations are written 300ms, 1h30m, 7d. The value shown is the default.
 """
-#: The flags that most people need: a name for the value, and a description that fits one line.
+#: The flags that `pykvd --help` shows on a terminal, each with a name for its value and a
+#: description that fits one line.
 COMMON = {
     "data-dir": ("DIR", "Where the data is kept (<name>.etcd)"),
     "name": ("NAME", "This member's name in its cluster (default)"),

@@ -20,7 +20,7 @@ __all__ = [
 
 
 def parse_bool(text: str) -> bool:
-    """One of the twelve spellings of `strconv.ParseBool`."""
+    """Parse a boolean in one of the twelve spellings of Go's `strconv.ParseBool`."""
     try:
         return numbers.parse_bool(text)
     except numbers.NumberError as error:
@@ -57,5 +57,5 @@ def format_duration(seconds: float) -> str:
 
 
 def format_timedelta(duration: timedelta) -> str:
-    """`duration` as one would type it: `24h`, `1h30m`."""
+    """Spell a duration as a user would type it: `24h`, `1h30m`."""
     return durations.format_as_typed(durations.from_timedelta(duration))

@@ -1,8 +1,8 @@
-"""Converts values of YAML to those of options.
+"""Converts the values in a YAML configuration file to the values of options.
 
-Plain values have the types that etcd's Go library gives them; PyYAML reads `0o777` and `1e3` as
-text, `1:30` as 90, and dates as dates. Unlike in etcd the option decides how a value is read: a
-number is also a text, a list also a text with commas, and the reverse.
+Plain values get the types that etcd's Go library gives them. PyYAML alone would read `0o777` and
+`1e3` as text, `1:30` as 90, and dates as dates. Unlike in etcd, the option decides how a value is
+read: a number is also a text, a list is also a text with commas, and the reverse.
 """
 
 from __future__ import annotations
@@ -21,7 +21,8 @@ from pykvd.config.values import quote
 if TYPE_CHECKING:
     from pykvd.config.catalog import Flag
 
-#: Hardly an option is meant to be shorter; as seconds this number would be 115 days.
+#: A bare number in a file counts nanoseconds. A duration below this one was probably meant in
+#: seconds, and gets a warning. As seconds, this number would be 115 days.
 _SHORTEST_MEANT = 10 * MILLISECOND
 _TAG = "tag:yaml.org,2002:"
 _WORDS = {
@@ -62,16 +63,20 @@ def _number(text: str) -> int | float | None:
 class GoLoader(yaml.SafeLoader):
     """Reads YAML by Go's rules where those of PyYAML differ."""
 
-    # The stubs declare this as an instance's attribute, but PyYAML keeps it in the class.
+    # Go's YAML also accepts an escaped single quote. The type stubs declare this table as an
+    # instance's attribute, but PyYAML keeps it in the class.
     ESCAPE_REPLACEMENTS = yaml.SafeLoader.ESCAPE_REPLACEMENTS | {"'": "'"}  # type: ignore[misc]
 
     def peek(self, index: int = 0) -> str:
-        """Show the scanner a tab as a blank. Values keep their tabs: they are read by `prefix`."""
+        """Show PyYAML's scanner a tab as a blank, so that tabs may separate words as in Go.
+
+        Values keep their tabs, because they are read by `prefix`.
+        """
         character: str = self.buffer[self.pointer + index]
         return " " if character == "\t" else character
 
     def scan_to_next_token(self) -> None:
-        """Skip white space and comments; a tab cannot indent."""
+        """Skip white space and comments, but refuse a tab that is used for indentation."""
         super().scan_to_next_token()
         before = self.buffer[self.pointer - self.column : self.pointer]
         if "\t" in before and before.isspace() and not self.flow_level and self.peek() != "\0":
@@ -79,14 +84,14 @@ class GoLoader(yaml.SafeLoader):
             raise yaml.MarkedYAMLError(problem="indent with blanks, not tabs", problem_mark=mark)
 
     def compose_node(self, parent: yaml.Node | None, index: Any) -> Any:
-        """Read a node; its anchor may replace an earlier one of that name."""
+        """Read a YAML node; as in Go, its anchor may replace an earlier one of that name."""
         event = self.peek_event()  # type: ignore[no-untyped-call]  # untyped in the stubs
         if not isinstance(event, yaml.AliasEvent):
             self.anchors.pop(event.anchor, None)
         return super().compose_node(parent, index)
 
     def resolve(self, kind: type[yaml.Node], value: str | None, implicit: tuple[bool, bool]) -> str:
-        """Return the tag of a node."""
+        """Decide by Go's rules whether a plain YAML value is a boolean, null, number or text."""
         if kind is not yaml.ScalarNode or value is None or not implicit[0]:
             return str(super().resolve(kind, value, implicit))  # type: ignore[no-untyped-call]
         if value in {value.lower(), value.upper(), value.capitalize()}:
@@ -97,13 +102,13 @@ class GoLoader(yaml.SafeLoader):
 
 
 def is_unset(flag: Flag, node: yaml.Node) -> bool:
-    """Whether a value leaves the option at its default."""
+    """Whether a value in the file, such as null, leaves its option at the default."""
     may_be_empty = flag.kind is URLS or flag.name in _EMPTY_IS_DEFAULT
     return node.tag == f"{_TAG}null" or (may_be_empty and not node.value)
 
 
 def is_swallowed(node: yaml.Node) -> bool:
-    """Whether a value is only an anchor, as `&word`, or has a tag without effect, as `!word`."""
+    """Whether YAML has taken a value such as `&word` or `!word` for an anchor or a tag."""
     is_empty = isinstance(node, yaml.ScalarNode) and not (node.value or node.style)
     return node.tag.startswith("!") or (is_empty and node.start_mark.index < node.end_mark.index)
 
@@ -116,7 +121,7 @@ def lacks_unit(flag: Flag, node: yaml.Node) -> bool:
 
 
 def convert(flag: Flag, node: yaml.Node) -> object:
-    """Return the option's value. Raises ValueError, whose text says what is expected."""
+    """Convert a YAML value for its option. Raises ValueError, which says what is expected."""
     kind = flag.kind
     if not isinstance(node, yaml.ScalarNode):
         items = _items(flag, node)

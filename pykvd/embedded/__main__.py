@@ -20,10 +20,10 @@ from pykvd.net.listening import check_free
 from pykvd.server.bootstrap import BootstrapError
 from pykvd.store.wal import WalError
 
-#: For clients and for peers, of each member.
+#: The default ports of `make cluster`: for each member, one for clients and one for peers.
 PORTS = (2379, 2380, 22379, 22380, 32379, 32380)
 PORT_TAKEN = "stop the server that has this port, or pass other --ports and an unused --data-dir"
-#: Seconds between looks for members that have ended by themselves.
+#: Seconds between two polls for members that have ended by themselves.
 INTERVAL = 0.5
 SIGNALS = (signal.SIGINT, signal.SIGTERM)
 
@@ -49,10 +49,12 @@ def main(data_dir: str, ports: tuple[int, ...], log_level: str) -> None:
     cluster = BackgroundCluster(len(pairs), Config(), Path(data_dir), ports=pairs)
     started = False
     try:
-        # The other members would dial whoever has a port, and store it as their peer's.
+        # Check the ports before any member starts. If another program had one, the other members
+        # would dial that program, and store it as their peer.
         for member in cluster:
             check_free((*member.config.listen_client_urls, *member.config.listen_peer_urls))
-        # The log ends first: members that are ended together would complain of each other.
+        # Close the log before the members end, because members that are ended together would log
+        # complaints about each other.
         with open_log(log_level, "console", background=True):
             for handler in logging.getLogger(ROOT).handlers:
                 handler.addFilter(lambda record: started or not _is_early_dial(record, cluster))
@@ -74,20 +76,23 @@ def main(data_dir: str, ports: tuple[int, ...], log_level: str) -> None:
 
 
 def _interrupt_once(*_: object) -> None:
-    """A signal to the process group comes twice, because make passes it on."""
+    """Raise KeyboardInterrupt for the first signal only; make passes each one on a second time."""
     for number in SIGNALS:
         signal.signal(number, lambda *_: None)
     raise KeyboardInterrupt
 
 
 def _is_early_dial(record: logging.LogRecord, cluster: BackgroundCluster) -> bool:
-    """Whether a member does not listen yet; if it never does, `start` raises the reason."""
+    """Whether a log record only says that a member dialled a peer which does not listen yet.
+
+    If that peer never listens, `start` raises the reason.
+    """
     refusals = [f"{each.config.listen_peer_urls[0]}: connection refused" for each in cluster]
     return isinstance(record.msg, Event) and record.msg.fields.get("error") in refusals
 
 
 def _name_member(record: logging.LogRecord) -> bool:
-    """Begin a line's text with the member whose thread writes it."""
+    """Prefix a log record's text with the name of the member whose thread writes it."""
     thread, _, name = (record.threadName or "").partition(" ")
     if thread == THREAD and isinstance(record.msg, Event):
         record.msg = Event(f"{name}: {record.msg.text}", record.msg.fields)

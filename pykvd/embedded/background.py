@@ -30,11 +30,12 @@ if TYPE_CHECKING:
     from pykvd.server.settings import PathLike
 
 Ending: TypeAlias = "Callable[[], Coroutine[None, None, None]]"
-#: Seconds that calls of other processes may take to end when the server stops; watches are ended.
+#: Seconds that calls from other processes get to finish when the server stops. Watches are ended at
+#: once.
 GRACE = 0.5
-#: The name of a server's thread, before that of its member.
+#: The beginning of the name of a server's thread; the member's name follows it.
 THREAD = "pykvd-server"
-#: The signals that a server's threads take: their own faults, and a profiler's.
+#: The only signals that a server's threads do not block: their own faults, and a profiler's timer.
 OWN_SIGNALS = {signal.SIGSEGV, signal.SIGBUS, signal.SIGFPE, signal.SIGILL, signal.SIGPROF}
 
 _log = get_logger()
@@ -53,7 +54,8 @@ class BackgroundServer:
             server.timeout = in_seconds(timeout)
         self._owner = os.getpid()
         self._life: _Life | None = None
-        # Reentrant, because a signal handler may call `close`.
+        # The lock is reentrant, because a signal handler may call `close` while its thread holds
+        # the lock.
         self._lock = threading.RLock()
 
     def __enter__(self) -> Self:
@@ -78,25 +80,25 @@ class BackgroundServer:
 
     @property
     def endpoint(self) -> str:
-        """As `Server.endpoint`."""
+        """The address for clients, `host:port` or `unix:path`. Raises RuntimeError without one."""
         self._check_process()
         return self._server.endpoint
 
     @property
     def host(self) -> str:
-        """As `Server.host`."""
+        """The host part of `endpoint`. Raises RuntimeError if no TCP port is open."""
         self._check_process()
         return self._server.host
 
     @property
     def port(self) -> int:
-        """As `Server.port`."""
+        """The port of `endpoint`. Raises RuntimeError if no TCP port is open."""
         self._check_process()
         return self._server.port
 
     @property
     def in_process(self) -> InProcessServices | None:
-        """As `Server.in_process`."""
+        """The entry point for calls from this process, while the server runs."""
         return self._server.in_process
 
     @property
@@ -107,12 +109,12 @@ class BackgroundServer:
 
     @property
     def closed(self) -> bool:
-        """As `Server.closed`."""
+        """Whether `close` was called: the server cannot start again."""
         return self._server.closed
 
     @property
     def running(self) -> bool:
-        """Whether it is starting or serving; also False after a failure."""
+        """Whether the server is starting or serving; False after a stop or a failure."""
         return self._life is not None and self._life.thread.is_alive()
 
     @property
@@ -122,7 +124,7 @@ class BackgroundServer:
 
     @property
     def failure(self) -> BaseException | None:
-        """Why it stopped by itself: a disk that failed, or it was removed from its cluster."""
+        """Why the server stopped by itself, such as a failed disk or its removal; else None."""
         return self._life.failure if self._life else None
 
     def wait_failed(self, timeout: Duration | None = None) -> BaseException | None:
@@ -186,10 +188,11 @@ class BackgroundServer:
         process it does nothing, because the server is not running there. Warns as `Server.stop`.
         """
         self._end(partial(self._server._stop, grace))
-        self._server._warn_of_unarchived()  # in this thread, to name the program's line
+        # Warn from the caller's thread, so that the warning names the program's own line.
+        self._server._warn_of_unarchived()
 
     def kill(self) -> None:
-        """As `Server.kill`: the directory is left as after a crash."""
+        """End the server abruptly, and leave its directory as a crash would."""
         self._end(self._server.kill)
 
     def restart(self) -> None:
@@ -216,7 +219,7 @@ class BackgroundServer:
 
 
 class _Life:
-    """One run of a server: its thread and its loop."""
+    """One run of a background server, from a start to its end: the thread and its event loop."""
 
     def __init__(self, server: Server) -> None:
         check_threads()
@@ -240,20 +243,23 @@ class _Life:
         self.thread.start()
 
     def post(self, step: Callable[[], object]) -> None:
-        """Run a step on the loop, if it still runs."""
-        with contextlib.suppress(RuntimeError):  # the loop is closed
+        """Schedule a function on the server's event loop; does nothing if that loop has ended."""
+        with contextlib.suppress(RuntimeError):
             self._loop.call_soon_threadsafe(step)
 
     def end(self, ending: Ending) -> None:
-        """End the server by `ending`, even while it starts, and join the thread."""
+        """End the server with `ending`, even while it starts, and wait for its thread."""
         if not self.ended.is_set():
-            check_threads()  # gevent cannot join threads from before its patches
+            # gevent cannot join a thread that was started before its patches, so fail with a clear
+            # error instead of hanging.
+            check_threads()
         self.ending = ending
         self.post(self._living.cancel)
         self.thread.join()
 
     def _run(self) -> None:
-        # The program may wait for a signal with sigwait, or have SIGPIPE end it.
+        # Block signals in the server's thread, so that they reach the program. It may wait for one
+        # with sigwait, or let SIGPIPE end the process.
         signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals() - OWN_SIGNALS)
         try:
             with asyncio.Runner(loop_factory=lambda: self._loop) as runner:

@@ -45,13 +45,14 @@ if TYPE_CHECKING:
     from pykvd.common.clocks import Duration
     from pykvd.raft import Message
 
-#: Milliseconds; shorter than the defaults, because tests spend most time waiting for elections.
+#: The members' heartbeat interval and election timeout in milliseconds. They are shorter than the
+#: defaults, because tests spend most of their time waiting for elections.
 HEARTBEAT_INTERVAL = 50
 ELECTION_TIMEOUT = 500
 #: Seconds in which a connected majority elects a leader, even on a busy machine.
 LEADER_TIMEOUT = 30.0
 POLL_INTERVAL = 0.005
-#: File in a cluster's directory with the ports of its members.
+#: The file in a cluster's directory that keeps its members' ports for the next start.
 PORTS_FILE = "ports.json"
 
 
@@ -71,25 +72,25 @@ class _CuttableNetwork(PeerNetwork):
     def send(
         self, messages: Sequence[Message], *, at_once: bool = False, partner: int = NONE
     ) -> None:
-        """As `PeerNetwork.send`."""
+        """Send Raft messages to the other members, except to those that are cut off."""
         kept = [message for message in messages if message.to not in self._cut]
         super().send(kept, at_once=at_once, partner=partner)
 
     async def send_snapshot(self, message: Message, path: Path | Content) -> None:
-        """As `PeerNetwork.send_snapshot`; a transfer in progress is not cut."""
+        """Send a snapshot unless its receiver is cut off; a transfer in progress is not cut."""
         if message.to in self._cut:
             self._handler.snapshot_sent(message.to, ok=False)
         else:
             await super().send_snapshot(message, path)
 
     async def call(self, peer_id: int, kind: str, payload: bytes, timeout: float) -> bytes:  # noqa: ASYNC109 - the contract's name
-        """As `PeerNetwork.call`."""
+        """Call another member; raises RpcError if that member is cut off."""
         if peer_id in self._cut:
             raise RpcError(Code.UNAVAILABLE, f"peer {peer_id:x} is cut off")
         return await super().call(peer_id, kind, payload, timeout)
 
     def connected_since(self, peer_id: int) -> float | None:
-        """As `PeerNetwork.connected_since`."""
+        """Since when a peer has been connected; None if it is not, or is cut off."""
         return None if peer_id in self._cut else super().connected_since(peer_id)
 
 
@@ -98,38 +99,38 @@ class ClusterMember(BackgroundServer):
 
     def __init__(self, config: Config, ports: Sequence[ReservedPort]) -> None:
         super().__init__(Server(config))
-        #: Ids of members to which it cannot send.
+        #: The IDs of the members to which this member cannot send.
         self.cut: set[int] = set()
         self.id: int = new_cluster(
             config.name, config.initial_members, config.initial_cluster_token
         ).identity.member_id
-        """The member's id."""
+        """The member's ID in its cluster."""
         self._ports = ports
         self._gate: threading.Event | None = None
         self._server.network_type = partial(_CuttableNetwork, self.cut)
 
     @property
     def name(self) -> str:
-        """Its name, `n1` and so on."""
+        """The member's name: `n1`, `n2` and so on."""
         return self.config.name
 
     @property
     def paused(self) -> bool:
-        """Whether it is paused."""
+        """Whether the member is paused by `pause`."""
         return self._gate is not None
 
     @property
     def leader_id(self) -> int:
-        """The id of the leader that it knows; 0 for none."""
+        """The ID of the leader that this member knows; 0 for none."""
         return self._server.leader_id if self.running and not self.paused else 0
 
     def campaign(self) -> None:
-        """Schedule `Server.campaign` on the member's loop."""
+        """Have this member start an election now."""
         if self._life:
             self._life.post(self._server.campaign)
 
     def pause(self) -> None:
-        """Pause it as SIGSTOP does a process: it does not answer, and its connections stay open."""
+        """Freeze the member as SIGSTOP does: it stops responding, but its connections stay open."""
         life = self._life
         if life is None or not self.running or self.paused:
             return
@@ -145,23 +146,23 @@ class ClusterMember(BackgroundServer):
         self._gate = gate
 
     def resume(self) -> None:
-        """Resume it after `pause`."""
+        """Let a member that `pause` has frozen run again."""
         gate, self._gate = self._gate, None
         if gate:
             gate.set()
 
     def stop(self, grace: Duration = 0) -> None:
-        """As `BackgroundServer.stop`."""
+        """Stop the member gracefully, resuming it first if it is paused."""
         self.resume()
         super().stop(grace)
 
     def kill(self) -> None:
-        """As `BackgroundServer.kill`."""
+        """End the member as a crash would, also if it is paused."""
         self.resume()
         super().kill()
 
     def close(self) -> None:
-        """As `BackgroundServer.close`."""
+        """Stop the member for good, and release its ports."""
         super().close()
         for port in self._ports:
             port.release()
@@ -201,7 +202,7 @@ class BackgroundCluster:
             ClusterMember(each, pair)
             for each, pair in zip(_configs(config, home, ports), reserved, strict=True)
         )
-        """All members, also stopped ones."""
+        """All members of the cluster, also stopped ones."""
 
     def __enter__(self) -> Self:
         try:
@@ -247,17 +248,20 @@ class BackgroundCluster:
         deadline = clocks.monotonic() + LEADER_TIMEOUT
         for member in self.members:
             member.begin()
-        # A list, so that any member's error is raised now: the others may need it for a majority.
+        # Check every member in each round, so that any member's error is raised at once. The others
+        # may need that member for a majority, and would wait until the deadline.
         while False in [_has_started(member) for member in self.members]:
             if clocks.monotonic() > deadline:
                 raise TimeoutError(f"the members elected no leader in {LEADER_TIMEOUT:g} s")
-            # All are new, so no election timeout has to pass first.
+            # The members are all new, so one may campaign at once instead of waiting for an
+            # election timeout.
             self.members[0].campaign()
             time.sleep(POLL_INTERVAL)
 
     def close(self) -> None:
         """End all members and remove their directories if they are temporary."""
-        # Kill them, because a leader that stops waits for a successor.
+        # Kill the members instead of stopping them, because a leader that stops waits for a
+        # successor.
         for member in self.members:
             member.kill()
             member.close()
@@ -301,7 +305,7 @@ class BackgroundCluster:
 
 
 def _has_started(member: ClusterMember) -> bool:
-    """Whether a member serves, or stays out because it was removed. Raises why it has ended."""
+    """Whether a member serves, or stays out because it was removed; raises if it has failed."""
     if member.running:
         return member.ready and not member.failure
     if isinstance(member.failure, RemovedError):

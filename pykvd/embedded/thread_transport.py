@@ -34,7 +34,10 @@ _INTERRUPTED = RpcError(Code.CANCELLED, "interrupted")
 
 @ours
 class ThreadTransport(InProcessTransport):
-    """A `Transport`. Raises RuntimeError on the server's thread, which would wait for itself."""
+    """A client's `Transport` to a server in another thread of this process, without a socket.
+
+    Raises RuntimeError if it is used on the server's own thread, which would wait for itself.
+    """
 
     carries_any_method = True
 
@@ -44,7 +47,7 @@ class ThreadTransport(InProcessTransport):
         self._waiting: dict[_Waiting, None] = {}
 
     def unary(self, path: str, request: bytes, deadline: float, metadata: Metadata) -> bytes:
-        """See `Transport.unary`."""
+        """Make a unary call on the server's loop, and wait for the response until the deadline."""
         services = self._enter(deadline)
         waiting = _Unary(services, self._peer, path, request, deadline, metadata)
         self._add(waiting)
@@ -55,16 +58,17 @@ class ThreadTransport(InProcessTransport):
             self._discard(waiting)
 
     def stream(self, path: str, deadline: float, metadata: Metadata) -> ThreadStream:
-        """See `Transport.stream`."""
+        """Open a streaming call on the server's loop."""
         stream = ThreadStream(self._enter(deadline), self._peer, path, metadata, self._discard)
         self._add(stream)
         stream.post(stream.start)
         return stream
 
     def close(self) -> None:
-        """See `Transport.close`."""
+        """End all calls of this transport from the client's side."""
         if os.getpid() != self._owner:
-            return  # the calls belong to the parent process
+            # In a forked child the open calls belong to the parent process, and must not be ended.
+            return
         with self._lock:
             self._closed = True
             waiting, self._waiting = list(self._waiting), {}
@@ -88,19 +92,19 @@ class ThreadTransport(InProcessTransport):
 
 
 class _Waiting:
-    """A call whose client waits for a queue."""
+    """An in-process call whose client thread waits on a queue for the server's messages."""
 
     def __init__(self, services: InProcessServices) -> None:
         self.services = services
         self.heard: SimpleQueue[ClientEvent] = SimpleQueue()
 
     def post(self, step: Callable[[], None]) -> None:
-        """Run a step on the server's loop; if the loop has ended, so does the call."""
+        """Schedule a function on the server's loop; if the loop has ended, the call ends too."""
         if not self.services.post(step):
             self.heard.put(_NEVER_RAN)
 
     def next(self, deadline: float | None) -> ClientEvent:
-        """The next message, or the end. Raises TimeoutError."""
+        """Wait for the call's next message, or its end. Raises TimeoutError."""
         left = None if deadline is None else max(0.0, deadline - clocks.monotonic())
         try:
             return self.heard.get(timeout=left)
@@ -132,7 +136,7 @@ class _Unary(_Waiting):
         self._given_up = False
 
     def start(self) -> None:
-        """On the loop: make the call, unless the caller has given up."""
+        """Make the call on the server's loop, unless its caller has given up."""
         if self._given_up:
             return
         loop_deadline = self.services.loop.time() + self._deadline - clocks.monotonic()
@@ -146,13 +150,15 @@ class _Unary(_Waiting):
         )
 
     def answer(self, deadline: float) -> bytes:
-        """Wait for the reply; raises CallError."""
+        """Wait for the call's response; raises CallError."""
         try:
             answer = self.next(deadline)
         except TimeoutError:
             self._leave()
             raise CallError(Code.DEADLINE_EXCEEDED, DEADLINE) from None
-        except BaseException:  # a KeyboardInterrupt must not leave the call behind
+        # Whatever ends the wait, also a KeyboardInterrupt, must not leave the call running at the
+        # server.
+        except BaseException:
             self._leave()
             raise
         if isinstance(answer, bytes):
@@ -174,7 +180,7 @@ class _Unary(_Waiting):
 
 
 class ThreadStream(_Waiting):
-    """A `Stream`."""
+    """The client's end of a streaming call to a server in another thread of this process."""
 
     def __init__(
         self,
@@ -193,13 +199,13 @@ class ThreadStream(_Waiting):
         self._read = 0
 
     def start(self) -> None:
-        """On the loop: begin the call."""
+        """Begin the streaming call on the server's loop."""
         self._stream = self.services.stream(
             self._path, dict(self._metadata), self.heard.put, self._peer
         )
 
     def send(self, message: bytes, *, last: bool = False) -> None:
-        """See `Stream.send`."""
+        """Send a request on the stream; `last` says that no further one follows."""
         self.post(partial(self._send, message, last))
 
     def _send(self, message: bytes, last: bool) -> None:
@@ -207,21 +213,22 @@ class ThreadStream(_Waiting):
         self.services.send(self._stream, message, last=last)
 
     def receive(self, deadline: float | None = None) -> bytes | None:
-        """See `Stream.receive`."""
+        """Wait for the stream's next response; None once the stream has ended."""
         item = self.next(deadline)
         if isinstance(item, bytes):
             self._note_read(len(item))
             return item
         if item is _INTERRUPTED:
             raise TimeoutError
-        self.heard.put(item)  # later receives must see the end too
+        # Put the stream's end back into the queue, so that later receives see it too.
+        self.heard.put(item)
         self._over(self)
         if item is None:
             return None
         raise CallError(item.code, item.message, sent=item is not _NEVER_RAN)
 
     def _note_read(self, size: int) -> None:
-        """Report read bytes to the server, but not for each message: that wakes its loop."""
+        """Tell the server how much the client has read, in batches: each report wakes its loop."""
         self._read += size
         if self._read >= LOW_WATER:
             self.post(partial(self._consumed, self._read))
@@ -232,11 +239,11 @@ class ThreadStream(_Waiting):
         self._stream.consumed(size)
 
     def interrupt(self) -> None:
-        """See `Stream.interrupt`."""
+        """End the `receive` that waits, or the next one, with TimeoutError."""
         self.heard.put(_INTERRUPTED)
 
     def close(self) -> None:
-        """See `Stream.close`."""
+        """Cancel the stream from the client's side."""
         self._over(self)
         self.post(self._cancel)
         self.heard.put(RpcError(Code.CANCELLED, CLOSED))

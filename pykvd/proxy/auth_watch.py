@@ -1,4 +1,7 @@
-"""Tells a proxy when auth is enabled: a member then ends a watch that has no login."""
+"""Tells a proxy when auth is enabled, so that it stops serving cached reads to anyone.
+
+The proxy keeps a watch without a login at a member, which ends that watch once auth is on.
+"""
 
 import asyncio
 from collections.abc import Callable
@@ -15,7 +18,7 @@ _WITHOUT_EVENTS = rpc.WatchRequest(
 
 
 class AuthWatch:
-    """Calls `ended` once auth is on, or the member that would say so is lost."""
+    """Calls `ended` once auth is turned on, or the member that would report it is lost."""
 
     def __init__(self, upstream: Upstream, ended: Callable[[], None]) -> None:
         self._upstream = upstream
@@ -23,7 +26,7 @@ class AuthWatch:
         self._task: asyncio.Task[None] | None = None
 
     def start(self) -> None:
-        """Begin to watch, unless it does already."""
+        """Open the watch that notices auth, unless it is open already."""
         if self._task is None or self._task.done():
             self._task = asyncio.get_running_loop().create_task(self._run())
 
@@ -36,6 +39,6 @@ class AuthWatch:
         self._ended()
 
     def close(self) -> None:
-        """Stop watching."""
+        """Close the watch that notices auth, without calling `ended`."""
         if self._task:
             self._task.cancel()

@@ -1,4 +1,4 @@
-"""Caches answers to serializable ranges for a moment. Pure."""
+"""The gRPC proxy's short-lived cache of responses to serializable reads; it does no I/O."""
 
 from __future__ import annotations
 
@@ -11,16 +11,17 @@ if TYPE_CHECKING:
     from pykvd.client.transport import Metadata
     from pykvd.pb import rpc_pb2 as rpc
 
-#: The maximum number of cached answers, as in etcd.
+#: The maximum number of cached responses, as in etcd's proxy.
 CAPACITY = 2048
-#: The maximum size of the cached answers together, with their requests and headers.
+#: The maximum bytes of all cached responses together, with their requests and headers.
 MAX_BYTES = 32 << 20
-#: Seconds that an answer is valid: other clients may write without this proxy. etcd has no such
-#: limit.
+#: Seconds for which a cached response is served. The limit is needed because other clients may
+#: write without passing this proxy. etcd's proxy has no such limit.
 MAX_AGE = 1.0
 
-#: Headers that only identify a call or its trace, and the beginnings of further such names. All
-#: other headers stay in the key, because something before the members may take one for a login.
+#: The headers that only identify a call or its trace, and below them the prefixes of further such
+#: headers. They are left out of the cache's key. All other headers stay in the key, because
+#: something in front of the members may take one for a login.
 _TRACING_HEADERS: Final = frozenset(
     {
         *("traceparent", "tracestate", "baggage"),  # W3C, OpenTelemetry
@@ -33,14 +34,14 @@ _TRACING_PREFIXES: Final = ("x-b3-", "uberctx-", "ot-tracer-", "x-datadog-")
 
 
 class Query(NamedTuple):
-    """The key of the cache: all of a read on which its answer may depend."""
+    """The key of the cache: everything in a read that its response may depend on."""
 
     request: bytes
     headers: Metadata
 
     @classmethod
     def of(cls, request: rpc.RangeRequest, metadata: Metadata) -> Query:
-        """The key for a call; it leaves out tracing headers, which differ in each call."""
+        """The cache key for a read, without the tracing headers, which differ in each call."""
         headers = tuple(
             (name, value)
             for name, value in metadata
@@ -50,7 +51,7 @@ class Query(NamedTuple):
 
     @property
     def size(self) -> int:
-        """Its bytes."""
+        """The bytes that this key takes in the cache."""
         return len(self.request) + sum(len(name) + len(value) for name, value in self.headers)
 
 
@@ -63,15 +64,15 @@ class _Entry(NamedTuple):
 
 
 class Cache:
-    """Answers by request; `hits` and `misses` count the look-ups, `writes` the invalidations.
+    """Recent responses to reads, by request; the oldest is dropped when the cache is full.
 
-    When it is full, the oldest answer goes, which would also expire first.
+    `hits` and `misses` count the look-ups, and `writes` counts the invalidations.
     """
 
     def __init__(self) -> None:
-        #: Oldest first.
+        #: The cached responses, oldest first, which is also the order in which they expire.
         self._entries: OrderedDict[Query, _Entry] = OrderedDict()
-        #: The bytes of all entries.
+        #: The bytes of all entries together, which `MAX_BYTES` limits.
         self.size = 0
         self.hits = self.misses = self.writes = 0
 
@@ -79,7 +80,7 @@ class Cache:
         return len(self._entries)
 
     def get(self, query: Query, now: float) -> bytes | None:
-        """Return a recent answer."""
+        """The cached response to a read; None if there is none or it has expired."""
         entry = self._entries.get(query)
         if entry is None or entry.until < now:
             self.misses += 1
@@ -88,7 +89,7 @@ class Cache:
         return entry.answer
 
     def put(self, query: Query, request: rpc.RangeRequest, answer: bytes, now: float) -> None:
-        """Keep an answer, unless it is larger than the cache."""
+        """Cache the response to a read, unless it is larger than the whole cache."""
         self._remove(query)
         size = query.size + len(request.key) + len(request.range_end) + len(answer)
         if size > MAX_BYTES:
@@ -99,19 +100,19 @@ class Cache:
             self._remove(next(iter(self._entries)))
 
     def expire(self, now: float) -> None:
-        """Drop the answers that are too old to be returned."""
+        """Drop the cached responses that are too old to be served."""
         for query in [query for query, entry in self._entries.items() if entry.until < now]:
             self._remove(query)
 
     def forget(self, key: bytes, end: bytes = b"") -> None:
-        """Drop the answers that a write to a key or a range makes outdated."""
+        """Drop the cached responses that a write to a key or a range makes outdated."""
         self.writes += 1
         old = [each for each, entry in self._entries.items() if _overlap(entry, key, end)]
         for query in old:
             self._remove(query)
 
     def clear(self) -> None:
-        """Drop all answers."""
+        """Drop all cached responses."""
         self.writes += 1
         self._entries.clear()
         self.size = 0

@@ -31,7 +31,7 @@ _log = get_logger()
 
 
 class _Seconds(FlagType):
-    """A duration with units, in seconds."""
+    """The type of a proxy's flag that takes a duration with units, parsed into seconds."""
 
     name = "duration"
 
@@ -43,7 +43,7 @@ class _Seconds(FlagType):
 
 
 class _Several(ListType):
-    """A list with commas, as a tuple without empty words."""
+    """The type of a proxy's flag that takes a comma-separated list; empty items are dropped."""
 
     name = "list"
 
@@ -54,9 +54,10 @@ class _Several(ListType):
         return ",".join(value)
 
 
-#: Flag types by the type of the default; durations are the only floats among the options.
+#: The type of a flag, by the Python type of its default. The only floats among the options are
+#: durations.
 _TYPES = {str: STRING, bool: BOOL, int: UINT, float: _Seconds(), tuple: _Several()}
-#: Durations that etcd takes as bare numbers, and their units.
+#: The duration flags that etcd takes as bare numbers, each with the unit of that number.
 _UNITS = {"resolver_ttl": SECOND, "self_signed_cert_validity": YEAR}
 
 
@@ -69,7 +70,7 @@ def _option(name: str, default: object, text: str, *, hidden: bool = False) -> O
 
 
 class _Start(Command):
-    """A proxy's `start`. On a terminal its help has the `common` flags, by default all."""
+    """The command `start` of a proxy. On a terminal, its help shows the `common` flags."""
 
     def __init__(
         self, name: str, *, example: str, common: Sequence[str] = (), **attributes: Any
@@ -143,7 +144,8 @@ def gateway_start(**options: Any) -> int:
     return serve(lambda stop: start_gateway(stop, **options))
 
 
-#: Flags of etcd that have no effect here, with their defaults, and why; using them logs a warning.
+#: The flags of etcd's proxy that have no effect here, each with its default and the reason. Using
+#: one logs a warning.
 _WITHOUT_EFFECT = {
     "permit-without-stream": (False, "connections without calls are not pinged"),
     "experimental-enable-grpc-logging": (False, "calls are not logged"),

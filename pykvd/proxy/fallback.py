@@ -19,8 +19,9 @@ if TYPE_CHECKING:
 
     from pykvd.config import Config
 
-#: Seconds between two look-ups of the members; shorter while none was found.
+#: Seconds between two look-ups of the members' client addresses.
 REFRESH = 30.0
+#: Seconds between two look-ups while no member has been found.
 HURRY = 1.0
 _TIMEOUT = 5.0
 
@@ -55,7 +56,7 @@ class FallbackProxy:
             await self._forwarder.close()
 
     async def _find(self) -> list[tuple[str, int]]:
-        """Ask the members for all client addresses; the first answer is enough."""
+        """Ask one member after the other for all client addresses, until one names them."""
         for peer_url in self._peer_urls:
             try:
                 tls = verifying_context(self._config.peer_trusted_ca_file)

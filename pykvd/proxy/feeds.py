@@ -1,8 +1,9 @@
-"""The watches that a proxy has at the members, and how equal ones are merged.
+"""The watches that a proxy has at the members, and how equal watches are merged.
 
-Every watch of a client begins as a feed of its own, with that client's credentials: the member
-authorises it, confirms it and sends its history. A feed is *level* once it has all events up to
-that confirmation. It then hands its subscribers over to an equal level feed at the same member,
+A *feed* is one watch at a member, and its *subscribers* are the watches of clients that get its
+events. Every watch of a client begins as a feed of its own, with that client's credentials: the
+member authorises it, confirms it and sends its history. A feed is *level* once it has all events up
+to that confirmation. It then hands its subscribers over to an equal level feed at the same member,
 provided that this feed has not passed them. A feed that loses its member is split up again.
 
 Only feeds with the same credentials are equal, so that the member ends exactly the watches that
@@ -39,55 +40,63 @@ if TYPE_CHECKING:
     from pykvd.client.transport import AsyncStream, Metadata
     from pykvd.proxy.upstream import Upstream
 
-#: Seconds before a lost watch is resumed, and before each further attempt.
+#: Seconds before a watch that has lost its member is resumed.
 RESUME_AFTER: Final = 0.02
+#: Seconds between two further attempts to resume a watch.
 RETRY_AFTER: Final = 0.5
-#: Seconds for a member to confirm a watch; less than clients wait for the proxy. Each timeout
-#: doubles them for that feed, so that a member that is merely slow gets enough time.
+#: Seconds for a member to confirm a watch, which is less than clients wait for the proxy. Each
+#: timeout doubles this time for that feed, so that a member that is merely slow gets enough time.
 CONFIRM_TIMEOUT: Final = 2.0
 LONGEST_CONFIRM_TIMEOUT: Final = 16.0
 #: Seconds to connect, and to get one of the streams that a server allows on a connection.
 OPEN_TIMEOUT: Final = 10.0
-#: Seconds that a stop waits for the members' progress.
+#: Seconds that a stopping proxy waits for the members' last progress reports.
 LAST_PROGRESS_S: Final = 2.0
-#: Seconds for a member to tell its version.
+#: Seconds for a member to tell its version, which decides how progress is requested.
 VERSION_TIMEOUT: Final = 5.0
-#: For a caller without the right, without a valid token, and without a name.
+#: The status codes for a caller that lacks a permission, a valid token, or a user name.
 _REFUSED: Final = frozenset({Code.PERMISSION_DENIED, Code.UNAUTHENTICATED, Code.INVALID_ARGUMENT})
 _LOST: Final = frozenset({Code.UNAVAILABLE, Code.CANCELLED, Code.INTERNAL, Code.UNKNOWN})
 
 
 class Subscriber(Protocol):
-    """One watch of one client."""
+    """One watch of one client, as a feed at a member sees it."""
 
-    #: The create request without id and start revision.
+    #: The watch's create request without its ID and start revision. Watches with equal selectors
+    #: can share a feed.
     selector: bytes
     metadata: Metadata
-    #: Whether a member had confirmed another watch of its stream, so with the same token.
+    #: Whether a member has confirmed another watch of the same client stream, and so has accepted
+    #: the same token.
     was_token_accepted: bool
-    #: The start revision as requested; 0 means from now on.
+    #: The start revision that the client asked for; 0 means from now on.
     start: int
-    #: Lower bound of the revisions still to send; while it has a feed, that may be further.
+    #: The client needs no event before this revision. While the watch has a feed, the feed's
+    #: position may be further ahead.
     next: int
-    #: The newest store revision that a member has reported to it; 0 before the confirmation.
+    #: The newest store revision that a member has reported for this watch; 0 until the watch is
+    #: confirmed.
     revision: int
     feed: Feed | None
 
     def created(self, response: rpc.WatchResponse) -> None:
-        """A member has confirmed or refused the watch, or its continuation."""
+        """Take a member's confirmation or refusal of the watch, also after it was resumed."""
 
     def deliver(self, batch: Batch) -> None:
-        """Send events or a progress notification."""
+        """Send events or a progress notification to the client."""
 
     def canceled(self, response: rpc.WatchResponse) -> None:
-        """The member has ended the watch."""
+        """Tell the client that the member has ended its watch."""
 
     def fail(self, error: RpcError) -> None:
-        """End the client's stream."""
+        """End the client's whole watch stream with an error."""
 
 
 class Batch:
-    """Whole revisions: one response, or all its fragments. Encoded once for each watch id."""
+    """The events of whole revisions: one watch response of a member, or all its fragments.
+
+    A batch is encoded once for each watch ID, however many clients get it.
+    """
 
     def __init__(self, responses: list[rpc.WatchResponse]) -> None:
         self._responses = responses
@@ -99,7 +108,7 @@ class Batch:
         self.last = responses[-1].events[-1].kv.mod_revision if self.events else self.revision
 
     def since(self, revision: int) -> Batch:
-        """Return the events from a revision on, which must not be beyond `last`."""
+        """The part of the batch from a revision on, which must not be beyond `last`."""
         if revision <= self.first:
             return self
         parts = (
@@ -113,7 +122,7 @@ class Batch:
         return Batch([part for part in parts if part.events])
 
     def framed(self, watch_id: int) -> list[bytes]:
-        """Return the messages for a watch."""
+        """The batch as encoded gRPC messages for the watch with this ID."""
         if watch_id not in self._framed:
             for response in self._responses:
                 response.watch_id = watch_id
@@ -124,20 +133,22 @@ class Batch:
 
 
 class Feeds:
-    """All feeds of a proxy."""
+    """What all feeds of a proxy share: the members, the known revision, and the mergeable feeds."""
 
     def __init__(self, upstream: Upstream, namespace: Namespace) -> None:
         self.upstream = upstream
         self.namespace = namespace
         #: The newest revision of the store that the proxy has seen.
         self.revision = 0
-        #: Events sent to further subscribers of a feed.
+        #: Counts the events that were sent to further subscribers of a shared feed, for the
+        #: metrics.
         self.coalesced = 0
         self.running: set[Feed] = set()
         #: Feeds that have caught up and can be shared, by request, credentials and member.
         self.shared: dict[object, Feed] = {}
         self.tasks = Tasks()
-        #: The members' version: empty if they refuse to tell it, None until one has responded.
+        #: The members' version: empty if they refuse to tell it, and None until a member has
+        #: responded.
         self.version: str | None = None
         self._fetching_version: asyncio.Task[None] | None = None
 
@@ -153,13 +164,19 @@ class Feeds:
             self.version = rpc.StatusResponse.FromString(status).version
         except RpcError as error:
             if error.code not in _REFUSED:
-                return  # the next progress request tries again
-            self.version = ""  # no release that needs markers refuses
+                # The version stays unknown, so the next progress request asks for it again.
+                return
+            # The old etcd releases whose progress reports need checking never refuse this call. So
+            # a refusal means that no check is needed.
+            self.version = ""
         for feed in self.running:
             feed.send_progress_request()
 
     async def report_progress(self) -> None:
-        """Before a stop, so that quiet watches do not resume at a compacted revision."""
+        """Send all watches their progress before the proxy stops.
+
+        Otherwise a quiet watch would resume at an old revision, which may be compacted by then.
+        """
         if reports := [self.tasks.start(feed.report_progress()) for feed in self.running]:
             await asyncio.wait(reports, timeout=LAST_PROGRESS_S)
 
@@ -169,14 +186,18 @@ class Feeds:
 
 
 class Feed:
-    """One watch at a member. Its subscribers have all their events before revision `next`."""
+    """One watch at a member, whose events go to one or more watches of clients.
+
+    The subscribers have all their events before revision `next`.
+    """
 
     def __init__(self, feeds: Feeds, subscriber: Subscriber) -> None:
         self.next = subscriber.next
         self._feeds = feeds
         self._subscribers: dict[Subscriber, None] = {}
-        #: The member's confirmation, and the start revision that it was asked for.
+        #: The header of the member's confirmation of this watch.
         self._created = rpc.ResponseHeader()
+        #: The start revision that the member was asked for.
         self._start = 0
         self._revision = 0
         self._key: object = None
@@ -186,10 +207,11 @@ class Feed:
         self._confirm_timeout = CONFIRM_TIMEOUT
         #: The endpoint of each attempt at which the subscriber's token was refused.
         self._refused_at: list[str] = []
-        #: The watch's id on that stream, once the member has confirmed the watch.
+        #: The watch's ID on the stream to the member, once the member has confirmed the watch.
         self._watch_id: int | None = None
         self._fragments: list[rpc.WatchResponse] = []
-        #: Those of the present stream, if the members need them.
+        #: The marker watches that check an old etcd's progress reports on the present stream; None
+        #: if the members need no check.
         self._markers: Markers | None = None
         self._progress: asyncio.Future[rpc.ResponseHeader | None] | None = None
         self._adopt([subscriber])
@@ -213,7 +235,7 @@ class Feed:
             self._task.cancel()
 
     def ask_progress(self) -> asyncio.Future[rpc.ResponseHeader | None]:
-        """Return a future for the member's next progress answer; None if there will be none.
+        """Ask the member for progress; the future gets the response's header, or else None.
 
         A member ignores the request while the watch is catching up or waits for its start.
         """
@@ -223,13 +245,14 @@ class Feed:
         return progress
 
     def send_progress_request(self) -> None:
-        """Ask the member, if a report is wanted and the member has confirmed the watch."""
+        """Send the member a progress request, if one is wanted and the watch is confirmed."""
         if self._progress is None or self._stream is None or self._watch_id is None:
             return
         subscriber = next(iter(self._subscribers))
         if self._watch_id != FIRST_WATCH_ID:
-            # etcd's grpc-proxy, which numbers watches itself, drops progress requests. It would
-            # also merge a marker with other clients' watches of these keys, and so cancel them.
+            # The endpoint is etcd's grpc-proxy, which numbers watches itself and drops progress
+            # requests. That proxy would also merge a marker watch with other clients' watches of
+            # these keys, and so cancel them.
             self._answer_progress(None)
         elif self._feeds.version is None:
             self._feeds.fetch_version(subscriber.metadata)
@@ -241,12 +264,13 @@ class Feed:
             self._stream.send(PROGRESS_REQUEST)
 
     async def report_progress(self) -> None:
-        """Get a progress notification for the subscribers, if they have asked for such."""
+        """Send the subscribers a progress notification, if they asked for notifications."""
         subscriber = next(iter(self._subscribers), None)
         if not (subscriber and self._stream):
             return
         if rpc.WatchCreateRequest.FromString(subscriber.selector).progress_notify:
-            subscribers = list(self._subscribers)  # the answer may merge this feed into another
+            # Copy the subscribers now: the member's response may merge this feed into another.
+            subscribers = list(self._subscribers)
             if header := await shield(self.ask_progress()):
                 batch = Batch([rpc.WatchResponse(header=header)])
                 for each in subscribers:
@@ -292,7 +316,7 @@ class Feed:
         self._confirm_timeout = min(2 * self._confirm_timeout, LONGEST_CONFIRM_TIMEOUT)
 
     def _may_offer_token_again(self, subscriber: Subscriber, reason: str) -> bool:
-        """Whether the reason is a refusal of a new watch's token, which another member may accept.
+        """Whether a member has refused a new watch's token, which another member may accept.
 
         In a rolling change of `--auth-token`, a token is valid on only some members. The client
         cannot mend that by itself: on a new stream its watches would go to different members again.
@@ -327,12 +351,13 @@ class Feed:
                 reason = error.message
             upstream.avoid(self._endpoint)
         if _wants_leader(subscriber):
-            await asyncio.sleep(RETRY_AFTER)  # etcd's older clients reconnect without a pause
+            # Delay the error, because etcd's older clients reconnect without a pause.
+            await asyncio.sleep(RETRY_AFTER)
             self._fail(unreachable(reason))
         raise unreachable(reason)
 
     def _pick(self, metadata: Metadata) -> str:
-        """The next endpoint; a refused token goes to each in turn, whatever other calls pick."""
+        """Choose the endpoint for the next attempt, skipping those that just refused the token."""
         upstream = self._feeds.upstream
         others = len(upstream) - 1
         for _ in range(others):
@@ -346,7 +371,8 @@ class Feed:
         Raises RpcError, and TimeoutError if the member does not confirm the watch in time.
         """
         stream = self._stream = await self._open(subscriber)
-        # Only now that a member can be reached: during an outage one feed retries for all.
+        # Split a shared feed only now that a member can be reached, so that during an outage one
+        # feed retries for all its subscribers.
         for other in [each for each in self._subscribers if each is not subscriber]:
             self.leave(other)
             Feed(self._feeds, other)
@@ -358,7 +384,8 @@ class Feed:
         create.watch_id = FIRST_WATCH_ID
         known = self._feeds.revision
         stream.send(rpc.WatchRequest(create_request=create).SerializeToString())
-        # nginx sets no timeout before a stream's first response, and answers pings by itself.
+        # Behind nginx a hung member needs this deadline: nginx sets no timeout before a stream's
+        # first response, and answers pings by itself.
         deadline: float | None = clocks.monotonic() + self._confirm_timeout
         while self._subscribers and (message := await stream.receive(deadline)) is not None:
             response = self._without_markers(rpc.WatchResponse.FromString(message))
@@ -381,21 +408,23 @@ class Feed:
                 self._take(response)
                 is_etcds_proxy = self._watch_id != FIRST_WATCH_ID
                 if is_etcds_proxy and self.next > before and may_have_more(response):
-                    # That proxy now takes the watch for current, and may merge it with another,
-                    # which loses the further batches. A new watch gets them.
+                    # etcd's grpc-proxy takes a watch for current after its first batch of history.
+                    # It may then merge the watch with another, which loses the further batches. A
+                    # new watch gets them.
                     return
             if self._subscribers:
                 self._merge()
 
     def _without_markers(self, response: rpc.WatchResponse) -> rpc.WatchResponse | None:
-        """Let the markers see a response first; returns the response to act on, if there is one."""
+        """Filter out the responses about marker watches; returns the response to act on, if any."""
         if self._markers is None:
             return response
         try:
             return self._markers.receive(response)
         except MarkerRefusedError:
-            # The token has expired, so a new watch would be refused too, while this one still
-            # works. etcd's report cannot be checked now: report what was delivered.
+            # The token has expired, so a new watch would be refused too, while this watch still
+            # works. etcd's progress report cannot be checked now, so report only what was
+            # delivered.
             response.header.revision = min(self.next - 1, self._revision)
             self._answer_progress(response.header)
             return None
@@ -419,7 +448,9 @@ class Feed:
         if now < seen:
             self._fail(not_resumed(f"the cluster went back from revision {seen} to {now}"))
         elif not self.next:
-            header.revision = now  # a watch from now on begins after all acknowledged writes
+            # A watch without a start revision must begin after all acknowledged writes, which this
+            # member has not applied yet.
+            header.revision = now
 
     def _confirm(self, subscriber: Subscriber, response: rpc.WatchResponse) -> None:
         if subscriber.feed is not self:
@@ -427,7 +458,8 @@ class Feed:
         self._confirm_timeout = CONFIRM_TIMEOUT
         self._refused_at.clear()
         header = self._created = response.header
-        # etcd's proxy confirms with the requested revision, which the store may not have reached.
+        # etcd's grpc-proxy confirms a watch with the requested revision, which the store may not
+        # have reached. So that value says nothing about the store.
         if header.revision != self._start:
             self._feeds.revision = max(self._feeds.revision, header.revision)
         self.next = self.next or header.revision + 1
@@ -462,16 +494,19 @@ class Feed:
         for subscriber in list(self._subscribers):
             self.leave(subscriber)
             if 0 < response.compact_revision <= subscriber.next:
-                Feed(self._feeds, subscriber)  # it does not need the compacted revisions
+                # This subscriber is already past the compacted revisions, so it goes on with a feed
+                # of its own.
+                Feed(self._feeds, subscriber)
             else:
                 subscriber.canceled(response)
 
     def _merge(self) -> None:
-        """If level, hand the subscribers over to the shared feed, or become the shared feed."""
+        """Once caught up, move the subscribers to an equal feed, or offer this feed to others."""
         if not self._created.revision < self.next <= self._revision + 1 or self._fragments:
             return
         shared = self._feeds.shared.setdefault(self._key, self)
-        # A feed that waits for its start revision gets no progress answers.
+        # A shared feed that still waits for its start revision gets no progress reports, so it
+        # cannot take subscribers that need them.
         has_started = shared._start <= max(self._revision, self._start)
         if shared is not self and shared.next <= self.next and has_started:
             subscribers = list(self._subscribers)
@@ -490,7 +525,7 @@ def _wants_leader(subscriber: Subscriber) -> bool:
 
 
 def _is_final(error: RpcError, subscriber: Subscriber) -> bool:
-    """Whether the client gets the error of a member's stream, instead of another attempt."""
+    """Whether a member's error ends the client's watch stream, instead of being retried."""
     return error.code not in _LOST or (
         Failure.of(error) is Failure.NO_LEADER and _wants_leader(subscriber)
     )

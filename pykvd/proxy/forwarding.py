@@ -26,7 +26,7 @@ _log = get_logger("proxy")
 
 @dataclass(slots=True, eq=False)
 class Remote:
-    """An endpoint; an inactive one did not accept a connection."""
+    """An endpoint to forward to; it is inactive after it has failed to accept a connection."""
 
     host: str
     port: int
@@ -57,7 +57,7 @@ class Forwarder:
 
     @property
     def endpoints(self) -> list[str]:
-        """All endpoints."""
+        """The `host:port` of all endpoints, also of inactive ones."""
         return [remote.address for remote in self._remotes]
 
     def replace(self, endpoints: Iterable[tuple[str, int]]) -> None:
@@ -89,11 +89,11 @@ class Forwarder:
         return SplicedSocket(self.connected, self.forget)
 
     def forget(self, end: SplicedSocket) -> None:
-        """Forget a closed connection."""
+        """Stop tracking a socket that has closed."""
         self._sockets.discard(end)
 
     def connected(self, client: SplicedSocket) -> None:
-        """Find an endpoint for a new client."""
+        """Begin to connect a newly accepted client to one of the endpoints."""
         self._sockets.add(client)
         self._tasks.start(self._serve(client))
 
@@ -112,7 +112,7 @@ class Forwarder:
         client.transport.abort()
 
     def _in_turn(self) -> list[Remote]:
-        """All endpoints, beginning with the next one; inactive ones come last."""
+        """All endpoints in round-robin order for a new connection; inactive ones come last."""
         count = len(self._remotes)
         first, self._next = self._next, (self._next + 1) % max(1, count)
         order = [self._remotes[(first + step) % count] for step in range(count)]
@@ -134,7 +134,7 @@ class Forwarder:
             )
 
     async def _monitor(self) -> None:
-        """Try inactive endpoints again."""
+        """Regularly try to connect to the inactive endpoints, and activate those that accept."""
         while True:
             await asyncio.sleep(self._retry_delay)
             for remote in [each for each in self._remotes if not each.active]:

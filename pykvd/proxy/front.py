@@ -1,4 +1,4 @@
-"""`pykvd grpc-proxy start`: puts a gRPC proxy together and registers it."""
+"""`pykvd grpc-proxy start`: builds a gRPC proxy from its flags, and runs it."""
 
 from __future__ import annotations
 
@@ -37,7 +37,8 @@ from pykvd.proxy.upstream_tls import UpstreamTls
 
 _log = get_logger("proxy")
 
-#: Seconds before a lost registration is repeated.
+#: Seconds before the proxy registers itself in the cluster again after it has lost its
+#: registration.
 RETRY_AFTER = 1.0
 _SYNC_TIMEOUT = 5.0
 _FIXTURES = ("fixtures", "proxy")
@@ -51,7 +52,7 @@ _PATHS = (
 
 @dataclass(frozen=True, kw_only=True)
 class FrontOptions:
-    """The flags of the command; see its help."""
+    """The flags of `pykvd grpc-proxy start`, which its help describes."""
 
     listen_addr: str = "127.0.0.1:23790"
     endpoints: tuple[str, ...] = ("127.0.0.1:2379",)
@@ -95,7 +96,7 @@ class FrontOptions:
 
 
 async def start_front(stop: asyncio.Event, options: FrontOptions) -> None:
-    """Answer for a cluster until `stop` is set. Raises GatewayError, OSError."""
+    """Run a gRPC proxy until `stop` is set. Raises GatewayError, OSError."""
     _check(options)
     if options.discovery_srv:
         found = await discover(
@@ -163,6 +164,7 @@ def _check(options: FrontOptions) -> None:
 
 async def _listen(listener: Listener, address: str, tls: TlsServer | None) -> None:
     host, port = parse_listen_address(address)
+    # An address without a host, such as `:23790`, means all interfaces.
     host = host or "0.0.0.0"  # noqa: S104 - the meaning of `:23790`
     try:
         await listener.listen_tcp(host, port, tls=None if address.startswith("http://") else tls)
@@ -181,7 +183,7 @@ def _upstream(options: FrontOptions, tls: UpstreamTls | None) -> Upstream:
 
 
 def _limits(options: FrontOptions) -> Limits:
-    """The limits for clients: requests that the members would not take are refused."""
+    """The limits for the proxy's clients; a request too large for the members is refused here."""
     return Limits(
         max_message_bytes=options.max_send_bytes,
         max_buffered_request_bytes=max(Limits().max_buffered_request_bytes, options.max_send_bytes),
@@ -206,7 +208,7 @@ def _certificate_files(options: FrontOptions) -> dict[str, str]:
 
 
 def _client_tls(options: FrontOptions) -> UpstreamTls | None:
-    """TLS towards the members. Raises ValueError, TlsError."""
+    """The TLS settings for connections to the members. Raises ValueError, TlsError."""
     secure = any(endpoint.startswith("https:") for endpoint in options.endpoints)
     if not (secure or options.cert or options.cacert or options.insecure_skip_tls_verify):
         return None
@@ -216,12 +218,13 @@ def _client_tls(options: FrontOptions) -> UpstreamTls | None:
         key=options.key or None,
         verify=not options.insecure_skip_tls_verify,
     )
-    tls.loaded_files()  # unusable files stop the start
+    # Load the files now, so that an unusable file stops the start.
+    tls.loaded_files()
     return tls
 
 
 def _server_tls(options: FrontOptions) -> TlsServer | None:
-    """TLS towards the clients. Raises ConfigError, TlsError."""
+    """The TLS settings for the proxy's listeners. Raises ConfigError, TlsError."""
     check_tls_versions(
         options.tls_min_version, options.tls_max_version, options.listen_cipher_suites
     )
@@ -260,7 +263,7 @@ def _http_url(endpoint: str, tls: UpstreamTls | None) -> str:
 
 
 async def _follow(upstream: Upstream, interval: float) -> None:
-    """Look up the members every `interval` seconds; never if that is 0."""
+    """Refresh the proxy's endpoints from the member list every `interval` seconds, unless 0."""
     while interval:
         await asyncio.sleep(interval)
         try:

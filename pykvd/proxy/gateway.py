@@ -25,7 +25,7 @@ _log = get_logger("gateway")
 
 
 class GatewayError(Exception):
-    """The gateway cannot start; the texts are etcd's."""
+    """The gateway or the gRPC proxy cannot start; the error texts are etcd's."""
 
 
 async def start_gateway(
@@ -39,7 +39,7 @@ async def start_gateway(
     trusted_ca_file: str,
     retry_delay: float,
 ) -> None:
-    """Forward until `stop` is set. Raises GatewayError, OSError."""
+    """Forward TCP connections to the members until `stop` is set. Raises GatewayError, OSError."""
     host, port = parse_listen_address(listen_addr)
     if discovery_srv:
         endpoints = await discover(
@@ -76,7 +76,8 @@ def parse_listen_address(text: str) -> tuple[str, int]:
 def parse_endpoint(text: str) -> Host:
     """Return host and port of an endpoint, with or without a scheme. Raises GatewayError."""
     with suppress(ValueError):
-        endpoint = Endpoint.parse(re.sub(r"^[a-z]+://", "http://", text))  # any scheme will do
+        # The gateway forwards bytes, so an endpoint's scheme does not matter.
+        endpoint = Endpoint.parse(re.sub(r"^[a-z]+://", "http://", text))
         if endpoint.host:
             return Host(endpoint.host, endpoint.port)
     raise GatewayError(f'error parsing endpoint "{text}"')
@@ -117,7 +118,7 @@ async def _is_trusted(host: Host, domain: str, ca: str) -> bool:
 
 
 async def _check_loop(endpoints: Iterable[Host], host: str, port: int, listen: str) -> None:
-    """Refuse to forward to ourselves. Raises GatewayError."""
+    """Raise GatewayError if an endpoint is the gateway's own address, which would loop."""
     own = await _addresses(host, "listen") if host else {"127.0.0.1", "::1"}
     for endpoint in endpoints:
         for address in await _addresses(endpoint.name, "endpoint"):

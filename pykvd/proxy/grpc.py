@@ -1,4 +1,4 @@
-"""A gRPC server that answers for a cluster and combines equal requests of its clients."""
+"""A gRPC server that stands in for a cluster, and combines equal requests of its clients."""
 
 from __future__ import annotations
 
@@ -39,11 +39,12 @@ if TYPE_CHECKING:
     from pykvd.net.transport.service import Http
     from pykvd.proxy.upstream import Answer, Upstream
 
-#: Seconds for which a stop waits for answers: as long as a member with default settings.
+#: Seconds for which a stopping proxy lets calls finish: as long as a member with default settings
+#: does.
 GRACE_S: Final = 7.0
-#: Seconds between two removals of the cache's expired answers.
+#: Seconds between two removals of the cache's expired responses.
 EXPIRY_INTERVAL_S: Final = 0.5
-#: The methods of etcd and of pykvd by path, and whether they answer with a stream.
+#: All gRPC methods of etcd and of pykvd by path, each with whether its response is a stream.
 _METHODS: Final = {
     f"/{service.full_name}/{method.name}": method.server_streaming
     for module in (rpc, pykvd_pb2, migration_pb2, quota_pb2)
@@ -81,7 +82,8 @@ class GrpcProxy:
         self._advertised = advertised
         self._registry = registry
         self._in_order = in_order
-        #: The newest revision in an answer to a client, with `in_order`.
+        #: The newest revision in any response to a client. With `in_order`, no later read may be
+        #: older.
         self._newest = 0
         self._tasks = CallTasks()
         unary, streams = self._handlers()
@@ -105,7 +107,8 @@ class GrpcProxy:
             methods.PUT.path: self._put,
             methods.DELETE_RANGE.path: self._delete_range,
             methods.TXN.path: self._txn,
-            # History is cluster-wide, and programs such as Kubernetes have to compact it.
+            # A compaction passes even a namespace: history is cluster-wide, and programs such as
+            # Kubernetes have to compact it.
             methods.COMPACT.path: self._clearing(self._pass(methods.COMPACT.path)),
             methods.LEASE_REVOKE.path: self._clearing(self._leases.revoke),
             methods.LEASE_TIME_TO_LIVE.path: self._leases.time_to_live,
@@ -120,7 +123,8 @@ class GrpcProxy:
         }
         streams[methods.WATCH.path] = self.watches.open
         streams[methods.LEASE_KEEP_ALIVE.path] = async_stream(self._leases.keep_alive)
-        # Locks and elections consist of keys, which may need the namespace's prefix.
+        # The proxy runs locks and elections itself, because they consist of keys, which may need
+        # the namespace's prefix.
         add_concurrency_services(unary, streams)
         return unary, streams | ReflectionService((*unary, *streams)).streams()
 
@@ -162,14 +166,14 @@ class GrpcProxy:
         return answer
 
     def _clearing(self, inner: Answer) -> Answer:
-        """Wrap a method that may change the answer to any read."""
+        """Wrap a method that may change the result of any read, so that it clears the cache."""
 
         async def answer(payload: bytes, deadline: float | None, metadata: Metadata) -> bytes:
             try:
                 reply = await inner(payload, deadline, metadata)
             finally:
                 self.cache.clear()
-            # Every reply begins with a header, as this one does.
+            # Every response begins with a header, so the message that has only a header decodes it.
             self._wrote(rpc.CompactionResponse.FromString(reply).header)
             return reply
 
@@ -217,7 +221,8 @@ class GrpcProxy:
         self.namespace.enter_range(request)
         local, request.serializable = request.serializable, True
         query = Query.of(request, metadata)
-        # A member checks credentials for every read, so its answer to those is not cached.
+        # A member checks the credentials of every read, so a read with credentials is never served
+        # from the cache.
         cached = not credentials_of(metadata)
         writes = self.cache.writes
         known = self.cache.get(query, clocks.monotonic()) if local and cached else None
@@ -228,7 +233,8 @@ class GrpcProxy:
             methods.RANGE.path, request.SerializeToString(), deadline, metadata
         )
         if not self._note_order(answer) and local:
-            # This member is behind an earlier answer: repeat the read as linearizable.
+            # This member is behind a response that the proxy has already given. Retry the read as
+            # linearizable, so that no client sees time go back.
             request.serializable = False
             answer = await self.upstream.unary(
                 methods.RANGE.path, request.SerializeToString(), deadline, metadata
@@ -238,7 +244,8 @@ class GrpcProxy:
             response = rpc.RangeResponse.FromString(answer)
             self.namespace.leave(response.kvs)
             answer = response.SerializeToString()
-        # A write that ended during the read may have outdated the answer.
+        # Do not cache the response if a write ended during the read, because it may be outdated
+        # already.
         if cached and writes == self.cache.writes:
             self.cache.put(query, request, answer, clocks.monotonic())
             self._auth_watch.start()
@@ -247,7 +254,7 @@ class GrpcProxy:
         return answer
 
     def _expire_cache(self) -> None:
-        """Free expired answers, now and until the cache is empty, also if no more reads come."""
+        """Free expired responses, and repeat that until the cache is empty, even without reads."""
         self.cache.expire(clocks.monotonic())
         self._expiry_timer = None
         if self.cache:
@@ -255,10 +262,10 @@ class GrpcProxy:
             self._expiry_timer = loop.call_later(EXPIRY_INTERVAL_S, self._expire_cache)
 
     def _note_order(self, answer: bytes) -> bool:
-        """Record an answer's revision; False with `in_order` if an earlier answer was newer."""
+        """Record a response's revision; with `in_order`, False if an earlier response was newer."""
         if not self._in_order:
             return True
-        # A message that has only the header does not decode the pairs.
+        # Decoding with a message type that has only the header skips the keys, which is faster.
         revision = rpc.CompactionResponse.FromString(answer).header.revision
         known, self._newest = self._newest, max(self._newest, revision)
         return revision >= known
@@ -320,7 +327,7 @@ class GrpcProxy:
                     self._forget(operation.request_txn)
 
     def _wrote(self, header: rpc.ResponseHeader) -> None:
-        """Remember the newest revision written here: a watch that begins now starts after it."""
+        """Remember the newest revision written through the proxy; new watches begin after it."""
         self.watches.revision = max(self.watches.revision, header.revision)
         self._newest = max(self._newest, header.revision)
 
@@ -353,7 +360,9 @@ class GrpcProxy:
             )
         except RpcError as error:
             if error.code == Code.PERMISSION_DENIED:
-                return []  # every user may list the members, but not all may read these keys
+                # Every user may list the members, but not every user may read the proxies'
+                # registrations.
+                return []
             raise
         found = []
         for pair in rpc.RangeResponse.FromString(answer).kvs:

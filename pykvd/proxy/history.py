@@ -1,4 +1,4 @@
-"""The methods of Tree, Timeline and Quotas that name keys, inside a namespace."""
+"""Lets pykvd's own methods for names, history and quotas work inside a proxy's namespace."""
 
 from __future__ import annotations
 
@@ -16,14 +16,14 @@ if TYPE_CHECKING:
 
 
 class EventHistory:
-    """Names, History, Deleted, and the List of quotas."""
+    """Adds the namespace's prefix to requests for names, history and quotas, and strips it."""
 
     def __init__(self, upstream: Upstream, namespace: Namespace) -> None:
         self._upstream = upstream
         self._namespace = namespace
 
     def unary(self) -> dict[str, Answer]:
-        """The methods by path."""
+        """The handlers of these methods, by gRPC path."""
         return {
             methods.TREE_NAMES: self._names,
             methods.TIMELINE_HISTORY: self._history,

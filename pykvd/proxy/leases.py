@@ -37,15 +37,15 @@ if TYPE_CHECKING:
     from pykvd.net.transport import AsyncStream
     from pykvd.proxy.upstream import Upstream
 
-#: Leases whose keys are looked up at a time for a list inside a namespace.
+#: When leases are listed inside a namespace, the keys of this many leases are looked up at a time.
 LOOKUPS_AT_ONCE: Final = 64
-#: Seconds that a renewal waits for a silent member before another one is asked too. A lease of 2 s
-#: has that much to spare, and pykvd's client waits longer before it gives up its stream.
+#: Seconds that a renewal waits for a silent member before another member is asked too. A lease of 2
+#: s has that much time to spare, and pykvd's client waits longer before it gives up its stream.
 SILENCE_S: Final = 0.5
 
 
 class Leases:
-    """LeaseKeepAlive, LeaseRevoke, LeaseTimeToLive, LeaseLeases."""
+    """The proxy's handlers of LeaseKeepAlive, LeaseRevoke, LeaseTimeToLive and LeaseLeases."""
 
     def __init__(self, upstream: Upstream, namespace: Namespace) -> None:
         self._upstream = upstream
@@ -55,7 +55,7 @@ class Leases:
         self._tasks = Tasks()
 
     async def keep_alive(self, stream: AsyncStream) -> None:
-        """Answer the requests of one client's stream."""
+        """Serve one client's stream of lease renewals."""
         metadata = metadata_of(stream.metadata)
         checked: set[int] = set()
         self._streams[metadata] += 1
@@ -79,7 +79,8 @@ class Leases:
         except RpcError as error:
             if error.code != Code.PERMISSION_DENIED:
                 raise
-        # The refusal ended the shared stream, and may have been about another client's lease.
+        # A member's refusal ends the whole shared stream, and may have been about another client's
+        # lease. So retry this renewal on a stream of its own.
         alone: dict[Metadata, _Renewer] = {}
         try:
             return await self._renew_with(alone, lease, metadata)
@@ -90,7 +91,7 @@ class Leases:
     async def _renew_with(
         self, renewers: dict[Metadata, _Renewer], lease: int, metadata: Metadata
     ) -> bytes:
-        """Return the first response of any member. Raises RpcError.
+        """Renew a lease, and return the first response of any member. Raises RpcError.
 
         A member that is silent may only be slow, so its response still counts after another member
         was asked.
@@ -117,7 +118,7 @@ class Leases:
             renewer.retire_if_silent()
 
     async def revoke(self, payload: bytes, deadline: float | None, metadata: Metadata) -> bytes:
-        """End a lease."""
+        """Revoke a lease, unless it has a key outside the proxy's namespace."""
         if self._prefix:
             lease = decode(rpc.LeaseRevokeRequest, payload).ID
             await self._require_inside(lease, deadline, metadata)
@@ -135,7 +136,7 @@ class Leases:
         return response.SerializeToString()
 
     async def leases(self, payload: bytes, deadline: float | None, metadata: Metadata) -> bytes:
-        """List the leases."""
+        """List the leases, except those that have a key outside the proxy's namespace."""
         answer = await self._upstream.unary(LEASE_LEASES.path, payload, deadline, metadata)
         if not self._prefix:
             return answer
@@ -160,7 +161,10 @@ class Leases:
             raise outside(f"lease {lease:x}")
 
     async def _require_inside_soon(self, lease: int, metadata: Metadata) -> None:
-        """As `_require_inside`, but ask another member if one is silent: the lease is running."""
+        """Refuse a lease with keys outside the namespace, without waiting long for one member.
+
+        The lease's time runs out meanwhile, so a silent member is soon replaced by another.
+        """
         for seconds in (SILENCE_S, 2 * SILENCE_S, 4 * SILENCE_S):
             try:
                 return await self._require_inside(lease, clocks.monotonic() + seconds, metadata)
@@ -170,12 +174,12 @@ class Leases:
         return await self._require_inside(lease, None, metadata)
 
     def close(self) -> None:
-        """End the streams."""
+        """End all renewal streams to the members."""
         self._tasks.cancel()
 
 
 class _Renewer:
-    """One stream to a member, for clients with the same login."""
+    """One stream of renewals to a member, shared by the clients that have the same login."""
 
     def __init__(self, upstream: Upstream, metadata: Metadata, tasks: Tasks) -> None:
         self._upstream = upstream
@@ -185,20 +189,20 @@ class _Renewer:
         self._stream: Sending | None = None
         self._waiting: dict[int, asyncio.Future[bytes | RpcError]] = {}
         self._silent_since = 0.0
-        """The time of the last response, or of the first request after it."""
+        """When the member's silence began: its last response, or the next request after it."""
         self._last_chance: asyncio.TimerHandle | None = None
-        """Ends the stream after it was retired."""
+        """Once the stream is retired, this timer closes it if its pending responses do not come."""
         self._failure = unreachable("the stream has ended")
         self._task = tasks.start(self._run())
         self._task.add_done_callback(self._fail_waiting)
 
     @property
     def is_usable(self) -> bool:
-        """Whether it takes further renewals."""
+        """Whether the stream takes further renewals, being neither ended nor retired."""
         return not (self._task.done() or self._last_chance)
 
     def renew(self, lease: int) -> asyncio.Future[bytes | RpcError]:
-        """The member's response, or the error that has ended the stream."""
+        """Send a renewal; the future gets the member's response, or the stream's error."""
         outcome = self._waiting.get(lease)
         if outcome is None:
             if not self._waiting:
@@ -216,7 +220,7 @@ class _Renewer:
             self._last_chance = self._loop.call_later(RETRY_LIFETIME, self.close)
 
     def close(self) -> None:
-        """End the stream."""
+        """End this stream to the member, and fail the renewals that wait on it."""
         self._task.cancel()
 
     def _send(self, lease: int) -> None:

@@ -1,4 +1,4 @@
-"""Which methods pass a proxy that has a namespace."""
+"""Says which gRPC methods may pass a proxy that confines its clients to a namespace."""
 
 from __future__ import annotations
 

@@ -25,17 +25,18 @@ if TYPE_CHECKING:
 PROBE_TIMEOUT = 1.0
 #: Seconds that a member may take to send its metrics.
 METRICS_TIMEOUT = 5.0
-#: Most requests for a member's metrics at a time; each takes a connection there.
+#: At most this many requests for a member's metrics run at a time, because each takes a connection
+#: at the member.
 METRICS_AT_ONCE = 8
 
 
 class Pages:
-    """The paths of a proxy; `proxy` is set before the first request."""
+    """The proxy's HTTP pages for health and metrics; set `proxy` before the first request."""
 
     def __init__(
         self, members: Sequence[str], tls: UpstreamTls | None, serving: TlsServer | None = None
     ) -> None:
-        """`members` are the URLs of their metrics. `tls` is for them, `serving` for clients."""
+        """`members` are the members' URLs. `tls` is for the members, `serving` for clients."""
         self.proxy: GrpcProxy | None = None
         self._members = members
         self._tls = tls or UpstreamTls()
@@ -43,7 +44,7 @@ class Pages:
         self._fetches = asyncio.Semaphore(METRICS_AT_ONCE)
 
     def server(self, *, profiles: bool = False) -> HttpServer:
-        """Return an HTTP server for them, with `profiles` for `/debug/pprof/` too."""
+        """An HTTP server for these pages; `profiles` adds `/debug/pprof/`."""
         health = async_handler(self._health)
         own = async_handler(self._metrics)
         routes: dict[str, Handler] = {
@@ -68,7 +69,7 @@ class Pages:
         return Response(200, (("Content-Type", TEXT),), body.encode())
 
     async def _members_metrics(self, _exchange: Exchange) -> Response:
-        """Answer with the metrics of the first member that can be reached."""
+        """Serve /metrics with the metrics of the first member that can be reached."""
         failure = ""
         for url in self._members:
             try:

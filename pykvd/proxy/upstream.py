@@ -40,14 +40,17 @@ if TYPE_CHECKING:
 
 #: The timeout, in seconds, of calls without a deadline.
 LONGEST_CALL: Final = 3600.0
-#: Metadata of a connection, which are not forwarded.
+#: The metadata that describe the client's connection to the proxy, and so are not forwarded to a
+#: member.
 _OWN: Final = frozenset({"te", "content-type", "user-agent", "host", GATEWAY})
 
-#: The texts of the API's errors begin with this; those of connections do not.
+#: The errors of a member's API begin with this text, which tells them from the errors of a
+#: connection.
 _FROM_MEMBER: Final = "etcdserver: "
-#: How the error begins if the endpoint is no client port, but a peer port for example.
+#: The error begins with this text if the endpoint is not a client port, but a peer port for
+#: example.
 _NO_API: Final = "unknown service etcdserverpb."
-#: The methods that change nothing, whatever the request is.
+#: The methods that never change anything, and so may be sent to several members.
 _READS: Final = methods.REPEATABLE | {
     methods.TIMELINE_DELETED,
     methods.TIMELINE_HISTORY,
@@ -56,7 +59,8 @@ _READS: Final = methods.REPEATABLE | {
     methods.TREE_NAMES,
 }
 
-#: Answers a unary call, given its request, deadline and metadata. Raises RpcError.
+#: The handler of a unary call in the proxy: it takes the request, the deadline and the metadata,
+#: and returns the response. Raises RpcError.
 Answer = Callable[[bytes, float | None, Metadata], Awaitable[bytes]]
 
 _log = get_logger("proxy")
@@ -79,7 +83,7 @@ class Upstream:
         self._probes = Tasks()
         self._reconnected_at = -math.inf
         self._reported: set[str] = set()
-        """The endpoints whose failure is in the log, and whose return is not."""
+        """The endpoints whose failure has been logged, but whose recovery has not yet."""
 
     def __repr__(self) -> str:
         return f"<Upstream {','.join(map(clean, self._transports))}>"
@@ -128,10 +132,10 @@ class Upstream:
         raise _summary(failures)
 
     async def _read(self, path: str, request: bytes, until: float, metadata: Metadata) -> bytes:
-        """Ask one member after the other, until one answers. Raises RpcError.
+        """Send a read to one member after the other, until one responds. Raises RpcError.
 
-        Each gets the share of the time that a client gives to one of several endpoints. A silent
-        member may only be slow, so its attempt goes on beside the next one.
+        Each member gets the share of the time that a client gives to one of several endpoints. A
+        silent member may only be slow, so its attempt goes on beside the next one.
         """
         pending: set[asyncio.Task[bytes | CallError]] = set()
         tried: list[str] = []
@@ -176,7 +180,8 @@ class Upstream:
                 self._report_failure(endpoint, error)
             return _copy(error)
         self._pool.answered(endpoint, recovered=False)
-        if len(self._pool) == 1:  # it is never probed
+        # A lone endpoint is never probed, so only a successful call can show that it is back.
+        if len(self._pool) == 1:
             self._report_return(endpoint)
         return reply
 
@@ -232,7 +237,8 @@ class Upstream:
             except CallError as error:
                 if retry.blames_member(error) or _finds_no_member(error):
                     self._report_failure(endpoint, error)
-                else:  # a refusal of the token, for example
+                # The member has responded, if only to refuse the token, so it is back.
+                else:
                     self._report_return(endpoint)
                 plan.throw(error)
             else:
@@ -269,9 +275,9 @@ def _has_only_ranges(txn: rpc.TxnRequest) -> bool:
 
 
 def _finds_no_member(error: CallError) -> bool:
-    """Whether a failure is worth a line in the log without a probe.
+    """Whether an error shows by itself that no member is at the endpoint, and so is logged.
 
-    A timeout is not: a client with short deadlines would fill the log.
+    A timeout does not show that, and a client with short deadlines would fill the log.
     """
     if error.code == Code.UNIMPLEMENTED:
         return error.message.startswith(_NO_API)
@@ -279,12 +285,12 @@ def _finds_no_member(error: CallError) -> bool:
 
 
 def _copy(error: CallError) -> CallError:
-    """The error without a traceback, which would form a cycle with the frame that keeps it."""
+    """Copy an error without its traceback, which would form a reference cycle with our frame."""
     return CallError(error.code, error.message, sent=error.sent)
 
 
 def _summary(failures: list[CallError]) -> RpcError:
-    """The error of a call that no member has served; a member's own refusal says the most."""
+    """Choose the error for a call that no member has served, preferring a member's own refusal."""
     last = failures[-1]
     if last.code != Code.UNAVAILABLE:
         return _copy(last)
@@ -293,7 +299,7 @@ def _summary(failures: list[CallError]) -> RpcError:
 
 
 def unreachable(reason: str) -> RpcError:
-    """The error for a client: the cluster cannot be reached, although the proxy can."""
+    """The error for a client that has reached the proxy, when the proxy reaches no member."""
     text = f"grpc-proxy: no member of the cluster can be reached: {reason}"
     return RpcError(Code.UNAVAILABLE, text)
 

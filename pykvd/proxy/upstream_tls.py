@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 
 
 class UpstreamTls(TLS):
-    """A client's TLS that, as a server's does, logs a failed reload and tells what is loaded."""
+    """The proxy's TLS as a client of the members, with a server's reporting of loaded files."""
 
     @property
     def context(self) -> ssl.SSLContext:
@@ -22,7 +22,7 @@ class UpstreamTls(TLS):
         return self._reloaded.get()
 
     def loaded_files(self) -> list[LoadedFile]:
-        """What the next connection would use."""
+        """The certificates and key that the next connection to a member would use."""
         return self._reloaded.files()
 
     @cached_property

@@ -19,9 +19,11 @@ if TYPE_CHECKING:
     from pykvd.net.transport import Stream, StreamReceiver
     from pykvd.proxy.upstream import Upstream
 
-#: Requests that wait behind a create request before the stream's reading pauses.
+#: The proxy stops reading a client's watch stream while this many requests wait behind a create
+#: request.
 WAITING_REQUESTS: Final = 100
-#: Rounds of asking the members for one progress request; a round fails if events overtake it.
+#: The members are asked at most this often for one progress request of a client. A round fails if
+#: events overtake its result.
 PROGRESS_ROUNDS: Final = 10
 #: Seconds after which a newer progress request replaces a round that a member has ignored.
 PROGRESS_TIMEOUT: Final = 1.0
@@ -29,7 +31,7 @@ _NO_WATCH: Final = -1
 
 
 class Watches(Feeds):
-    """All watches of a proxy; `clients` counts those of its clients."""
+    """The proxy's Watch service; `clients` counts the watches that its clients have."""
 
     def __init__(self, upstream: Upstream, namespace: Namespace) -> None:
         super().__init__(upstream, namespace)
@@ -41,16 +43,16 @@ class Watches(Feeds):
         return len(self.running)
 
     def open(self, stream: Stream) -> StreamReceiver:
-        """Serve the stream of a client."""
+        """Serve a client's new watch stream."""
         stream.send_headers()
         return _WatchStream(self, stream)
 
 
 class _Watch:
-    """One watch of one client; implements `feeds.Subscriber`.
+    """One watch of one client of the proxy; implements `feeds.Subscriber`.
 
-    It has no feed while its client reads too slowly (it is then in `paused` of its stream), and
-    after the member has ended it.
+    The watch has no feed while its client reads too slowly, and is then in `paused` of its stream.
+    It also has none after the member has ended it.
     """
 
     def __init__(self, owner: _WatchStream, request: rpc.WatchCreateRequest) -> None:
@@ -67,16 +69,16 @@ class _Watch:
 
     @property
     def position(self) -> int:
-        """The client has all events of this watch before this revision."""
+        """The revision before which the client has all events of this watch."""
         return max(self.next, self.feed.next) if self.feed else self.next
 
     def leave(self) -> None:
-        """Stop getting events."""
+        """Detach the watch from its feed, so that it gets no further events."""
         if self.feed:
             self.feed.leave(self)
 
     def created(self, response: rpc.WatchResponse) -> None:
-        """As `Subscriber.created`."""
+        """Confirm a new watch to the client, or end its stream if a resumed watch is refused."""
         if not self.revision:
             self.revision = response.header.revision
             self._owner.confirm(self, response)
@@ -84,7 +86,7 @@ class _Watch:
             self.fail(not_resumed(response.cancel_reason))
 
     def deliver(self, batch: Batch) -> None:
-        """As `Subscriber.deliver`."""
+        """Send the client the part of a batch that it lacks, or pause if it reads too slowly."""
         owner = self._owner
         position = self.position
         if owner.stream.congested:
@@ -96,7 +98,10 @@ class _Watch:
             owner.send_batch(self.id, batch)
 
     def canceled(self, response: rpc.WatchResponse) -> None:
-        """As `Subscriber.canceled`; after a compaction the id stays in use, as at a member."""
+        """Tell the client that the member has ended its watch.
+
+        After a compaction the watch's ID stays in use, as it does at a member.
+        """
         if not response.compact_revision:
             self._owner.remove(self)
         denied = Failure.PERMISSION_DENIED.text
@@ -108,15 +113,15 @@ class _Watch:
         self._owner.send(response)
 
     def fail(self, error: RpcError) -> None:
-        """As `Subscriber.fail`."""
+        """End the client's whole watch stream with an error."""
         self._owner.stream.finish(error.code, error.message)
         self._owner.closed()
 
 
 class _WatchStream:
-    """The watches of one stream; implements StreamReceiver.
+    """One client's watch stream at the proxy, with its watches; implements StreamReceiver.
 
-    Requests are handled one at a time, so that they are answered in order.
+    Requests are handled one at a time, so that they get their responses in order.
     """
 
     def __init__(self, feeds: Watches, stream: Stream) -> None:
@@ -128,20 +133,22 @@ class _WatchStream:
         self._next_id = 0
         self._requests: deque[rpc.WatchRequest] = deque()
         self._creating: _Watch | None = None
-        #: The last confirmation's header, for answers that the proxy gives itself.
+        #: The header of the last confirmation from a member, reused for responses that the proxy
+        #: makes itself.
         self._header = rpc.ResponseHeader()
-        #: Progress below this revision would be behind what the client has got.
+        #: The newest revision that the client has been sent. A progress report must not be below
+        #: it.
         self._sent = 0
         self._rounds = 0
         self._reporting: asyncio.Task[None] | None = None
 
     @property
     def is_empty(self) -> bool:
-        """Whether it has no confirmed watch."""
+        """Whether the stream has no confirmed watch."""
         return not self._watches
 
     def send(self, response: rpc.WatchResponse) -> None:
-        """Send one response."""
+        """Send one watch response to the client."""
         self.stream.send(response.SerializeToString())
 
     def send_batch(self, watch_id: int, batch: Batch) -> None:
@@ -153,7 +160,7 @@ class _WatchStream:
     # Requests
 
     def message_received(self, message: bytes) -> None:
-        """Create, cancel or report progress; a request with nothing set is ignored."""
+        """Queue a client's request to create a watch, cancel one, or report progress."""
         self._requests.append(decode(rpc.WatchRequest, message))
         if len(self._requests) > WAITING_REQUESTS:
             self.stream.pause_reading()
@@ -179,7 +186,7 @@ class _WatchStream:
         Feed(self._feeds, self._creating)
 
     def confirm(self, watch: _Watch, response: rpc.WatchResponse) -> None:
-        """Forward the member's answer to a create request, with this stream's watch id."""
+        """Forward the member's response to a create request, with this stream's watch ID."""
         if not response.canceled and watch.id and watch.id in self._watches:
             response.canceled = True
             response.cancel_reason = DUPLICATE_ID
@@ -194,7 +201,8 @@ class _WatchStream:
         self._header.CopyFrom(response.header)
         self.send(response)
         self._creating = None
-        # In a later iteration: the feed is still handling the confirmation.
+        # Handle the next request only in a later loop iteration, because the feed is still handling
+        # this confirmation.
         asyncio.get_running_loop().call_soon(self._handle_requests)
 
     def _free_id(self) -> int:
@@ -226,13 +234,15 @@ class _WatchStream:
             self._reporting = self._feeds.tasks.start(self._report_progress())
 
     async def _report_progress(self) -> None:
-        """Ask the members of all watches, and answer with a revision that all have reached."""
+        """Ask the members for progress, and report a revision that all watches have reached."""
         while self._rounds:
             self._rounds = left = self._rounds - 1
             watches = self._watches.values()
             feeds = {watch.feed for watch in watches if watch.feed}
             if not watches or not all(watch.feed for watch in watches):
-                return  # like a member, which answers only if all watches are up to date
+                # Like a member, the proxy reports progress only if all watches of the stream are up
+                # to date.
+                return
             answers = pending = {feed.ask_progress() for feed in feeds}
             while pending and self._rounds == left:
                 _, pending = await asyncio.wait(pending, timeout=PROGRESS_TIMEOUT)
@@ -242,7 +252,7 @@ class _WatchStream:
                 return
 
     def _send_progress(self, headers: list[rpc.ResponseHeader]) -> bool:
-        """Send the answer, if there is one; False if events have overtaken it."""
+        """Send the client a progress report, if one is due; False if events have overtaken it."""
         response = rpc.WatchResponse(watch_id=_NO_WATCH, header=headers[0])
         newest = max(header.revision for header in headers)
         watches = self._watches.values()
@@ -258,7 +268,7 @@ class _WatchStream:
     # The connection
 
     def writable(self) -> None:
-        """The client reads again: resume the watches that were paused."""
+        """Resume the watches that were paused, now that the client reads again."""
         paused, self.paused = self.paused, {}
         for watch in paused:
             Feed(self._feeds, watch)
@@ -267,7 +277,7 @@ class _WatchStream:
         """Nothing to do: the watches continue after the client's last request."""
 
     def closed(self) -> None:
-        """The stream has ended."""
+        """Drop all watches and pending requests, because the client's stream has ended."""
         if self._creating:
             self._creating.leave()
             self._creating = None

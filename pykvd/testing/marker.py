@@ -46,7 +46,8 @@ class Marker:
 
     def server_config(self, home: Path, ports: ExitStack) -> Config:
         """The configuration of a lone server in `home`. `ports` releases its free ports."""
-        # A marker on a class or a module may give the size for other tests.
+        # Warn only of the test's own marker. A marker on a class or a module may give the size for
+        # other tests, which use a cluster.
         own = [each for each in self._test.own_markers if each.name == self._name]
         if "pykvd_cluster" not in self._fixtures and any("members" in x.kwargs for x in own):
             self._warn("members", "only the fixture pykvd_cluster has several")

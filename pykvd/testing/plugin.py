@@ -81,7 +81,7 @@ def etcd_client(pykvd_server: BackgroundServer) -> Iterator[Client]:
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    """Add the options."""
+    """Add pykvd's options to pytest's command line."""
     group = parser.getgroup("pykvd", "etcd-compatible servers for tests")
     group.addoption(
         "--pykvd-keep-data",
@@ -101,10 +101,12 @@ def pytest_configure(config: pytest.Config) -> None:
 
 
 def pytest_collection_finish(session: pytest.Session) -> None:
-    """Shield the servers now, before any fixture can patch something."""
+    """Shield the servers from mocks now, before any fixture of the run can patch something."""
     used = {name for item in session.items for name in getattr(item, "fixturenames", ())}
     if used & {"pykvd_server", "pykvd_cluster"}:
-        with suppress(ImportError):  # the fixtures raise it
+        # Where the server cannot be imported, the fixtures report that error to the tests that use
+        # them.
+        with suppress(ImportError):
             from pykvd.testing.shielding import shield_servers  # noqa: PLC0415
 
             shield_servers()
@@ -112,7 +114,7 @@ def pytest_collection_finish(session: pytest.Session) -> None:
 
 @pytest.hookimpl(hookwrapper=True)
 def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, Any, None]:
-    """Remember that a test failed, for the end of its fixtures."""
+    """Remember that a test failed, so that its fixtures can keep its data when they end."""
     outcome = yield
     if not outcome.excinfo and outcome.get_result().failed:
         setattr(item, _FAILED, True)
@@ -166,7 +168,8 @@ def _home(request: pytest.FixtureRequest, given: str | Path | None) -> Iterator[
         yield home
     finally:
         if keep and getattr(request.node, _FAILED, False):
-            # The test may have changed the current directory.
+            # Resolve the option from where pytest was started, because the test may have changed
+            # the current directory.
             parent = Path(request.config.invocation_params.dir, path_meant(keep))
             name = _UNSAFE.sub("-", request.node.nodeid)[:_MAX_NAME]
             kept = _new_directory(parent, name)

@@ -18,12 +18,14 @@ from pykvd.common.files.pinned_paths import PinnedPath
 from pykvd.daemon import preloading
 
 _COPIED = ("asyncio", "fcntl", "io", "os", "pathlib", "shutil", "tempfile", "time")
-#: And the modules that define their functions.
+#: Further modules that are copied, because they define functions of those in `_COPIED`.
 _COPIED_TOO = ("genericpath", "posixpath", "pathlib._abc", "pathlib._local")
 _SHIELDED = (*preloading.PACKAGES, "config.paths", "embedded", "testing.plugin")
-#: Clients read certificates with the first; PyJWT checks the second's tokens by the test's time.
+#: Modules that keep following a test's patches. Clients read certificates with `pem`. PyJWT checks
+#: the tokens of `options` by the test's time.
 _EXPOSED = ("pykvd.common.certificates.pem", "pykvd.store.auth.options")
-#: Wrapped, or pyfakefs would know it.
+#: The server's modules get their own `open`. It is wrapped, because pyfakefs would recognise and
+#: replace the built-in function.
 _OPEN = {"open": partial(io.open)}
 
 
@@ -46,7 +48,7 @@ def _fill(target: dict[str, Any], source: dict[str, Any]) -> None:
 
 
 def _copy(value: Any) -> Any:
-    """What stands for a global of a module."""
+    """The replacement for one global of a server's module: a copy that no mock will find."""
     if ismodule(value) and value.__name__ in _COPIED + _COPIED_TOO:
         return _namespace(value.__name__)
     if isfunction(value) and (home := value.__globals__["__name__"]) in _COPIED + _COPIED_TOO:
@@ -60,7 +62,9 @@ def _copy(value: Any) -> Any:
     if value is Path or value is TemporaryDirectory:
         return _subclass(PosixPath if value is Path else value)
     if type(value) is PosixPath:
-        value.__class__ = _subclass(PosixPath)  # in place: it may be the default of an argument
+        # Change the path's class in place, because the same object may be the default of an
+        # argument.
+        value.__class__ = _subclass(PosixPath)
     return value
 
 
@@ -69,7 +73,8 @@ _namespaces: dict[str, SimpleNamespace] = {}
 
 def _namespace(name: str) -> SimpleNamespace:
     if name not in _namespaces:
-        _namespaces[name] = SimpleNamespace()  # before it is filled: modules import each other
+        # Register the namespace before it is filled, because the copied modules import each other.
+        _namespaces[name] = SimpleNamespace()
         _fill(vars(_namespaces[name]), vars(sys.modules[name]))
     return _namespaces[name]
 
