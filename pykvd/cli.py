@@ -35,9 +35,8 @@ from pykvd.config import (
     UsageError,
 )
 from pykvd.config.catalog import GROUPS
-from pykvd.config.commandline import ServerCommand
+from pykvd.config.commandline import CompleteHelpRequested, ServerCommand
 from pykvd.config.config import configure, read_source
-from pykvd.config.errors import CompleteHelpRequested
 from pykvd.config.options import variable_of
 from pykvd.config.paths import pinned_log_outputs, with_home_expanded
 

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, cast
 from pykvd.common.flags.commands import Command, FlagError, Line
 from pykvd.common.flags.values import FlagType, Option
 from pykvd.config.catalog import FLAGS, IGNORED_FLAGS, Flag
-from pykvd.config.errors import CompleteHelpRequested, ConfigError, HelpRequested, UsageError
+from pykvd.config.errors import ConfigError, HelpRequested, UsageError
 from pykvd.config.options import URLS
 from pykvd.config.values import quote
 
@@ -22,6 +22,10 @@ if TYPE_CHECKING:
     import click
 
 _SUBCOMMANDS = frozenset({"gateway", "grpc-proxy"})
+
+
+class CompleteHelpRequested(HelpRequested):
+    """The command line has `--help-all`."""
 
 
 class _Value(FlagType):

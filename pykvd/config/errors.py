@@ -42,7 +42,3 @@ class ShadowedVariableError(ConfigError):
 
 class HelpRequested(Exception):  # noqa: N818 - a request, as argparse's and Go's are
     """The command line has `-h` or `--help`."""
-
-
-class CompleteHelpRequested(HelpRequested):
-    """The command line has `--help-all`."""
