@@ -17,7 +17,7 @@ from pykvd.raft.candidate import Candidate
 from pykvd.raft.errors import InvariantError
 from pykvd.raft.fast_election import FastElection
 from pykvd.raft.follower import Follower
-from pykvd.raft.forwarding import Outbox
+from pykvd.raft.forwarding import ProposalOutbox
 from pykvd.raft.leader import Leader
 from pykvd.raft.message import CAMPAIGN_TRANSFER, Message, MessageKind
 from pykvd.raft.read_only import ReadOnly
@@ -80,7 +80,7 @@ class Raft:
         self.randomized_election_timeout = 0
         self.campaign_delay = 0
         self.may_campaign = True
-        self.outbox = Outbox(self)
+        self.outbox = ProposalOutbox(self)
         self.fast = FastElection(self)
         self.role: RoleState = Follower(self)
         self._reset_election_timer()
@@ -123,7 +123,7 @@ class Raft:
         if term != self.term:
             self.term = term
             self.vote = NONE
-            self.outbox = Outbox(self)
+            self.outbox = ProposalOutbox(self)
             self.fast.term_changed()
         self.leader = leader
         self.fast.may_replace = False
@@ -285,7 +285,7 @@ class Raft:
 
     def _handle_lower_term(self, message: Message) -> None:
         if message.kind is MessageKind.PRE_VOTE:
-            self.answer_vote(message, grant=False)
+            self.respond_to_vote(message, grant=False)
         elif message.kind in FROM_LEADER and (self.config.check_quorum or self.config.pre_vote):
             # Tell the leader of a lower term about this member's term, which a failed campaign may
             # have raised. Otherwise the leader's messages and this member's vote requests would be
@@ -315,9 +315,9 @@ class Raft:
         if grant and not pre_vote:
             self.election_elapsed = 0
             self.vote = message.sender
-        self.answer_vote(message, grant=grant)
+        self.respond_to_vote(message, grant=grant)
 
-    def answer_vote(self, message: Message, *, grant: bool) -> None:
+    def respond_to_vote(self, message: Message, *, grant: bool) -> None:
         """Grant or refuse a request for a vote or a pre-vote."""
         pre_vote = message.kind is MessageKind.PRE_VOTE
         self.logger.info(

@@ -160,7 +160,7 @@ class FastElection:
         if poll is None:
             return False
         if is_request and message.context == CAMPAIGN_POLL:
-            self._answer(poll, message)
+            self._respond(poll, message)
             return True
         if is_request and raft.log.is_up_to_date(message.index, message.log_term):
             # Yield to an ordinary pre-candidate: it gets this member's pre-vote, and would never
@@ -173,7 +173,7 @@ class FastElection:
                 return True
         return False
 
-    def _answer(self, poll: Poll, request: Message) -> None:
+    def _respond(self, poll: Poll, request: Message) -> None:
         raft = self._raft
         is_current = raft.log.is_up_to_date(request.index, request.log_term)
         if not is_current:
@@ -181,7 +181,7 @@ class FastElection:
         own = self._request(poll, request.sender)
         if is_current and not request.reject and _rank(request) > _rank(own):
             poll.has_yielded = True
-            raft.answer_vote(request, grant=True)
+            raft.respond_to_vote(request, grant=True)
         elif not own.reject and request.sender not in poll.granted:
             # Send the lower-ranked member our request again: it has ignored the first request if it
             # had no evidence of a lost leader yet.

@@ -164,7 +164,7 @@ class Follower(RoleState):
 
     def _handle_propose_response(self, message: Message) -> None:
         self.raft.follow(message.sender)
-        self.raft.outbox.answered(message)
+        self.raft.outbox.handle_response(message)
 
     def _require_leader(self) -> int:
         if self.raft.leader == NONE:

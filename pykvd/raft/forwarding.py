@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 OVERDUE_TICKS: Final = 2
 
 
-class Outbox:
+class ProposalOutbox:
     """Keeps the proposals that a follower has forwarded in one term, to resend any lost ones."""
 
     def __init__(self, raft: Raft) -> None:
@@ -65,7 +65,7 @@ class Outbox:
         if self._kept and self._raft.leader != NONE:
             self._send(len(self._kept), ())
 
-    def answered(self, message: Message) -> None:
+    def handle_response(self, message: Message) -> None:
         """Forget the proposals that the leader has, and resend the rest if it reports a gap."""
         if message.context != self._run:
             return
@@ -99,7 +99,7 @@ class Outbox:
         )
 
 
-class Inbox:
+class ProposalInbox:
     """Lets a leader take each forwarded proposal once and in order, by its sequence number.
 
     It keeps the next expected number for each run of each follower, for one term.

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Final
 
 from pykvd.raft import confchange, quorum
 from pykvd.raft.errors import ConfChangeError, MessageDecodeError, ProposalDropped
-from pykvd.raft.forwarding import Inbox
+from pykvd.raft.forwarding import ProposalInbox
 from pykvd.raft.log import entry_size
 from pykvd.raft.membership import ConfChange
 from pykvd.raft.message import Message, MessageKind
@@ -55,7 +55,7 @@ class Leader(RoleState):
         self._heartbeat_elapsed = 0
         self._append_due = False
         self._early_changes: deque[tuple[int, Entry]] = deque()
-        self._inbox = Inbox(raft)
+        self._inbox = ProposalInbox(raft)
         self._held: list[Message] = []
 
     def begin_term(self) -> None:
@@ -327,9 +327,9 @@ class Leader(RoleState):
                 else:
                     latest[sender] = max(context, latest.get(sender, context))
             for sender, context in latest.items():
-                self._answer_read(sender, context, confirmed.index)
+                self._respond_to_read(sender, context, confirmed.index)
 
-    def _answer_read(self, sender: int, context: bytes, index: int) -> None:
+    def _respond_to_read(self, sender: int, context: bytes, index: int) -> None:
         raft = self.raft
         raft.send(
             Message(

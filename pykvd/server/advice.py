@@ -12,7 +12,7 @@ from pathlib import Path
 from threading import Thread
 from typing import TYPE_CHECKING
 
-from pykvd.cluster.autopilot.startup_policy import Cause
+from pykvd.cluster.autopilot.startup_policy import StopCause
 from pykvd.common.corruption import FORCE_ADVICE, FORCE_ONCE, StaleError
 from pykvd.common.formats import BUMP_REVISION, NewerFormatError
 from pykvd.server.bootstrap import ForgottenError, directory_of
@@ -109,30 +109,30 @@ def _after_stop(config: Config, error: ForgottenError) -> str:
     members = error.witness.members
     other = error.member
     directory = directory_of(config)
-    if error.cause is Cause.REMOVED:
+    if error.cause is StopCause.REMOVED:
         own = _listed(config, members)
         purpose = f"it has been added again as {own.id:x}" if own else "to add it again"
         return f"{purpose}: {_entering(config, members, own)}"
-    if error.cause is Cause.DUPLICATE:
+    if error.cause is StopCause.DUPLICATE:
         # A restore without a cluster's flags records localhost, where no newcomer would find it.
         urls = dict(error.witness.addresses).get(other.id, other.peer_urls)
         update = _update(other, ",".join(urls)) if urls and urls != other.peer_urls else ""
         own = _listed(config, [each for each in members if each != other])
         steps = _entering(config, members, own, update)
         return f"leave {other.name} as it is, and add this member to it: {steps}"
-    if error.cause is Cause.CLONE:
+    if error.cause is StopCause.CLONE:
         return (
             f"to add this machine as a new member, with a --name of its own: "
             f"{_entering(config, members, None)}; to make it a separate cluster, give it its own "
             f"--join and --backup-to, {FORCE_ADVICE}"
         )
     otherwise = _FROM_SURVIVOR
-    if error.cause is Cause.OLD_COPY:
+    if error.cause is StopCause.OLD_COPY:
         otherwise += (
             "; only to keep this member's data instead, and lose what the others have: stop them, "
             "do that here, and add them without data"
         )
-    if error.cause is Cause.RESTORED:
+    if error.cause is StopCause.RESTORED:
         memory = OldCopy if OldCopy(directory.member).path.exists() else KnownCluster
         forget = _typed("rm", str(memory(directory.member).path))
         otherwise = (

@@ -83,12 +83,12 @@ class MismatchError(BootstrapError):
 
 def refusal_of(stop: startup_policy.Stop, memory: KnownCluster) -> BootstrapError:
     """The error of a member that must stop; `memory` keeps that, if the disk can."""
-    if stop.cause is startup_policy.Cause.REMEMBERED:
+    if stop.cause is startup_policy.StopCause.REMEMBERED:
         return BootstrapError(memory.refusal())
     names = ", ".join(each.name for each in stop.witness.members if each.started)
     with suppress(OSError):
         memory.note(f"the cluster has gone on with {names or 'other members'}")
-        if stop.cause is startup_policy.Cause.CLONE:
+        if stop.cause is startup_policy.StopCause.CLONE:
             record_leaving(memory.path.parent)  # or it would rejoin once its original is removed
     return ForgottenError(stop)
 
@@ -333,7 +333,7 @@ async def _join(
     # One that does not list this member may not have applied its addition yet.
     if (
         isinstance(decision, startup_policy.Stop)
-        and decision.cause is startup_policy.Cause.FORGOTTEN
+        and decision.cause is startup_policy.StopCause.FORGOTTEN
     ):
         raise ForgottenError(decision)
     return bootstrap

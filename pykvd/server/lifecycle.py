@@ -9,7 +9,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, TypeAlias
 
-from pykvd.cluster.autopilot.startup_policy import Cause
+from pykvd.cluster.autopilot.startup_policy import StopCause
 from pykvd.common.corruption import FORCE_ONCE, DamagedError, StaleError
 from pykvd.common.etcd.errors import RpcError
 from pykvd.common.files import durable, pinned_paths
@@ -182,7 +182,7 @@ class Lifecycle:
             durable.sync(directory)
 
     def _rejoins(self, error: BaseException) -> bool:
-        if isinstance(error, ForgottenError) and error.cause is Cause.CLONE:
+        if isinstance(error, ForgottenError) and error.cause is StopCause.CLONE:
             return False  # it never was a member
         removed_before = isinstance(error, RemovedError) and not self.serving
         unusable = removed_before or isinstance(error, DamagedError)

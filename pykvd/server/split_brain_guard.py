@@ -139,7 +139,7 @@ class SplitBrainGuard:
         while True:
             await self._ask(logged_urls)
             self._has_asked = False  # so that `start` still waits for a round of its own
-            heard = self._contacts.reports().standings
+            heard = self._contacts.reports().states
             if any(relations.would_expel(own, each) for _, each in heard):
                 return False
             if self._now() >= deadline:
@@ -179,7 +179,7 @@ class SplitBrainGuard:
         # moved; the others would connect to it, and then be told that it has removed them.
         survey = Survey(None, self._tls, timeout=ASKING_TIMEOUT)
         heard = PeerReports(await survey.ask_all(None, self._recorded_urls()))
-        if relations.has_majority_answered(self._standing(), heard):
+        if relations.has_majority_responded(self._standing(), heard):
             self._expels_until = self._now() + EXPELLING_SECONDS
 
     def _tell_wait(self, wait: startup_policy.Wait) -> None:
@@ -246,7 +246,7 @@ class SplitBrainGuard:
             return False
         members = self._local.membership.members.keys()
         connected = map(self._peers.connected_since, members - {self._local.member_id})
-        answers = (self._contacts.answers[url] for url in self._survey.listed)
+        answers = (self._contacts.responses[url] for url in self._survey.listed)
         return (
             self._now() - asked >= CALM_INTERVAL
             or any(since is None or since > asked for since in connected)
@@ -300,11 +300,11 @@ class SplitBrainGuard:
 
         timeout = TIMEOUT if self._config.join else ASKING_TIMEOUT
         self._survey = self._survey or Survey(self._config, self._tls, self._answer, timeout)
-        self._contacts.answers = await self._survey.ask_all(self._standing(), further)
+        self._contacts.responses = await self._survey.ask_all(self._standing(), further)
         self._has_asked = True
         own = self._standing()
-        heard = PeerReports(self._contacts.answers)
-        for other in heard.answering:
+        heard = PeerReports(self._contacts.responses)
+        for other in heard.responding:
             self._note(own, other)
         # Only now: in older answers a survivor would still run as a member, beside itself.
         with suppress(OSError):
@@ -352,7 +352,7 @@ class SplitBrainGuard:
         except (ValueError, TypeError, KeyError, AttributeError) as error:
             raise RpcError(Code.INVALID_ARGUMENT, f"peer: malformed request: {error}") from None
         if caller:
-            self._note(self._standing(), caller.standing)
+            self._note(self._standing(), caller.state)
             if self._task:
                 self._follow_rule()
         return self._answer(request)
@@ -454,7 +454,7 @@ class SplitBrainGuard:
 
     def _end(self, stop: startup_policy.Stop) -> Exception | None:
         """Leave, if the member was removed; else return its error, which it remembers."""
-        if stop.cause is not startup_policy.Cause.REMOVED:
+        if stop.cause is not startup_policy.StopCause.REMOVED:
             return refusal_of(stop, self._memory)
         if relations.descends_from(stop.witness, self._standing()):
             from pykvd.server.advice import beside_successor  # noqa: PLC0415

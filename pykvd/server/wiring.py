@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 
 from pykvd.cluster.archiver.source import Source
 from pykvd.cluster.maintenance.autopilot import Autopilot
-from pykvd.cluster.maintenance.checksums import Checksums
+from pykvd.cluster.maintenance.checksums import MemberChecksums
 from pykvd.cluster.maintenance.consistency import INTERVAL, ConsistencyMonitor
 from pykvd.cluster.space.owner import Space
 from pykvd.server.initial_data import initial_data_of
@@ -46,7 +46,7 @@ def make_monitor(
     replaces_itself: bool = False,
 ) -> ConsistencyMonitor:
     """The task that compares the members' data, and this member's answers to it."""
-    own = Checksums(
+    own = MemberChecksums(
         node.local,
         node.store,
         node.committer,

@@ -19,7 +19,9 @@ def test_campaigning_without_pre_votes_is_found(monkeypatch):
 
 def test_polls_without_an_order_are_found(monkeypatch):
     monkeypatch.setattr(
-        FastElection, "_answer", lambda self, _, asked: self._raft.answer_vote(asked, grant=True)
+        FastElection,
+        "_respond",
+        lambda self, _, asked: self._raft.respond_to_vote(asked, grant=True),
     )
     with pytest.raises(AssertionError):
         cases.test_slow_disks_and_links_split_no_votes(3, 0.2, 0.1)

@@ -18,9 +18,24 @@ def nothing(*_):
 @pytest.mark.parametrize(
     ("trouble", "name", "value", "finding"),
     [
-        ("broken connections", "pykvd.raft.forwarding.Outbox.answered", nothing, "not finished"),
-        ("broken connections", "pykvd.raft.forwarding.Outbox.probe", nothing, "not finished"),
-        ("broken connections", "pykvd.raft.forwarding.Inbox.admit", lambda *_: True, "Violation"),
+        (
+            "broken connections",
+            "pykvd.raft.forwarding.ProposalOutbox.handle_response",
+            nothing,
+            "not finished",
+        ),
+        (
+            "broken connections",
+            "pykvd.raft.forwarding.ProposalOutbox.probe",
+            nothing,
+            "not finished",
+        ),
+        (
+            "broken connections",
+            "pykvd.raft.forwarding.ProposalInbox.admit",
+            lambda *_: True,
+            "Violation",
+        ),
         ("slow follower", "pykvd.raft.read_only.ReadOnly.lags", nothing, "pile up"),
         ("new leaders", f"{KEEPER}._record_inherited", nothing, "not ended"),
         ("new leaders", "pykvd.store.lessor.Lessor._time_with_leader", lambda *_: 0, "not ended"),

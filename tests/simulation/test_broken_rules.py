@@ -13,7 +13,7 @@ import pytest
 from pykvd.cluster.node.read.reads import ReadQueue
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.raft.core import Raft
-from pykvd.raft.forwarding import Inbox
+from pykvd.raft.forwarding import ProposalInbox
 from pykvd.raft.leader import Leader
 from pykvd.raft.log import RaftLog
 from pykvd.store.datadir.committer import Committer
@@ -204,8 +204,8 @@ def test_reads_without_a_quorum_are_stale(monkeypatch: pytest.MonkeyPatch) -> No
 
 
 def test_reads_that_do_not_wait_for_apply_are_stale(monkeypatch: pytest.MonkeyPatch) -> None:
-    answer = ReadQueue.answer
-    monkeypatch.setattr(ReadQueue, "answer", lambda self, _applied: answer(self, 1 << 62))
+    answer = ReadQueue.run_confirmed
+    monkeypatch.setattr(ReadQueue, "run_confirmed", lambda self, _applied: answer(self, 1 << 62))
     # Where messages are lost, followers learn late what is committed.
     network = NetworkConditions(loss=0.1)
     assert "answered before it began" in first_failure((), **PLAIN, network=network)
@@ -241,7 +241,7 @@ def test_an_applied_index_outside_of_its_transaction_is_wrong_after_a_crash(
 @pytest.mark.long
 def test_applying_a_command_twice_is_noticed(monkeypatch: pytest.MonkeyPatch) -> None:
     """Proposals that the network doubles become entries of their own."""
-    monkeypatch.setattr(Inbox, "admit", lambda _, message: bool(message.entries))
+    monkeypatch.setattr(ProposalInbox, "admit", lambda _, message: bool(message.entries))
     failure = first_failure(("bad network",))
     assert "took effect twice" in failure or "nobody asked for" in failure
 

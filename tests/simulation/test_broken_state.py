@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from pykvd.cluster.node.leader.leader import Leader
+from pykvd.cluster.node.leader.leader import LeaderParts
 from pykvd.cluster.space.owner import Space
 from pykvd.common.etcd.errors import Failure
 from pykvd.pb import pykvd_pb2 as pb
@@ -139,11 +139,11 @@ def test_remaining_times_that_the_leader_alone_records(monkeypatch: pytest.Monke
 
 @pytest.mark.long
 def test_a_hand_over_that_is_only_asked_for(monkeypatch: pytest.MonkeyPatch) -> None:
-    async def ask(self: Leader, target: int) -> None:
+    async def ask(self: LeaderParts, target: int) -> None:
         if not self._local.is_leader:
             raise Failure.NOT_LEADER.error()
 
-    monkeypatch.setattr(Leader, "move_leader", ask)
+    monkeypatch.setattr(LeaderParts, "move_leader", ask)
     assert "never led" in first_failure((), weights={"move": 5.0})
 
 

@@ -293,7 +293,9 @@ def restart_copies_of_all_listed_members(delay):
 def test_answers_of_all_listed_members_do_not_replace_listening(monkeypatch):
     def hasty(disk, heard):
         is_complete = (
-            isinstance(disk, startup_policy.Data) and heard.answers and all(heard.answers.values())
+            isinstance(disk, startup_policy.Data)
+            and heard.responses
+            and all(heard.responses.values())
         )
         return decide(disk, heard._replace(seconds=startup_policy.LISTEN) if is_complete else heard)
 

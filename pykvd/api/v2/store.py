@@ -319,7 +319,7 @@ class V2Store:
             return self._applier.lessor.remaining(lease, self._loop.time()) if known else None
         request = rpc.LeaseTimeToLiveRequest(ID=lease)
         try:
-            answer = await self.peers.repeat_at_leader(TIME_TO_LIVE, request.SerializeToString())
+            answer = await self.peers.retry_at_leader(TIME_TO_LIVE, request.SerializeToString())
         except RpcError:
             return None
         return max(0, rpc.LeaseTimeToLiveResponse.FromString(answer).TTL)

@@ -154,7 +154,7 @@ class ClusterService:
         identity = decode(rpc.MemberPromoteRequest, payload).ID
         was_voter = await self._is_voter(identity)
         try:
-            await self._peers.repeat_at_leader(PROMOTE, payload)
+            await self._peers.retry_at_leader(PROMOTE, payload)
         except RpcError as error:
             # A repeated call is refused if an earlier leader has carried it out.
             if error.code == Code.UNAVAILABLE or was_voter or not await self._is_voter(identity):

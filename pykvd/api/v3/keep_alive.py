@@ -131,7 +131,7 @@ class KeepAliveStream:
             await self._reads.read_barrier()
             self._permit(lease_id)
         request = rpc.LeaseKeepAliveRequest(ID=lease_id).SerializeToString()
-        return int(await self._peers.repeat_at_leader(KEEP_ALIVE, request, seconds))
+        return int(await self._peers.retry_at_leader(KEEP_ALIVE, request, seconds))
 
     def _send_answers(self) -> None:
         """Send the answers that no earlier request is still waiting for."""

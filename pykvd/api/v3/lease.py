@@ -129,7 +129,7 @@ class LeaseService:
         return None
 
     async def _ask_time_to_live(self, call: Call, payload: bytes) -> None:
-        answer = await self._peers.repeat_at_leader(TIME_TO_LIVE, payload)
+        answer = await self._peers.retry_at_leader(TIME_TO_LIVE, payload)
         if self._applier.auth.enabled:
             # The keys of the answer are checked: this member's lease may have others.
             keys = rpc.LeaseTimeToLiveResponse.FromString(answer).keys

@@ -13,7 +13,13 @@ from pykvd.api.v3.overview import MEMBER_TIMEOUT_S
 from pykvd.api.v3.tasks import CallTasks
 from pykvd.api.v3.watch import WatchService
 from pykvd.cluster.node.observation.request_timings import RequestTimings
-from pykvd.cluster.node.observation.usage import Grouping, Sample, by_client, by_prefix, by_user
+from pykvd.cluster.node.observation.usage import (
+    Grouping,
+    UsageSample,
+    by_client,
+    by_prefix,
+    by_user,
+)
 from pykvd.cluster.node.peers import Peers
 from pykvd.common.etcd import methods
 from pykvd.common.etcd.errors import Code, Failure, RpcError
@@ -114,7 +120,7 @@ class LoadService:
         rows = nlargest(MAX_LIMIT, rows, key=_weight)
         return pb.TopResponse(rows=rows).SerializeToString()
 
-    async def _count_watches(self, sample: Sample) -> None:
+    async def _count_watches(self, sample: UsageSample) -> None:
         for number, (peer, user, key) in enumerate(self._watches.watched(), 1):
             sample.row(peer, user, key).watches += 1
             if number % COUNTED_TOGETHER == 0:

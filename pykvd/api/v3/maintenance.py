@@ -15,7 +15,7 @@ from pykvd.api.v3.decode import decode
 from pykvd.api.v3.hashing import hash_kv
 from pykvd.api.v3.read_scheduler import check_connected
 from pykvd.api.v3.tasks import CallTasks
-from pykvd.cluster.node.leader.leader import Leader
+from pykvd.cluster.node.leader.leader import LeaderParts
 from pykvd.cluster.node.local_member import LocalMember
 from pykvd.cluster.node.write.proposals import Proposals
 from pykvd.cluster.space.owner import Space
@@ -68,7 +68,7 @@ class MaintenanceService:
         raft: RawNode,
         committer: Committer,
         sweeper: Sweeper,
-        leader: Leader,
+        leader: LeaderParts,
         spool: Spool,
         snapshot_format: str = "pykvd",
     ) -> None:

@@ -9,7 +9,7 @@ from pykvd.api.v3.cluster import message_of
 from pykvd.api.v3.decode import decode
 from pykvd.api.v3.tasks import CallTasks
 from pykvd.cluster.node.event_log import EventLog
-from pykvd.cluster.node.leader.leader import Leader
+from pykvd.cluster.node.leader.leader import LeaderParts
 from pykvd.cluster.node.local_member import LocalMember
 from pykvd.cluster.node.observation.statistics_history import STEP_S, Load, StatisticsHistory
 from pykvd.cluster.node.peers import Peers
@@ -52,7 +52,7 @@ class OverviewService:
         *,
         event_log: EventLog,
         statistics_history: StatisticsHistory,
-        leader: Leader,
+        leader: LeaderParts,
         status: Callable[[], bytes],
     ) -> None:
         self._local = local
@@ -153,7 +153,7 @@ class OverviewService:
         self._access.require_admin(call, "move_leader")
 
         async def work() -> None:
-            await self._peers.repeat_at_leader(LEAD, payload, TRANSFER_TIMEOUT_S)
+            await self._peers.retry_at_leader(LEAD, payload, TRANSFER_TIMEOUT_S)
             call.reply(b"")
 
         self._tasks.run(call, work())

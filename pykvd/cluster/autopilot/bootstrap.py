@@ -35,30 +35,30 @@ class Vote(NamedTuple):
     initial_members: tuple[BootstrapMember, ...] = ()
 
 
-class Acceptor(NamedTuple):
+class AcceptorState(NamedTuple):
     """The state of one Paxos acceptor, which must be on disk before its response is sent."""
 
     promised: Ballot = Ballot()
     vote: Vote = Vote()
 
-    def promise(self, ballot: Ballot) -> Acceptor | None:
+    def promise(self, ballot: Ballot) -> AcceptorState | None:
         """Return the state after Paxos's promise, or None if the ballot is too low."""
         return self._replace(promised=ballot) if ballot > self.promised else None
 
     def accept(
         self, ballot: Ballot, initial_members: tuple[BootstrapMember, ...]
-    ) -> Acceptor | None:
+    ) -> AcceptorState | None:
         """Return the state after accepting these members, or None if the ballot is too low."""
         if ballot < self.promised:
             return None
-        return Acceptor(ballot, Vote(ballot, initial_members))
+        return AcceptorState(ballot, Vote(ballot, initial_members))
 
     def encode(self) -> bytes:
         """Encode the acceptor's state as JSON, for the file that keeps it across a crash."""
         return json.dumps(self).encode()
 
     @classmethod
-    def decode(cls, data: bytes) -> Acceptor:
+    def decode(cls, data: bytes) -> AcceptorState:
         """Decode the acceptor's state that `encode` wrote. Raises ValueError."""
         try:
             promised, (ballot, initial_members) = json.loads(data)

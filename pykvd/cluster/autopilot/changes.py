@@ -162,13 +162,13 @@ class MembershipPlanner:
         return since is not None and now - since >= self._policy.stabilization_time
 
     def _may_wait(self, member: MemberHealth, now: float) -> bool:
-        patience = PAIRING_WAIT_PERIODS * self._policy.stabilization_time
-        return now - self._healthy_since[member.id] < patience
+        timeout = PAIRING_WAIT_PERIODS * self._policy.stabilization_time
+        return now - self._healthy_since[member.id] < timeout
 
     def _removal(self, members: Sequence[MemberHealth], now: float) -> PlannedChange | None:
-        patience = self._policy.remove_dead_after
+        timeout = self._policy.remove_dead_after
         spare_voters = sum(member.voter for member in members) > self._policy.min_members
-        for member in self._gone_for(patience, members, now) if patience else ():
+        for member in self._gone_for(timeout, members, now) if timeout else ():
             is_spare = spare_voters or not member.voter
             if is_spare and is_feasible(members, Action.REMOVE, member.id):
                 return PlannedChange(ChangeKind.REMOVE, member.id)
@@ -193,13 +193,13 @@ class MembershipPlanner:
     ) -> list[int]:
         """Return the members to remove, in order, before a newcomer is added as a learner.
 
-        These are dead learners in its way, then the members that it replaces. Raises Refused unless
-        every step is possible, the addition included. A newcomer that `was_removed` earlier
+        These are dead learners in its way, then the members that it replaces. Raises JoinRefused
+        unless every step is possible, the addition included. A newcomer that `was_removed` earlier
         displaces no other member.
         """
         for each in members if was_removed else ():
             if reason := displaces(newcomer, each.id, each.name, each.urls):
-                raise Refused(reason)
+                raise JoinRefused(reason)
         replaced = to_replace(members, newcomer)
         learners = [each for each in members if not each.voter and each.id not in replaced]
         surplus = max(0, len(learners) + 1 - self._policy.max_learners)
@@ -208,12 +208,14 @@ class MembershipPlanner:
         if was_removed:
             gone = [each for each in gone if not each.name]
             if any(not each.name and each not in gone for each in learners):
-                raise Refused("a learner is starting, and may have this member's name")
+                raise JoinRefused("a learner is starting, and may have this member's name")
         dead = gone[:surplus]
         if len(dead) < surplus:
             names = ", ".join(map(_described, learners)) or "none"
             limit = self._policy.max_learners
-            raise Refused(f"--max-learners={limit} allows no further learner; there are: {names}")
+            raise JoinRefused(
+                f"--max-learners={limit} allows no further learner; there are: {names}"
+            )
         for learner in dead:
             _check_removal(members, learner)
         return [*(learner.id for learner in dead), *replaced]
@@ -226,7 +228,7 @@ def _note(since: dict[int, float], member: int, now: float, *, holds: bool) -> N
         since.pop(member, None)
 
 
-class Refused(Exception):  # noqa: N818 - an answer, not a fault
+class JoinRefused(Exception):  # noqa: N818 - an ordinary outcome, not a fault
     """Raised when a new member cannot join now; the text says why. The member may try again."""
 
 
@@ -234,7 +236,7 @@ def to_replace(members: Sequence[MemberHealth], newcomer: BootstrapMember) -> li
     """Return the members that a newcomer replaces, because they have its name or address.
 
     Those members have lost their data, including their votes, and must be removed first. Raises
-    Refused if one of them is running, or if removing it would endanger the majority.
+    JoinRefused if one of them is running, or if removing it would endanger the majority.
     """
     lost = [
         member
@@ -243,7 +245,7 @@ def to_replace(members: Sequence[MemberHealth], newcomer: BootstrapMember) -> li
     ]
     for member in lost:
         if member.connected:
-            raise Refused(f"member {_described(member)} is running")
+            raise JoinRefused(f"member {_described(member)} is running")
         _check_removal(members, member)
     return [member.id for member in lost]
 
@@ -267,7 +269,7 @@ def displaces(removed: BootstrapMember, member: int, name: str, urls: Sequence[s
 
 def _check_removal(members: Sequence[MemberHealth], member: MemberHealth) -> None:
     if not is_feasible(members, Action.REMOVE, member.id):
-        raise Refused(f"no majority would be left without member {member.id:x}")
+        raise JoinRefused(f"no majority would be left without member {member.id:x}")
 
 
 def _described(member: MemberHealth) -> str:

@@ -26,7 +26,7 @@ class Contacts:
 
     def __init__(self) -> None:
         #: The responses in the last round of calls to other members, by URL.
-        self.answers: Mapping[str, Newcomer | MemberState | None] = {}
+        self.responses: Mapping[str, Newcomer | MemberState | None] = {}
         # The last report of each real peer, by id. A report stays valid after its member has
         # stopped.
         self._members: dict[int, MemberState] = {}
@@ -65,7 +65,7 @@ class Contacts:
         """Return all stored reports for `startup_policy`, after `seconds` of listening."""
         members = {f"{each:x}": other for each, other in self._members.items()}
         apart = {key: other for key, (_, other) in self._apart.items()}
-        return PeerReports(self.answers, members | apart | self._with_other_data, seconds)
+        return PeerReports(self.responses, members | apart | self._with_other_data, seconds)
 
     def urls_of(self, member_id: int) -> tuple[str, ...]:
         """Return the peer URLs at which a member has last reported to run."""
@@ -78,7 +78,7 @@ class Contacts:
         These are the URLs that the cluster has recorded for this member, except the present ones.
         """
         states = (
-            each for each in PeerReports(self.answers).answering if each.identity == own.identity
+            each for each in PeerReports(self.responses).responding if each.identity == own.identity
         )
         urls = {url for each in (own, *states) for url in each.member(own.member_id).peer_urls}
         # A member without --initial-advertise-peer-urls records the default localhost URLs, at
@@ -87,8 +87,8 @@ class Contacts:
 
     def other_clusters(self, own: MemberState, urls: Sequence[str]) -> dict[str, MemberState]:
         """Return the members of other clusters that have responded at one of these URLs."""
-        answers = PeerReports(self.answers).standings
-        return {url: e for url, e in answers if url in urls and is_another_cluster(own, e)}
+        responses = PeerReports(self.responses).states
+        return {url: e for url, e in responses if url in urls and is_another_cluster(own, e)}
 
     def calling_copies(self, own: MemberState) -> list[MemberState]:
         """Return the callers that belong to a copy of this cluster, or to its original."""

@@ -64,7 +64,7 @@ class Voter(NamedTuple):
         return self.caught_up and not (self.report.stopping or self.report.corrupt)
 
 
-class Reason(Enum):
+class TransferReason(Enum):
     """The reason for a leadership transfer; the value is the text for the log line."""
 
     STALLED = "a write to its disk does not finish"
@@ -78,10 +78,10 @@ class Move(NamedTuple):
     """A leadership transfer that the leader should begin: its target and its reason."""
 
     to: int
-    reason: Reason
+    reason: TransferReason
 
 
-class Succession:
+class TransferPolicy:
     """Decides, for one leader in one term, when to transfer leadership and to which voter.
 
     `timeout` is the election timeout in seconds.
@@ -116,10 +116,11 @@ class Succession:
 
     def _is_due(self, own: Report, move: Move, now: float) -> bool:
         # Writes wait during a leadership transfer, so a failed transfer is not retried at once.
-        if move.reason is Reason.STALLED:
+        if move.reason is TransferReason.STALLED:
             return now - self._tried >= self._timeout
-        delays_calls = move.reason is Reason.CUT_OFF or (
-            move.reason is Reason.SLOW and (own.sync or 0.0) >= VERY_SLOW_SHARE * self._timeout
+        delays_calls = move.reason is TransferReason.CUT_OFF or (
+            move.reason is TransferReason.SLOW
+            and (own.sync or 0.0) >= VERY_SLOW_SHARE * self._timeout
         )
         if delays_calls and now - self._since[move] < SHORT_PAUSE * self._timeout:
             return False
@@ -147,24 +148,24 @@ class Succession:
         ready = (each for each in others if each.is_fit)
         return [each for each in ready if each.id in voting and votes(each) >= majority(voters)]
 
-    def _reason(self, own: Report, voter: Voter, fastest: float) -> Reason | None:
+    def _reason(self, own: Report, voter: Voter, fastest: float) -> TransferReason | None:
         other = voter.report
         wait = max(own.log_wait, own.store_wait)
         if wait >= self._timeout:
-            return Reason.STALLED if other.slowest <= wait / 2 else None
+            return TransferReason.STALLED if other.slowest <= wait / 2 else None
         if own.corrupt:
-            return Reason.CORRUPT if other.slowest < self._timeout else None
+            return TransferReason.CORRUPT if other.slowest < self._timeout else None
         # The target's syncs must take under half the limit, so that a disk near the limit does not
         # move leadership back and forth.
         limit = max(SLOWER * fastest, SLOW_SHARE * self._timeout)
         ours, theirs = self._reach(own, voter)
         if ours < theirs and self._is_wanted(other):
-            return Reason.CUT_OFF
+            return TransferReason.CUT_OFF
         if theirs < ours or not self._is_wanted(other) or (other.sync or 0.0) >= limit / 2:
             return None
         if other.sync is not None and (own.sync or 0.0) >= limit:
-            return Reason.SLOW
-        return Reason.PRIORITY if other.priority > own.priority else None
+            return TransferReason.SLOW
+        return TransferReason.PRIORITY if other.priority > own.priority else None
 
     def _reach(self, own: Report, voter: Voter) -> tuple[set[int], set[int]]:
         """Return the other voters that this leader reaches, and those that `voter` reaches."""

@@ -41,10 +41,10 @@ OTHER_TOKEN = "the --initial-cluster-token differs"  # noqa: S105 - a message
 # Comparing the membership histories of two members
 
 
-def _stages(standing: MemberState) -> dict[int, int]:
+def _stages(state: MemberState) -> dict[int, int]:
     """Map each member id to its stage: 1 learner, 2 voter, 3 removed. An id never goes back."""
-    stages = {each.id: 1 if each.is_learner else 2 for each in standing.members}
-    return stages | dict.fromkeys(standing.removed, 3)
+    stages = {each.id: 1 if each.is_learner else 2 for each in state.members}
+    return stages | dict.fromkeys(state.removed, 3)
 
 
 def knows_more(one: MemberState, other: MemberState) -> bool:
@@ -53,13 +53,13 @@ def knows_more(one: MemberState, other: MemberState) -> bool:
     return any(stage > stages.get(each, 0) for each, stage in _stages(one).items())
 
 
-def cluster_in_place(own: MemberState, heard: PeerReports) -> MemberState | None:
+def cluster_in_place(own: MemberState, reports: PeerReports) -> MemberState | None:
     """Find a member of another cluster that runs at the addresses of this member's peers.
 
     That cluster must have data, and at least half as many members that respond as this member's
     cluster lists. Returns None if there is no such cluster.
     """
-    others = [each for _, each in heard.standings if each.has_data]
+    others = [each for _, each in reports.states if each.has_data]
     for other in others:
         ids = {each.member_id for each in others if each.cluster_id == other.cluster_id}
         if other.cluster_id != own.cluster_id and 2 * len(ids) >= len(own.members):
@@ -110,55 +110,55 @@ def has_common_past(own: MemberState, other: MemberState) -> bool:
     return any({own.identity, *own.former} & {other.identity, *other.former})
 
 
-def is_in_place(own: MemberState, other: MemberState, heard: PeerReports) -> bool:
+def is_in_place(own: MemberState, other: MemberState, reports: PeerReports) -> bool:
     """Return whether `other` responds at the URL that this cluster has recorded for its id.
 
     A copy of that member would run at another address, or beside its original.
     """
     urls = own.member(other.member_id).peer_urls
-    is_there = any(heard.answers.get(url) == other for url in urls)
-    return is_there and other.member_id not in running_members(own, heard)
+    is_there = any(reports.responses.get(url) == other for url in urls)
+    return is_there and other.member_id not in running_members(own, reports)
 
 
-def is_successor(own: MemberState, other: MemberState, heard: PeerReports) -> bool:
+def is_successor(own: MemberState, other: MemberState, reports: PeerReports) -> bool:
     """Return whether the forced cluster of `other` has taken over from this member's cluster.
 
     A cluster that works is replaced only on purpose. If the network between the two was down, the
     operator of `other` took this cluster for lost by mistake, and this cluster may have
     acknowledged writes since.
     """
-    if not is_in_place(own, other, heard):
+    if not is_in_place(own, other, reports):
         return False
-    members = [each for each in (own, *heard.answering) if each.identity == own.identity]
+    members = [each for each in (own, *reports.responding) if each.identity == own.identity]
     works = any(each.leader or each.had_leader for each in members)
     has_worked_beside = any(other.identity in each.copies for each in members)
     return other.expels or not (works or has_worked_beside)
 
 
-def running_members(own: MemberState, heard: PeerReports) -> set[int]:
+def running_members(own: MemberState, reports: PeerReports) -> set[int]:
     """Return the ids of this member and of the members of its cluster that respond."""
-    return {each.member_id for each in (own, *heard.answering) if each.identity == own.identity}
+    return {each.member_id for each in (own, *reports.responding) if each.identity == own.identity}
 
 
-def copies(own: MemberState, heard: PeerReports) -> set[str]:
+def copies(own: MemberState, reports: PeerReports) -> set[str]:
     """Return the identities of the reporting clusters that are copies beside their original.
 
     A cluster that has split from this member's cluster is a copy if this cluster has a leader, or
     if the original of the reporting member still runs here. Copies that other members report count
     too, also if they name this member's own cluster.
     """
-    states = [own, *(each for _, each in heard.standings)]
+    states = [own, *(each for _, each in reports.states)]
     told = {identity for each in states for identity in each.copies}
-    running = running_members(own, heard)
+    running = running_members(own, reports)
     later = [each for each in states if descends_from(each, own)]
     proven = {each.identity for each in later if own.leader or each.member_id in running}
-    successors = {each.identity for each in later if is_successor(own, each, heard)}
+    successors = {each.identity for each in later if is_successor(own, each, reports)}
     return (told & {each.identity for each in states} | proven) - successors
 
 
-def has_majority_answered(own: MemberState, heard: PeerReports) -> bool:
+def has_majority_responded(own: MemberState, reports: PeerReports) -> bool:
     """Return whether the other voters that respond form a majority without this member."""
-    others = (running_members(own, heard) & own.voters) - {own.member_id}
+    others = (running_members(own, reports) & own.voters) - {own.member_id}
     return 2 * len(others) > len(own.voters)
 
 

@@ -137,7 +137,7 @@ class MemberState(NamedTuple):
 class PeerReports(NamedTuple):
     """All reports that this member has received from other processes, as input to a decision."""
 
-    answers: Mapping[str, Newcomer | MemberState | None]
+    responses: Mapping[str, Newcomer | MemberState | None]
     """The last responses by URL, those of --join in its order; None where nobody responded."""
     others: Mapping[str, MemberState] = {}
     """The reports of members that have called this member, or responded in earlier rounds."""
@@ -145,12 +145,12 @@ class PeerReports(NamedTuple):
     """For how many seconds this member has been listening, so that others could call it."""
 
     @property
-    def answering(self) -> list[MemberState]:
+    def responding(self) -> list[MemberState]:
         """The reports of the members with data that have responded in the last round."""
-        return [each for each in self.answers.values() if isinstance(each, MemberState)]
+        return [each for each in self.responses.values() if isinstance(each, MemberState)]
 
     @property
-    def standings(self) -> list[tuple[str, MemberState]]:
+    def states(self) -> list[tuple[str, MemberState]]:
         """The reports of all members with data, responding or calling, each with its URL or key."""
-        pairs = (*self.answers.items(), *self.others.items())
+        pairs = (*self.responses.items(), *self.others.items())
         return [(url, each) for url, each in pairs if isinstance(each, MemberState)]

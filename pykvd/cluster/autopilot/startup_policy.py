@@ -61,7 +61,7 @@ class Empty(NamedTuple):
 class Data(NamedTuple):
     """The input to `decide` for a member that has an id and a log: what its disk records."""
 
-    standing: MemberState
+    state: MemberState
     last: tuple[int, int] = (0, 0)
     """Index and term of the last entry in the member's log."""
     is_blank: bool = False
@@ -127,7 +127,7 @@ class Wait(NamedTuple):
     """The initial members whose stores differ from this member's."""
 
 
-class Cause(Enum):
+class StopCause(Enum):
     """The reason why a member must stop instead of running on its present data directory."""
 
     REMOVED = "was removed from its cluster"
@@ -148,7 +148,7 @@ class Stop(NamedTuple):
     `member` is this member's entry, as the witness or this member lists it.
     """
 
-    cause: Cause
+    cause: StopCause
     member: Member
     witness: MemberState
 
@@ -158,37 +158,37 @@ Decision = Bootstrap | Join | Added | Serve | Split | Wait | Stop
 LISTENING = Wait("listening for members that have data")
 
 
-def decide(disk: Empty | Data, heard: PeerReports) -> Decision:
+def decide(disk: Empty | Data, reports: PeerReports) -> Decision:
     """Return what a member does next, given its disk and the reports of other processes."""
     if isinstance(disk, Empty):
-        return _without_data(disk, heard)
-    own = disk.standing
-    same_id = [each for _, each in heard.standings if each.cluster_id == own.cluster_id]
+        return _without_data(disk, reports)
+    own = disk.state
+    same_id = [each for _, each in reports.states if each.cluster_id == own.cluster_id]
     decision: Decision
     if disk.is_blank:
-        decision = _blank(disk, heard, same_id)
+        decision = _blank(disk, reports, same_id)
     else:
         decision = _strictest(
-            *_beside_forced(own, heard),
-            *_beside_clones(own, heard),
+            *_beside_forced(own, reports),
+            *_beside_clones(own, reports),
             _with_entries(disk, [each for each in same_id if not is_clone(own, each)]),
             # The member may have got its first entry from a peer with equal data before it met a
             # peer with different data. As long as the cluster has not served, the member still
             # waits.
-            _beside_other_data(own, heard) or Serve(),
+            _beside_other_data(own, reports) or Serve(),
         )
     if disk.was_restored_alone and len(own.members) == 1 and not own.removed:
-        predecessor = _in_working_cluster(disk, heard)
+        predecessor = _in_working_cluster(disk, reports)
         # A cluster that has never seen this member run is a new cluster, and lacks the restored
         # data. Only the member's old cluster is a reason to stop.
         if predecessor and predecessor[0].started:
-            return Stop(Cause.RESTORED, *predecessor)
+            return Stop(StopCause.RESTORED, *predecessor)
     if disk.remembered and not isinstance(decision, Stop):
-        return Stop(Cause.REMEMBERED, own.itself, own)
+        return Stop(StopCause.REMEMBERED, own.itself, own)
     # A lone restored member listens too: another directory that was restored from the same backup,
     # as the same member, may be starting at this moment.
     has_others = disk.joins or (disk.is_blank and disk.was_restored_alone)
-    must_listen = has_others and not disk.is_fresh and heard.seconds < LISTEN
+    must_listen = has_others and not disk.is_fresh and reports.seconds < LISTEN
     return LISTENING if must_listen and isinstance(decision, Serve | Split) else decision
 
 
@@ -199,18 +199,18 @@ def _strictest(*decisions: Decision) -> Decision:
 # Decisions for a member without data
 
 
-def _without_data(disk: Empty, heard: PeerReports) -> Decision:
+def _without_data(disk: Empty, reports: PeerReports) -> Decision:
     own = disk.newcomer.member
     accepted = cluster_of(disk.accepted, own, disk.token)
     # If the cluster that this member accepted already runs, the "chosen" message was lost.
-    cluster_ids = {each.cluster_id for _, each in heard.standings}
+    cluster_ids = {each.cluster_id for _, each in reports.states}
     if accepted and (disk.is_chosen or accepted.cluster_id in cluster_ids):
         return Bootstrap(accepted)
-    if running := [pair for pair in heard.standings if _may_join(disk, pair[1])]:
+    if running := [pair for pair in reports.states if _may_join(disk, pair[1])]:
         return _as_awaited(disk, [each for _, each in running]) or _joining(disk, running)
-    if any(is_stranger(e, disk.token) and e.member_at(own.urls) for e in heard.answering):
+    if any(is_stranger(e, disk.token) and e.member_at(own.urls) for e in reports.responding):
         return Wait(f"a cluster lists this member, but {OTHER_TOKEN}")
-    return _kept_out(disk, heard) or _held_back(disk, heard) or _founding(disk, heard)
+    return _kept_out(disk, reports) or _held_back(disk, reports) or _founding(disk, reports)
 
 
 def _may_join(disk: Empty, other: MemberState) -> bool:
@@ -224,9 +224,9 @@ def _may_join(disk: Empty, other: MemberState) -> bool:
     return may_be_successor and other.identity not in other.copies
 
 
-def _kept_out(disk: Empty, heard: PeerReports) -> Wait | None:
+def _kept_out(disk: Empty, reports: PeerReports) -> Wait | None:
     """Return a Wait if only its earlier removal keeps this member out of a cluster."""
-    for _, other in heard.standings:
+    for _, other in reports.states:
         if not is_stranger(other, disk.token):
             return Wait(
                 f"this member was removed, and hears only another cluster: {other.describe()}. "
@@ -304,33 +304,33 @@ def _second_voter(lone: MemberState) -> Member | None:
     return others[0] if is_waiting and not others[0].started else None
 
 
-def _held_back(disk: Empty, heard: PeerReports) -> Wait | None:
+def _held_back(disk: Empty, reports: PeerReports) -> Wait | None:
     if not disk.expected:
         return Wait("")
     if disk.remembered:
         return Wait(disk.remembered)
-    for url, each in heard.answers.items():
+    for url, each in reports.responses.items():
         if isinstance(each, Newcomer) and each.has_seen_cluster:
             return Wait(f"{url}: {HAS_SEEN}")
     return None
 
 
-def _founding(disk: Empty, heard: PeerReports) -> Decision:
-    voters = _acceptors(heard, disk.expected)
+def _founding(disk: Empty, reports: PeerReports) -> Decision:
+    voters = _acceptors(reports, disk.expected)
     if len(voters) < disk.expected:
         return Wait("")
     if len({each.member.name for each in voters.values()}) < len(voters):
         return Wait("several members without data have the same --name")
     if all(each.nonce != disk.newcomer.nonce for each in voters.values()):
         return Wait("no address of --join is this member, so others must bootstrap the cluster")
-    return LISTENING if heard.seconds < LISTEN else Bootstrap(None, voters)
+    return LISTENING if reports.seconds < LISTEN else Bootstrap(None, voters)
 
 
-def _acceptors(heard: PeerReports, expected: int) -> dict[str, Newcomer]:
-    newcomers = {url: each for url, each in heard.answers.items() if isinstance(each, Newcomer)}
+def _acceptors(reports: PeerReports, expected: int) -> dict[str, Newcomer]:
+    newcomers = {url: each for url, each in reports.responses.items() if isinstance(each, Newcomer)}
     # A member that responds at several addresses counts as one acceptor, at its first address.
     first = {each.nonce: url for url, each in reversed(newcomers.items())}
-    places = [url for url in heard.answers if url not in newcomers or url in first.values()]
+    places = [url for url in reports.responses if url not in newcomers or url in first.values()]
     return {url: newcomers[url] for url in places[: electorate(expected)] if url in newcomers}
 
 
@@ -362,17 +362,17 @@ def _awaited(own: BootstrapMember, running: MemberState, token: str) -> tuple[Bo
 # Decisions for a member with data
 
 
-def _blank(disk: Data, heard: PeerReports, same_id: list[MemberState]) -> Decision:
+def _blank(disk: Data, reports: PeerReports, same_id: list[MemberState]) -> Decision:
     """Decide for an initial member whose log is empty: it may be new, or have lost its disk.
 
     A member that lost its disk must not vote again, and only the other members can tell that.
     """
-    own = disk.standing.itself
+    own = disk.state.itself
     if decision := _among_duplicates(disk, same_id):
         return decision
-    predecessor = None if disk.is_fresh else _in_working_cluster(disk, heard)
-    if predecessor and len(disk.standing.members) == 1:
-        return Stop(Cause.RESTORED, *predecessor)
+    predecessor = None if disk.is_fresh else _in_working_cluster(disk, reports)
+    if predecessor and len(disk.state.members) == 1:
+        return Stop(StopCause.RESTORED, *predecessor)
     for other in same_id:
         for each in other.members:
             # A member that has replaced this member under a new id has the same URLs. Without
@@ -380,32 +380,32 @@ def _blank(disk: Data, heard: PeerReports, same_id: list[MemberState]) -> Decisi
             # data too.
             replaces = not disk.joins and sorted(each.peer_urls) == sorted(own.peer_urls)
             if each.started and (each.id == own.id or replaces):
-                return Stop(Cause.FORGOTTEN, each, other)
+                return Stop(StopCause.FORGOTTEN, each, other)
     for other in same_id:
         if all(each.id != own.id for each in other.members):
-            return Stop(Cause.REMOVED, own, other)
-    if wait := _beside_other_data(disk.standing, heard):
+            return Stop(StopCause.REMOVED, own, other)
+    if wait := _beside_other_data(disk.state, reports):
         return wait
     ids = {own.id, *(each.member_id for each in same_id)}
     # Releases before 0.4.0 do not report their member id, so count their responses by URL. A member
     # of another cluster does not count towards the majority: with its response, two members could
     # both begin without comparing their data.
-    urls = {url for url, each in heard.standings if each in same_id}
-    members = disk.standing.members
+    urls = {url for url, each in reports.states if each in same_id}
+    members = disk.state.members
     if predecessor and 2 * len(ids) <= len(members):
         return Wait(BESIDE_MAJORITY)
-    answered = sum(each.id in ids or not urls.isdisjoint(each.peer_urls) for each in members)
-    if 2 * answered <= len(members):
+    responded = sum(each.id in ids or not urls.isdisjoint(each.peer_urls) for each in members)
+    if 2 * responded <= len(members):
         return Wait("waiting for other members before voting")
     return Serve()
 
 
-def _beside_other_data(own: MemberState, heard: PeerReports) -> Wait | None:
+def _beside_other_data(own: MemberState, reports: PeerReports) -> Wait | None:
     """Return a Wait if another initial member began with a different store than this member.
 
     Raft would keep the difference for ever, and a majority without data would win.
     """
-    differing = {each.urls: each for _, each in heard.standings if began_with_other_data(own, each)}
+    differing = {each.urls: each for _, each in reports.states if began_with_other_data(own, each)}
     if own.has_data or not differing:
         return None
     places = {"this member": own} | {", ".join(urls): each for urls, each in differing.items()}
@@ -417,14 +417,14 @@ def _beside_other_data(own: MemberState, heard: PeerReports) -> Wait | None:
     return Wait(f"{OTHER_DATA}: {'; '.join(texts)}", with_other_data=tuple(differing.values()))
 
 
-def _in_working_cluster(disk: Data, heard: PeerReports) -> tuple[Member, MemberState] | None:
+def _in_working_cluster(disk: Data, reports: PeerReports) -> tuple[Member, MemberState] | None:
     """Find another cluster that has a majority and lists this member by name or URL.
 
     Returns that cluster's entry for this member and the report that shows it, or None.
     """
-    own = disk.standing
+    own = disk.state
     here = set(dict(own.addresses).get(own.member_id, ()))
-    others = [each for _, each in heard.standings if each.cluster_id != own.cluster_id]
+    others = [each for _, each in reports.states if each.cluster_id != own.cluster_id]
     for other in others:
         voters = other.voters
         name = "" if is_stranger(other, own.token) else disk.name
@@ -442,7 +442,7 @@ def _among_duplicates(disk: Data, same_id: list[MemberState]) -> Decision | None
 
     Only one of the directories may run: the first to start, or the one with the lowest URL.
     """
-    own = disk.standing
+    own = disk.state
     if len(own.members) > 1:
         return None
     here = dict(own.addresses).get(own.member_id, ())
@@ -453,20 +453,20 @@ def _among_duplicates(disk: Data, same_id: list[MemberState]) -> Decision | None
         known = other.member(own.member_id)
         # The members that have joined the duplicate know it by its name, also while it is down.
         if known.started and (is_elsewhere or disk.name not in ("", known.name)):
-            return Stop(Cause.DUPLICATE, known, other)
+            return Stop(StopCause.DUPLICATE, known, other)
         if is_elsewhere and there < here:
             decision = Wait(f"{', '.join(there)} was restored as the same member")
     return decision
 
 
 def _with_entries(disk: Data, same_id: list[MemberState]) -> Decision:
-    own = disk.standing
+    own = disk.state
     (last_index, last_term) = disk.last
     is_alone = own.voters == {own.member_id} and not disk.is_changing
     decision: Decision = Serve()
     for other in same_id:
         if _has_removed(other, own):
-            return Stop(Cause.REMOVED, own.itself, other)
+            return Stop(StopCause.REMOVED, own.itself, other)
         if not other.identity or own.identity not in ("", other.identity):
             continue
         # Within one cluster, every committed entry is in the log of every member that can be
@@ -475,7 +475,7 @@ def _with_entries(disk: Data, same_id: list[MemberState]) -> Decision:
         lacks_entry = (index > last_index or term > last_term) and not knows_more(own, other)
         lacks_change = knows_more(other, own) and not disk.is_changing
         if is_alone and (lacks_entry or lacks_change):
-            return Stop(Cause.OLD_COPY, own.itself, other)
+            return Stop(StopCause.OLD_COPY, own.itself, other)
         if (lacks_entry or lacks_change) and not is_another_cluster(own, other):
             decision = Wait(f"member {other.member_id:x} has entries that this member lacks")
     return decision
@@ -490,54 +490,58 @@ def _has_removed(other: MemberState, own: MemberState) -> bool:
     return not (own.identity and other.identity) or own.identity == other.identity
 
 
-def _beside_forced(own: MemberState, heard: PeerReports) -> Iterator[Decision]:
+def _beside_forced(own: MemberState, reports: PeerReports) -> Iterator[Decision]:
     """Yield a decision for each forced cluster that reports having removed this member.
 
     A real recovery and its rehearsal on a clone both report that, but only a recovery ends this
     member.
     """
-    for _, other in heard.standings:
+    for _, other in reports.states:
         if not descends_from(other, own) or own.member_id not in other.removed:
             continue
-        if is_successor(own, other, heard):
-            yield Stop(Cause.REMOVED, own.itself, other)
-        elif is_in_place(own, other, heard) or _goes_on_beside(own, other, heard):
+        if is_successor(own, other, reports):
+            yield Stop(StopCause.REMOVED, own.itself, other)
+        elif is_in_place(own, other, reports) or _goes_on_beside(own, other, reports):
             yield Serve()
-        elif other in heard.answering and heard.seconds >= LISTEN and _has_names(own, other, heard):
-            yield Stop(Cause.REMOVED, own.itself, other)
+        elif (
+            other in reports.responding
+            and reports.seconds >= LISTEN
+            and _has_names(own, other, reports)
+        ):
+            yield Stop(StopCause.REMOVED, own.itself, other)
         else:
             yield Wait(f"{other.describe()} may have replaced this member's cluster", other)
 
 
-def _goes_on_beside(own: MemberState, other: MemberState, heard: PeerReports) -> bool:
-    has_quorum = 2 * len(running_members(own, heard) & own.voters) > len(own.voters)
+def _goes_on_beside(own: MemberState, other: MemberState, reports: PeerReports) -> bool:
+    has_quorum = 2 * len(running_members(own, reports) & own.voters) > len(own.voters)
     is_electing = own.has_served and has_quorum
-    return is_electing or other.identity in copies(own, heard) or knows_more(own, other)
+    return is_electing or other.identity in copies(own, reports) or knows_more(own, other)
 
 
-def _has_names(own: MemberState, other: MemberState, heard: PeerReports) -> bool:
+def _has_names(own: MemberState, other: MemberState, reports: PeerReports) -> bool:
     """Return whether the members that two clusters both list have the same names in both.
 
     Every report of the other cluster counts: a clone has its original's name for a moment.
     """
-    reports = (each for _, each in heard.standings if each.identity == other.identity)
-    members = (member for report in reports for member in report.members)
+    states = (each for _, each in reports.states if each.identity == other.identity)
+    members = (member for state in states for member in state.members)
     return all(own.member(each.id).name in ("", each.name) for each in members)
 
 
-def _beside_clones(own: MemberState, heard: PeerReports) -> Iterator[Decision]:
+def _beside_clones(own: MemberState, reports: PeerReports) -> Iterator[Decision]:
     """Yield a decision for each clone, so that only one process runs under a member id.
 
     Two lone members become two clusters. In a larger cluster the process without a leader stops.
     """
     if len(own.members) == 1:
-        for _, other in heard.standings:
+        for _, other in reports.states:
             is_original = (own.has_moved, own.nonce) < (other.has_moved, other.nonce)
             if is_clone(own, other) and (knows_more(other, own) or not is_original):
                 yield Split(other)
     # A clone of the only voter elects itself. That the clone has a leader is then no reason for the
     # original, which has not moved, to stop.
     elif not own.leader and (own.has_moved or len(own.voters) > 1):
-        for other in heard.answering:
+        for other in reports.responding:
             if is_twin(own, other) and other.leader and not knows_more(own, other):
-                yield Stop(Cause.CLONE, own.itself, other)
+                yield Stop(StopCause.CLONE, own.itself, other)

@@ -12,7 +12,7 @@ import secrets
 from typing import TYPE_CHECKING, Any, NoReturn
 
 from pykvd.cluster.autopilot.bootstrap import (
-    Acceptor,
+    AcceptorState,
     Ballot,
     BootstrapMember,
     as_bootstrap_members,
@@ -20,7 +20,7 @@ from pykvd.cluster.autopilot.bootstrap import (
 from pykvd.cluster.autopilot.relations import OTHER_TOKEN, has_token, is_stranger
 from pykvd.cluster.autopilot.reports import MemberState, Newcomer
 from pykvd.cluster.autopilot.startup_policy import HAS_SEEN, Empty
-from pykvd.cluster.discovery.survey import Caller, caller_of
+from pykvd.cluster.discovery.survey import MeetCaller, caller_of
 from pykvd.cluster.peer import wire
 from pykvd.common.etcd.errors import Code, RpcError
 from pykvd.common.files import durable
@@ -59,13 +59,13 @@ class BootstrapAcceptor:
         self._path = file
         self.acceptor = self._read()
 
-    def _read(self) -> Acceptor:
+    def _read(self) -> AcceptorState:
         try:
-            return Acceptor.decode(self._path.read_bytes())
+            return AcceptorState.decode(self._path.read_bytes())
         except FileNotFoundError:
-            return Acceptor()
+            return AcceptorState()
 
-    def _remember(self, acceptor: Acceptor) -> None:
+    def _remember(self, acceptor: AcceptorState) -> None:
         """Write the acceptor's state to disk before responding: a promise must survive a crash."""
         durable.make_directory(self._path.parent, 0o700)
         durable.write_file(self._path, acceptor.encode())
@@ -95,15 +95,15 @@ class BootstrapAcceptor:
         del call
         try:
             request = json.loads(payload)
-            answer = self._answer(request)
+            response = self._respond(request)
         except (ValueError, TypeError, KeyError) as error:
             raise RpcError(Code.INVALID_ARGUMENT, f"peer: malformed request: {error}") from None
-        answer |= {
+        response |= {
             "name": self.initial_member.name,
             "urls": self.initial_member.urls,
             "nonce": self.nonce,
         }
-        return json.dumps(answer).encode()
+        return json.dumps(response).encode()
 
     def refuse_stream(self, stream: Stream) -> NoReturn:
         """Refuse a Raft stream from a member that takes this empty member for its old peer."""
@@ -120,22 +120,22 @@ class BootstrapAcceptor:
             self.known_cluster.note("a member of it has called")
         raise RpcError(Code.UNIMPLEMENTED, "this member has no data")
 
-    def _called_by(self, caller: Caller) -> None:
-        standing = caller.standing
+    def _called_by(self, caller: MeetCaller) -> None:
+        state = caller.state
         # If one side has the default token, only equal --join addresses show that the caller's
         # cluster is meant for this member.
-        is_related = has_token(standing, self.token) or self._join == set(caller.join)
-        if is_stranger(standing, self.token) or not is_related:
+        is_related = has_token(state, self.token) or self._join == set(caller.join)
+        if is_stranger(state, self.token) or not is_related:
             return
-        if standing.has_data:
-            self.known_cluster.note(f"member {standing.member_id:x} of it has called")
+        if state.has_data:
+            self.known_cluster.note(f"member {state.member_id:x} of it has called")
         # Do not ask a caller with an entirely different --join to add this member. That caller came
         # here only because a member of its own cluster once had this address.
         if not self._join.isdisjoint(caller.join):
-            urls = dict(standing.addresses).get(standing.member_id, ())
-            self.callers |= dict.fromkeys(urls, standing)
+            urls = dict(state.addresses).get(state.member_id, ())
+            self.callers |= dict.fromkeys(urls, state)
 
-    def _answer(self, request: dict[str, Any]) -> dict[str, Any]:
+    def _respond(self, request: dict[str, Any]) -> dict[str, Any]:
         kind = request["kind"]
         if kind == "hello":
             if caller := caller_of(request):

@@ -35,7 +35,7 @@ _log = get_logger("discovery")
 
 
 @dataclass(frozen=True, slots=True)
-class Target:
+class SrvTarget:
     """A peer URL from an SRV record of `service`, and the addresses that the URL resolves to."""
 
     service: str
@@ -57,7 +57,7 @@ class DomainMembers:
 
 
 def members_of(
-    name: str, advertised: Mapping[URL, Places], targets: Iterable[Target]
+    name: str, advertised: Mapping[URL, Places], targets: Iterable[SrvTarget]
 ) -> DomainMembers:
     """Make members of SRV targets: the target at this member's URLs gets `name`, others numbers."""
     members = DomainMembers()
@@ -79,7 +79,7 @@ def members_of(
 
 async def find_members(config: Config) -> DomainMembers:
     """Look up the initial members, this one included, in DNS. Raises DiscoveryError."""
-    targets: list[Target] = []
+    targets: list[SrvTarget] = []
     failures: list[str] = []
     for service, scheme in SERVICES:
         service = with_suffix(service, config.discovery_srv_name)
@@ -106,7 +106,7 @@ async def find_members(config: Config) -> DomainMembers:
     return members
 
 
-async def _targets(config: Config, service: str, scheme: str) -> list[Target]:
+async def _targets(config: Config, service: str, scheme: str) -> list[SrvTarget]:
     """Look up and resolve the SRV records of one service. Raises LookupFailed, DiscoveryError."""
     hosts: list[Host] = []
     failure = None
@@ -133,7 +133,7 @@ async def _targets(config: Config, service: str, scheme: str) -> list[Target]:
     if failure:
         raise failure
     resolved = await _resolve_all(urls)
-    return [Target(service, url, each) for url, each in zip(urls, resolved, strict=True)]
+    return [SrvTarget(service, url, each) for url, each in zip(urls, resolved, strict=True)]
 
 
 async def _resolve_all(urls: Sequence[URL]) -> list[Places]:

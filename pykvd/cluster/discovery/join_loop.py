@@ -93,26 +93,28 @@ class JoinLoop:
         """Wait, without a time limit, until there is a cluster to start in, and return it."""
         while True:
             self._acceptor.woken.clear()
-            heard = await self._hear()
-            decision = startup_policy.decide(self._acceptor.disk(self._expected), heard)
+            reports = await self._collect_reports()
+            decision = startup_policy.decide(self._acceptor.disk(self._expected), reports)
             if outcome := await self._act(decision):
                 return outcome
-            self._tell(heard, decision)
+            self._tell(reports, decision)
             with suppress(TimeoutError):
                 async with asyncio.timeout(PAUSE):
                     await self._acceptor.woken.wait()
 
-    async def _hear(self) -> PeerReports:
+    async def _collect_reports(self) -> PeerReports:
         acceptor = self._acceptor
-        answers = {} if acceptor.initial_member in acceptor.chosen else await self._survey.ask_all()
-        for url, each in PeerReports(answers).standings:
+        responses = (
+            {} if acceptor.initial_member in acceptor.chosen else await self._survey.ask_all()
+        )
+        for url, each in PeerReports(responses).states:
             if is_stranger(each, acceptor.token):
                 self._survey.reasons[url] = OTHER_TOKEN
             elif each.has_data:
                 acceptor.known_cluster.note(f"a member of it answered at {url}")
         callers, acceptor.callers = acceptor.callers, {}
         seconds = 0.0 if self._complete is None else self._now() - self._complete
-        return PeerReports(answers, callers, seconds)
+        return PeerReports(responses, callers, seconds)
 
     async def _act(
         self, decision: startup_policy.Decision
@@ -184,12 +186,12 @@ class JoinLoop:
         request = self._acceptor.request(kind, **fields)
 
         def read(data: bytes) -> tuple[str, Vote] | None:
-            answer = json.loads(data)
-            self._highest_round = max(self._highest_round, answer["promised"][0])
-            if not answer["ok"]:
+            response = json.loads(data)
+            self._highest_round = max(self._highest_round, response["promised"][0])
+            if not response["ok"]:
                 return None
-            ballot, initial_members = answer["vote"]
-            return answer["nonce"], Vote(Ballot(*ballot), as_bootstrap_members(initial_members))
+            ballot, initial_members = response["vote"]
+            return response["nonce"], Vote(Ballot(*ballot), as_bootstrap_members(initial_members))
 
         votes = await asyncio.gather(*(self._meet(url, request, read) for url in voters))
         return {
@@ -203,15 +205,15 @@ class JoinLoop:
             return await self._survey.call(url, wire.MEET, request, read)
         return None
 
-    def _tell(self, heard: PeerReports, decision: startup_policy.Decision) -> None:
+    def _tell(self, reports: PeerReports, decision: startup_policy.Decision) -> None:
         """Log at growing intervals what this member is waiting for."""
         now = self._now()
         expected = self._expected
         silent = self._survey.reasons
-        newcomers = {each for each in heard.answers.values() if isinstance(each, Newcomer)}
+        newcomers = {each for each in reports.responses.values() if isinstance(each, Newcomer)}
         here = sorted(each.member.name for each in newcomers)
         reason = decision.reason if isinstance(decision, startup_policy.Wait) else ""
-        if not expected and len(here) == len(heard.answers) > 1:
+        if not expected and len(here) == len(reports.responses) > 1:
             reason = NOBODY_FOUNDS
         wanted = f"{expected} members, of which {len(here)} are here" if expected else ""
         details = (reason, *(f"{url}: {text}" for url, text in silent.items()))

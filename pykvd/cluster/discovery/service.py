@@ -54,7 +54,7 @@ async def join(config: Config) -> dict[str, tuple[URL, ...]]:
     }
     try:
         async with _client(config) as client:
-            members = await _Joining(client, config).run()
+            members = await _V3Discovery(client, config).run()
     except (DiscoveryError, EtcdError) as error:
         _log.error("discovery failed to join cluster", error=error, **about)
         if isinstance(error, DiscoveryError) and error.hint:
@@ -98,7 +98,7 @@ def _tls(config: Config) -> TLS | None:
     return TLS(ca=ca or None, cert=cert or None, key=key or None, verify=not unverified)
 
 
-class _Joining:
+class _V3Discovery:
     """Registers this member at a v3 discovery service, and waits for the other members."""
 
     def __init__(self, client: AsyncClient, config: Config) -> None:
@@ -112,10 +112,10 @@ class _Joining:
 
     async def run(self) -> dict[str, tuple[URL, ...]]:
         """Register this member, wait until the cluster is complete, and return its members."""
-        await self._persist("cluster status check", self._look)
+        await self._persist("cluster status check", self._list_members)
         await self._persist("register member itself", self._register)
         while True:
-            registry, revision = await self._persist("cluster status check", self._look)
+            registry, revision = await self._persist("cluster status check", self._list_members)
             try:
                 await self._wait(registry, revision)
             except (Compacted, Unavailable):
@@ -124,7 +124,7 @@ class _Joining:
                 continue
             return registry.members()
 
-    async def _look(self) -> tuple[Registry, int]:
+    async def _list_members(self) -> tuple[Registry, int]:
         """List the registered members; also returns the revision of the service."""
         key = size_key(self._token)
         size = await _warned(

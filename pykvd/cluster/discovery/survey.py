@@ -76,23 +76,23 @@ class Survey:
         join = self._config.join if self._config else ()
         hello = _hello(own, join)
         urls = list(dict.fromkeys((*self.listed, *further)))
-        answers = await asyncio.gather(*(self._look(url, hello) for url in urls))
-        return dict(zip(urls, answers, strict=True))
+        responses = await asyncio.gather(*(self._ask(url, hello) for url in urls))
+        return dict(zip(urls, responses, strict=True))
 
-    async def _look(self, url: str, hello: bytes) -> Newcomer | MemberState | None:
+    async def _ask(self, url: str, hello: bytes) -> Newcomer | MemberState | None:
         with suppress(NotServedError):
             return await self._at_peer_url(url, hello)
         with suppress(NotServedError):
             for peer_url in await self.call(url, methods.MEMBER_LIST.path, b"", _peer_urls) or ():
-                if isinstance(answer := await self._at_peer_url(peer_url, hello), MemberState):
+                if isinstance(response := await self._at_peer_url(peer_url, hello), MemberState):
                     self._addresses[url] = JoinAddress(peer_url, "")
-                    return answer
+                    return response
         return None
 
     async def _at_peer_url(self, url: str, hello: bytes) -> Newcomer | MemberState | None:
         with suppress(NotServedError):
-            return await self.call(url, wire.MEET, hello, _answer)
-        return await self.call(url, wire.MEMBERS, wire.PRESENT_URLS, _old_standing)
+            return await self.call(url, wire.MEET, hello, _decode_response)
+        return await self.call(url, wire.MEMBERS, wire.PRESENT_URLS, _decode_old_state)
 
     async def call(
         self, url: str, path: str, payload: bytes, read: Callable[[bytes], T], limit: float = 0.0
@@ -122,10 +122,10 @@ class Survey:
         return None
 
 
-class Caller(NamedTuple):
+class MeetCaller(NamedTuple):
     """The report and the --join addresses of a member with data that has called `Meet`."""
 
-    standing: MemberState
+    state: MemberState
     join: Sequence[str]
 
 
@@ -138,29 +138,29 @@ def _hello(own: MemberState | None, join: Sequence[str]) -> bytes:
     return json.dumps(hello).encode()
 
 
-def caller_of(hello: dict[str, Any]) -> Caller | None:
+def caller_of(hello: dict[str, Any]) -> MeetCaller | None:
     """Return the sender of a `hello` request, or None if the sender has no data.
 
     Raises ValueError, KeyError or TypeError for a malformed request.
     """
     if not hello.get("standing"):
         return None
-    standing = _standing(hello["standing"])
-    former = _texts(hello.get("former", standing.former))
-    return Caller(standing._replace(former=former), _texts(hello["join"]))
+    state = _decode_state(hello["standing"])
+    former = _texts(hello.get("former", state.former))
+    return MeetCaller(state._replace(former=former), _texts(hello["join"]))
 
 
-def as_json(standing: MemberState) -> dict[str, object]:
+def as_json(state: MemberState) -> dict[str, object]:
     """Return a member's report as a JSON object, for a `hello` request or its response."""
-    members = [each.encode().decode() for each in standing.members]
-    return standing._asdict() | {
+    members = [each.encode().decode() for each in state.members]
+    return state._asdict() | {
         "members": members,
-        "removed": sorted(standing.removed),
-        "initial_data": standing.initial_data and standing.initial_data._asdict(),
+        "removed": sorted(state.removed),
+        "initial_data": state.initial_data and state.initial_data._asdict(),
     }
 
 
-def _standing(fields: dict[str, Any]) -> MemberState:
+def _decode_state(fields: dict[str, Any]) -> MemberState:
     index, term = map(int, fields["applied"])
     initial_data = fields.get("initial_data")
     return MemberState(
@@ -184,10 +184,10 @@ def _standing(fields: dict[str, Any]) -> MemberState:
     )
 
 
-def _answer(data: bytes) -> Newcomer | MemberState:
+def _decode_response(data: bytes) -> Newcomer | MemberState:
     fields = json.loads(data)
     if "cluster_id" in fields:
-        return _standing(fields)
+        return _decode_state(fields)
     return Newcomer(
         BootstrapMember(fields["name"], _texts(fields["urls"])),
         fields["nonce"],
@@ -196,7 +196,7 @@ def _answer(data: bytes) -> Newcomer | MemberState:
     )
 
 
-def _old_standing(data: bytes) -> MemberState:
+def _decode_old_state(data: bytes) -> MemberState:
     cluster_id, encoded = wire.decode_members(data)
     members = tuple(map(Member.decode, encoded))
     return MemberState(cluster_id, members, tuple((each.id, each.peer_urls) for each in members))
@@ -283,7 +283,7 @@ def _urls(address: str, own: URL) -> list[URL]:
 
 def _resolved(url: URL) -> list[str]:
     try:
-        answers = socket.getaddrinfo(url.host, url.port, type=socket.SOCK_STREAM)
+        responses = socket.getaddrinfo(url.host, url.port, type=socket.SOCK_STREAM)
     except (OSError, UnicodeError):
         return [url.host]
-    return sorted({str(address[0]) for *_, address in answers})
+    return sorted({str(address[0]) for *_, address in responses})

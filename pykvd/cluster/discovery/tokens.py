@@ -58,7 +58,7 @@ async def join(config: Config) -> dict[str, tuple[URL, ...]]:
     """
     _log.info("Bootstrapping cluster using v2 discovery.")
     try:
-        members = await _Joining(config).run()
+        members = await _V2Discovery(config).run()
     except FullError:
         raise
     except DiscoveryError as error:
@@ -71,7 +71,7 @@ async def join(config: Config) -> dict[str, tuple[URL, ...]]:
     return members
 
 
-class _Joining:
+class _V2Discovery:
     """Registers this member at a v2 discovery service, and waits for the other members."""
 
     def __init__(self, config: Config) -> None:
@@ -84,11 +84,11 @@ class _Joining:
 
     async def run(self) -> dict[str, tuple[URL, ...]]:
         """Register this member, wait until the cluster is complete, and return its members."""
-        registry, _ = await self._persist(self._look)
+        registry, _ = await self._persist(self._list_members)
         if self._id not in [entry.key for entry in registry.found]:
             await self._persist(self._register)
         while True:
-            registry, index = await self._persist(self._look)
+            registry, index = await self._persist(self._list_members)
             if registry.complete:
                 _log.info("found all needed peers from discovery service", size=registry.size)
                 return registry.members()
@@ -96,7 +96,7 @@ class _Joining:
             _log.info("waiting for peers from discovery service", size=registry.size, found=found)
             await self._persist(partial(self._wait, index))
 
-    async def _look(self) -> tuple[Registry, int]:
+    async def _list_members(self) -> tuple[Registry, int]:
         """Fetch the registered members and the service's index. Raises DiscoveryError."""
         size, _ = await self._ask("GET", f"/_config/size?{_PLAIN}")
         registry = Registry(self._size(size))

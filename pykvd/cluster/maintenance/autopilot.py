@@ -15,10 +15,10 @@ from pykvd.cluster.autopilot.bootstrap import BootstrapMember
 from pykvd.cluster.autopilot.changes import (
     NO_MAJORITY,
     ChangeKind,
+    JoinRefused,
     MemberHealth,
     MembershipPlanner,
     Policy,
-    Refused,
 )
 from pykvd.cluster.autopilot.relations import OTHER_TOKEN, is_stranger
 from pykvd.cluster.autopilot.reports import MemberState
@@ -33,7 +33,7 @@ from pykvd.store.membership import Action, Member, member_id
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from pykvd.cluster.node.leader.leader import Leader
+    from pykvd.cluster.node.leader.leader import LeaderParts
     from pykvd.cluster.node.local_member import LocalMember
     from pykvd.cluster.node.peers import Peers
     from pykvd.cluster.node.reconfigurer import Reconfigurer
@@ -77,7 +77,7 @@ class Autopilot(PeriodicTask):
         *,
         raft: RawNode,
         reconfigurer: Reconfigurer,
-        leader: Leader,
+        leader: LeaderParts,
     ) -> None:
         super().__init__()
         self._local = local
@@ -217,7 +217,7 @@ class Autopilot(PeriodicTask):
             self._leader.stay()
             raise RpcError(Code.FAILED_PRECONDITION, "pykvd: no other member can lead")
         try:
-            await self._peers.repeat_at_leader(LEAVE, self._local.member_id.to_bytes(8, "big"))
+            await self._peers.retry_at_leader(LEAVE, self._local.member_id.to_bytes(8, "big"))
         except RpcError:
             self._leader.stay()
             raise
@@ -275,7 +275,7 @@ class Autopilot(PeriodicTask):
                 return self._planner.plan_removals(
                     self._seen(), newcomer, self._now(), was_removed=was_removed
                 )
-            except Refused as error:
+            except JoinRefused as error:
                 raise RpcError(Code.FAILED_PRECONDITION, f"pykvd: {error}") from None
 
         def check(member: int) -> None:
@@ -301,8 +301,8 @@ class Autopilot(PeriodicTask):
         for url in newcomer.urls:
             try:
                 hello = json.dumps({"kind": "hello"}).encode()
-                answer = await ask(url, wire.MEET, hello, REACH_TIMEOUT, tls=self._tls)
-                if json.loads(answer)["nonce"] == nonce:
+                response = await ask(url, wire.MEET, hello, REACH_TIMEOUT, tls=self._tls)
+                if json.loads(response)["nonce"] == nonce:
                     return
                 reason = f"{url} leads to another member"
             except RpcError as error:

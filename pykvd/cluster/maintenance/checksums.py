@@ -76,7 +76,7 @@ class Slice(NamedTuple):
     crc: int
 
 
-class Checksums:
+class MemberChecksums:
     """Computes the checksums of this member's data, for its own comparisons and the leader's."""
 
     def __init__(
@@ -98,12 +98,12 @@ class Checksums:
         self._committer = committer
         self._sweeper = sweeper
         self._unreadable = None if replaces_itself else UNREADABLE
-        peers.serve(DIGEST, self._answer_digest)
-        peers.serve(SLICE, self._answer_slice)
-        peers.serve(HASH, self._answer_hash)
-        peers.serve(COMPACTION, self._answer_compaction)
-        peers.serve(TABLES, self._answer_tables)
-        peers.serve(SHARED, self._answer_shared)
+        peers.serve(DIGEST, self._serve_digest)
+        peers.serve(SLICE, self._serve_slice)
+        peers.serve(HASH, self._serve_hash)
+        peers.serve(COMPACTION, self._serve_compaction)
+        peers.serve(TABLES, self._serve_tables)
+        peers.serve(SHARED, self._serve_shared)
 
     # Local checksums
 
@@ -231,11 +231,11 @@ class Checksums:
 
     # Handlers of peer calls
 
-    async def _answer_digest(self, payload: bytes) -> bytes:
+    async def _serve_digest(self, payload: bytes) -> bytes:
         query = json.loads(payload)
         return _encode(self.digest(query["origin"], query["revisions"]))
 
-    async def _answer_slice(self, payload: bytes) -> bytes:
+    async def _serve_slice(self, payload: bytes) -> bytes:
         query = json.loads(payload)
         return _encode(await self.slice_reading(**query))
 
@@ -247,20 +247,20 @@ class Checksums:
             return None
         return self._unreadable if found.crc == UNREADABLE else found.crc
 
-    async def _answer_hash(self, payload: bytes) -> bytes:
+    async def _serve_hash(self, payload: bytes) -> bytes:
         query = json.loads(payload)
         return _encode(await self.hash(**query))
 
-    async def _answer_compaction(self, payload: bytes) -> bytes:
+    async def _serve_compaction(self, payload: bytes) -> bytes:
         query = json.loads(payload)
         return _encode(self.compaction(**query))
 
-    async def _answer_tables(self, payload: bytes) -> bytes:
+    async def _serve_tables(self, payload: bytes) -> bytes:
         query = json.loads(payload)
         found = await self.tables(query["index"])
         return _encode(found and found._asdict())
 
-    async def _answer_shared(self, payload: bytes) -> bytes:
+    async def _serve_shared(self, payload: bytes) -> bytes:
         query = json.loads(payload)
         return _encode(await self.shared_hash(**query))
 
@@ -277,5 +277,5 @@ def _scan(environment: Environment, first: int, last: int) -> Slice:
     return Slice(end, len(parts) // 2, google_crc32c.extend(0, b"".join(parts)))
 
 
-def _encode(answer: object) -> bytes:
-    return json.dumps(answer).encode()
+def _encode(response: object) -> bytes:
+    return json.dumps(response).encode()

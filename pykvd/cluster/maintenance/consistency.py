@@ -26,7 +26,7 @@ from pykvd.cluster.maintenance.checksums import (
     SLICE_RECORDS,
     TABLES,
     UNREADABLE,
-    Checksums,
+    MemberChecksums,
     Reading,
 )
 from pykvd.cluster.maintenance.periodic import PeriodicTask
@@ -96,7 +96,7 @@ class ConsistencyMonitor(PeriodicTask):
         applier: Applier,
         proposals: Proposals,
         peers: Peers,
-        own: Checksums,
+        own: MemberChecksums,
         *,
         committer: Committer,
         sweeper: Sweeper,
@@ -172,13 +172,13 @@ class ConsistencyMonitor(PeriodicTask):
         revisions = [mark.revision for mark in digest.marks]
         own = self._own.digest(digest.origin, revisions)
         query = {"origin": digest.origin, "revisions": revisions}
-        answers = await self._ask(DIGEST, query, CALL_TIMEOUT)
-        answers[self._local.member_id] = own
-        common = Counter(point for answer in answers.values() for point in answer)
+        responses = await self._ask(DIGEST, query, CALL_TIMEOUT)
+        responses[self._local.member_id] = own
+        common = Counter(point for response in responses.values() for point in response)
         # On a tie, compare at the last committed log index: it covers more writes than a remembered
         # revision.
         point = max(common, key=lambda each: (common[each], each.startswith("index")), default="")
-        readings = {member: answer.get(point) for member, answer in answers.items()}
+        readings = {member: response.get(point) for member, response in responses.items()}
         self._judge(DIGEST, readings, {"at": point})
 
     async def _compare_slice(self) -> None:
@@ -234,10 +234,10 @@ class ConsistencyMonitor(PeriodicTask):
         before = await self._own.tables(self._committer.reached)
         if before is None:
             return
-        answers = await self._ask(TABLES, {"index": before.applied_index}, CALL_TIMEOUT)
+        responses = await self._ask(TABLES, {"index": before.applied_index}, CALL_TIMEOUT)
         others = {
             member: TableChecksums(*(fields[name] for name in TableChecksums._fields))
-            for member, fields in answers.items()
+            for member, fields in responses.items()
             if fields
         }
         indexes = [each.applied_index for each in (before, *others.values())]
@@ -287,7 +287,7 @@ class ConsistencyMonitor(PeriodicTask):
             self._accuse(UNKNOWN_MEMBER, SHARED, readings, where)
             return
         self.outcomes[SHARED, "equal"] += 1
-        if self._answered(readings):
+        if self._have_all_responded(readings):
             self._end_pass()
 
     async def _compare_compaction(self) -> None:
@@ -299,11 +299,11 @@ class ConsistencyMonitor(PeriodicTask):
             readings = await self._ask(COMPACTION, where, CALL_TIMEOUT)
             readings[self._local.member_id] = taken.hash
             self._judge(COMPACTION, readings, where)
-            if self._answered(readings):
+            if self._have_all_responded(readings):
                 self._compared = taken.revision
                 return
 
-    def _answered(self, readings: Mapping[int, Reading]) -> bool:
+    def _have_all_responded(self, readings: Mapping[int, Reading]) -> bool:
         """Return whether every member has sent a checksum that could be compared."""
         known = sum(reading is not None for reading in readings.values())
         return known == len(self._local.membership.members)

@@ -75,14 +75,14 @@ class Prober(PeriodicTask):
         started = perf_counter()
         sent_ns = clock.elapsed_ns()
         try:
-            answer = await self._peers.call(member, PING, b"", INTERVAL)
+            response = await self._peers.call(member, PING, b"", INTERVAL)
         except RpcError:
             return
         seconds.observe(perf_counter() - started)
         # Members of older releases respond to a ping without their time.
-        if answer:
-            answered_ns = (sent_ns + clock.elapsed_ns()) // 2
-            self._clocks_ns[member] = int.from_bytes(answer, "big") - answered_ns
+        if response:
+            responded_ns = (sent_ns + clock.elapsed_ns()) // 2
+            self._clocks_ns[member] = int.from_bytes(response, "big") - responded_ns
             self._compare()
 
     def _compare(self) -> None:

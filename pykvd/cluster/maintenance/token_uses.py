@@ -41,7 +41,7 @@ class TokenUses(PeriodicTask):
         #: are reset.
         self._known: dict[int, float] = {}
         self._resets = tokens.resets
-        peers.serve(TOKEN_USES, self._answer)
+        peers.serve(TOKEN_USES, self._respond)
 
     async def start(self) -> None:
         """Fetch the tokens in use before the first client comes, and keep polling the members."""
@@ -61,11 +61,11 @@ class TokenUses(PeriodicTask):
         known = self._known
         seconds = asked - known.get(member, -inf) + TIMEOUT_S
         try:
-            answer = await self._peers.call(member, TOKEN_USES, b"%f" % seconds, TIMEOUT_S)
+            response = await self._peers.call(member, TOKEN_USES, b"%f" % seconds, TIMEOUT_S)
         # The call also fails with members of releases before 0.5.0, which do not know it.
         except RpcError:
             return
-        revision, uses = json.loads(answer)
+        revision, uses = json.loads(response)
         same_auth_revision = revision == self._auth.revision
         for start in range(0, len(uses), STEP):
             # Add unknown tokens only while both members have the same auth revision. Otherwise an
@@ -79,7 +79,7 @@ class TokenUses(PeriodicTask):
         if same_auth_revision:
             known[member] = asked
 
-    async def _answer(self, payload: bytes) -> bytes:
+    async def _respond(self, payload: bytes) -> bytes:
         uses = self._tokens.uses(float(payload))
         if len(uses) > MAX_USES:
             uses = sorted(uses)[:MAX_USES]

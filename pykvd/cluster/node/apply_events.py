@@ -52,6 +52,6 @@ class ApplyEvents:
         """Return whether a large write may become visible; a follower waits for the leader."""
         return self.large_writes.may_show()
 
-    def may_answer(self, size: int) -> bool:
+    def may_keep_response(self, size: int) -> bool:
         """Return whether a caller waits here for a write's response, and `size` bytes fit."""
-        return self.batches.may_answer(size)
+        return self.batches.may_keep_response(size)

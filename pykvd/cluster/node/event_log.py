@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from pykvd.store.membership import Member, MemberChange, Membership
 
 #: Seconds between two checks for lasting conditions, such as unreachable members.
-LOOK_INTERVAL = 1.0
+POLL_INTERVAL = 1.0
 #: Longest time, in seconds, between two log lines about the same lasting condition.
 SILENCE_MAX = 600.0
 #: The number of recent log lines about the cluster that are kept for the Overview service.
@@ -76,7 +76,7 @@ class EventLog:
         self._catching_up = _Lasting()
         self.lines: deque[EventLine] = deque(maxlen=LINES)
         #: The highest commit index received from another member.
-        self.heard = 0
+        self.highest_commit = 0
         #: The reason why this member starts no election; empty if it may campaign.
         self.abstaining = ""
         #: The listed peer addresses at which a member of another cluster responds.
@@ -182,7 +182,7 @@ class EventLog:
             if member.id != self._member_id and network.connected_since(member.id) is None
         ]
 
-    def look(self, leader: int, applied: int, last: int, network: Network | None) -> None:
+    def poll(self, leader: int, applied: int, last: int, network: Network | None) -> None:
         """Log lasting conditions: unreachable members, other clusters, and unapplied entries.
 
         `applied` is the index of the last applied entry, `last` that of the last one in the log.
@@ -193,14 +193,14 @@ class EventLog:
             # removal.
             self.name(member.id)
         if network:
-            self._look_for_members(now, leader, network)
+            self._log_missing_members(now, leader, network)
         if not (self.other_clusters or self.calling_clusters):
             self._split = _Lasting()
         elif self._split.is_due(now):
             _log.warn(self._kept(self.warning()))
-        self._look_behind(now, applied, max(last, self.heard))
+        self._log_catching_up(now, applied, max(last, self.highest_commit))
 
-    def _look_for_members(self, now: float, leader: int, network: Network) -> None:
+    def _log_missing_members(self, now: float, leader: int, network: Network) -> None:
         missing = self._absent(network)
         self._missing = {each.id: self._missing.get(each.id, now) for each in missing}
         if not leader and missing and self._waiting.is_due(now):
@@ -224,7 +224,7 @@ class EventLog:
             reason = reason.removeprefix(f"{url}: ")
         return reason
 
-    def _look_behind(self, now: float, applied: int, newest: int) -> None:
+    def _log_catching_up(self, now: float, applied: int, newest: int) -> None:
         if newest - applied >= BEHIND:
             if self._catching_up.is_due(now):
                 _log.info(self._kept(f"catching up: {applied} of {newest} entries applied"))
@@ -239,7 +239,7 @@ class _Lasting:
     def __init__(self) -> None:
         self.told = False
         self._next = 0.0
-        self._pause = LOOK_INTERVAL
+        self._pause = POLL_INTERVAL
 
     def is_due(self, now: float) -> bool:
         """Return whether to log the condition now; if so, schedule the next reminder."""

@@ -57,12 +57,14 @@ def expel_others(storage: Storage, identity: str) -> None:
         EntryRecord(term, index, *content)
         for index, content in enumerate(contents, replay.last_index + 1)
     ]
-    mark = HardStateRecord(term, 0, entries[-1].index)
-    records: list[EntryRecord | HardStateRecord] = [*entries, mark]
+    committing_state = HardStateRecord(term, 0, entries[-1].index)
+    records: list[EntryRecord | HardStateRecord] = [*entries, committing_state]
     storage.wal.commit(records)
     for record in records:
         replay.feed(record)
-    storage.hard_state = HardState(mark.term, mark.vote, mark.commit)
+    storage.hard_state = HardState(
+        committing_state.term, committing_state.vote, committing_state.commit
+    )
 
 
 def logged_peer_urls(storage: Storage) -> list[str]:

@@ -53,20 +53,20 @@ class LeaseComparison:
         self._repeats = Repeats()
         #: The packed ids of the ordinary leases as of the last comparison, by that comparison's id.
         self._noted: dict[bytes, bytes] = {}
-        peers.serve(ORDINARY_LEASES, self._answer)
+        peers.serve(ORDINARY_LEASES, self._respond)
 
-    def note(self, mark: int) -> None:
+    def note(self, comparison_id: int) -> None:
         """Record the ids of the ordinary leases while the comparison's entry is being applied."""
         ids = [each.id for each in self._lessor.leases.values() if not each.bound]
-        self._noted = {mark.to_bytes(8): pack(f">{len(ids)}q", *ids)}
+        self._noted = {comparison_id.to_bytes(8): pack(f">{len(ids)}q", *ids)}
 
-    async def _answer(self, mark: bytes) -> bytes:
+    async def _respond(self, comparison_id: bytes) -> bytes:
         config = self._local.config
         with suppress(TimeoutError):
             async with asyncio.timeout(config.election_timeout * 2):
-                while mark not in self._noted:  # noqa: ASYNC110 - once in a cluster's life
+                while comparison_id not in self._noted:  # noqa: ASYNC110 - once in a cluster's life
                     await asyncio.sleep(config.heartbeat_interval)
-                return self._noted.pop(mark)
+                return self._noted.pop(comparison_id)
         raise RpcError(Code.FAILED_PRECONDITION, "pykvd: it has not applied the newest entries")
 
     def start(self) -> None:
@@ -83,16 +83,16 @@ class LeaseComparison:
         local = self._local
         config = self._local.config
         members = sorted(local.membership.members)
-        mark = local.machine.rng.getrandbits(63) + 1
+        comparison_id = local.machine.rng.getrandbits(63) + 1
         try:
-            self._append(LevelRequest(level=local.level, mark=mark))
+            self._append(LevelRequest(level=local.level, mark=comparison_id))
         except ProposalDropped:
             return
-        answers = []
+        responses = []
         for member in members:
             try:
                 ids = await self._peers.call(
-                    member, ORDINARY_LEASES, mark.to_bytes(8), config.request_timeout
+                    member, ORDINARY_LEASES, comparison_id.to_bytes(8), config.request_timeout
                 )
             except RpcError as error:
                 if self._repeats.wants(error.message):
@@ -100,9 +100,9 @@ class LeaseComparison:
                     _log.warn(text, member=self._peers.name_of(member), error=error.message)
                 await asyncio.sleep(config.election_timeout)
                 return
-            answers.append(set(unpack(f">{len(ids) // 8}q", ids)))
+            responses.append(set(unpack(f">{len(ids) // 8}q", ids)))
         if members == sorted(local.membership.members):
-            disputed = sorted(set.union(*answers) - set.intersection(*answers))
+            disputed = sorted(set.union(*responses) - set.intersection(*responses))
             if disputed:
                 _log.warn("members differ in leases; making them equal", leases=len(disputed))
             self._done(disputed)

@@ -24,9 +24,9 @@ from pykvd.cluster.node.apply_events import ApplyEvents
 from pykvd.cluster.node.clock import ClusterClock
 from pykvd.cluster.node.config import NodeConfig
 from pykvd.cluster.node.driver import LogWriter, RaftDriver
-from pykvd.cluster.node.event_log import LOOK_INTERVAL, EventLog
+from pykvd.cluster.node.event_log import POLL_INTERVAL, EventLog
 from pykvd.cluster.node.feature_level import FeatureLevel
-from pykvd.cluster.node.leader.leader import Leader
+from pykvd.cluster.node.leader.leader import LeaderParts
 from pykvd.cluster.node.leader.leadership import Leadership
 from pykvd.cluster.node.leader.leases import EXPIRY_INTERVAL
 from pykvd.cluster.node.local_member import LocalMember
@@ -39,7 +39,7 @@ from pykvd.cluster.node.peer_events import PeerEvents
 from pykvd.cluster.node.peers import Peers
 from pykvd.cluster.node.publisher import Publisher
 from pykvd.cluster.node.raft_core import make_raft
-from pykvd.cluster.node.raft_events import Inspector, RaftEvents
+from pykvd.cluster.node.raft_events import NodeInspector, RaftEvents
 from pykvd.cluster.node.read.local_reads import LocalReads
 from pykvd.cluster.node.reconfigurer import MembershipFollower, Reconfigurer
 from pykvd.cluster.node.snapshot_transfer import SnapshotTransfer
@@ -97,7 +97,7 @@ class Node:
         log_writer: Callable[[Wal, Callable[[BaseException], None]], LogWriter] = WalWriter,
         machine: Machine = THIS_MACHINE,
         publisher: type[Publisher] = Publisher,
-        inspector: Inspector | None = None,
+        inspector: NodeInspector | None = None,
     ) -> None:
         self._loop = loop = asyncio.get_running_loop()
         self._storage = storage
@@ -184,7 +184,7 @@ class Node:
             local, driver, peers, applier, committer, writes.applying, scheduler
         )
         leadership = Leadership(local, driver, peers, storage, self.log, event_log.name)
-        self.leader = Leader(local, driver, applier, writes.proposals, leadership)
+        self.leader = LeaderParts(local, driver, applier, writes.proposals, leadership)
 
         self.ticker = Ticker(
             local, driver, leadership, timings.loop_steps, self._tick, self._is_idle
@@ -194,7 +194,7 @@ class Node:
         self._memory = MemoryWatch(self.failed, config.election_timeout)
 
     def _connect(
-        self, make_network: Callable[[PeerEvents], Network] | None, inspector: Inspector | None
+        self, make_network: Callable[[PeerEvents], Network] | None, inspector: NodeInspector | None
     ) -> None:
         """Set the callbacks by which parts that were built first reach parts built later."""
         applier = self.applier
@@ -249,7 +249,7 @@ class Node:
         self.ticker.every(EXPIRY_INTERVAL, self.leader.leases.tick)
         checkpoint_interval = self.local.config.checkpoint_interval
         self.ticker.every(checkpoint_interval, self.leader.leases.checkpoint, exact=True)
-        self.ticker.every(LOOK_INTERVAL, self._look)
+        self.ticker.every(POLL_INTERVAL, self._poll)
         self.sweeper.resume()
         self.ticker.call_first_election()
         await self.publisher.offer_identity()
@@ -289,10 +289,10 @@ class Node:
             and not self.writes.proposals.pending
         )
 
-    def _look(self) -> None:
+    def _poll(self) -> None:
         last = self.raft.status().last_index
-        self.event_log.look(self.local.leader, self.committer.index, last, self.peers.network)
-        self.statistics_history.look(self._loop.time())
+        self.event_log.poll(self.local.leader, self.committer.index, last, self.peers.network)
+        self.statistics_history.sample(self._loop.time())
         for callback in self.local.while_corrupt if self.local.corruption else ():
             callback()
 

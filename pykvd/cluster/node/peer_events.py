@@ -48,8 +48,8 @@ class PeerEvents:
             return
         if self.driver.raft.term != term and any(map(_is_handover, messages)):
             self.local.handover_term = self.driver.raft.term
-        if messages and messages[-1].commit > self.event_log.heard:
-            self.event_log.heard = messages[-1].commit
+        if messages and messages[-1].commit > self.event_log.highest_commit:
+            self.event_log.highest_commit = messages[-1].commit
         self.driver.process_soon()
 
     def unreachable(self, peer_id: int) -> None:
@@ -84,7 +84,7 @@ class PeerEvents:
 
     async def forwarded(self, kind: str, payload: bytes) -> bytes:
         """Run the handler of another member's call and return its response. Raises RpcError."""
-        return await self.peers.answer(kind, payload)
+        return await self.peers.respond(kind, payload)
 
     def announcement(self, to: int) -> Announcement:
         """Return this member's feature level and identity for a peer."""

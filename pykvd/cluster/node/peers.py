@@ -11,12 +11,12 @@ from pykvd.common.etcd.errors import Code, Failure, RpcError
 if TYPE_CHECKING:
     from pykvd.cluster.node.network import Network
 
-Answer = Callable[[bytes], Awaitable[bytes]]
+PeerCallHandler = Callable[[bytes], Awaitable[bytes]]
 
 #: The status codes after which a peer call has no verdict and may be retried: the link failed, or
 #: the called member does not lead, stops, or has too many calls. A handler must refuse a request
 #: with other codes.
-NO_ANSWER = frozenset(
+NO_RESPONSE = frozenset(
     {
         Code.UNAVAILABLE,
         Code.DEADLINE_EXCEEDED,
@@ -31,7 +31,7 @@ NO_ANSWER = frozenset(
 CALLS_AT_ONCE = 512
 
 
-class NoAnswerError(RpcError):
+class NoResponseError(RpcError):
     """Raised when a peer call got no response, and so may or may not have taken effect.
 
     The text is not for clients.
@@ -49,28 +49,28 @@ class Peers:
         self.name_of = name_of
         #: The connections to the other members; None in a cluster of one without a peer listener.
         self.network: Network | None = None
-        self._answers: dict[str, Answer] = {}
+        self._handlers: dict[str, PeerCallHandler] = {}
         self._loop = asyncio.get_running_loop()
         #: The timeouts of the calls now waiting for the leader, oldest first. A change of leader
         #: fires them, so that the calls go to the new leader.
         self._attempts: dict[asyncio.Timeout, None] = {}
         self._call_slots = asyncio.Semaphore(CALLS_AT_ONCE)
 
-    def serve(self, kind: str, answer: Answer) -> None:
+    def serve(self, kind: str, handler: PeerCallHandler) -> None:
         """Register the handler for the peer calls of one kind."""
-        self._answers[kind] = answer
+        self._handlers[kind] = handler
 
-    async def answer(self, kind: str, payload: bytes) -> bytes:
+    async def respond(self, kind: str, payload: bytes) -> bytes:
         """Run the handler of a peer call and return its response. Raises RpcError."""
-        answer = self._answers.get(kind)
-        if answer is None:
+        handler = self._handlers.get(kind)
+        if handler is None:
             raise RpcError(Code.UNIMPLEMENTED, f"pykvd: unknown peer call {kind}")
-        return await answer(payload)
+        return await handler(payload)
 
     async def call(self, member_id: int, kind: str, payload: bytes, seconds: float) -> bytes:
         """Call a member, which may be this one, with a timeout of `seconds`. Raises RpcError."""
         if member_id == self._local.member_id:
-            return await self.answer(kind, payload)
+            return await self.respond(kind, payload)
         if not self.network:
             raise RpcError(Code.UNAVAILABLE, "pykvd: this member has no peer URLs")
         return await self.network.call(member_id, kind, payload, seconds)
@@ -87,7 +87,7 @@ class Peers:
         """Return why the last attempt to reach a member failed, or an empty text."""
         return self.network.failure(member_id) if self.network else ""
 
-    async def repeat_at_leader(self, kind: str, payload: bytes, seconds: float = 0.0) -> bytes:
+    async def retry_at_leader(self, kind: str, payload: bytes, seconds: float = 0.0) -> bytes:
         """Retry a call until a leader responds, for `seconds` or else the request timeout.
 
         The call goes to the next leader as soon as leadership changes: the earlier one may never
@@ -101,8 +101,8 @@ class Peers:
             leads = local.is_leader
             async with nullcontext() if leads else self._call_slots:
                 while local.is_leader == leads:
-                    if (answer := await self._attempt(kind, payload, deadline)) is not None:
-                        return answer
+                    if (response := await self._attempt(kind, payload, deadline)) is not None:
+                        return response
 
     async def try_at_leader(self, kind: str, payload: bytes) -> bytes | None:
         """Call the leader once, giving up at a change of leader; None without a response."""
@@ -141,7 +141,7 @@ class Peers:
             async with attempt:
                 self._attempts[attempt] = None
                 if self._local.leader:
-                    with suppress(NoAnswerError):
+                    with suppress(NoResponseError):
                         return await self._call_leader(kind, payload, deadline)
                 await asyncio.sleep(self._local.config.heartbeat_interval)
         except TimeoutError:
@@ -154,6 +154,6 @@ class Peers:
         try:
             return await self.call(self._local.leader, kind, payload, deadline - self._loop.time())
         except RpcError as error:
-            if error.code in NO_ANSWER:
-                raise NoAnswerError(Code.UNAVAILABLE, error.message) from None
+            if error.code in NO_RESPONSE:
+                raise NoResponseError(Code.UNAVAILABLE, error.message) from None
             raise

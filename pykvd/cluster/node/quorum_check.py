@@ -63,19 +63,19 @@ class QuorumCheck:
 
         This is for a member that has no leader to check the change for it.
         """
-        answers: dict[int, bool] = {}
+        responses: dict[int, bool] = {}
 
         async def ask(member: int) -> None:
             try:
                 report = json.loads(await self._peers.call(member, REPORT, b"", self._timeout))
-                answers[member] = report["log_wait"] < self._local.config.election_timeout
+                responses[member] = report["log_wait"] < self._local.config.election_timeout
             except RpcError as error:
                 # Members of releases up to 0.2 lack the call; that they respond at all must do.
-                answers[member] = error.code == Code.UNIMPLEMENTED
+                responses[member] = error.code == Code.UNIMPLEMENTED
 
         calls = [asyncio.create_task(ask(each)) for each in self._local.membership.members]
         try:
-            return await self._verdict(change, answers.get)
+            return await self._verdict(change, responses.get)
         finally:
             for call in calls:
                 call.cancel()

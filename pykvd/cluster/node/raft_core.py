@@ -26,7 +26,7 @@ def make_raft(
         for entry in storage.replay.entries
     ]
     ticks = max(2, round(config.election_timeout / config.heartbeat_interval))
-    mark = storage.replay.snapshot
+    snapshot = storage.replay.snapshot
     return RawNode(
         RaftConfig(
             id=storage.identity.member_id,
@@ -37,7 +37,7 @@ def make_raft(
         ),
         hard_state=storage.hard_state,
         conf_state=storage.conf_state,
-        snapshot_id=(mark.index, mark.term),
+        snapshot_id=(snapshot.index, snapshot.term),
         entries=entries,
         applied=storage.applied[0],
         rng=rng,

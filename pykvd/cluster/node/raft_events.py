@@ -1,4 +1,4 @@
-"""Passes Raft's decisions on to the parts of the node that act on them (`driver.Owner`)."""
+"""Passes Raft's decisions on to the parts of the node that act on them (`driver.DriverOwner`)."""
 
 import asyncio
 from collections.abc import Sequence
@@ -7,7 +7,7 @@ from typing import Protocol
 
 from pykvd.cluster.node.event_log import EventLog
 from pykvd.cluster.node.feature_level import FeatureLevel
-from pykvd.cluster.node.leader.leader import Leader
+from pykvd.cluster.node.leader.leader import LeaderParts
 from pykvd.cluster.node.local_member import LocalMember
 from pykvd.cluster.node.observation.statistics_history import StatisticsHistory
 from pykvd.cluster.node.peers import Peers
@@ -22,7 +22,7 @@ from pykvd.store.datadir.sweeper import Sweeper
 from pykvd.store.watch.hub import Hub
 
 
-class Inspector(Protocol):
+class NodeInspector(Protocol):
     """Observes what a node has just done, so that a simulation can check its invariants."""
 
     def applied(self, entry: Entry) -> None:
@@ -51,13 +51,13 @@ class RaftEvents:
     hub: Hub
     writes: Writes
     reads: LocalReads
-    leader: Leader
+    leader: LeaderParts
     feature_level: FeatureLevel
     membership_follower: MembershipFollower
     snapshot_transfer: SnapshotTransfer
     event_log: EventLog
     statistics_history: StatisticsHistory
-    inspector: Inspector | None
+    inspector: NodeInspector | None
 
     def term_changed(self, term: int) -> None:
         """Record the start of a new Raft term, and put the term into response headers."""
@@ -108,7 +108,7 @@ class RaftEvents:
         """After applying: send watch events, run reads that waited, propose the next batch."""
         self.writes.batches.end_slice()
         self.hub.flush()
-        self.reads.queue.answer(self.committer.index)
+        self.reads.queue.run_confirmed(self.committer.index)
         if self.applier.store.suspended:
             self.reads.large_writes.unblock_reads()
         self.writes.proposals.arm()

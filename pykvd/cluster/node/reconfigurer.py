@@ -79,7 +79,7 @@ class Reconfigurer:
         self._retry = retry
         self._sequence = sequence
         self._waiting: dict[int, _Responder] = {}
-        peers.serve(CHANGE, self._answer_change)
+        peers.serve(CHANGE, self._serve_change)
 
     async def change(
         self,
@@ -150,7 +150,7 @@ class Reconfigurer:
             else:
                 responder.term = self._raft.term
                 if refusal:
-                    self._answer(responder.change, refusal)
+                    self._respond(responder.change, refusal)
                 return
 
     async def _forward(self, responder: _Responder) -> bool:
@@ -176,10 +176,10 @@ class Reconfigurer:
                 # Trust only the refusal of the first call. After a call without a response the
                 # change may be in the log already, even though the retry is refused.
                 if refusal and is_first:
-                    self._answer(responder.change, Failure[refusal.decode()])
+                    self._respond(responder.change, Failure[refusal.decode()])
                 return True
 
-    async def _answer_change(self, payload: bytes) -> bytes:
+    async def _serve_change(self, payload: bytes) -> bytes:
         term = int.from_bytes(payload[:8], "big")
         change = MemberChange.decode(payload[8:])
         with suppress(TimeoutError):
@@ -231,10 +231,10 @@ class Reconfigurer:
         refusal = self._applier.change_member(change) if change else None
         state = self._raft.apply_conf_change(ConfChange() if refusal else raft_change)
         if change and change.origin == self._member_id:
-            self._answer(change, refusal)
+            self._respond(change, refusal)
         return state, None if refusal else change
 
-    def _answer(self, change: MemberChange, refusal: Failure | None) -> None:
+    def _respond(self, change: MemberChange, refusal: Failure | None) -> None:
         responder = self._waiting.pop(change.sequence, None)
         if responder is None:
             return

@@ -11,7 +11,7 @@ from pykvd.common.logs import get_logger
 _log = get_logger("node")
 
 
-class Waiting(Protocol):
+class WaitingCall(Protocol):
     """A client's call that is in progress, and that the client may cancel."""
 
     @property
@@ -19,7 +19,7 @@ class Waiting(Protocol):
         """Whether the caller has stopped waiting; its command must then not be proposed."""
 
 
-class Responder(Waiting, Protocol):
+class Responder(WaitingCall, Protocol):
     """Receives the outcome of a command; calls of the transport implement it."""
 
     def reply(self, message: bytes) -> None:
@@ -40,7 +40,7 @@ def refuse(responder: Responder, code: int, text: str) -> None:
 class FutureResponder:
     """Lets a coroutine await a command, on behalf of a client's `call` if one is given."""
 
-    def __init__(self, call: Waiting | None = None) -> None:
+    def __init__(self, call: WaitingCall | None = None) -> None:
         self._call = call
         self.peer: str = getattr(call, "peer", "")
         self.future: asyncio.Future[bytes] = asyncio.get_running_loop().create_future()

@@ -20,7 +20,7 @@ class Batcher:
         self._send_queued = send_queued
         self._loop = asyncio.get_running_loop()
         self._flush_armed = False
-        self._patience: asyncio.TimerHandle | None = None
+        self._delay_timer: asyncio.TimerHandle | None = None
         self._replicated_at = -inf
         #: Whether entries flow steadily to this peer: the last ones came within DELAY_S of the
         #: previous entries or their commit.
@@ -36,10 +36,10 @@ class Batcher:
         elif message.kind is MessageKind.COMMIT:
             self._replicated_at = self._loop.time()
 
-    def flush_patiently(self) -> None:
+    def flush_after_delay(self) -> None:
         """Send the queued messages with the next urgent message, or after DELAY_S at the latest."""
-        if self._patience is None and not self._flush_armed:
-            self._patience = self._loop.call_later(DELAY_S, self.flush)
+        if self._delay_timer is None and not self._flush_armed:
+            self._delay_timer = self._loop.call_later(DELAY_S, self.flush)
 
     def flush_soon(self) -> None:
         """Send the queued messages at the end of this loop iteration."""
@@ -54,9 +54,9 @@ class Batcher:
 
     def flush(self) -> None:
         """Send the messages that are queued for the peer now."""
-        if self._patience is not None:
-            self._patience.cancel()
-            self._patience = None
+        if self._delay_timer is not None:
+            self._delay_timer.cancel()
+            self._delay_timer = None
         self._send_queued()
 
 
@@ -78,13 +78,13 @@ def dispatch(
         is_needed = message.to == partner
         if message.kind is MessageKind.COMMIT and not is_needed:
             if peer.is_busy:
-                peer.flush_patiently()
+                peer.flush_after_delay()
             else:
                 # Send the commit index at the end of the loop iteration, after the responses to
                 # this member's own callers.
                 peer.flush_soon()
         elif partner and not is_needed and message.kind is MessageKind.APPEND:
-            peer.flush_patiently()
+            peer.flush_after_delay()
         elif not at_once:
             peer.flush_soon()
         elif peer not in urgent:

@@ -36,7 +36,7 @@ CLOSED = "connection closed"
 _log = get_logger("peer")
 
 
-class Channel(ClientDriver):
+class PeerChannel(ClientDriver):
     """An outgoing HTTP/2 connection to a peer, made by `connect` on the running event loop."""
 
     def __init__(self, limits: PeerLimits, address: URL) -> None:

@@ -17,7 +17,7 @@ def peer_fields(name_of: Callable[[int], str], member_id: int) -> dict[str, str]
     return {"remote_peer_name": name_of(member_id), "remote_peer_id": f"{member_id:x}"}
 
 
-class Arrival(Protocol):
+class SnapshotArrival(Protocol):
     """Reads a snapshot's file while it is still being received, to check and index it early."""
 
     def grown(self, size: int) -> None:
@@ -48,7 +48,7 @@ class PeerHandler(Protocol):
     def snapshot_sent(self, peer_id: int, ok: bool) -> None:
         """Handle the end of a snapshot transfer: `peer_id` installed it, or it was given up."""
 
-    def snapshot_arriving(self, path: Path, size: int) -> Arrival:
+    def snapshot_arriving(self, path: Path, size: int) -> SnapshotArrival:
         """Return a reader for a snapshot file of `size` bytes that begins to arrive, unverified."""
         ...
 

@@ -99,7 +99,7 @@ class PeerValidator:
         _log.warn("refused a peer", **fields, urls=handshake.urls, reason=error.message, **hint)
 
 
-class Inbox:
+class PeerInbox:
     """Receives raft messages from the streams of the other members."""
 
     def __init__(
@@ -182,7 +182,7 @@ class Inbox:
 class MessageReceiver:
     """Handles one incoming stream of Raft messages from another member."""
 
-    def __init__(self, inbox: Inbox, stream: Stream, handshake: wire.Handshake) -> None:
+    def __init__(self, inbox: PeerInbox, stream: Stream, handshake: wire.Handshake) -> None:
         self._inbox = inbox
         self._stream = stream
         self.sender = handshake.sender

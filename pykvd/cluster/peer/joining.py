@@ -6,7 +6,7 @@ import asyncio
 from typing import TYPE_CHECKING
 
 from pykvd.cluster.peer import wire
-from pykvd.cluster.peer.channel import Channel
+from pykvd.cluster.peer.channel import PeerChannel
 from pykvd.cluster.peer.limits import PeerLimits
 from pykvd.common.etcd.errors import Code, RpcError
 from pykvd.common.levels import HIGHEST
@@ -63,7 +63,7 @@ async def ask(
     The certificate must be for `server_name` if it is given, else for the URL's host. Raises
     RpcError, OSError, ValueError.
     """
-    channel = await Channel.connect(url, limits or PeerLimits(), tls, server_name)
+    channel = await PeerChannel.connect(url, limits or PeerLimits(), tls, server_name)
     try:
         metadata = wire.announcement_headers(Announcement(highest=HIGHEST))
         return await channel.unary(path, metadata, payload, limit)

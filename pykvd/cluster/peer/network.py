@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 from pykvd.cluster.peer import wire
 from pykvd.cluster.peer.batching import dispatch
 from pykvd.cluster.peer.handler import FileContent, peer_fields
-from pykvd.cluster.peer.inbound import CallServer, Inbox, PeerValidator
+from pykvd.cluster.peer.inbound import CallServer, PeerInbox, PeerValidator
 from pykvd.cluster.peer.limits import PeerLimits
 from pykvd.cluster.peer.outbound import Peer
 from pykvd.cluster.peer.snapshot_receiver import SnapshotReceiver
@@ -99,7 +99,7 @@ class PeerNetwork:
             tls=tls,
         )
         self._validator = PeerValidator(member_id, cluster_id, self.removed, handler)
-        self._inbox = Inbox(self._validator, handler, self._welcome, self._left)
+        self._inbox = PeerInbox(self._validator, handler, self._welcome, self._left)
         self._call_server = CallServer(self._validator, handler, self.limits)
         self._receiver = SnapshotReceiver(scratch, self._validator, handler, self.limits)
         self.snapshot_fsync_seconds = self._receiver.fsync_seconds
@@ -211,7 +211,7 @@ class PeerNetwork:
     def announce(self) -> None:
         """Send peers this member's changed feature level or identity, and recheck theirs."""
         for peer in self._peers.values():
-            peer.repeat_handshake()
+            peer.resend_handshake()
         self._inbox.check_again()
 
     def announced(self, peer_id: int) -> Announcement | None:

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 
 from pykvd.cluster.peer import wire
 from pykvd.cluster.peer.batching import Batcher
-from pykvd.cluster.peer.channel import Channel
+from pykvd.cluster.peer.channel import PeerChannel
 from pykvd.cluster.peer.handler import peer_fields
 from pykvd.cluster.peer.state import PeerContext, PeerStatistics
 from pykvd.common import memory
@@ -55,7 +55,7 @@ class Peer(Batcher):
         self.url = ""
         self.closed = False
         self.totals = PeerStatistics()
-        self._channel: Channel | None = None
+        self._channel: PeerChannel | None = None
         self._stream: Call | None = None
         self._dialling = True
         self._repeats = Repeats()
@@ -90,7 +90,7 @@ class Peer(Batcher):
             self._dropped = 0
             self._context.unreachable(self.member_id)
 
-    def _write(self, channel: Channel, stream: Call) -> None:
+    def _write(self, channel: PeerChannel, stream: Call) -> None:
         totals = self.totals
         limit = self._context.limits.max_batch_bytes
         while self.queue and not stream.congested:
@@ -137,7 +137,7 @@ class Peer(Batcher):
         if self._stream is None:
             self._retry.set()
 
-    def repeat_handshake(self) -> None:
+    def resend_handshake(self) -> None:
         """Send the peer a changed handshake by switching to a new message stream.
 
         No message is lost if the peer accepts the new stream.
@@ -155,7 +155,7 @@ class Peer(Batcher):
         old.changed = no_listener
         channel.send(old, wire.encode_batch(()), last=True)
 
-    def _use(self, channel: Channel, stream: Call) -> None:
+    def _use(self, channel: PeerChannel, stream: Call) -> None:
         stream.changed = partial(self._stream_changed, channel, stream)
         self._stream = stream
 
@@ -219,7 +219,7 @@ class Peer(Batcher):
         for url in self.all_urls:
             try:
                 context = self._context
-                self._channel = await Channel.connect(
+                self._channel = await PeerChannel.connect(
                     url, context.limits, context.tls, lookup_s=context.limits.connect_timeout
                 )
                 await self._open_stream(self._channel)
@@ -240,16 +240,16 @@ class Peer(Batcher):
                 self._channel = None
         return link
 
-    async def _open_stream(self, channel: Channel) -> None:
+    async def _open_stream(self, channel: PeerChannel) -> None:
         """Open the stream of Raft messages with the handshake, and wait until the peer accepts."""
         handshake = self._context.handshake(self.member_id)
         stream = channel.open(wire.STREAM, handshake.metadata())
-        answered = asyncio.Event()
-        stream.changed = answered.set
+        responded = asyncio.Event()
+        stream.changed = responded.set
         async with asyncio.timeout(self._context.limits.connect_timeout):
             while not stream.accepted and stream.code is None:
-                answered.clear()
-                await answered.wait()
+                responded.clear()
+                await responded.wait()
         if stream.code is not None:
             text = stream.text or "peer ended the stream"
             if stream.code == Code.UNIMPLEMENTED:
@@ -257,7 +257,7 @@ class Peer(Batcher):
             raise RpcError(stream.code or Code.UNAVAILABLE, text)
         self._use(channel, stream)
         if handshake != self._context.handshake(self.member_id):
-            self.repeat_handshake()
+            self.resend_handshake()
 
     def _connected(self, url: str) -> None:
         self.totals.connected_since = self._loop.time()
@@ -299,7 +299,7 @@ class Peer(Batcher):
         self._dropped = 0
         self._context.unreachable(self.member_id)
 
-    def _stream_changed(self, channel: Channel, stream: Call) -> None:
+    def _stream_changed(self, channel: PeerChannel, stream: Call) -> None:
         """Handle an outgoing message stream that is writable again, or has ended.
 
         Peers send no messages on it.

@@ -15,7 +15,7 @@ HEAD_BYTES: Final = 70
 ENTRY_BYTES: Final = 21
 """Approximate size of an entry without its data."""
 
-REPEATED: Final = frozenset({MessageKind.APPEND, MessageKind.COMMIT, MessageKind.HEARTBEAT})
+RESENT: Final = frozenset({MessageKind.APPEND, MessageKind.COMMIT, MessageKind.HEARTBEAT})
 """Kinds of messages that a leader sends again by itself; they are dropped first."""
 HEARTBEATS: Final = frozenset({MessageKind.HEARTBEAT, MessageKind.HEARTBEAT_RESPONSE})
 """Kinds that overtake the others when more than `PASS_BYTES` wait: leadership depends on them."""
@@ -37,8 +37,8 @@ def _supersedes(message: Message, last: Message) -> bool:
         return False
     if last.kind is MessageKind.COMMIT:
         return message.kind in _COMMITTING and message.commit >= last.commit
-    are_answers = last.kind is message.kind is MessageKind.APPEND_RESPONSE
-    return are_answers and not (last.reject or message.reject) and message.index >= last.index
+    are_responses = last.kind is message.kind is MessageKind.APPEND_RESPONSE
+    return are_responses and not (last.reject or message.reject) and message.index >= last.index
 
 
 class SendQueue:
@@ -86,7 +86,7 @@ class SendQueue:
         queue = self._queue
         position = 0
         for index, (message, _) in enumerate(queue):
-            if message.kind in REPEATED:
+            if message.kind in RESENT:
                 position = index
                 break
         self.size -= queue[position][1]

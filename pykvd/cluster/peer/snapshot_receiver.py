@@ -33,7 +33,7 @@ from pykvd.store.mvcc.backend.spool import borrowed_bytes, make_room
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from pykvd.cluster.peer.handler import Arrival, PeerHandler
+    from pykvd.cluster.peer.handler import PeerHandler, SnapshotArrival
     from pykvd.cluster.peer.inbound import PeerValidator
     from pykvd.cluster.peer.limits import PeerLimits
     from pykvd.net.transport import AsyncStream
@@ -125,7 +125,9 @@ class SnapshotReceiver:
             current.cancel()
             await asyncio.wait([current])
 
-    async def _receive(self, stream: AsyncStream, offer: wire.Offer) -> tuple[Path, Arrival]:
+    async def _receive(
+        self, stream: AsyncStream, offer: wire.Offer
+    ) -> tuple[Path, SnapshotArrival]:
         """Receive, verify and sync a snapshot's file; return its path and its early reader."""
         path = self._scratch / f"{offer.id.hex()}{SUFFIX}"
         is_version_2 = wire.SNAPSHOT_VERSION in stream.metadata
@@ -160,7 +162,7 @@ class SnapshotReceiver:
             _log.warn("receiving a snapshot failed", **fields, error=str(error))
 
     async def _receive_chunks(
-        self, stream: AsyncStream, partial: _Partial, size: int, arrival: Arrival
+        self, stream: AsyncStream, partial: _Partial, size: int, arrival: SnapshotArrival
     ) -> None:
         told = partial.size
         since = perf_counter()
@@ -197,7 +199,7 @@ class SnapshotReceiver:
                 await stream.send(wire.encode_progress(told, is_waiting=waits and can_unpack()))
         raise RpcError(Code.DATA_LOSS, "peer: snapshot ended early")
 
-    async def _install(self, offer: wire.Offer, path: Path, arrival: Arrival) -> None:
+    async def _install(self, offer: wire.Offer, path: Path, arrival: SnapshotArrival) -> None:
         """Have the member install a received snapshot, even if the connection is lost meanwhile."""
         fields = peer_fields(self._handler.name_of, offer.message.sender)
         _log.info("received a snapshot", size=offer.size, **fields)

@@ -9,7 +9,7 @@ from itertools import islice
 from typing import TYPE_CHECKING, BinaryIO
 
 from pykvd.cluster.peer import wire
-from pykvd.cluster.peer.channel import Channel
+from pykvd.cluster.peer.channel import PeerChannel
 from pykvd.cluster.peer.outbound import REFUSALS
 from pykvd.cluster.peer.snapshot_compression import Packer
 from pykvd.common.clocks import perf_counter
@@ -109,14 +109,14 @@ class SnapshotSender:
         if not urls:
             raise RpcError(Code.UNAVAILABLE, "peer has no URLs")
         url = urls[self._attempts_left % len(urls)]
-        channel = await Channel.connect(url, self._limits, self._context.tls)
+        channel = await PeerChannel.connect(url, self._limits, self._context.tls)
         try:
             metadata = self._context.handshake(peer.member_id).metadata()
             metadata.append((wire.SNAPSHOT_VERSION, "2"))
             transfer = _Transfer(channel, channel.open(wire.SNAPSHOT, metadata), self._confirm)
             transfer.send(wire.encode_offer(offer))
-            patience = self._limits.snapshot_stall_timeout
-            await transfer.until(lambda: transfer.resume is not None, patience)
+            stall_timeout = self._limits.snapshot_stall_timeout
+            await transfer.until(lambda: transfer.resume is not None, stall_timeout)
             if transfer.resume is not None:
                 with closing(self._content.open()) as file:
                     await self._send_file(file, offer.size, transfer.resume, transfer)
@@ -164,7 +164,7 @@ class SnapshotSender:
 class _Transfer:
     """The sender's end of the gRPC stream for one attempt to transfer a snapshot."""
 
-    def __init__(self, channel: Channel, call: Call, confirm: Callable[[int], None]) -> None:
+    def __init__(self, channel: PeerChannel, call: Call, confirm: Callable[[int], None]) -> None:
         self._channel = channel
         self._call = call
         self._confirm = confirm
@@ -184,16 +184,16 @@ class _Transfer:
         """Queue a message on the snapshot stream; `last` ends the sending side."""
         self._channel.send(self._call, message, last=last)
 
-    async def until(self, condition: Callable[[], bool], patience: float | None) -> None:
+    async def until(self, condition: Callable[[], bool], stall_timeout: float | None) -> None:
         """Wait until the condition holds or the snapshot stream ends with OK.
 
-        Raises RpcError for any other status, TimeoutError when nothing happens for `patience`
+        Raises RpcError for any other status, TimeoutError when nothing happens for `stall_timeout`
         seconds.
         """
         call = self._call
         while call.code is None and not condition():
             self._changed.clear()
-            async with asyncio.timeout(patience):
+            async with asyncio.timeout(stall_timeout):
                 await self._changed.wait()
         # Any status but OK means that the transfer was refused, has failed or was cut off.
         if call.code:
@@ -204,18 +204,18 @@ class _Transfer:
         while self._call.messages:
             message = self._channel.take(self._call)
             try:
-                self._progress(wire.decode_answer(message))
+                self._progress(wire.decode_snapshot_response(message))
             except wire.WireError as error:
                 self._channel.cancel(self._call, str(error), Code.INTERNAL)
                 return
 
-    def _progress(self, answer: wire.Answer) -> None:
+    def _progress(self, response: wire.TransferResponse) -> None:
         """Handle the receiver's response: first the offset to resume from, then its progress."""
         if self.resume is None:
-            self.resume = answer.offset
-            self.is_version_2 = answer.is_version_2
-        self.packer.receiver_waits = answer.is_waiting
-        self._confirm(answer.offset)
+            self.resume = response.offset
+            self.is_version_2 = response.is_version_2
+        self.packer.receiver_waits = response.is_waiting
+        self._confirm(response.offset)
 
 
 def _hash_prefix(digest: wire.FileDigest, file: BinaryIO, size: int) -> None:

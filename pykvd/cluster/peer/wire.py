@@ -71,7 +71,7 @@ _PROGRESS_TAG: Final = b"P"
 _PACKED_TAG: Final = b"Z"
 _RESUME_2_TAG: Final = b"S"
 _WAITING_TAG: Final = b"W"
-_ANSWER_TAGS: Final = (_RESUME_TAG, _PROGRESS_TAG, _RESUME_2_TAG, _WAITING_TAG)
+_RESPONSE_TAGS: Final = (_RESUME_TAG, _PROGRESS_TAG, _RESUME_2_TAG, _WAITING_TAG)
 
 
 class WireError(ValueError):
@@ -265,7 +265,7 @@ class Digest:
 
 
 @dataclass(frozen=True, slots=True)
-class Answer:
+class TransferResponse:
     """The response by which a snapshot's receiver reports that it has all before `offset`."""
 
     offset: int
@@ -344,10 +344,10 @@ def encode_progress(offset: int, *, is_waiting: bool = False) -> bytes:
     return _OFFSET.pack(_WAITING_TAG if is_waiting else _PROGRESS_TAG, offset)
 
 
-def decode_answer(data: bytes) -> Answer:
+def decode_snapshot_response(data: bytes) -> TransferResponse:
     """Decode a snapshot receiver's resume offset or progress report; raises `WireError`."""
     tag = data[:1]
-    if len(data) != _OFFSET.size or tag not in _ANSWER_TAGS:
+    if len(data) != _OFFSET.size or tag not in _RESPONSE_TAGS:
         raise WireError("malformed answer to a snapshot")
     is_waiting = tag == _WAITING_TAG
-    return Answer(_OFFSET.unpack(data)[1], is_waiting or tag == _RESUME_2_TAG, is_waiting)
+    return TransferResponse(_OFFSET.unpack(data)[1], is_waiting or tag == _RESUME_2_TAG, is_waiting)

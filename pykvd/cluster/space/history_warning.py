@@ -115,9 +115,9 @@ class HistoryWarning(PeriodicTask):
 
     def start(self) -> None:
         """Start checking the size of the history once a second."""
-        self._every(INTERVAL, self.look)
+        self._every(INTERVAL, self.check)
 
-    async def look(self) -> None:
+    async def check(self) -> None:
         """Check the store and the memory, and log a warning if history is filling either."""
         store = self._store
         now = asyncio.get_running_loop().time()

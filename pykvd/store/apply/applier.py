@@ -296,7 +296,7 @@ class Applier:
 
     def _fits(self, size: int) -> bool:
         """An answer that a receipt may hold is replicated state, so all members keep it."""
-        return size <= LARGE_BYTES or self.hooks.may_answer(size)
+        return size <= LARGE_BYTES or self.hooks.may_keep_response(size)
 
     def _written(self, changes: Work[list[bytes]], budget: Budget) -> Work[bytes]:
         """Make changes in one revision; they return the response after its header."""

@@ -24,7 +24,7 @@ class ApplyHooks(Protocol):
     def may_show(self) -> bool:
         """Return whether a finished large write may become visible; on False the write pauses."""
 
-    def may_answer(self, size: int, /) -> bool:
+    def may_keep_response(self, size: int, /) -> bool:
         """Return whether to keep a write's response of `size` bytes. Members may differ in this."""
 
 
@@ -47,6 +47,6 @@ class NoHooks:
         """Let a large write become visible at once."""
         return True
 
-    def may_answer(self, _size: int, /) -> bool:
+    def may_keep_response(self, _size: int, /) -> bool:
         """Keep a write's response, whatever its size."""
         return True

@@ -12,7 +12,7 @@ import pytest
 import uvloop
 
 from pykvd.cluster.peer import fetch_members
-from pykvd.cluster.peer.channel import Channel
+from pykvd.cluster.peer.channel import PeerChannel
 from pykvd.net.transport import Code, RpcError
 from tests.harness import eventually
 from tests.integration.peer.harness import CLUSTER, QUICK, Builder, Station, connected, introduce
@@ -120,7 +120,7 @@ def test_nothing_is_written_between_a_close_and_its_report() -> None:
     """There uvloop raises an error for a write."""
 
     async def flush_late(port: int) -> None:
-        channel = await Channel.connect(f"http://127.0.0.1:{port}", QUICK)
+        channel = await PeerChannel.connect(f"http://127.0.0.1:{port}", QUICK)
         unreported = Unreported()
         channel._transport.set_protocol(unreported)
         channel._transport.abort()

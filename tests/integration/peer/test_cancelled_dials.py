@@ -11,21 +11,23 @@ import uvloop
 from pykvd.client import Times
 from pykvd.client.wire import asynchronous
 from pykvd.client.wire.endpoint import Endpoint
-from pykvd.cluster.peer.channel import Channel
+from pykvd.cluster.peer.channel import PeerChannel
 from pykvd.net.transport.client_driver import ClientDriver
 from pykvd.net.transport.limits import ClientLimits
 from tests.integration.peer.harness import QUICK
 
 
 async def dial_peer(url):
-    await (await Channel.connect(url, QUICK)).wait_closed()
+    await (await PeerChannel.connect(url, QUICK)).wait_closed()
 
 
 async def dial_server(url):
     await asynchronous.dial(Endpoint.parse(url), None, Times(), ClientLimits())
 
 
-@pytest.mark.parametrize(("dial", "protocol"), [(dial_peer, Channel), (dial_server, ClientDriver)])
+@pytest.mark.parametrize(
+    ("dial", "protocol"), [(dial_peer, PeerChannel), (dial_server, ClientDriver)]
+)
 def test_no_timer_goes_on_writing_to_it(dial, protocol):
     def alive():
         gc.collect()

@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from pykvd.cluster.peer import snapshot_compression, snapshot_receiver, snapshot_sender, wire
-from pykvd.cluster.peer.channel import Channel
+from pykvd.cluster.peer.channel import PeerChannel
 from pykvd.common import pacing
 from pykvd.common.optional import import_zstd, warn_once
 from pykvd.store.mvcc.backend import spool
@@ -341,7 +341,7 @@ async def test_a_slow_link_carries_zstd_if_the_receiver_knows_it(
 async def test_an_older_sender_gets_the_answers_that_it_knows(build: Builder) -> None:
     one, two = await build(1), await build(2, limits=replace(QUICK, progress_bytes=1))
     introduce(one, two)
-    channel = await Channel.connect(two.url, QUICK)
+    channel = await PeerChannel.connect(two.url, QUICK)
     call = channel.open(wire.SNAPSHOT, wire.Handshake(0xC0FFEE, 1, 2).metadata())
     channel.send(call, _offer(5))
     await eventually(lambda: call.messages, "the answer")
@@ -394,7 +394,7 @@ async def test_broken_transfers(
     pair: tuple[Station, Station], parts: list[bytes], text: str
 ) -> None:
     _, two = pair
-    channel = await Channel.connect(two.url, QUICK)
+    channel = await PeerChannel.connect(two.url, QUICK)
     greeting = wire.Handshake(0xC0FFEE, 1, 2)
     call = channel.open(wire.SNAPSHOT, greeting.metadata())
     for part in parts:

@@ -108,7 +108,7 @@ async def test_an_alarm_that_a_client_raised_stays(tmp_path: Path) -> None:
         assert node
         await client.alarm(rpc.AlarmRequest.ACTIVATE, rpc.NOSPACE, node.local.member_id)
         keeper = make_space(node, QUOTA, auto_disarm=True, defragments=True)
-        await keeper.look()
+        await keeper.check()
         assert await client.alarm(rpc.AlarmRequest.GET) == [rpc.NOSPACE]
 
 

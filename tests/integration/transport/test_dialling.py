@@ -14,7 +14,7 @@ import uvloop
 
 from pykvd.client import TLS, AsyncClient, Client, Times
 from pykvd.client.errors import EtcdError
-from pykvd.cluster.peer.channel import Channel
+from pykvd.cluster.peer.channel import PeerChannel
 from pykvd.cluster.peer.limits import PeerLimits
 from pykvd.net.http.client import fetch
 from pykvd.net.tls import TlsError
@@ -101,7 +101,7 @@ def asynchronous(host, port, **options):
 def peer(host, port, timeout=10):
     async def connect():
         limits = PeerLimits(connect_timeout=timeout)
-        await (await Channel.connect(f"http://{host}:{port}", limits)).wait_closed()
+        await (await PeerChannel.connect(f"http://{host}:{port}", limits)).wait_closed()
 
     run(connect())
 

@@ -12,7 +12,7 @@ from functools import partial
 from itertools import cycle
 from typing import TYPE_CHECKING
 
-from pykvd.cluster.node.leader.leadership import ANSWER_SHARE
+from pykvd.cluster.node.leader.leadership import REPORT_TIMEOUT_SHARE
 from pykvd.common.etcd.errors import Failure
 from pykvd.pb import rpc_pb2 as rpc
 from tests.simulation.simulator.call import ClientCall
@@ -151,7 +151,7 @@ class LivenessWorld(World):
             self.note("m%d stays broken: %s", process.id, kind)
             break_for_good(process, kind)
         # For so long the leader may still choose a member by a report from before it broke.
-        self._pass(ANSWER_SHARE * ELECTION_SECONDS)
+        self._pass(REPORT_TIMEOUT_SHARE * ELECTION_SECONDS)
         if free == healed and self._transferee() in [each.id for each in self._others]:
             free = self.scheduler.now + ELECTION_SECONDS
         self.scheduler.run(healed + LEADER_SECONDS)

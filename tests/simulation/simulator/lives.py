@@ -33,7 +33,7 @@ class Disk:
         self.voters = {each for each, what in stages.items() if what == VOTER}
         self.machines = {each % 10 for each in self.members}
         self.changes = {entry for entry in log if entry[0] != WRITE}
-        self.standing = startup_policy.MemberState(
+        self.state = startup_policy.MemberState(
             cluster,
             tuple(
                 Member(each, f"m{each % 10}", (str(each % 10),), is_learner=what == LEARNER)
@@ -80,11 +80,11 @@ def _decide(number: int, own: Disk | bool, expected: int, answers: tuple, caller
     ) -> startup_policy.MemberState | startup_policy.Newcomer | None:
         if isinstance(disk, bool):
             return startup_policy.Newcomer(BootstrapMember(f"m{at}", (str(at),)), str(at), disk)
-        return disk and disk.standing
+        return disk and disk.state
 
     heard = startup_policy.PeerReports(
         {str(at): said(at, disk) for at, disk in answers},
-        {str(at): disk.standing for at, disk in callers or ()},
+        {str(at): disk.state for at, disk in callers or ()},
         0.0 if callers is None else startup_policy.LISTEN,
     )
     if isinstance(own, bool):
@@ -92,7 +92,7 @@ def _decide(number: int, own: Disk | bool, expected: int, answers: tuple, caller
             startup_policy.Empty(said(number, own), expected, remembered="seen" * own), heard
         )
     return startup_policy.decide(
-        startup_policy.Data(own.standing, (len(own.log), 1), joins=True), heard
+        startup_policy.Data(own.state, (len(own.log), 1), joins=True), heard
     )
 
 

@@ -119,7 +119,7 @@ class SimulatedPeers:
             self._batchers[to] = Batcher(PeerLimits(), partial(self._send_queued, to))
         dispatch(self._batchers, known, at_once=at_once, partner=partner)
         for message in known:
-            if message.kind in HELD and self._batchers[message.to]._patience:
+            if message.kind in HELD and self._batchers[message.to]._delay_timer:
                 self._world.count(f"{message.kind.name.lower()} held")
 
     def _send_queued(self, to: int) -> None:

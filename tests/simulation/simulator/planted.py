@@ -23,7 +23,7 @@ from pykvd.api.v3.long_reads import LongReads
 from pykvd.api.v3.read_scheduler import ResponseBuilder
 from pykvd.api.v3.watch import _WatchStream
 from pykvd.cluster.autopilot.changes import ChangeKind, MembershipPlanner, PlannedChange, to_replace
-from pykvd.cluster.autopilot.leadership import Succession
+from pykvd.cluster.autopilot.leadership import TransferPolicy
 from pykvd.cluster.maintenance.autopilot import Autopilot
 from pykvd.cluster.node.clock import ClusterClock
 from pykvd.cluster.node.driver import RaftDriver
@@ -127,7 +127,7 @@ def _answer_while_applying(patch: pytest.MonkeyPatch) -> None:
         return 0
 
     patch.setattr(Batches, "_apply_own", apply_own)
-    patch.setattr(Batches, "_answer", lambda *_: None)
+    patch.setattr(Batches, "_respond", lambda *_: None)
 
 
 @fault("late is refused", "a proposed write whose time is over is said to have had no effect")
@@ -284,7 +284,7 @@ def _replace_without_a_plan(patch: pytest.MonkeyPatch) -> None:
 
 @fault("hung leader stays", "a leader whose log does not sync keeps leading")
 def _never_transfer(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(Succession, "next_move", lambda *_: None)
+    patch.setattr(TransferPolicy, "next_move", lambda *_: None)
 
 
 @fault("failed sync ignored", "a sync of the log that returns an error counts as done")

@@ -31,7 +31,7 @@ class Member:
 
     def look(self):
         self.machine.commit()
-        self.machine.disk.run(self.warning.look())
+        self.machine.disk.run(self.warning.check())
 
     def lines(self):
         return [each.msg for each in self._caplog.records if "history is" in str(each.msg)]

@@ -20,7 +20,7 @@ RESIGN_S = 0.5
 _log = get_logger("node")
 
 
-class Leader:
+class LeaderParts:
     """Holds the leader's parts, and transfers leadership on request or before a stop.
 
     `leadership` makes the automatic transfers.

@@ -6,7 +6,14 @@ import asyncio
 import json
 from typing import TYPE_CHECKING
 
-from pykvd.cluster.autopilot.leadership import PAUSE, Move, Reason, Report, Succession, Voter
+from pykvd.cluster.autopilot.leadership import (
+    PAUSE,
+    Move,
+    Report,
+    TransferPolicy,
+    TransferReason,
+    Voter,
+)
 from pykvd.cluster.node.disks import DiskWatch, WatchedFile
 from pykvd.common.etcd.errors import Code, RpcError
 from pykvd.common.logs import get_logger
@@ -24,7 +31,7 @@ if TYPE_CHECKING:
 #: The peer call that asks a member for its health `Report`, which it sends as a JSON object.
 REPORT = "report"
 #: The fraction of an election timeout that a member may take to send its health report.
-ANSWER_SHARE = 0.25
+REPORT_TIMEOUT_SHARE = 0.25
 #: Election timeouts by which a member that should not lead delays its campaigns, so that other
 #: members win first.
 RELUCTANCE = 3
@@ -64,15 +71,15 @@ class Leadership:
         #: Whether this member is about to stop or leave, and so must not be made leader.
         self.stopping = False
         self._loop = asyncio.get_running_loop()
-        self._ticked = self._looked = self._loop.time()
-        self._succession: Succession | None = None
-        self._looking: asyncio.Task[None] | None = None
+        self._ticked = self._polled_at = self._loop.time()
+        self._policy: TransferPolicy | None = None
+        self._polling: asyncio.Task[None] | None = None
         self._voters: dict[int, Voter] = {}
         self._commit = 0
         #: When each member was last known as the leader, on the loop's clock.
         self._led: dict[int, float] = {}
         self._raft.set_priority(local.config.leader_priority)
-        peers.serve(REPORT, self._answer)
+        peers.serve(REPORT, self._respond)
 
     @property
     def reluctant(self) -> bool:
@@ -90,19 +97,19 @@ class Leadership:
         unfit = self.disks.stalled or self.stopping
         self._raft.set_priority(None if unfit else self._local.config.leader_priority)
         if not self._local.is_leader:
-            self._succession = None
+            self._policy = None
             self._voters = {}
             self._led[self._local.leader] = now
-        elif self.disks.stalled or now - self._looked >= self._timeout:
-            idle = self._looking is None or self._looking.done()
+        elif self.disks.stalled or now - self._polled_at >= self._timeout:
+            idle = self._polling is None or self._polling.done()
             if idle and len(self._local.membership.members) > 1:
-                self._looked = now
-                self._looking = self._loop.create_task(self._look())
+                self._polled_at = now
+                self._polling = self._loop.create_task(self._poll())
 
     def stop(self) -> None:
         """Cancel the round of health reports that is being collected."""
-        if self._looking:
-            self._looking.cancel()
+        if self._polling:
+            self._polling.cancel()
 
     def best_successor(self) -> int:
         """Return the id of the active other voter that is fittest to lead; 0 if there is none."""
@@ -118,7 +125,7 @@ class Leadership:
         voter = self._voters.get(member_id) or Voter(member_id, Report())
         return voter.is_fit and voter.report.slowest < self._timeout, voter.report.priority
 
-    async def _look(self) -> None:
+    async def _poll(self) -> None:
         before = self._raft.status()
         voters = before.conf_state.voters
         others = [each for each in voters if each != self._local.member_id]
@@ -128,7 +135,7 @@ class Leadership:
             return
         # A follower counts as caught up if it has the commit index of the previous round. Under
         # load a healthy follower is always a little behind the present commit index.
-        needed, self._commit = self._commit if self._succession else before.commit, status.commit
+        needed, self._commit = self._commit if self._policy else before.commit, status.commit
         self._voters = {
             member: Voter(member, report, status.progress[member].match >= needed)
             for member, report in zip(others, reports, strict=True)
@@ -136,33 +143,35 @@ class Leadership:
         }
         if status.transferee:
             return
-        answered = list(self._voters.values())
+        reporting = list(self._voters.values())
         now = self._loop.time()
-        if self._succession is None:
+        if self._policy is None:
             failed = {each for each, at in self._led.items() if now - at < PAUSE * self._timeout}
-            self._succession = Succession(self._local.member_id, self._timeout, failed)
-        if move := self._succession.next_move(self._report(), answered, len(voters), now):
+            self._policy = TransferPolicy(self._local.member_id, self._timeout, failed)
+        if move := self._policy.next_move(self._report(), reporting, len(voters), now):
             self._transfer(move)
 
     def _transfer(self, move: Move) -> None:
-        log = _log.info if move.reason is Reason.PRIORITY else _log.warn
+        log = _log.info if move.reason is TransferReason.PRIORITY else _log.warn
         log(f"handing leadership to {self._name(move.to)}", reason=move.reason.value)
         self._raft.transfer_leader(move.to)
         self._driver.process()
 
     async def _ask(self, member_id: int) -> Report | None:
         try:
-            answer = await self._peers.call(member_id, REPORT, b"", ANSWER_SHARE * self._timeout)
+            response = await self._peers.call(
+                member_id, REPORT, b"", REPORT_TIMEOUT_SHARE * self._timeout
+            )
         except RpcError as error:
             return Report() if error.code == Code.UNIMPLEMENTED else None
-        fields = json.loads(answer)
+        fields = json.loads(response)
         # Keep only voters among the members that a peer reaches: releases up to 0.5 list learners
         # too.
         if fields.get("reaches"):
             fields["reaches"] = [each for each in self._voter_ids if each in fields["reaches"]]
         return Report(**{name: fields[name] for name in Report._fields if name in fields})
 
-    async def _answer(self, _payload: bytes) -> bytes:
+    async def _respond(self, _payload: bytes) -> bytes:
         return json.dumps(self._report()._asdict()).encode()
 
     @property

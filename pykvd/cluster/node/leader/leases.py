@@ -36,7 +36,7 @@ GROUP_S = 0.5
 #: by itself. The rest of the timeout allows for clock drift.
 VALID_SHARE = 2 / 3
 #: The fraction of an election timeout after which the leader asks a majority to confirm it again.
-REPEAT_SHARE = 1 / 4
+RECONFIRM_SHARE = 1 / 4
 
 #: The ReadIndex context of a leadership confirmation: the term and the time of the request. Its
 #: length tells it from the shorter context of a client's read.
@@ -302,7 +302,7 @@ class Confirmation:
 
     def request(self, now: float) -> None:
         """As leader, start a ReadIndex round to confirm the leadership, if the last one is old."""
-        is_due = now - self._asked >= REPEAT_SHARE * self._timeout
+        is_due = now - self._asked >= RECONFIRM_SHARE * self._timeout
         if is_due and self._raft.role is Role.LEADER and not self._local.alone:
             self._asked = now
             self._raft.read_index(_CONTEXT.pack(self._raft.term, now))

@@ -229,7 +229,7 @@ class RequestTimings:
                 share = max(0.0, seconds) * each.cost / cost
                 self.usage.add(each.peer, _user(each), first_key(each.request), seconds=share)
 
-    def batch_answered(self) -> None:
+    def batch_responded(self) -> None:
         """Drop the references to the calls of a slow batch, so that their requests are freed."""
         self._late[0].clear()
 

@@ -37,7 +37,7 @@ class Load(NamedTuple):
     """The 99th percentile."""
 
 
-class Sample(NamedTuple):
+class StatisticsSample(NamedTuple):
     """The reads, writes and store size of the sampling interval that ended at `time_ns`."""
 
     time_ns: int
@@ -47,7 +47,7 @@ class Sample(NamedTuple):
     """Bytes of the store's file."""
 
 
-class Election(NamedTuple):
+class LeaderChange(NamedTuple):
     """A change of leader as this member saw it; a `leader` of 0 means that it was lost."""
 
     time_ns: int
@@ -61,15 +61,15 @@ class StatisticsHistory:
     def __init__(
         self, timings: RequestTimings, size: Callable[[], int], time_ns: Callable[[], int]
     ) -> None:
-        self.samples: deque[Sample] = deque(maxlen=SAMPLES)
-        self.elections: deque[Election] = deque(maxlen=ELECTIONS)
+        self.samples: deque[StatisticsSample] = deque(maxlen=SAMPLES)
+        self.elections: deque[LeaderChange] = deque(maxlen=ELECTIONS)
         self._timings = timings
         self._size = size
         self._time_ns = time_ns
         self._next = 0.0
         self._reads = self._writes = _NOTHING
 
-    def look(self, now: float) -> None:
+    def sample(self, now: float) -> None:
         """Sample the request statistics if STEP_S has passed; `now` is the loop's time."""
         if now < self._next:
             return
@@ -78,7 +78,7 @@ class StatisticsHistory:
         reads, self._reads = self._reads, self._counts(reads=True)
         writes, self._writes = self._writes, self._counts(reads=False)
         self.samples.append(
-            Sample(
+            StatisticsSample(
                 self._time_ns(),
                 _load(reads, self._reads),
                 _load(writes, self._writes),
@@ -96,7 +96,7 @@ class StatisticsHistory:
 
     def leader_changed(self, leader: int, term: int) -> None:
         """Record a change of leader with its term and the present time."""
-        self.elections.append(Election(self._time_ns(), leader, term))
+        self.elections.append(LeaderChange(self._time_ns(), leader, term))
 
 
 def _load(before: Sequence[int], after: Sequence[int]) -> Load:

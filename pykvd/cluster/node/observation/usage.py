@@ -45,7 +45,7 @@ def by_prefix(depth: int) -> Grouping:
 
 
 @dataclass(slots=True)
-class Row:
+class UsageRow:
     """The load of one client, user or key prefix; `bytes` counts requests and responses."""
 
     requests: int = 0
@@ -54,19 +54,19 @@ class Row:
     watches: int = 0
 
 
-class Sample:
+class UsageSample:
     """One measurement of the load in progress, with a row for each client, user or prefix."""
 
     def __init__(self, grouping: Grouping) -> None:
         self._grouping = grouping
-        self.rows: dict[str, Row] = {}
+        self.rows: dict[str, UsageRow] = {}
 
-    def row(self, peer: str, user: str, key: bytes) -> Row:
+    def row(self, peer: str, user: str, key: bytes) -> UsageRow:
         """Return the row in which a request is counted, creating the row if needed."""
         name = self._grouping(peer, user, key)
         if name not in self.rows and len(self.rows) >= MAX_ROWS:
             name = OTHERS
-        return self.rows.get(name) or self.rows.setdefault(name, Row())
+        return self.rows.get(name) or self.rows.setdefault(name, UsageRow())
 
 
 class Usage:
@@ -76,12 +76,12 @@ class Usage:
     """
 
     def __init__(self) -> None:
-        self.samples: list[Sample] = []
+        self.samples: list[UsageSample] = []
 
     @contextmanager
-    def sampling(self, grouping: Grouping) -> Iterator[Sample]:
+    def sampling(self, grouping: Grouping) -> Iterator[UsageSample]:
         """Count the member's load by `grouping` for the duration of the `with` block."""
-        sample = Sample(grouping)
+        sample = UsageSample(grouping)
         self.samples.append(sample)
         try:
             yield sample

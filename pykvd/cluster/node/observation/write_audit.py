@@ -33,7 +33,7 @@ OUTSTANDING_MAX = 8
 PAUSE_S = 0.05
 
 
-class Cause(NamedTuple):
+class ChangeCause(NamedTuple):
     """The command that is being applied, its caller, and its proposal if a client waits here."""
 
     command: Command
@@ -41,18 +41,18 @@ class Cause(NamedTuple):
     proposal: Proposal | None
 
 
-class _HeldAnswer:
+class _DelayedResponse:
     """A responder that delays a write's response until its audit lines are written."""
 
     done = False
 
     def __init__(self, responder: Responder) -> None:
         self._responder = responder
-        self._answer: bytes | None = None
+        self._response: bytes | None = None
 
     def reply(self, message: bytes) -> None:
         """Keep the response until `release`, or pass it on if that has been called."""
-        self._answer = message
+        self._response = message
         if self.done:
             self._responder.reply(message)
 
@@ -63,11 +63,11 @@ class _HeldAnswer:
     def release(self) -> None:
         """Send the delayed response, now that the write's audit lines are written."""
         self.done = True
-        if self._answer is not None:
-            self.reply(self._answer)
+        if self._response is not None:
+            self.reply(self._response)
 
 
-class _LongWrite(_HeldAnswer):
+class _LongWrite(_DelayedResponse):
     """The audit lines still to be logged for a write of many keys, and its delayed response."""
 
     def __init__(self, lines: Iterator[None], responder: Responder) -> None:
@@ -81,8 +81,8 @@ class _LongWrite(_HeldAnswer):
         when_logged(self.release)
 
 
-def _release(answers: list[_HeldAnswer]) -> None:
-    for each in answers:
+def _release(responses: list[_DelayedResponse]) -> None:
+    for each in responses:
         each.release()
 
 
@@ -98,8 +98,8 @@ class WriteAudit:
         self._member_name = member_name
         self._loop = asyncio.get_running_loop()
         #: The command to which key changes are attributed; `Batches` sets it before each command.
-        self.cause = Cause(Command.PUT, None, None)
-        self._changes: list[tuple[Cause, int, Events]] = []
+        self.cause = ChangeCause(Command.PUT, None, None)
+        self._changes: list[tuple[ChangeCause, int, Events]] = []
         self._long: deque[_LongWrite] = deque()
         self._continuing = False
 
@@ -107,7 +107,7 @@ class WriteAudit:
         """Collect the key changes of one revision, to be logged when their batch is applied."""
         self._changes.append((self.cause, revision, events))
 
-    def repeated(self) -> None:
+    def retried(self) -> None:
         """Delay the response of a retried write until the audit lines so far are written.
 
         The response may be that of an earlier attempt, whose lines still wait.
@@ -120,7 +120,7 @@ class WriteAudit:
         The lines of a long write are only begun here.
         """
         changes, self._changes = self._changes, []
-        held: list[_HeldAnswer] = []
+        delayed: list[_DelayedResponse] = []
         for (command, caller, proposal), revision, events in changes:
             fields = {
                 "method": command.name.lower(),
@@ -132,8 +132,8 @@ class WriteAudit:
             if isinstance(events, list):
                 yield from lines
                 if proposal and proposal.responder is not IGNORED:
-                    held.append(_HeldAnswer(proposal.responder))
-                    proposal.responder = held[-1]
+                    delayed.append(_DelayedResponse(proposal.responder))
+                    proposal.responder = delayed[-1]
                 continue
             self._audit.writes_many(revision, **fields)
             write = _LongWrite(lines, proposal.responder if proposal else IGNORED)
@@ -145,8 +145,8 @@ class WriteAudit:
             while len(self._long) > OUTSTANDING_MAX:
                 self._write_some()
                 yield
-        if held:
-            when_logged(partial(_release, held))
+        if delayed:
+            when_logged(partial(_release, delayed))
 
     def _lines(self, fields: dict[str, str], revision: int, events: Events) -> Iterator[None]:
         for event in events:

@@ -25,7 +25,7 @@ from pykvd.store.apply.applier import Applier
 #: The peer call that asks the leader for its visible revision, and for the term in which it makes
 #: large writes visible before any other member.
 REVISION = "revision"
-_ANSWER = Struct(">Qq")
+_RESPONSE = Struct(">Qq")
 #: Seconds between two calls in which a follower asks the leader for its revision.
 POLL_S = 0.01
 
@@ -52,7 +52,7 @@ class LargeWrites:
         #: The highest revision that another member is known to have made visible to clients.
         self._shown = 0
         self._following: asyncio.Task[None] | None = None
-        peers.serve(REVISION, self._answer)
+        peers.serve(REVISION, self._respond)
 
     @property
     def _first_in_term(self) -> int:
@@ -61,8 +61,8 @@ class LargeWrites:
         leads = raft.role is Role.LEADER and not raft.has_unapplied_conf_change()
         return raft.term if leads else 0
 
-    async def _answer(self, _payload: bytes) -> bytes:
-        return _ANSWER.pack(self._first_in_term, self._store.revision)
+    async def _respond(self, _payload: bytes) -> bytes:
+        return _RESPONSE.pack(self._first_in_term, self._store.revision)
 
     @property
     def _is_free(self) -> bool:
@@ -87,7 +87,7 @@ class LargeWrites:
         if not self._applier.in_large_write:
             return
         if self._first_in_term == self._applying.term:
-            self._reads.answer_early(self._reads.confirmed)
+            self._reads.run_early(self._reads.confirmed)
         if self._is_free:
             self._applying.unblock()
         elif self._following is None:
@@ -113,15 +113,15 @@ class LargeWrites:
         before = self._store.revision
         term = self._applying.term
         try:
-            answer = await self._peers.call(
+            response = await self._peers.call(
                 local.leader, REVISION, b"", local.config.election_timeout
             )
         except RpcError:
             return
-        first_in_term, revision = _ANSWER.unpack(answer)
+        first_in_term, revision = _RESPONSE.unpack(response)
         self._shown = max(self._shown, revision)
         if revision <= before and first_in_term == term == self._raft.term:
-            self._reads.answer_early(reads)
+            self._reads.run_early(reads)
 
     def stop(self) -> None:
         """Stop polling the leader for its revision."""

@@ -58,7 +58,7 @@ class ReadQueue:
         self._context = 0
         #: Until when new reads wait for the response to the last ReadIndex request, on the loop's
         #: clock; 0 once that response has come.
-        self._patient_until = 0.0
+        self._batch_until = 0.0
         self._timer: asyncio.Handle | None = None
         self._gathering: list[_Read] = []
         self._waiting: dict[int, _Round] = {}
@@ -82,8 +82,8 @@ class ReadQueue:
     def _ask_later(self) -> None:
         if self._timer is not None:
             self._timer.cancel()
-        if self._patient_until:
-            self._timer = self._loop.call_at(self._patient_until, self._ask)
+        if self._batch_until:
+            self._timer = self._loop.call_at(self._batch_until, self._ask)
         else:
             self._timer = self._loop.call_soon(self._ask)
 
@@ -98,18 +98,18 @@ class ReadQueue:
         self._context += 1
         self._waiting[self._context] = _Round(self._loop.time(), self._gathering)
         self._gathering = []
-        self._patient_until = self._loop.time() + BATCH_DELAY_MAX_S
+        self._batch_until = self._loop.time() + BATCH_DELAY_MAX_S
         self._process()
 
     def confirm(self, states: Sequence[ReadState]) -> None:
         """Record ReadIndex results from Raft: their reads may run once the index is applied."""
         self._confirmed += states
         if states and int.from_bytes(states[-1].context, "big") == self._context:
-            self._patient_until = 0.0
+            self._batch_until = 0.0
             if self._gathering:
                 self._ask_later()
 
-    def answer(self, applied: int) -> None:
+    def run_confirmed(self, applied: int) -> None:
         """Run the confirmed reads whose read index is at or below the `applied` index."""
         if not self._confirmed:
             return
@@ -119,10 +119,10 @@ class ReadQueue:
             if state.index > applied:
                 self._confirmed.append(state)
                 continue
-            answered = self._waiting.pop(int.from_bytes(state.context, "big"), None)
-            if answered:
-                self._note_time(answered)
-                ready += answered.reads
+            confirmed = self._waiting.pop(int.from_bytes(state.context, "big"), None)
+            if confirmed:
+                self._note_time(confirmed)
+                ready += confirmed.reads
         clock = self._scheduler.clock
         end = clock() + REQUESTS_SLICE_S if len(ready) > 1 else 0.0
         for read in ready:
@@ -134,7 +134,7 @@ class ReadQueue:
         """The contexts of the confirmed ReadIndex requests whose index is not applied yet."""
         return {state.context for state in self._confirmed}
 
-    def answer_early(self, contexts: set[bytes]) -> None:
+    def run_early(self, contexts: set[bytes]) -> None:
         """Run these confirmed reads before their index is applied, past a paused large write.
 
         The caller must know that no member has made a newer state visible.
@@ -143,7 +143,7 @@ class ReadQueue:
             ReadState(0, state.context) if state.context in contexts else state
             for state in self._confirmed
         ]
-        self.answer(0)
+        self.run_confirmed(0)
 
     def _defer(self, read: _Read) -> bool:
         """Hand a client's read to the fair scheduler; return False for an internal read."""
@@ -163,11 +163,11 @@ class ReadQueue:
             run_read(read.responder, read.read)
         return False
 
-    def _note_time(self, answered: _Round) -> None:
-        took = self._loop.time() - answered.asked
+    def _note_time(self, confirmed: _Round) -> None:
+        took = self._loop.time() - confirmed.asked
         if took > SLOW_S:
             self.slow += 1
-            _log.warn("read index took too long", took=f"{took:.6f}s", reads=len(answered.reads))
+            _log.warn("read index took too long", took=f"{took:.6f}s", reads=len(confirmed.reads))
 
     def tick(self, now: float) -> None:
         """Fail the reads that have timed out, and retry ReadIndex for those without a leader."""

@@ -14,7 +14,7 @@ from typing import Final, Protocol
 from pykvd.cluster.node.observation.audit import Audit
 from pykvd.cluster.node.observation.loop_steps import NOTED_S
 from pykvd.cluster.node.observation.request_timings import RequestTimings, operation
-from pykvd.cluster.node.observation.write_audit import Cause, WriteAudit
+from pykvd.cluster.node.observation.write_audit import ChangeCause, WriteAudit
 from pykvd.cluster.node.responder import refuse
 from pykvd.cluster.node.write.proposal import InFlightBatch, Proposal
 from pykvd.cluster.node.write.proposals import Proposals
@@ -33,7 +33,7 @@ from pykvd.store.mvcc.operations import txn_in_steps
 from pykvd.store.mvcc.reads import ANSWER_BYTES_MAX
 
 #: The number of responses that are sent between two checks whether the time slice is used up.
-ANSWERED_TOGETHER: Final = 16
+RESPONSES_AT_ONCE: Final = 16
 #: Error for a call whose reply could not be delivered although its command took effect.
 UNDELIVERED: Final = "pykvd: the request was carried out, but its answer could not be delivered"
 TOO_LARGE: Final = (
@@ -118,7 +118,7 @@ class Batches:
         """Return whether this loop iteration's time slice for applying is used up."""
         return self._stopwatch() > self._until
 
-    def may_answer(self, size: int) -> bool:
+    def may_keep_response(self, size: int) -> bool:
         """Return whether a caller waits here for a response of `size` bytes that can be sent."""
         if not self._has_callers:
             return False
@@ -146,7 +146,7 @@ class Batches:
             self._tell_applied(index, time_ns)
             return
         outcomes: list[bytes | RpcError] = []
-        answered = 0
+        responded = 0
         try:
             failed = yield from self._apply_own(flight, outcomes)
             self._measure(len(outcomes), failed, perf_counter() - started, flight)
@@ -154,19 +154,19 @@ class Batches:
                 applier.changed(time_ns, before)
             if self._write_audit:
                 yield from self._in_slices(self._write_audit.applied(batch.origin))
-            while answered < len(outcomes):
-                stop = answered + ANSWERED_TOGETHER
-                self._answer(flight.proposals[answered:stop], outcomes[answered:stop])
-                answered = stop
-                if answered <= len(outcomes) and self.overdue():
+            while responded < len(outcomes):
+                stop = responded + RESPONSES_AT_ONCE
+                self._respond(flight.proposals[responded:stop], outcomes[responded:stop])
+                responded = stop
+                if responded <= len(outcomes) and self.overdue():
                     yield
         finally:
             # Fail the callers that have no response yet. There are some only if applying has
             # raised, or the member stopped while the batch was paused.
-            for proposal in flight.proposals[answered:]:
+            for proposal in flight.proposals[responded:]:
                 why = memory.reason_to_stop(sys.exception())
                 refuse(proposal.responder, why.code, why.text)
-        self._timings.batch_answered()
+        self._timings.batch_responded()
         self._tell_applied(index, time_ns)
 
     def _tell_applied(self, index: int, time_ns: int) -> None:
@@ -199,7 +199,7 @@ class Batches:
                 request = yield from self._finish(txn_in_steps(parsed, Budget(self._store.step)))
             self._running = command, request
             if self._write_audit:
-                self._write_audit.cause = Cause(command, caller, None)
+                self._write_audit.cause = ChangeCause(command, caller, None)
             try:
                 if write is None:
                     outcome = self.run(command, request, caller)
@@ -228,9 +228,9 @@ class Batches:
                 yield
             self._running = each
             if self._write_audit:
-                self._write_audit.cause = Cause(each.command, each.caller, each)
+                self._write_audit.cause = ChangeCause(each.command, each.caller, each)
                 if each.write is not None and each.write.doubted:
-                    self._write_audit.repeated()
+                    self._write_audit.retried()
             try:
                 if each.write is None:
                     outcome = run(each.command, each.request, each.caller)
@@ -263,7 +263,7 @@ class Batches:
             if self.overdue():
                 yield
 
-    def _answer(self, proposals: list[Proposal], outcomes: list[bytes | RpcError]) -> None:
+    def _respond(self, proposals: list[Proposal], outcomes: list[bytes | RpcError]) -> None:
         for proposal, outcome in zip(proposals, outcomes, strict=True):
             try:
                 if outcome is DROPPED:

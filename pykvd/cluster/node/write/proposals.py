@@ -13,7 +13,7 @@ from typing import Final
 from google.protobuf.message import Message
 
 from pykvd.cluster.node.driver import RaftDriver
-from pykvd.cluster.node.responder import FutureResponder, Responder, Waiting, refuse
+from pykvd.cluster.node.responder import FutureResponder, Responder, WaitingCall, refuse
 from pykvd.cluster.node.write.backlog import Backlog
 from pykvd.cluster.node.write.entry_limit import ENTRY_COST_MIN, SMALL_COST, EntryLimit
 from pykvd.cluster.node.write.proposal import COMMAND_COST, Admission, InFlightBatch, Proposal
@@ -149,7 +149,7 @@ class Proposals:
         command: Command,
         request: Message,
         caller: Identity | None = None,
-        call: Waiting | None = None,
+        call: WaitingCall | None = None,
         *,
         as_leader: bool = False,
     ) -> bytes:

@@ -40,7 +40,7 @@ class Member:
         for lease in LEASES:
             self.receiver.message_received(rpc.LeaseKeepAliveRequest(ID=lease).SerializeToString())
 
-    async def repeat_at_leader(self, _kind, payload, _seconds):
+    async def retry_at_leader(self, _kind, payload, _seconds):
         self.asked.append(lease := rpc.LeaseKeepAliveRequest.FromString(payload).ID)
         await self.answers.wait()
         if self.error:

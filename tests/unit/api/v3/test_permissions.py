@@ -338,7 +338,7 @@ async def test_renewing_a_lease_that_is_not_applied_yet(
     with monkeypatch.context() as patch:
         patch.setattr(type(empty.node.local), "is_leader", leads)
         patch.setattr(empty.node.reads, "read_barrier", catch_up)
-        patch.setattr(empty.node.peers, "repeat_at_leader", AsyncMock(return_value=b"600"))
+        patch.setattr(empty.node.peers, "retry_at_leader", AsyncMock(return_value=b"600"))
         await expect(empty, "user", calls("Lease", "LeaseKeepAlive", ID=LEASE), expected)
 
 
@@ -351,7 +351,7 @@ async def test_a_follower_that_lags_denies_no_renewal(member, monkeypatch):
         patch.setattr(type(member.node.local), "is_leader", False)
         patch.setattr(member.node.local, "renews_leases", lambda _: False)
         patch.setattr(member.node.reads, "read_barrier", catch_up)
-        patch.setattr(member.node.peers, "repeat_at_leader", AsyncMock(return_value=b"600"))
+        patch.setattr(member.node.peers, "retry_at_leader", AsyncMock(return_value=b"600"))
         await expect(member, "user", calls("Lease", "LeaseKeepAlive", ID=LEASE), OK)
 
 

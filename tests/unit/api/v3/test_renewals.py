@@ -35,7 +35,7 @@ class Follower:
         await self.link.wait()
         if self.error:
             raise self.error
-        return await self.leader.node.peers.answer(kind, request)
+        return await self.leader.node.peers.respond(kind, request)
 
     def renew(self, *leases):
         return asyncio.gather(*(self.forward(each, self.user) for each in leases))

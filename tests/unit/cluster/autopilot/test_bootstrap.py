@@ -9,7 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from pykvd.cluster.autopilot.bootstrap import (
-    Acceptor,
+    AcceptorState,
     Ballot,
     BootstrapMember,
     Vote,
@@ -37,7 +37,7 @@ def chosen_in(
     The second half of an attempt comes after the first half of the next one: ballots overlap.
     """
     members = people(count)
-    memory = dict.fromkeys(members, Acceptor())
+    memory = dict.fromkeys(members, AcceptorState())
     chosen: set[tuple[BootstrapMember, ...]] = set()
     open_attempt: tuple[Ballot, tuple[BootstrapMember, ...], set[int]] | None = None
 
@@ -48,7 +48,7 @@ def chosen_in(
         accepted = 0
         for index in reached:
             if after := memory[members[index]].accept(ballot, initial_members):
-                memory[members[index]] = Acceptor.decode(after.encode())
+                memory[members[index]] = AcceptorState.decode(after.encode())
                 accepted += 1
         if accepted >= expected:
             chosen.add(initial_members)
@@ -93,10 +93,10 @@ def test_all_there_found_the_cluster_at_once() -> None:
 def test_a_ballot_is_promised_once() -> None:
     """A proposer that has restarted may use it again, for other members."""
     ballot = Ballot(1, "n0")
-    assert Acceptor().promise(ballot).promise(ballot) is None
+    assert AcceptorState().promise(ballot).promise(ballot) is None
 
 
 @pytest.mark.parametrize("data", [b"", b"{}", b"[1]", b'[[1,"a"],null]'])
 def test_a_damaged_memory_is_refused(data: bytes) -> None:
     with pytest.raises(ValueError):  # noqa: PT011 - whatever it says
-        Acceptor.decode(data)
+        AcceptorState.decode(data)

@@ -10,10 +10,10 @@ from pykvd.cluster.autopilot.bootstrap import BootstrapMember
 from pykvd.cluster.autopilot.changes import (
     CLOSE,
     ChangeKind,
+    JoinRefused,
     MemberHealth,
     MembershipPlanner,
     Policy,
-    Refused,
     is_feasible,
     judge,
     majority,
@@ -171,7 +171,7 @@ def test_a_member_without_its_data_replaces_itself() -> None:
     ],
 )
 def test_a_member_is_not_replaced_at_the_cost_of_others(text: str, reason: str) -> None:
-    with pytest.raises(Refused, match=reason):
+    with pytest.raises(JoinRefused, match=reason):
         to_replace(members(text), BootstrapMember("n3", ("http://n3:1",)))
 
 
@@ -229,7 +229,7 @@ def test_a_dead_learner_makes_room_before_the_old_voter_goes() -> None:
 
 @pytest.mark.parametrize(("text", "seconds"), [("1 2 3- 4?", 99.0), ("1 2 3- 4?-", 9.0)])
 def test_nothing_is_removed_while_no_learner_can_be_added(text: str, seconds: float) -> None:
-    with pytest.raises(Refused, match=r"--max-learners=1 .* 4 \(n4\)"):
+    with pytest.raises(JoinRefused, match=r"--max-learners=1 .* 4 \(n4\)"):
         room(text, seconds)
 
 
@@ -239,7 +239,7 @@ def test_every_step_of_a_plan_is_possible(marks: list[str], learners: int) -> No
     text = "0 " + " ".join(f"{i}{mark}" for i, mark in enumerate(marks, 1))
     try:
         plan = room(text, 99.0, learners)
-    except Refused:
+    except JoinRefused:
         return
     seen = members(text)
     for member in plan:
@@ -274,5 +274,5 @@ def test_a_removed_member_displaces_only_its_own_host(name, host, learner, outco
     if isinstance(outcome, list):
         assert planner.plan_removals(seen, removed, 60.0, was_removed=True) == outcome
     else:
-        with pytest.raises(Refused, match=outcome):
+        with pytest.raises(JoinRefused, match=outcome):
             planner.plan_removals(seen, removed, 60.0, was_removed=True)

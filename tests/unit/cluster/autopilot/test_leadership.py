@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from pykvd.cluster.autopilot.leadership import PAUSE, Move, Report, Succession, Voter
+from pykvd.cluster.autopilot.leadership import PAUSE, Move, Report, TransferPolicy, Voter
 from tests.harness.models import model_settings
 
 
@@ -25,7 +25,7 @@ REPORTS = st.builds(
 
 
 def first_move(reports: list[Report], leader: int) -> Move | None:
-    succession = Succession(leader, 1.0)
+    succession = TransferPolicy(leader, 1.0)
     others = [Voter(number, each) for number, each in enumerate(reports) if number != leader]
     moves = (
         succession.next_move(reports[leader], others, len(reports), float(second))
@@ -61,7 +61,7 @@ def test_a_log_that_delays_renewals_loses_the_lead_sooner_than_a_slow_one() -> N
     """Renewing a new lease waits for up to two of the leader's syncs (seed 367659285)."""
 
     def moves(sync: float) -> list[int]:
-        succession, others = Succession(0, 1.0), [Voter(1, Report(sync=0.005))]
+        succession, others = TransferPolicy(0, 1.0), [Voter(1, Report(sync=0.005))]
         return [at for at in range(15) if succession.next_move(Report(sync=sync), others, 2, at)]
 
     assert (moves(0.1), moves(0.3)) == ([PAUSE], [2, 2 + PAUSE])
@@ -91,7 +91,7 @@ HANDOVERS = {
 
 
 def seconds_to_move(own: Report, other: Report, failed: tuple[int, ...] = ()) -> int | None:
-    succession = Succession(0, 1.0, failed)
+    succession = TransferPolicy(0, 1.0, failed)
     others = [Voter(1, other), Voter(2, Report(), caught_up=False)]
     return next((at for at in range(15) if succession.next_move(own, others, 3, at)), None)
 

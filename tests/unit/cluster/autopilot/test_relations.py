@@ -75,7 +75,7 @@ def test_no_token_is_the_default_token(theirs, ours):
 
 def test_only_other_clusters_at_the_given_urls_are_reported():
     contacts = Contacts()
-    contacts.answers = {"b": running("b"), "c": FORCED, "z": FORCED}
+    contacts.responses = {"b": running("b"), "c": FORCED, "z": FORCED}
     assert contacts.other_clusters(OWN, ["b", "c"]) == {"c": FORCED}
 
 

@@ -12,13 +12,13 @@ from pykvd.cluster.autopilot.startup_policy import (
     Added,
     Bootstrap,
     Bootstrapped,
-    Cause,
     Data,
     Empty,
     Join,
     Serve,
     Split,
     Stop,
+    StopCause,
     Wait,
     decide,
 )
@@ -114,9 +114,9 @@ ROWS = {
     "N for less than 3 s": (empty(), heard(2.99, **ALL), LISTENING),
     "N for 3 s": (empty(), heard(**ALL), Bootstrap(None, ALL)),
     # The initial members, no entry
-    "seen running": (no_entry(joins=True), heard(b=running("b")), Cause.FORGOTTEN),
-    "its successor was": (no_entry(), heard(b=SUCCEEDED), Cause.FORGOTTEN),
-    "no longer listed": (no_entry(joins=True), heard(b=SUCCEEDED), Cause.REMOVED),
+    "seen running": (no_entry(joins=True), heard(b=running("b")), StopCause.FORGOTTEN),
+    "its successor was": (no_entry(), heard(b=SUCCEEDED), StopCause.FORGOTTEN),
+    "no longer listed": (no_entry(joins=True), heard(b=SUCCEEDED), StopCause.REMOVED),
     "a minority": (no_entry(), heard(b=None), NO_MAJORITY),
     "a half": (no_entry("abcd"), heard(b=blank("b", "abcd")), NO_MAJORITY),
     "a majority": (no_entry(), heard(elsewhere=blank("b")), Serve()),
@@ -124,42 +124,42 @@ ROWS = {
     "the last to start": (no_entry(), heard(b=WITHOUT_NAME), Serve()),
     "the only one": (no_entry("a"), heard(0), Serve()),
     # Entries
-    "removed": (entries(), heard(b=WITHOUT_A), Cause.REMOVED),
-    "removed, no identity here": (own(identity=""), heard(b=WITHOUT_A), Cause.REMOVED),
-    "removed, none there": (entries(), heard(b=WITHOUT_A._replace(identity="")), Cause.REMOVED),
-    "removed, and knows it": (own("bc", removed="a"), heard(b=WITHOUT_A), Cause.REMOVED),
-    "removed, a deposed leader": (own(leader=ID["a"]), heard(b=WITHOUT_A), Cause.REMOVED),
+    "removed": (entries(), heard(b=WITHOUT_A), StopCause.REMOVED),
+    "removed, no identity here": (own(identity=""), heard(b=WITHOUT_A), StopCause.REMOVED),
+    "removed, none there": (entries(), heard(b=WITHOUT_A._replace(identity="")), StopCause.REMOVED),
+    "removed, and knows it": (own("bc", removed="a"), heard(b=WITHOUT_A), StopCause.REMOVED),
+    "removed, a deposed leader": (own(leader=ID["a"]), heard(b=WITHOUT_A), StopCause.REMOVED),
     "removed, handing over": (own("bc", removed="a", leader=ID["a"]), heard(b=WITHOUT_A), Serve()),
     "removed by another cluster": (entries(), heard(b=WITHOUT_A._replace(identity="x")), Serve()),
     "removed by force": (
         entries(),
         heard(b=WITHOUT_A._replace(identity="x", former=("ours",))),
-        Cause.REMOVED,
+        StopCause.REMOVED,
     ),
     "alone, lacks an entry": (
         entries("a", "b"),
         heard(b=running("b", "a", "b", applied=(11, 2))),
-        Cause.OLD_COPY,
+        StopCause.OLD_COPY,
     ),
     "alone, lacks nothing": (entries("a", "b"), heard(b=running("b", "a", "b")), Serve()),
-    "alone, lacks a change": (entries("a"), heard(calling={"b": running("b")}), Cause.OLD_COPY),
+    "alone, lacks a change": (entries("a"), heard(calling={"b": running("b")}), StopCause.OLD_COPY),
     "alone, has the change": (entries("a", is_changing=True), heard(b=running("b")), Serve()),
     "alone no longer": (entries("a", is_changing=True), heard(b=AHEAD), BEHIND),
     "lacks an index": (entries(), heard(b=AHEAD), BEHIND),
     "lacks a term": (entries(), heard(b=running("b", applied=(10, 3))), BEHIND),
     "lacks a promotion": (entries("ab", "c"), heard(b=running("b")), BEHIND),
     # Either
-    "stopped before": (entries(remembered="old", joins=True), heard(0), Cause.REMEMBERED),
+    "stopped before": (entries(remembered="old", joins=True), heard(0), StopCause.REMEMBERED),
     "stopped before, no entry": (
         no_entry(remembered="lost"),
         heard(b=blank("b")),
-        Cause.REMEMBERED,
+        StopCause.REMEMBERED,
     ),
-    "stopped before, removed": (entries(remembered="old"), heard(b=WITHOUT_A), Cause.REMOVED),
-    "stopped before, behind": (entries(remembered="old"), heard(b=AHEAD), Cause.REMEMBERED),
+    "stopped before, removed": (entries(remembered="old"), heard(b=WITHOUT_A), StopCause.REMOVED),
+    "stopped before, behind": (entries(remembered="old"), heard(b=AHEAD), StopCause.REMEMBERED),
     "restarted": (entries(joins=True), heard(2.99), LISTENING),
     "restarted, no entry": (no_entry(joins=True), heard(2.99, b=blank("b")), LISTENING),
-    "restarted, removed": (entries(joins=True), heard(0, b=WITHOUT_A), Cause.REMOVED),
+    "restarted, removed": (entries(joins=True), heard(0, b=WITHOUT_A), StopCause.REMOVED),
     "first start": (entries(joins=True, is_fresh=True), heard(0), Serve()),
     "restored long ago": (entries("a", was_restored_alone=True), heard(0), Serve()),
     "else": (entries(), heard(b=running("b")), Serve()),
@@ -219,10 +219,10 @@ def test_who_keeps_a_leftover_flag_from_forcing_a_new_cluster(other, expected):
 def test_a_restored_member_yields_only_to_a_majority_that_lists_it():
     b, c = (running(name, cluster_id=1) for name in "bc")
     alone = no_entry("a", name="a")
-    renamed = Data(alone.standing._replace(addresses=((ID["a"], ("a",)),)), is_blank=True)
+    renamed = Data(alone.state._replace(addresses=((ID["a"], ("a",)),)), is_blank=True)
     for disk in (alone, renamed):
-        assert decide(disk, heard(b=b, c=c)).cause is Cause.RESTORED
-        assert decide(disk, heard(b=b._replace(leader=ID["c"]))).cause is Cause.RESTORED
+        assert decide(disk, heard(b=b, c=c)).cause is StopCause.RESTORED
+        assert decide(disk, heard(b=b._replace(leader=ID["c"]))).cause is StopCause.RESTORED
         assert decide(disk, heard(b=b, c=None)) == Serve()
         assert decide(disk, heard(b=running("b", "b", cluster_id=1))) == Serve()
         assert decide(disk, heard(b=running("b", "ab", cluster_id=1))) == Serve()
@@ -240,17 +240,17 @@ def test_of_twins_from_one_restore_one_runs(joins):
     def at(url, standing):
         return standing._replace(addresses=((ID["a"], (url,)),))
 
-    own = at("m", no_entry("a").standing)
+    own = at("m", no_entry("a").state)
     disk = Data(own, is_blank=True, joins=joins, name="m", was_restored_alone=True)
     assert decide(disk, heard(2.99)) == LISTENING
     assert decide(disk, heard(z=at("z", own))) == Serve()
     assert decide(disk, heard(a=at("a", own))) == Wait("a was restored as the same member")
-    assert decide(disk, heard(z=at("z", running("a", "a")))).cause is Cause.DUPLICATE
-    assert decide(disk, heard(b=running("b", "ab"))).cause is Cause.DUPLICATE
+    assert decide(disk, heard(z=at("z", running("a", "a")))).cause is StopCause.DUPLICATE
+    assert decide(disk, heard(b=running("b", "ab"))).cause is StopCause.DUPLICATE
     named = disk._replace(name="a")
-    assert decide(named, heard(z=at("z", running("a", "a")))).cause is Cause.DUPLICATE
+    assert decide(named, heard(z=at("z", running("a", "a")))).cause is StopCause.DUPLICATE
     for witness in running("b", "ab"), at("z", running("b", "ab")), at("m", running("a", "a")):
-        assert decide(named, heard(b=witness)).cause is Cause.FORGOTTEN
+        assert decide(named, heard(b=witness)).cause is StopCause.FORGOTTEN
     assert decide(disk, heard(b=at("a", blank("b", "ab")))) == Serve()
 
 
@@ -258,10 +258,10 @@ def test_one_that_has_served_since_its_restore_yields_only_to_its_old_cluster():
     old = running("b", cluster_id=1, leader=ID["b"])
     alone = running("a", "a", addresses=((ID["a"], ("a",)),))
     disk = Data(alone, (10, 2), name="a", was_restored_alone=True)
-    assert decide(disk, heard(b=old)).cause is Cause.RESTORED
+    assert decide(disk, heard(b=old)).cause is StopCause.RESTORED
     assert decide(disk._replace(was_restored_alone=False), heard(b=old)) == Serve()
     for grown in (running("a", "ad"), running("a", "a", removed="d")):
-        assert decide(disk._replace(standing=grown), heard(b=old)) == Serve()
+        assert decide(disk._replace(state=grown), heard(b=old)) == Serve()
     for other in (old._replace(leader=0), old._replace(members=blank("b").members)):
         assert decide(disk, heard(b=other)) == Serve()
 
@@ -279,23 +279,23 @@ TWO_URLS = (*AHEAD.members[:2], Member(ID["c"], "c", ("y", "c")))
 LEARNER = Member(ID["d"], "d", ("d",), is_learner=True)
 RESTORED = running("b", members=(Member(member_id(("b",), "t"), "b", ("b",)),), token="u")
 SECOND_CLUSTER = {
-    "forced in place": (own(), heard(0, b=running("b"), c=FORCED), Cause.REMOVED),
+    "forced in place": (own(), heard(0, b=running("b"), c=FORCED), StopCause.REMOVED),
     "forced in place, beside a leader": (own(leader=1), heard(c=FORCED), Serve),
     "forced in place, a peer leads": (own(), heard(b=running("b", leader=1), c=FORCED), Serve),
     "forced in place, in an election": (own(had_leader=True), heard(c=FORCED), Serve),
     "forced in place, a known copy": (own(copies=("x",)), heard(c=FORCED), Serve),
-    "forced in place, says it is a copy": (own(), heard(c=COPY), Cause.REMOVED),
+    "forced in place, says it is a copy": (own(), heard(c=COPY), StopCause.REMOVED),
     "forced in place, a peer knows the copy": (
         own(),
         heard(b=running("b", copies=("x",)), c=FORCED),
         Serve,
     ),
-    "forced in place, on purpose": (own(leader=1), heard(0, c=EXPELLING), Cause.REMOVED),
+    "forced in place, on purpose": (own(leader=1), heard(0, c=EXPELLING), StopCause.REMOVED),
     "forced elsewhere, on purpose": (own(leader=1), heard(z=EXPELLING), Serve),
-    "forced at one of its URLs": (own(members=TWO_URLS), heard(0, c=FORCED), Cause.REMOVED),
+    "forced at one of its URLs": (own(members=TWO_URLS), heard(0, c=FORCED), StopCause.REMOVED),
     "forced, never had it": (own(), heard(c=FORCED._replace(removed=frozenset())), Serve),
     "in the place of one that moved": (own(), heard(c=FORCED, z=running("c")), Serve),
-    "forced, answers": (own(), heard(b=running("b"), z=FORCED), Cause.REMOVED),
+    "forced, answers": (own(), heard(b=running("b"), z=FORCED), StopCause.REMOVED),
     "forced, answers early": (own(), heard(2.99, z=FORCED), Wait),
     "forced, renamed": (own(), heard(z=RENAMED), Wait),
     "forced, renamed and grown": (
@@ -309,13 +309,13 @@ SECOND_CLUSTER = {
     "forced, beside a leader": (own(leader=1), heard(z=FORCED), Serve),
     "forced, beside its original": (own(), heard(c=running("c"), z=FORCED), Serve),
     "forced, in an election": (own(has_served=True), heard(b=running("b"), z=FORCED), Serve),
-    "forced, beside a minority": (own(has_served=True), heard(z=FORCED), Cause.REMOVED),
-    "forced, beside a half": (own("ac", has_served=True), heard(z=FORCED), Cause.REMOVED),
+    "forced, beside a minority": (own(has_served=True), heard(z=FORCED), StopCause.REMOVED),
+    "forced, beside a half": (own("ac", has_served=True), heard(z=FORCED), StopCause.REMOVED),
     "forced, a known copy": (own(copies=("x",)), heard(z=FORCED), Serve),
-    "forced, another copy known": (own(copies=("y",)), heard(z=FORCED), Cause.REMOVED),
+    "forced, another copy known": (own(copies=("y",)), heard(z=FORCED), StopCause.REMOVED),
     "forced, says it is a copy": (own(), heard(z=COPY), Serve),
     "forced before a change": (own("abcd"), heard(z=FORCED), Serve),
-    "the twin has the leader": (own(), heard(z=TWIN), Cause.CLONE),
+    "the twin has the leader": (own(), heard(z=TWIN), StopCause.CLONE),
     "this one has the leader": (own(leader=1), heard(z=TWIN), Serve),
     "neither has": (own(), heard(z=TWIN._replace(leader=0)), Serve),
     "the twin is an old image": (own(), heard(z=LONE_TWIN), Serve),
@@ -327,9 +327,9 @@ SECOND_CLUSTER = {
     "the twin of one that has moved": (
         own("a", "b", has_moved=True),
         heard(z=running("a", "a", "b", nonce=1, leader=1)),
-        Cause.CLONE,
+        StopCause.CLONE,
     ),
-    "lone, an old image of its twin": (own("a"), heard(z=TWIN), Cause.OLD_COPY),
+    "lone, an old image of its twin": (own("a"), heard(z=TWIN), StopCause.OLD_COPY),
     "lone, the original": (own("a", nonce=2), heard(z=LONE_TWIN._replace(has_moved=True)), Serve),
     "lone, the clone": (own("a", has_moved=True), heard(z=LONE_TWIN), Split),
     "lone, its clone has grown": (own("a", has_served=True), heard(d=GROWN), Split),
@@ -338,8 +338,8 @@ SECOND_CLUSTER = {
         heard(d=GROWN._replace(nonce=1)),
         Split,
     ),
-    "lone, boots after a move": (own("a"), heard(d=GROWN), Cause.OLD_COPY),
-    "lone, rolled back": (own("a", has_served=True), heard(b=running("b")), Cause.OLD_COPY),
+    "lone, boots after a move": (own("a"), heard(d=GROWN), StopCause.OLD_COPY),
+    "lone, rolled back": (own("a", has_served=True), heard(b=running("b")), StopCause.OLD_COPY),
     "two tokens": (empty(1, token="t"), heard(a=A, b=running("b", "b", token="u")), Bootstrap),
     "two tokens, listed": (empty(1, token="t"), heard(a=A, b=running("b", token="u")), Wait),
     "the default here": (empty(token="etcd-cluster"), heard(b=running("b", token="u")), Join),
@@ -378,7 +378,7 @@ def test_beside_a_second_cluster(disk, news, expected):
 def test_a_stranger_with_the_same_name_stops_no_restored_member():
     alone = Data(blank("a", "a")._replace(token="t"), is_blank=True, name="a")
     other = MOVED_ON._replace(cluster_id=1, leader=1)
-    assert decide(alone, heard(b=other)).cause is Cause.RESTORED
+    assert decide(alone, heard(b=other)).cause is StopCause.RESTORED
     assert decide(alone, heard(b=other._replace(token="u"))) == Serve()
 
 

@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from pykvd.cluster.discovery.domain import Places, Target, members_of
+from pykvd.cluster.discovery.domain import Places, SrvTarget, members_of
 from pykvd.cluster.discovery.srv import Host, LookupFailed, lookup
 from pykvd.config.urls import URL
 from tests.harness.name_server import asked_here
@@ -22,10 +22,10 @@ def places(*texts: str) -> Places:
     return frozenset(Host(name, int(port)) for name, _, port in hosts)
 
 
-def target(url: str, *addresses: str) -> Target:
+def target(url: str, *addresses: str) -> SrvTarget:
     parsed = URL.parse(url)
     service = SECURE if parsed.is_secure else PLAIN
-    return Target(service, parsed, places(parsed.authority, *addresses))
+    return SrvTarget(service, parsed, places(parsed.authority, *addresses))
 
 
 def texts(members: dict[str, tuple[URL, ...]]) -> dict[str, list[str]]:

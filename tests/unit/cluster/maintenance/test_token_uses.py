@@ -21,7 +21,7 @@ class Member:
         self.uses = TokenUses(local, self.peers, self.auth, self.tokens)
 
     async def call(self, _member, kind, payload, _seconds):
-        return await self.peers.answer(kind, payload)
+        return await self.peers.respond(kind, payload)
 
     async def ask(self, other):
         """Returns the tokens in use, with the seconds since their last use."""

@@ -36,7 +36,7 @@ def test_members_that_come_and_go_are_named(told: pytest.LogCaptureFixture) -> N
         (Action.PROMOTE, learner),
         (Action.REMOVE, MEMBERS[1]),
     ):
-        event_log.look(0, 0, 0, None)
+        event_log.poll(0, 0, 0, None)
         change = MemberChange(action, member, 0, 0)
         membership.apply(change)
         event_log.membership_changed(change)
@@ -53,7 +53,7 @@ def test_a_member_that_takes_the_place_of_another_has_its_name(
     told: pytest.LogCaptureFixture,
 ) -> None:
     event_log, membership = event_log_at([0.0])
-    event_log.look(0, 0, 0, None)
+    event_log.poll(0, 0, 0, None)
     again = Member(0xD, "", MEMBERS[1].peer_urls, is_learner=True)
     for action, member in ((Action.REMOVE, MEMBERS[1]), (Action.ADD, again)):
         change = MemberChange(action, member, 0, 0)
@@ -65,10 +65,10 @@ def test_a_member_that_takes_the_place_of_another_has_its_name(
 def test_catching_up_is_told_at_growing_intervals(told: pytest.LogCaptureFixture) -> None:
     now = [0.0]
     event_log, _ = event_log_at(now)
-    event_log.heard = 100_000
+    event_log.highest_commit = 100_000
     for second in range(3600):
         now[0] = float(second)
-        event_log.look(0xA, second, 50_000, None)
+        event_log.poll(0xA, second, 50_000, None)
     lines = messages(told)
     assert lines[:2] == [
         "catching up: 0 of 100000 entries applied",
@@ -76,8 +76,8 @@ def test_catching_up_is_told_at_growing_intervals(told: pytest.LogCaptureFixture
     ]
     # Doubled up to ten minutes.
     assert len(lines) == 14
-    event_log.look(0xA, 100_000, 100_000, None)
-    event_log.look(0xA, 100_000, 100_000, None)
+    event_log.poll(0xA, 100_000, 100_000, None)
+    event_log.poll(0xA, 100_000, 100_000, None)
     assert messages(told)[14:] == ["caught up: 100000 entries applied"]
 
 

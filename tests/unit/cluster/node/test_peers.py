@@ -32,7 +32,7 @@ def follower(outcomes, leader=2):
 )
 async def test_only_a_repeatable_call_is_repeated(code):
     outcomes = [RpcError(Code[code], "any text"), b"answer"]
-    assert await follower(outcomes).repeat_at_leader("kind", b"") == b"answer"
+    assert await follower(outcomes).retry_at_leader("kind", b"") == b"answer"
     with pytest.raises(RpcError, match="any text"):
         await follower(outcomes).ask_leader("kind", b"")
 
@@ -40,14 +40,14 @@ async def test_only_a_repeatable_call_is_repeated(code):
 async def test_a_refusal_reaches_the_caller():
     peers = follower([RpcError(Code.NOT_FOUND, Failure.NO_LEADER.text), b"answer"])
     with pytest.raises(RpcError, match="NOT_FOUND"):
-        await peers.repeat_at_leader("kind", b"")
+        await peers.retry_at_leader("kind", b"")
 
 
 @pytest.mark.parametrize(("leader", "failure"), [(0, Failure.NO_LEADER), (2, Failure.TIMEOUT)])
 async def test_the_last_error_is_one_of_the_api(leader, failure):
     peers = follower(RpcError(Code.UNAVAILABLE, "peer 2 is unreachable"), leader)
     with pytest.raises(RpcError, match=failure.text):
-        await peers.repeat_at_leader("kind", b"", 0.01)
+        await peers.retry_at_leader("kind", b"", 0.01)
 
 
 class Backlog:
@@ -61,7 +61,7 @@ class Backlog:
         self.answers = asyncio.Event()
         self.called = {1: [], 2: [], 3: []}
         self.tasks = [
-            asyncio.create_task(self.peers.repeat_at_leader("kind", each, seconds))
+            asyncio.create_task(self.peers.retry_at_leader("kind", each, seconds))
             for each in PAYLOADS
         ]
 

@@ -30,7 +30,7 @@ class Member:
 
     async def pass_on(self) -> None:
         self.queue.confirm(await self.answers.get())
-        self.queue.answer(self.raft.status().applied)
+        self.queue.run_confirmed(self.raft.status().applied)
         await turn()
 
 

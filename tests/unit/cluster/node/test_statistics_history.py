@@ -10,6 +10,6 @@ def test_looks_on_the_beat_keep_the_length_of_a_step() -> None:
     history = StatisticsHistory(SimpleNamespace(request_seconds={}), int, int)
     now = 0.0
     while now < 100 * STEP_S:
-        history.look(now)
+        history.sample(now)
         now += on_beat(now, 1.0)
     assert len(history.samples) in {100, 101}

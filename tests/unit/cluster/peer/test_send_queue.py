@@ -6,7 +6,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from pykvd.cluster.peer import PeerLimits
-from pykvd.cluster.peer.send_queue import REPEATED, SendQueue, message_bytes
+from pykvd.cluster.peer.send_queue import RESENT, SendQueue, message_bytes
 from pykvd.config.sizes import MAX_REQUEST_BYTES
 from pykvd.raft import Entry, EntryKind, Message, MessageKind
 
@@ -79,7 +79,7 @@ def test_bounds_and_order_hold(steps: list[tuple[MessageKind, int] | int]) -> No
     order = [message.index for message in taken + pending]
     assert order == sorted(set(order))
     assert len(order) + dropped + superseded == pushed
-    repeats = any(not isinstance(step, int) and step[0] in REPEATED for step in steps)
+    repeats = any(not isinstance(step, int) and step[0] in RESENT for step in steps)
     if not (repeats or dropped or superseded):
         assert order == list(range(1, pushed + 1))
 

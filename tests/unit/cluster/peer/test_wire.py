@@ -49,7 +49,7 @@ def test_truncated_batches_are_refused_or_shorter(
 @given(st.binary(max_size=200))
 def test_junk_raises_nothing_else(junk: bytes) -> None:
     decoders: tuple[Callable[[bytes], object], ...] = (
-        *(wire.decode_batch, wire.decode_call, wire.decode_members, wire.decode_answer),
+        *(wire.decode_batch, wire.decode_call, wire.decode_members, wire.decode_snapshot_response),
         wire.decode_transfer,
     )
     for decode in decoders:
@@ -107,8 +107,12 @@ def test_parts_of_a_snapshot() -> None:
     offer = wire.Offer(bytes(range(16)), 2**40, SNAPSHOT)
     assert wire.decode_transfer(wire.encode_offer(offer)) == offer
     assert wire.decode_transfer(wire.encode_digest(bytes(32))) == wire.Digest(bytes(32))
-    assert wire.decode_answer(wire.encode_resume(2**40)) == wire.Answer(2**40, False, False)
-    assert wire.decode_answer(wire.encode_progress(3)) == wire.Answer(3, False, False)
+    assert wire.decode_snapshot_response(wire.encode_resume(2**40)) == wire.TransferResponse(
+        2**40, False, False
+    )
+    assert wire.decode_snapshot_response(wire.encode_progress(3)) == wire.TransferResponse(
+        3, False, False
+    )
 
 
 @given(numbers, st.binary(min_size=1, max_size=100), st.data())

@@ -40,7 +40,7 @@ def filled(size):
 def test_a_member_without_a_caller_keeps_only_what_a_receipt_can_hold(kind, size):
     request = rpc.TxnRequest(success=[*ANSWERING[kind], put_op(b"last")])
     with filled(size) as asked, filled(size) as other:
-        other.applier.hooks.may_answer = lambda _: False
+        other.applier.hooks.may_keep_response = lambda _: False
         whole = send(asked, request)
         assert len(whole) > size * len(KEYS)
         is_small = size == 400_000
