@@ -118,7 +118,8 @@ class FastElection:
         self._electing = max(0, self._electing - 1)
         if poll is not None:
             poll.elapsed += 1
-            poll.ticks_with_majority += self._is_majority(poll.granted)
+            if self._is_majority(poll.granted):
+                poll.ticks_with_majority += 1
             if poll.elapsed >= raft.config.election_ticks:
                 self.poll = None
             elif self._is_won(poll):

@@ -277,7 +277,8 @@ class Leader(RoleState):
         self._maybe_transfer(target)
 
     def _maybe_transfer(self, peer: int) -> None:
-        if peer == self.transferee != NONE and self.peers.match(peer) == self.raft.log.last_index:
+        is_transferee = self.transferee != NONE and peer == self.transferee
+        if is_transferee and self.peers.match(peer) == self.raft.log.last_index:
             self.raft.logger.info("%x asks %x to campaign", self.raft.id, peer)
             self._send_timeout_now(peer)
 

@@ -56,7 +56,9 @@ class ConfState(NamedTuple):
             for kind, group in groups.items()
             if group or kind == "voters"
         ]
-        return " ".join(parts + ["auto-leave"] * self.auto_leave)
+        if self.auto_leave:
+            parts.append("auto-leave")
+        return " ".join(parts)
 
     @property
     def is_joint(self) -> bool:

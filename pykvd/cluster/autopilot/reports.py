@@ -131,7 +131,8 @@ class MemberState(NamedTuple):
         """Return the member's name, cluster and URLs as text for a log line or an error."""
         name = self.itself.name or "a member"
         cluster = self.identity[:8] or f"{self.cluster_id:x}"
-        return f"{name} of cluster {cluster}" + f" at {', '.join(self.urls)}" * bool(self.urls)
+        place = f" at {', '.join(self.urls)}" if self.urls else ""
+        return f"{name} of cluster {cluster}{place}"
 
 
 class PeerReports(NamedTuple):

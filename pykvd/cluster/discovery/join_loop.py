@@ -224,7 +224,8 @@ class JoinLoop:
         is_usual = self._complete is not None and not silent and waited < USUAL
         if is_usual or now - self._logged < self._silence:
             return
-        self._logged, self._silence = now, min(max(1.0, 2 * self._silence), QUIET)
+        self._logged = now
+        self._silence = min(max(1.0, 2 * self._silence), QUIET)
         text = "waiting for a cluster to join"
         if expected:
             text += f" or to bootstrap: {len(here)} of {expected} members are here"

@@ -77,7 +77,9 @@ class WatchedFile:
         return self.outstanding() >= STALLED_S
 
     def _waited(self, wait: float) -> None:
-        self.stalls += self.wait < self._limit <= wait
+        # Count each stall once, when its wait passes the limit.
+        if self.wait < self._limit <= wait:
+            self.stalls += 1
         self.wait = wait
         if wait >= self._log_at:
             self._log_at += min(wait, SILENCE_MAX)

@@ -72,7 +72,8 @@ class LocalMember:
         #: Tells whether the next start would honour a lease's last renewal (`LeaseFile.covers`);
         #: None unless this member keeps such a file.
         self.covers_renewal: Callable[[int], Awaitable[bool]] | None = None
-        #: Called after a change of the leader or of Raft's configuration.
+        #: Called after a change of the leader or of Raft's configuration; `server.table_keeper`
+        #: sets it.
         self.changed: Callable[[], None] = lambda: None
         self.configured(storage.conf_state)
 
@@ -122,6 +123,8 @@ class LocalMember:
 
         A corrupt member serves no keys.
         """
-        accused = (self.member_id, rpc.CORRUPT) in self._applier.alarms
-        altered = self._applier.store.backend.altered
-        return altered or ("the alarm CORRUPT names this member" * accused)
+        if altered := self._applier.store.backend.altered:
+            return altered
+        if (self.member_id, rpc.CORRUPT) in self._applier.alarms:
+            return "the alarm CORRUPT names this member"
+        return ""

@@ -85,8 +85,10 @@ class RaftEvents:
         local = self.local
         term = self.raft.term
         local.changed()
-        local.leader_changes += bool(local.leader)
-        local.handovers += bool(local.leader) and term == local.handover_term
+        if local.leader:
+            local.leader_changes += 1
+            if term == local.handover_term:
+                local.handovers += 1
         local.leader_since = local.machine.time_ns()
         self.event_log.leader_changed(before, local.leader, term)
         self.statistics_history.leader_changed(local.leader, term)

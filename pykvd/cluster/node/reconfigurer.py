@@ -308,7 +308,8 @@ class MembershipFollower:
         member_id = change.member.id
         leader = self._local.leader
         member = self._membership.members.get(member_id)
-        self.promotions += change.action is Action.PROMOTE and leader == self._member_id
+        if change.action is Action.PROMOTE and leader == self._member_id:
+            self.promotions += 1
         self._event_log.membership_changed(change)
         if member is not None:
             self._reach(member)

@@ -70,7 +70,8 @@ class Ticker:
         """Note how late the present tick is, and return the seconds until the next."""
         now = self._loop.time()
         seconds = self._config.heartbeat_interval
-        self.late_ticks += now - self._due > seconds and self._local.is_leader
+        if now - self._due > seconds and self._local.is_leader:
+            self.late_ticks += 1
         self._loop_steps.tick(now, now - self._due)
         if seconds < IDLE_TICK_S and self._is_idle():
             seconds = on_beat(now, IDLE_TICK_S)

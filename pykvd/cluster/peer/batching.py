@@ -32,7 +32,8 @@ class Batcher:
         self._dropped += self.queue.push(message)
         if message.entries:
             now = self._loop.time()
-            self.is_busy, self._replicated_at = now - self._replicated_at <= DELAY_S, now
+            self.is_busy = now - self._replicated_at <= DELAY_S
+            self._replicated_at = now
         elif message.kind is MessageKind.COMMIT:
             self._replicated_at = self._loop.time()
 

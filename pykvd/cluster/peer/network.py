@@ -262,8 +262,10 @@ class PeerNetwork:
             )
         finally:
             if peer is not None:
-                peer.totals.snapshots_sent += ok
-                peer.totals.snapshots_failed += not ok
+                if ok:
+                    peer.totals.snapshots_sent += 1
+                else:
+                    peer.totals.snapshots_failed += 1
             if not self._closed:
                 self._handler.snapshot_sent(message.to, ok)
 

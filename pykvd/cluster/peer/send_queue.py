@@ -37,7 +37,7 @@ def _supersedes(message: Message, last: Message) -> bool:
         return False
     if last.kind is MessageKind.COMMIT:
         return message.kind in _COMMITTING and message.commit >= last.commit
-    are_responses = last.kind is message.kind is MessageKind.APPEND_RESPONSE
+    are_responses = last.kind is MessageKind.APPEND_RESPONSE and message.kind is last.kind
     return are_responses and not (last.reject or message.reject) and message.index >= last.index
 
 

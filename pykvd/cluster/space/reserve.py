@@ -84,7 +84,8 @@ class Reserve:
     async def refresh(self, revision: int) -> None:
         """Forget reservations for writes that never reached the log, and refill the reserve."""
         async with self._lock:
-            self._promised, self._credit = 0, min(self._credit, CREDIT_BYTES)
+            self._promised = 0
+            self._credit = min(self._credit, CREDIT_BYTES)
             # Deletions, other members' writes and a defragmentation use up the reserved space
             # without asking. So reserve again whenever the revision or the file's size has changed.
             if self._reserved_at != (state := (revision, self._backend.size)):

@@ -135,7 +135,8 @@ class Leadership:
             return
         # A follower counts as caught up if it has the commit index of the previous round. Under
         # load a healthy follower is always a little behind the present commit index.
-        needed, self._commit = self._commit if self._policy else before.commit, status.commit
+        needed = self._commit if self._policy else before.commit
+        self._commit = status.commit
         self._voters = {
             member: Voter(member, report, status.progress[member].match >= needed)
             for member, report in zip(others, reports, strict=True)

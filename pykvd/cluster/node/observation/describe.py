@@ -65,7 +65,8 @@ def first_key(request: object) -> bytes:
 
 def key_text(key: bytes) -> str:
     """Return a key as text for display, cut to KEY_BYTES."""
-    return key[:KEY_BYTES].decode(errors="backslashreplace") + "..." * (len(key) > KEY_BYTES)
+    text = key[:KEY_BYTES].decode(errors="backslashreplace")
+    return f"{text}..." if len(key) > KEY_BYTES else text
 
 
 def _range(request: rpc.RangeRequest) -> str:

@@ -65,7 +65,8 @@ class LoopSteps:
         `work` is the kind of the work, or the method of its request.
         """
         self._longest[-1] = max(self._longest[-1], seconds)
-        self.long += seconds > LONG_S
+        if seconds > LONG_S:
+            self.long += 1
         if seconds <= self._limit or self._cpu_time() - self._cpu_at_tick <= self._limit:
             return
         if self._lines.take(peer):

@@ -214,7 +214,8 @@ class Batches:
                 # member must stop.
                 raise
             except RpcError as error:
-                failed += command is Command.PUT
+                if command is Command.PUT:
+                    failed += 1
                 _log.debug("refused while applying", error=str(error))
         return count, failed
 
@@ -246,7 +247,8 @@ class Batches:
                 # member must stop.
                 raise
             except RpcError as error:
-                failed += each.command is Command.PUT
+                if each.command is Command.PUT:
+                    failed += 1
                 # Keep a copy of the error without its traceback, which would form a reference
                 # cycle.
                 outcomes.append(RpcError(error.code, error.message))
