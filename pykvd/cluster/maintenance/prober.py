@@ -36,7 +36,7 @@ class Prober(PeriodicTask):
         self._local = local
         self._peers = peers
         self._clock = clock
-        #: By member, its wall-clock time minus this member's monotonic time, in nanoseconds.
+        #: Each other member's wall-clock time minus this member's monotonic time, in nanoseconds.
         self._clocks_ns: dict[int, int] = {}
         self._settled = asyncio.Event()
         peers.serve(PING, self._pong)

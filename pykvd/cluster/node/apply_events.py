@@ -27,7 +27,8 @@ class ApplyEvents:
     lease_comparison: LeaseComparison
     large_writes: LargeWrites
     batches: Batches
-    #: The member's `Space`. It is built on the finished node, so `server.wiring` adds it later.
+    #: The `Space` that enforces the backend quota, and must learn of alarms. It is built after the
+    #: node, so `server.wiring` adds it later.
     space: AlarmListener | None = None
 
     def compacted(self) -> None:
@@ -35,12 +36,12 @@ class ApplyEvents:
         self.sweeper.start()
 
     def before_alarm(self) -> None:
-        """Tell the member's `Space` that an alarm is about to be raised."""
+        """Tell the enforcer of the backend quota that an alarm is about to be raised."""
         if self.space is not None:
             self.space.before_alarm()
 
     def after_alarm(self) -> None:
-        """Tell the member's `Space` that an alarm was lifted, or a snapshot was loaded."""
+        """Tell the enforcer of the backend quota that an alarm was lifted or replaced."""
         if self.space is not None:
             self.space.after_alarm()
 

@@ -56,7 +56,7 @@ class LeaseComparison:
         peers.serve(ORDINARY_LEASES, self._respond)
 
     def note(self, comparison_id: int) -> None:
-        """Record the ids of the ordinary leases while the comparison's entry is being applied."""
+        """Record which leases do not end with their last key, for the leader to compare."""
         ids = [each.id for each in self._lessor.leases.values() if not each.bound]
         self._noted = {comparison_id.to_bytes(8): pack(f">{len(ids)}q", *ids)}
 
