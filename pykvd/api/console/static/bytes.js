@@ -89,6 +89,18 @@ export function show(bytes) {
 export const fromShown = (text) =>
   concat(...text.split(/\\x([0-9a-f]{2})/i).map((part, at) => (at % 2 ? Uint8Array.of(parseInt(part, 16)) : fromText(part))));
 
+/**
+ * A key for a field of one line, which would drop its line ends: `{text, read}`. `read` gives the bytes
+ * of the edited text. Only if the key has unprintable bytes does \xNN stand for a byte there.
+ */
+export function typable(key) {
+  if (show(key) === toText(key)) return { text: show(key), read: fromText };
+  // The key's own backslashes must not be read as the start of \xNN.
+  const backslash = 0x5c;
+  const bytes = Array.from(key).flatMap((byte) => (byte === backslash ? [...fromText("\\x5c")] : byte));
+  return { text: show(Uint8Array.from(bytes)), read: fromShown };
+}
+
 const PLAIN = /[A-Za-z0-9\-._~/:@!$'()*+,;=]/;
 
 /** Encode any bytes as a part of a URL. */

@@ -7,11 +7,10 @@
 
 import { call, isTooLarge } from "./api.js";
 import { EMPTY, show, toBase64 } from "./bytes.js";
-import { sideBySide } from "./diff.js";
 import { button, dialog, failure, h, replace, tell } from "./dom.js";
 import { ChangedError, deleting, putting, unchanged } from "./edit.js";
 import { count, counted, size } from "./format.js";
-import { comparable } from "./value.js";
+import { valueDiff } from "./value.js";
 
 const LISTED = 100;
 /** What fits into a transaction with the server's default limits. */
@@ -64,7 +63,7 @@ function entry(step) {
   const { key, old, value, from } = step;
   const kind = kindOf(step);
   const word = { added: from ? "rename" : "create", changed: "overwrite", removed: "delete" }[kind];
-  const open = () => details.children.length > 1 || details.append(sideBySide(comparable(old?.value ?? EMPTY), comparable(value ?? EMPTY), ["Current", "New"]));
+  const open = () => details.children.length > 1 || details.append(valueDiff(old?.value ?? EMPTY, value ?? EMPTY, ["Current", "New"]));
   const details = h(
     "details",
     { ontoggle: open },

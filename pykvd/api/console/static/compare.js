@@ -1,14 +1,13 @@
 // Lists the keys that differ between two revisions, a batch at a time.
 
 import { below, range } from "./api.js";
-import { after, compare, show, toBase64 } from "./bytes.js";
-import { sideBySide } from "./diff.js";
+import { after, compare, EMPTY, show, toBase64 } from "./bytes.js";
 import { button, failure, h, replace } from "./dom.js";
 import { count, counted } from "./format.js";
 import { stretch } from "./level.js";
 import { momentOf } from "./past.js";
 import { addressOf } from "./route.js";
-import { comparable } from "./value.js";
+import { valueDiff } from "./value.js";
 
 const KEYS = 20000;
 const FOUND = 200;
@@ -80,7 +79,7 @@ export function showComparison(root, prefix, { from, to, signal, query }) {
     );
     replace(
       box,
-      sideBySide(old ? comparable(old.value) : "", now ? comparable(now.value) : "", [old ? `Revision ${old.modified}` : "Nothing", now ? `Revision ${now.modified}` : "Nothing"]),
+      valueDiff(old?.value ?? EMPTY, now?.value ?? EMPTY, [old ? `Revision ${old.modified}` : "Nothing", now ? `Revision ${now.modified}` : "Nothing"]),
       h("a", { href: addressOf(key, false, { ...query, tab: "history", rev: "" }) }, "All changes of this key"),
     );
   }

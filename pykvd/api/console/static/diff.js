@@ -7,6 +7,11 @@ const CONTEXT = 3;
 /** Unchanged runs up to this length are shown in full. */
 const SHORT = 4;
 
+/** A text as `{lines, ends}`. CRLF, CR and LF each end a line; the last line has no end, and may be empty. */
+export function splitLines(text) {
+  return { lines: text.split(/\r\n|\r|\n/), ends: text.match(/\r\n|\r|\n/g) ?? [] };
+}
+
 /** Steps that lead from `a` to `b`: `[sign, line]` with " ", "-" or "+". */
 export function lines(a, b) {
   let start = 0;
@@ -104,20 +109,24 @@ function rows(steps) {
   return shown;
 }
 
-/** The lines of a text. The end of the last one counts only if `other` lacks it. */
+const endsLine = (text) => text.endsWith("\n") || text.endsWith("\r");
+
+/** The lines of a text, with their ends unless those are LF. The end of the last one counts only if `other` lacks it. */
 function linesOf(text, other) {
-  const found = text.split("\n");
-  if (!text || (text.endsWith("\n") && (!other || other.endsWith("\n")))) found.pop();
+  const split = splitLines(text);
+  const found = split.lines.map((line, at) => (split.ends[at]?.startsWith("\r") ? line + split.ends[at] : line));
+  if (!text || (endsLine(text) && (!other || endsLine(other)))) found.pop();
   return found;
 }
 
 const cells = (side, name) => {
   if (!side) return [h("td", { class: "number none" }), h("td", { class: "none" })];
   const [number, line, sign] = side;
+  const changed = sign !== " ";
   const kind = sign === "-" ? "removed" : sign === "+" ? "added" : "";
   return [
     h("td", { class: `number ${kind}` }, number),
-    h("td", { class: kind }, sign !== " " && h("span", { class: "hidden" }, `${name}: `), kind ? marked(line, { start: number === 1 }) : line),
+    h("td", { class: kind }, changed && h("span", { class: "hidden" }, `${name}: `), marked(line, { start: changed && number === 1, end: changed })),
   ];
 };
 

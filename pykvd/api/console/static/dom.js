@@ -12,7 +12,10 @@ function fill(element, attributes, children) {
     else if (name === "value") element.value = value;
     else element.setAttribute(name, value === true ? "" : value);
   }
-  element.append(...children.flat(Infinity).filter((child) => child !== null && child !== undefined && child !== false));
+  // One at a time: the rows of a large value are more than a call takes arguments.
+  for (const child of children.flat(Infinity)) {
+    if (child !== null && child !== undefined && child !== false) element.append(child);
+  }
   return element;
 }
 
@@ -23,12 +26,17 @@ export const h = (tag, attributes, ...children) =>
 export const svg = (tag, attributes, ...children) =>
   fill(document.createElementNS(SVG, tag), attributes, children);
 
-/** A text whose spaces and tabs at the `start` and the `end` are shown as \xNN; line breaks stay. */
+const spelled = (text, kind = "") => h("span", { class: `blank ${kind}` }, show(fromText(text)));
+
+/** A text in which line ends with a carriage return are shown as \xNN, and still break the line. */
+const withReturns = (text) => text.split(/(\r\n?)/).flatMap((part, at) => (at % 2 ? [spelled(part, "return"), "\n"] : part));
+
+/** A text whose carriage returns, and whose spaces and tabs at the `start` and the `end`, are shown as \xNN; line breaks stay. */
 export function marked(text, { start = true, end = true } = {}) {
-  const mark = (blank) => blank.split(/([\r\n]+)/).map((run, at) => (at % 2 || !run ? run : h("span", { class: "blank" }, show(fromText(run)))));
+  const mark = (blank) => blank.split(/([\r\n]+)/).flatMap((run, at) => (at % 2 || !run ? withReturns(run) : spelled(run)));
   const to = end ? text.trimEnd().length : text.length;
   const from = start ? Math.min(to, text.length - text.trimStart().length) : 0;
-  return [...mark(text.slice(0, from)), text.slice(from, to), ...mark(text.slice(to))];
+  return [...mark(text.slice(0, from)), ...withReturns(text.slice(from, to)), ...mark(text.slice(to))];
 }
 
 const SHAPES = {

@@ -1,12 +1,11 @@
 // Writes keys. Every change is one transaction that does nothing if the key is not as it was shown.
 
 import { below, call, range } from "./api.js";
-import { endsWith, fromText, show, toBase64, toText } from "./bytes.js";
-import { sideBySide } from "./diff.js";
+import { EMPTY, endsWith, show, toBase64, typable } from "./bytes.js";
 import { button, dialog, failure, h, replace, tell } from "./dom.js";
 import { editor } from "./editor.js";
 import { counted } from "./format.js";
-import { comparable } from "./value.js";
+import { valueDiff } from "./value.js";
 
 export class ChangedError extends Error {}
 
@@ -55,10 +54,10 @@ function leases(pair) {
 /** Edit the value of `pair`, or of a new key below `prefix`. Resolves to the key that was written. */
 export function edit({ pair = null, prefix = new Uint8Array() }) {
   const title = pair ? `Edit ${show(pair.key)}` : "New key";
-  const suggested = toText(prefix) ?? "";
-  const name = pair ? null : h("input", { value: suggested, autofocus: true, spellcheck: "false" });
+  const suggested = typable(prefix);
+  const name = pair ? null : h("input", { value: suggested.text, autofocus: true, spellcheck: "false" });
   const field = editor(pair?.value ?? new Uint8Array(), show(pair?.key ?? prefix));
-  const unsaved = () => field.changed() || (!pair && name.value !== suggested);
+  const unsaved = () => field.changed() || (!pair && name.value !== suggested.text);
   return dialog(
     title,
     (close, cancel) => {
@@ -78,7 +77,7 @@ export function edit({ pair = null, prefix = new Uint8Array() }) {
       };
       const review = async () => {
         const bytes = field.read();
-        const key = pair?.key ?? fromText(name.value);
+        const key = pair?.key ?? suggested.read(name.value);
         const notes = [];
         if (!bytes) notes.push("This is not hexadecimal.");
         if (!key.length) notes.push("A key needs a name.");
@@ -93,7 +92,7 @@ export function edit({ pair = null, prefix = new Uint8Array() }) {
           form,
           doubt && failure({ message: doubt }),
           h("p", {}, base ? "This is what changes:" : `This creates the key ${show(key)}:`),
-          sideBySide(comparable(base?.value ?? new Uint8Array()), comparable(bytes), ["Current", "New"]),
+          valueDiff(base?.value ?? EMPTY, bytes, ["Current", "New"]),
           h("footer", {}, button("Back", write), save),
         );
         save.focus();

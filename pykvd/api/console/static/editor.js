@@ -2,6 +2,7 @@
 
 import { fromHex, fromText, toHex, toText } from "./bytes.js";
 import { button, h } from "./dom.js";
+import { LineEnds } from "./line-ends.js";
 import { highlight, jsonFault, languageOf, yamlFault } from "./syntax.js";
 import { formatJson } from "./value.js";
 
@@ -23,10 +24,11 @@ export function editor(bytes, name) {
     spellcheck: "false",
     value: isText ? text : toHex(bytes),
     "aria-label": isText ? "Value" : "Value in hexadecimal",
-    oninput: look,
+    oninput: (event) => edited(event.inputType?.startsWith("history")),
     onscroll: () => (copy.scrollTop = area.scrollTop),
   });
   const original = area.value;
+  const lineEnds = new LineEnds(isText ? text : original);
   const copy = h("pre", { "aria-hidden": "true" });
   const state = h("span", { role: "status" });
   const syntax = h("select", { "aria-label": "Syntax" }, ["Text", "JSON", "YAML"].map((each) => h("option", {}, each)));
@@ -40,8 +42,13 @@ export function editor(bytes, name) {
   const language = () => (isText ? syntax.value : "Hex");
   const format = button("Format", () => {
     if (!jsonFault(area.value)) area.value = formatJson(area.value);
-    look();
+    edited(false);
   });
+
+  function edited(fromHistory) {
+    lineEnds.edited(area.value, area.selectionEnd, fromHistory);
+    look();
+  }
 
   async function look() {
     const typed = area.value;
@@ -66,10 +73,6 @@ export function editor(bytes, name) {
     /** Resolves to the syntax error that must be confirmed before the value is saved, if any. */
     doubt: () => faultOf(area.value, language()),
     /** The bytes; null if the text is not valid hexadecimal. */
-    read() {
-      if (!isText) return fromHex(area.value);
-      // Browsers write line ends as \n; values that had \r\n keep them.
-      return fromText(text.includes("\r\n") ? area.value.replaceAll("\n", "\r\n") : area.value);
-    },
+    read: () => (isText ? fromText(lineEnds.restore()) : fromHex(area.value)),
   };
 }

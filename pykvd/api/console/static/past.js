@@ -1,14 +1,13 @@
 // The history of keys: what changed a key and when, which keys were deleted, and restoring them.
 
 import { below, call, isLacking, pair, range, times } from "./api.js";
-import { fromBase64, show, toBase64 } from "./bytes.js";
-import { sideBySide } from "./diff.js";
+import { EMPTY, fromBase64, show, toBase64 } from "./bytes.js";
 import { button, failure, h, replace, since, tell } from "./dom.js";
 import { guarded, putting } from "./edit.js";
 import { counted, time } from "./format.js";
 import { may, permissions } from "./permissions.js";
 import { addressOf } from "./route.js";
-import { comparable } from "./value.js";
+import { valueDiff } from "./value.js";
 
 const PAGE = 50;
 const TOGETHER = 20;
@@ -103,7 +102,7 @@ export function showHistory(root, key, { chosen, signal, choose }) {
       h("h2", {}, `Revision ${change.revision}`),
       change.time && h("p", { class: "note" }, time(change.time)),
       restores && h("div", { class: "actions" }, button("Restore this value", () => restore(key, after, newest), { kind: "primary", symbol: "refresh" })),
-      sideBySide(before ? comparable(before.value) : "", after ? comparable(after.value) : "", [
+      valueDiff(before?.value ?? EMPTY, after?.value ?? EMPTY, [
         before ? `Revision ${before.modified}` : "Nothing",
         after ? `Revision ${after.modified}` : "Nothing",
       ]),

@@ -1,7 +1,7 @@
 // Rename, copy, upload, export and import: what each asks for, and the plan that it makes.
 
 import { call, isTooLarge, pair as pairOf, range } from "./api.js";
-import { after, compare, concat, endsWith, equal, fromShown, fromText, prefixRange, show, startsWith, toBase64, toText } from "./bytes.js";
+import { after, compare, concat, endsWith, equal, fromText, prefixRange, show, startsWith, toBase64, typable } from "./bytes.js";
 import { change } from "./changes.js";
 import { button, dialog, download, failure, h, replace, tell } from "./dom.js";
 import { consent } from "./edit.js";
@@ -71,17 +71,17 @@ async function writing(wanted, signal) {
 export async function relocate(path, { separator, renames }) {
   const folder = Boolean(separator);
   const action = renames ? "Rename" : "Copy";
-  const name = h("input", { value: show(path), required: true, spellcheck: "false", autofocus: true });
-  // A name with unprintable bytes is shown, and so also typed, with \xNN.
+  const given = typable(path);
+  const name = h("input", { value: given.text, required: true, spellcheck: "false", autofocus: true });
   const typed = () => {
-    const bytes = show(path) === toText(path) ? fromText(name.value) : fromShown(name.value);
+    const bytes = given.read(name.value);
     // A folder stays one: else its new name would run into the names of its keys.
     return folder && endsWith(path, separator) && !endsWith(bytes, separator) ? concat(bytes, separator) : bytes;
   };
   const source = folder ? prefixRange(path) : [path, after(path)];
   const prepare = async (signal) => {
     const target = typed();
-    if (name.value === show(path) || equal(target, path)) throw new Error("Enter another name.");
+    if (name.value === given.text || equal(target, path)) throw new Error("Enter another name.");
     const { pairs, revision } = await readAll(source, signal);
     const keys = pairs.map(({ key }) => concat(target, key.subarray(path.length)));
     const now = await current(keys, signal);

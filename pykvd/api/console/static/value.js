@@ -1,6 +1,7 @@
 // A value as people read it: JSON, YAML, text, hexadecimal, or what Kubernetes stores.
 
 import { fromText, hexDump, show, startsWith, toText } from "./bytes.js";
+import { sideBySide } from "./diff.js";
 import { button, h, marked } from "./dom.js";
 import { size } from "./format.js";
 import { highlight, jsonFault, languageOf, TOKENS, yamlFault, yamlLibrary } from "./syntax.js";
@@ -9,7 +10,7 @@ const PIECE = 64 * 1024;
 const PREVIEW = 200;
 const KUBERNETES = new Uint8Array([0x6b, 0x38, 0x73, 0]);
 
-/** JSON with one member a line. Its tokens stay as they are, so that long numbers keep their digits. */
+/** JSON with one member a line. Its tokens stay as they are, so that long numbers keep their digits; so does a last line end. */
 export function formatJson(text) {
   let depth = 0;
   let made = "";
@@ -27,16 +28,17 @@ export function formatJson(text) {
     }
     last = token;
   }
-  return made;
+  return text.endsWith("\n") ? `${made}\n` : made;
 }
 
 const isStructured = (text) => /^\s*[[{]/.test(text) && !jsonFault(text);
 
-/** The text in which a value is best compared with another one. */
-export function comparable(bytes) {
-  const text = toText(bytes);
-  if (text === null) return hexDump(bytes);
-  return isStructured(text) ? formatJson(text) : text;
+/** Two values side by side, below `titles`. JSON is formatted, unless that would hide a carriage return or the whole difference. */
+export function valueDiff(before, after, titles) {
+  const texts = [before, after].map((bytes) => toText(bytes) ?? hexDump(bytes));
+  const formatted = texts.map((text) => (isStructured(text) ? formatJson(text) : text));
+  const hides = formatted[0] === formatted[1] || texts.some((text) => text.includes("\r"));
+  return sideBySide(...(hides ? texts : formatted), titles);
 }
 
 /** The fields of a protobuf message, by number; null if the bytes are not a message. */
@@ -95,8 +97,10 @@ function pieces(text, paint, unit = 1) {
   let shown = 0;
   const more = button("", () => add());
   const add = () => {
-    const piece = text.slice(shown, shown + PIECE);
-    block.append(...[paint(piece, { start: !shown, end: shown + PIECE >= text.length })].flat());
+    // A CRLF stays in one piece.
+    const end = shown + PIECE + (text.startsWith("\r\n", shown + PIECE - 1) ? 1 : 0);
+    const piece = text.slice(shown, end);
+    block.append(h("span", {}, paint(piece, { start: !shown, end: end >= text.length })));
     shown += piece.length;
     if (shown >= text.length) more.remove();
     else {

@@ -1,7 +1,7 @@
 // Any prefix as a live table.
 
 import { isDenied, pair, range, stream } from "./api.js";
-import { fromText, prefixRange, show, toAddress, toBase64, toText } from "./bytes.js";
+import { prefixRange, show, toAddress, toBase64, typable } from "./bytes.js";
 import { button, failure, h, replace, table } from "./dom.js";
 import { count, counted, exact, time } from "./format.js";
 import { may, permissions, readable, readableBelow } from "./permissions.js";
@@ -31,7 +31,7 @@ export function mount(root, route, { go }) {
       class: "line",
       onsubmit: (event) => {
         event.preventDefault();
-        go(`#/watch/${toAddress(fromText(prefix.value))}`);
+        go(`#/watch/${toAddress(typable(route.path).read(prefix.value))}`);
       },
     },
     h("label", {}, "Keys with the prefix ", prefix),
@@ -128,7 +128,7 @@ export function mount(root, route, { go }) {
     controller.abort();
     controller = new AbortController();
     route = next;
-    prefix.value = toText(route.path) ?? show(route.path);
+    prefix.value = typable(route.path).text;
     seen = 0;
     rows.replaceChildren();
     replace(state);
